@@ -111,12 +111,8 @@ impl ShardRepair {
                     if self.mode.accepts_old_entries { WriteReason::Move } else { WriteReason::Repair };
                 for (key, entry) in entries {
                     self.fetch.retain(|wanted| *wanted != key);
-                    match me.handle(
-                        self.peer,
-                        &ReplicaRequest::Write { key, entry, reason },
-                        placement,
-                        ceiling,
-                    ) {
+                    let write = ReplicaRequest::Write { key, entry, reason };
+                    match me.handle(self.peer, &write, placement, ceiling) {
                         Ok((_, sequence)) => self.moved += usize::from(sequence > 0),
                         // The entry's version comes from a clock that is too far ahead. Skip it, so that it
                         // does not block the repair of other entries.
@@ -124,6 +120,7 @@ impl ShardRepair {
                         Err(refusal) => return Err(refusal),
                     }
                 }
+
                 if self.fetch.len() == missing {
                     // The peer returned none of the requested keys, so it no longer has them. Leave them to
                     // the next repair.
@@ -142,20 +139,24 @@ impl ShardRepair {
                 return Err(Refusal::Rebuilding);
             }
         }
+
         self.next(me)
     }
 
+    /// Returns the next request: fetches come first, then pushes, and then the next page of keys.
     fn next(&mut self, me: &LeaderlessReplica) -> Result<RepairStep, Refusal> {
         if is_mutated(Mutation::MovesNothing) {
             self.fetch.clear();
             self.push.clear();
         }
+
         if !self.fetch.is_empty() {
             return Ok(RepairStep::Send(ReplicaRequest::Fetch {
                 index: self.index,
                 keys: self.fetch.clone(),
             }));
         }
+
         loop {
             if let Some((key, entry)) = self.writing.pop_front() {
                 self.moved += 1;
@@ -166,9 +167,11 @@ impl ShardRepair {
             let Some(key) = self.push.pop_front() else { break };
             self.writing.extend(me.entries_to_send(&key)?.into_iter().map(|entry| (key.clone(), entry)));
         }
+
         match &self.slots {
             Some(slots) if self.more => {
-                let (slots, after) = (slots.iter().copied().collect(), self.after.clone());
+                let slots = slots.iter().copied().collect();
+                let after = self.after.clone();
                 Ok(RepairStep::Send(ReplicaRequest::List { index: self.index, slots, after }))
             }
             slots => {
@@ -187,57 +190,30 @@ impl ShardRepair {
         placement: &Placement,
     ) -> Result<(), Refusal> {
         let Some(slots) = &self.slots else { return Ok(()) };
-        let upto = theirs.last().filter(|_| more).map(|last| last.key.clone());
+        let upto = if more { theirs.last().map(|last| last.key.clone()) } else { None };
         let mine = me.list(self.index, slots, self.after.as_deref(), upto.as_deref())?;
+
         // The local page may end earlier; keys after its end are left for the next page.
-        let end = mine.last().filter(|_| mine.len() >= LISTED_MAX).map(|last| last.key.clone()).or(upto);
-        let within = |one: &&KeyVersion| end.as_ref().is_none_or(|end| one.key <= *end);
-        let (mut mine, mut theirs) =
-            (mine.iter().filter(within).peekable(), theirs.iter().filter(within).peekable());
-        let keeps = |store: StoreId, one: &KeyVersion| {
-            !one.shadow && placement.rank(slot(&one.key), store).is_some_and(|rank| rank < one.from)
+        let end = match mine.last() {
+            Some(last) if mine.len() >= LISTED_MAX => Some(last.key.clone()),
+            _ => upto,
         };
+        let within = |listed: &&KeyVersion| end.as_ref().is_none_or(|end| listed.key <= *end);
+        let mut mine = mine.iter().filter(within).peekable();
+        let mut theirs = theirs.iter().filter(within).peekable();
+
         loop {
             let side = match (mine.peek(), theirs.peek()) {
                 (None, None) => break,
                 (Some(_), None) => Ordering::Less,
                 (None, Some(_)) => Ordering::Greater,
-                (Some(one), Some(other)) => one.key.cmp(&other.key),
+                (Some(local), Some(remote)) => local.key.cmp(&remote.key),
             };
-            let one = if side.is_le() { mine.next() } else { None };
-            let other = if side.is_ge() { theirs.next() } else { None };
-            match (one, other) {
-                // A replica with an older copy gets the newer entry, or, if it should not store the
-                // entry, only removes its copy.
-                (Some(one), Some(other)) if one.version > other.version => {
-                    self.push.push_back(one.key.clone());
-                }
-                (Some(one), Some(other)) if one.version < other.version => self.fetch.push(other.key.clone()),
-                (Some(one), Some(other)) if one.version == other.version => {
-                    // Replace a shadow (the marker of a removed copy) with the real entry on a node that
-                    // should store it.
-                    if other.shadow && keeps(self.peer, one) {
-                        self.push.push_back(one.key.clone());
-                    } else if one.shadow && keeps(me.store_id(), other) {
-                        self.fetch.push(other.key.clone());
-                    } else if one.siblings_digest != other.siblings_digest
-                        && keeps(self.peer, one)
-                        && keeps(me.store_id(), other)
-                    {
-                        self.push.push_back(one.key.clone());
-                        self.fetch.push(other.key.clone());
-                    }
-                }
-                (Some(one), None) if keeps(self.peer, one) && one.version <= self.mode.deleted_upto => {
-                    if let Some(entry) = me.entry(&one.key)?.filter(|entry| entry.version == one.version) {
-                        me.remove_copy(&one.key, &entry)?;
-                    }
-                }
-                (Some(one), None) if keeps(self.peer, one) => self.push.push_back(one.key.clone()),
-                (None, Some(other)) if keeps(me.store_id(), other) => self.fetch.push(other.key.clone()),
-                _ => {}
-            }
+            let local = if side.is_le() { mine.next() } else { None };
+            let remote = if side.is_ge() { theirs.next() } else { None };
+            self.reconcile(local, remote, me, placement)?;
         }
+
         if self.mode.fetch_only {
             self.push.clear();
         }
@@ -245,10 +221,66 @@ impl ShardRepair {
         self.after = end;
         Ok(())
     }
+
+    /// Decides what to do about one key, given the local version and the peer's: push it, fetch it, or remove
+    /// the local copy.
+    fn reconcile(
+        &mut self,
+        local: Option<&KeyVersion>,
+        remote: Option<&KeyVersion>,
+        me: &LeaderlessReplica,
+        placement: &Placement,
+    ) -> Result<(), Refusal> {
+        let should_store = |store: StoreId, listed: &KeyVersion| {
+            !listed.shadow && placement.rank(slot(&listed.key), store).is_some_and(|rank| rank < listed.from)
+        };
+
+        match (local, remote) {
+            // A replica with an older copy gets the newer entry, or, if it should not store the
+            // entry, only removes its copy.
+            (Some(local), Some(remote)) if local.version > remote.version => {
+                self.push.push_back(local.key.clone());
+            }
+            (Some(local), Some(remote)) if local.version < remote.version => {
+                self.fetch.push(remote.key.clone());
+            }
+            (Some(local), Some(remote)) if local.version == remote.version => {
+                // Replace a shadow (the marker of a removed copy) with the real entry on a node that
+                // should store it.
+                if remote.shadow && should_store(self.peer, local) {
+                    self.push.push_back(local.key.clone());
+                } else if local.shadow && should_store(me.store_id(), remote) {
+                    self.fetch.push(remote.key.clone());
+                } else if local.siblings_digest != remote.siblings_digest
+                    && should_store(self.peer, local)
+                    && should_store(me.store_id(), remote)
+                {
+                    self.push.push_back(local.key.clone());
+                    self.fetch.push(remote.key.clone());
+                }
+            }
+            (Some(local), None)
+                if should_store(self.peer, local) && local.version <= self.mode.deleted_upto =>
+            {
+                if let Some(entry) = me.entry(&local.key)?.filter(|entry| entry.version == local.version) {
+                    me.remove_copy(&local.key, &entry)?;
+                }
+            }
+            (Some(local), None) if should_store(self.peer, local) => {
+                self.push.push_back(local.key.clone());
+            }
+            (None, Some(remote)) if should_store(me.store_id(), remote) => {
+                self.fetch.push(remote.key.clone());
+            }
+            _ => {}
+        }
+        Ok(())
+    }
 }
 
 /// Returns the slots whose digests differ. A slot missing from a list is empty on that node.
 fn differing(mine: &[(u16, u64)], theirs: &[(u16, u64)]) -> BTreeSet<u16> {
-    let (mine, theirs): (BTreeSet<_>, BTreeSet<_>) = (mine.iter().collect(), theirs.iter().collect());
+    let mine: BTreeSet<_> = mine.iter().collect();
+    let theirs: BTreeSet<_> = theirs.iter().collect();
     mine.symmetric_difference(&theirs).map(|(slot, _)| *slot).collect()
 }

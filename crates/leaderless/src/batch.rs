@@ -77,7 +77,8 @@ impl Iterator for BatchParts {
     type Item = (u64, Bytes);
 
     fn next(&mut self) -> Option<(u64, Bytes)> {
-        let (number, length) = (self.0.try_get_u64_le().ok()?, self.0.try_get_u32_le().ok()? as usize);
+        let number = self.0.try_get_u64_le().ok()?;
+        let length = self.0.try_get_u32_le().ok()? as usize;
         if length > self.0.len() {
             self.0.clear();
             return None;

@@ -26,7 +26,8 @@ pub(super) struct Unchecked {
 impl LeaderlessService {
     /// Returns the state of this node's replicas, apart from damage. Never waits for the disk.
     pub fn report(&self) -> AvailableReport {
-        let (map, placement) = (self.control.map(), self.placement());
+        let map = self.control.map();
+        let placement = self.placement();
         let Some(host) = self.host() else { return AvailableReport::default() };
         let used = map.available_namespaces().filter(|id| is_served(&host, *id) && !is_unused(&host, *id));
         let mut report = AvailableReport { used: used.collect(), ..AvailableReport::default() };
@@ -35,11 +36,14 @@ impl LeaderlessService {
             report.placement = Some(map.placement_digest());
             return report;
         }
+
         // Read the unchecked namespaces first: one that is opened meanwhile is then found in either list.
         let unchecked = self.unchecked.lock();
         let mut is_current = unchecked.placement == Some(placement.fingerprint());
-        (report.incomplete, report.sources) = (unchecked.namespaces.clone(), unchecked.silent.clone());
+        report.incomplete = unchecked.namespaces.clone();
+        report.sources = unchecked.silent.clone();
         drop(unchecked);
+
         for (id, replica) in self.opened().into_iter().filter(|(id, _)| is_served(&host, *id)) {
             is_current &= replica.is_known_to_have_placement(&placement);
             if !replica.is_complete() {
@@ -47,6 +51,7 @@ impl LeaderlessService {
                 report.sources.extend(replica.not_streamed());
             }
         }
+
         report.placement = is_current.then(|| map.placement_digest());
         report
     }
@@ -57,14 +62,18 @@ impl LeaderlessService {
         let Some(host) = self.host() else { return false };
         let mut unchecked = Unchecked { placement: Some(placement.fingerprint()), ..Unchecked::default() };
         let namespaces: Vec<u16> = self.control.map().available_namespaces().collect();
+
         for namespace in namespaces {
             let silent = self.check_closed(&host, namespace, placement).await.unwrap_or_else(|error| {
                 tracing::debug!(namespace, %error, "could not check a replica yet");
                 placement.stores().filter(|store| *store != self.me).collect()
             });
-            unchecked.namespaces.extend((!silent.is_empty()).then_some(namespace));
+            if !silent.is_empty() {
+                unchecked.namespaces.insert(namespace);
+            }
             unchecked.silent.extend(silent);
         }
+
         let is_done = unchecked.namespaces.is_empty();
         *self.unchecked.lock() = unchecked;
         is_done
@@ -81,17 +90,21 @@ impl LeaderlessService {
         if self.replicas.lock().contains_key(&namespace) {
             return Ok(Vec::new());
         }
+
         if is_unused(host, namespace) {
-            let (service, roster) = (Arc::clone(self), placement.roster().clone());
+            let service = Arc::clone(self);
+            let roster = placement.roster().clone();
             let never = LeaseTime { now_ms: 0, lease_ms: u64::MAX };
             let state =
                 blocking(move || service.rebuild_state.start_state(namespace, &roster, never)).await?;
             if !state.is_incomplete {
                 return Ok(Vec::new());
             }
+
             let uses = self.ask_for_use(namespace, placement).await;
             if uses.iter().all(|(_, is_used)| *is_used == Some(false)) {
-                let (service, roster) = (Arc::clone(self), placement.roster().clone());
+                let service = Arc::clone(self);
+                let roster = placement.roster().clone();
                 blocking(move || service.rebuild_state.set_complete(namespace, &roster)).await?;
             }
             if uses.iter().all(|(_, is_used)| *is_used != Some(true)) {
@@ -102,7 +115,9 @@ impl LeaderlessService {
                     .collect());
             }
         }
-        let (service, host) = (Arc::clone(self), Arc::clone(host));
+
+        let service = Arc::clone(self);
+        let host = Arc::clone(host);
         blocking(move || service.replica(&host, namespace).map(|_| Vec::new())).await
     }
 

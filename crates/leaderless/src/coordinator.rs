@@ -106,12 +106,13 @@ impl Coordinator {
             is_answered: false,
             over: false,
         };
-        let mut steps = Vec::new();
-        coordinator.ask_up_to(coordinator.from(), &mut steps);
+
+        let mut actions = Vec::new();
+        coordinator.ask_up_to(coordinator.from(), &mut actions);
         // The preference list may have shrunk since the caller checked `from`, so the request can fail
         // immediately.
-        coordinator.decide(&mut steps);
-        (coordinator, steps)
+        coordinator.decide(&mut actions);
+        (coordinator, actions)
     }
 
     /// Returns whether the coordinator has nothing left to do.
@@ -126,10 +127,11 @@ impl Coordinator {
 
     /// Processes an event and returns the resulting actions.
     pub(crate) fn step(&mut self, input: CoordinatorEvent) -> Vec<CoordinatorAction> {
-        let mut steps = Vec::new();
+        let mut actions = Vec::new();
         if self.over {
-            return steps;
+            return actions;
         }
+
         match input {
             CoordinatorEvent::Deadline => {
                 for reply in self.replies.iter_mut().filter(|reply| **reply == Reply::Pending) {
@@ -141,7 +143,7 @@ impl Coordinator {
                 self.receive(store, Reply::Stored { newer });
                 let is_newest = newer == 0;
                 if is_newest && matches!(self.operation, Operation::Write(_)) {
-                    self.ask_up_to(wider, &mut steps);
+                    self.ask_up_to(wider, &mut actions);
                 }
             }
             CoordinatorEvent::Answered(store, ReplicaResponse::Found(found)) => {
@@ -149,8 +151,9 @@ impl Coordinator {
             }
             CoordinatorEvent::Answered(store, _) => self.receive(store, Reply::Failed),
         }
-        self.decide(&mut steps);
-        steps
+
+        self.decide(&mut actions);
+        actions
     }
 
     fn from(&self) -> u8 {
@@ -160,24 +163,24 @@ impl Coordinator {
         }
     }
 
-    fn ask_up_to(&mut self, count: u8, steps: &mut Vec<CoordinatorAction>) {
+    /// Sends the request to those of the first `count` replicas that have not been contacted yet.
+    fn ask_up_to(&mut self, count: u8, actions: &mut Vec<CoordinatorAction>) {
         for store in self.placement.iter().take(usize::from(count)).skip(self.replies.len()) {
             let key = self.key.clone();
-            steps.push(CoordinatorAction::Send(
-                *store,
-                match &self.operation {
-                    Operation::Write(entry) => ReplicaRequest::Write {
-                        key,
-                        entry: entry.clone(),
-                        reason: WriteReason::Client { ack: self.ack },
-                    },
-                    Operation::Read { from } => ReplicaRequest::Read { key, ack: self.ack, from: *from },
+            let request = match &self.operation {
+                Operation::Write(entry) => ReplicaRequest::Write {
+                    key,
+                    entry: entry.clone(),
+                    reason: WriteReason::Client { ack: self.ack },
                 },
-            ));
+                Operation::Read { from } => ReplicaRequest::Read { key, ack: self.ack, from: *from },
+            };
+            actions.push(CoordinatorAction::Send(*store, request));
             self.replies.push(Reply::Pending);
         }
     }
 
+    /// Records the first reply of a replica. A reply of the wrong kind counts as a failure.
     fn receive(&mut self, store: StoreId, reply: Reply) {
         let index = self.placement.iter().position(|other| *other == store);
         let kind_fits = match (&reply, &self.operation) {
@@ -185,14 +188,17 @@ impl Coordinator {
             (Reply::Found(_), operation) => matches!(operation, Operation::Read { .. }),
             _ => true,
         };
-        if let Some(index) = index.and_then(|index| self.replies.get_mut(index))
-            && *index == Reply::Pending
+
+        if let Some(index) = index
+            && let Some(recorded) = self.replies.get_mut(index)
+            && *recorded == Reply::Pending
         {
-            *index = if kind_fits { reply } else { Reply::Failed };
+            *recorded = if kind_fits { reply } else { Reply::Failed };
         }
     }
 
-    fn decide(&mut self, steps: &mut Vec<CoordinatorAction>) {
+    /// Emits the outcome as soon as it is known, and ends the request once no reply is pending.
+    fn decide(&mut self, actions: &mut Vec<CoordinatorAction>) {
         let counted = || self.replies.iter().take(usize::from(self.from()));
         let answered = counted()
             .filter(|reply| match reply {
@@ -202,6 +208,7 @@ impl Coordinator {
             })
             .count() as u8;
         let pending = counted().filter(|reply| **reply == Reply::Pending).count() as u8;
+
         if !self.is_answered {
             let outcome = if answered >= self.ack {
                 Some(self.outcome())
@@ -210,13 +217,16 @@ impl Coordinator {
             } else {
                 None
             };
-            self.is_answered = outcome.is_some();
-            steps.extend(outcome.map(CoordinatorAction::Done));
+            if let Some(outcome) = outcome {
+                self.is_answered = true;
+                actions.push(CoordinatorAction::Done(outcome));
+            }
         }
+
         if self.replies.iter().all(|reply| *reply != Reply::Pending) {
             assert!(self.is_answered, "a request has its outcome before it ends");
             self.over = true;
-            self.read_repair(steps);
+            self.read_repair(actions);
         }
     }
 
@@ -242,6 +252,7 @@ impl Coordinator {
         if is_mutated(Mutation::FirstAnswerWins) {
             return found.into_iter().next().cloned();
         }
+
         let found =
             found.filter(|entry| entry.value.is_some() || !is_mutated(Mutation::ReadIgnoresTombstones));
         found.max_by_key(|entry| (entry.version, !entry.shadow)).cloned()
@@ -249,16 +260,16 @@ impl Coordinator {
 
     /// Runs after all replicas have responded or failed. Emits hints for replicas that missed a write, or
     /// repairs for replicas that returned outdated data to a read.
-    fn read_repair(&self, steps: &mut Vec<CoordinatorAction>) {
-        let all = || self.placement.iter().zip(&self.replies).zip(0_u8..);
+    fn read_repair(&self, actions: &mut Vec<CoordinatorAction>) {
+        let ranked_replies = || self.placement.iter().zip(&self.replies).zip(0_u8..);
         match &self.operation {
             Operation::Write(entry) => {
-                let missed = all().filter(|((_, reply), _)| **reply == Reply::Failed);
-                steps.extend(missed.map(|((store, _), _)| CoordinatorAction::Hint(*store, entry.clone())));
+                let missed = ranked_replies().filter(|((_, reply), _)| **reply == Reply::Failed);
+                actions.extend(missed.map(|((store, _), _)| CoordinatorAction::Hint(*store, entry.clone())));
             }
             Operation::Read { .. } => {
                 let Some(newest) = self.newest() else { return };
-                let behind = all().filter(|((_, reply), rank)| match reply {
+                let outdated = ranked_replies().filter(|((_, reply), rank)| match reply {
                     // An outdated shadow (the marker of a removed copy) needs no repair, unless the replica
                     // should store the entry.
                     Reply::Found(Some(entry)) if entry.version < newest.version => {
@@ -271,7 +282,9 @@ impl Coordinator {
                     }
                     _ => false,
                 });
-                steps.extend(behind.map(|((store, _), _)| CoordinatorAction::Repair(*store, newest.clone())));
+                actions.extend(
+                    outdated.map(|((store, _), _)| CoordinatorAction::Repair(*store, newest.clone())),
+                );
             }
         }
     }

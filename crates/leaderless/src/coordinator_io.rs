@@ -47,14 +47,16 @@ impl LeaderlessService {
                 tokio::task::yield_now().await;
                 self.flush();
             }
+
             let outcome = request.outcome().await;
             // Retry if the placement changed meanwhile, because other replicas may now be responsible.
             // Writing the same version again is harmless.
-            let again = matches!(outcome, Outcome::TooFew { .. }) && !request.has_timed_out();
-            if !again || self.placement().fingerprint() == request.context.placement.fingerprint() {
+            let may_retry = matches!(outcome, Outcome::TooFew { .. }) && !request.has_timed_out();
+            if !may_retry || self.placement().fingerprint() == request.context.placement.fingerprint() {
                 break outcome;
             }
         };
+
         match outcome {
             Outcome::Written { newer: Some(newer) } => {
                 counts::add(&self.counts.superseded, 1);
@@ -67,11 +69,12 @@ impl LeaderlessService {
 
     fn enter(self: &Arc<Self>, wanted: ClientRequest, context: RequestContext) -> Arc<Request> {
         let ClientRequest { key, operation, ack, .. } = &wanted;
-        let (coordinator, steps) =
+        let (coordinator, actions) =
             Coordinator::begin(key.clone(), slot(key), operation.clone(), *ack, &context.placement);
         let until = Instant::now() + ANSWER_TIME_MAX;
         let request = self.in_flight.begin(wanted, context, coordinator, until);
-        self.execute(&request, steps);
+
+        self.execute(&request, actions);
         if request.is_over() {
             self.in_flight.end(&request);
         }
@@ -98,15 +101,18 @@ impl LeaderlessService {
                 () = next => {}
                 () = self.lost_connections.1.notified() => {}
             }
+
             let lost = std::mem::take(&mut *self.lost_connections.0.lock());
             for store in lost {
                 for request in self.in_flight.waiting_for_peer(store) {
                     self.handle_disconnected(&request, store);
                 }
             }
+
             for request in self.in_flight.late(Some(Instant::now())) {
                 self.handle_event(&request, CoordinatorEvent::Deadline);
             }
+
             self.ask_postponed();
             // Send requests left queued by clients that disconnected in the middle of a batch.
             self.flush();
@@ -160,6 +166,7 @@ impl LeaderlessService {
     pub(super) fn receive_responses(self: &Arc<Self>, from: StoreId, answers: BatchParts) {
         for (number, bytes) in answers {
             let Some(request) = self.in_flight.get(number) else { continue };
+
             let refused = bytes.is_empty();
             match decode_response(bytes) {
                 Some(ReplicaResponse::PlacementMismatch)
@@ -183,27 +190,30 @@ impl LeaderlessService {
         }
     }
 
-    pub(super) fn handle_event(self: &Arc<Self>, request: &Arc<Request>, input: CoordinatorEvent) {
-        let steps = self.in_flight.step(request, input);
-        self.execute(request, steps);
+    pub(super) fn handle_event(self: &Arc<Self>, request: &Arc<Request>, event: CoordinatorEvent) {
+        let actions = self.in_flight.step(request, event);
+        self.execute(request, actions);
     }
 
-    fn execute(self: &Arc<Self>, request: &Arc<Request>, mut steps: Vec<CoordinatorAction>) {
-        let mut inputs = Vec::new();
+    /// Executes `actions`, and then the actions that follow from the events which they produce at once.
+    fn execute(self: &Arc<Self>, request: &Arc<Request>, mut actions: Vec<CoordinatorAction>) {
+        let mut events = Vec::new();
         loop {
-            for step in steps {
-                match step {
+            for action in actions {
+                match action {
                     CoordinatorAction::Send(to, ask) => {
                         let ask = request.ask.get_or_init(|| ask);
-                        inputs.extend(if to == self.me {
+                        let event = if to == self.me {
                             self.ask_local_replica(request, ask)
                         } else {
                             self.ask_peer(request, to, ask)
-                        });
+                        };
+                        events.extend(event);
                     }
                     CoordinatorAction::Done(outcome) => request.complete(outcome),
                     CoordinatorAction::Hint(to, entry) => {
-                        let (service, wanted) = (Arc::clone(self), &request.wanted);
+                        let service = Arc::clone(self);
+                        let wanted = &request.wanted;
                         let hint = Hint { to, namespace: wanted.namespace, key: wanted.key.clone(), entry };
                         // `stop` runs outside any runtime, and may block.
                         match Handle::try_current() {
@@ -215,22 +225,20 @@ impl LeaderlessService {
                         // After `stop`, no other node can be reached, and anti-entropy does the repair.
                         let Ok(runtime) = Handle::try_current() else { continue };
                         counts::add(&self.counts.repaired, 1);
-                        let (service, context) = (Arc::clone(self), request.context.clone());
+
+                        let service = Arc::clone(self);
+                        let context = request.context.clone();
                         let key = request.wanted.key.clone();
                         runtime.spawn(async move {
-                            service
-                                .ask(
-                                    &context,
-                                    to,
-                                    ReplicaRequest::Write { key, entry, reason: WriteReason::Repair },
-                                )
-                                .await
+                            let write = ReplicaRequest::Write { key, entry, reason: WriteReason::Repair };
+                            service.ask(&context, to, write).await
                         });
                     }
                 }
             }
-            let Some(input) = inputs.pop() else { return };
-            steps = self.in_flight.step(request, input);
+
+            let Some(event) = events.pop() else { return };
+            actions = self.in_flight.step(request, event);
         }
     }
 
@@ -247,17 +255,20 @@ impl LeaderlessService {
         } else {
             Lane::Data(slot(&request.wanted.key) as u8)
         };
+
         match self.in_flight.ask(request, to, lane, bytes) {
-            Ok(message) => {
-                message.into_iter().for_each(|outgoing| self.send_requests(outgoing));
+            Ok(Some(full_batch)) => {
+                self.send_requests(full_batch);
                 None
             }
+            Ok(None) => None,
             Err(()) => Some(CoordinatorEvent::Failed(to)),
         }
     }
 
     fn send_requests(self: &Arc<Self>, outgoing: OutgoingRequests) {
-        let (to, lane) = (outgoing.to, outgoing.lane);
+        let to = outgoing.to;
+        let lane = outgoing.lane;
         let (numbers, body) = outgoing.finish();
         if let Err(reason) = self.transport.send(to, lane, Channel::Entity, body) {
             tracing::debug!(store = to.0, %reason, "could not send requests to a replica");
@@ -278,6 +289,7 @@ impl LeaderlessService {
         ask: &ReplicaRequest,
     ) -> Option<CoordinatorEvent> {
         let Some(host) = self.host() else { return Some(CoordinatorEvent::Failed(self.me)) };
+
         match self.answer_cached(&host, &request.context, ask) {
             // The replica is being rebuilt. It may have stored a write, but does not count towards `ack` yet.
             CachedResult::Answered(ReplicaResponse::Rebuilding, _)
@@ -287,10 +299,12 @@ impl LeaderlessService {
             }
             CachedResult::Answered(answer, depends_on) => {
                 self.observe_version(&answer);
+
                 let durability = durability_of(&host, &request.context);
                 if host.store().acknowledged(durability) >= depends_on {
                     return Some(CoordinatorEvent::Answered(self.me, answer));
                 }
+
                 let reply = PendingReply {
                     sequence: depends_on,
                     durability,
@@ -298,7 +312,10 @@ impl LeaderlessService {
                     to: None,
                     answer,
                 };
-                self.durable_replies.put(reply).err().map(|_| CoordinatorEvent::Failed(self.me))
+                match self.durable_replies.put(reply) {
+                    Ok(()) => None,
+                    Err(_) => Some(CoordinatorEvent::Failed(self.me)),
+                }
             }
             CachedResult::Refused(refusal) => {
                 tracing::debug!(%refusal, "this node's replica refused");
@@ -314,11 +331,13 @@ impl LeaderlessService {
     /// Calls a replica from a separate task, retrying while it cannot answer yet. If `later` is set, waits
     /// before the first attempt.
     fn retry_later(self: &Arc<Self>, request: &Arc<Request>, to: StoreId, later: bool) {
-        let (service, request) = (Arc::clone(self), Arc::clone(request));
+        let service = Arc::clone(self);
+        let request = Arc::clone(request);
         tokio::spawn(async move {
             if later {
                 tokio::time::sleep(RETRY_AFTER).await;
             }
+
             let Some(ask) = request.ask.get().cloned() else { return };
             let answer = service.ask(&request.context, to, ask).await;
             service.handle_event(&request, answered(to, answer));

@@ -28,11 +28,12 @@ impl LeaderlessService {
     /// Returns the statistics as pairs of name and value.
     pub fn figures(&self) -> Vec<(&'static str, u64)> {
         let counts = &self.counts;
-        let coverage = self.opened().iter().filter(|(_, replica)| !replica.is_complete()).count();
-        let (kept, dropped) = {
+        let rebuilding = self.opened().iter().filter(|(_, replica)| !replica.is_complete()).count();
+        let (hint_bytes, dropped) = {
             let hints = self.hints.lock();
             (hints.all_bytes(), hints.dropped())
         };
+
         vec![
             ("writes_superseded", counts.superseded.load(Relaxed)),
             ("entries_repaired", counts.repaired.load(Relaxed)),
@@ -41,8 +42,8 @@ impl LeaderlessService {
             ("hints_kept", counts.hinted.load(Relaxed)),
             ("hints_delivered", counts.delivered.load(Relaxed)),
             ("hints_dropped", dropped),
-            ("hint_bytes", kept),
-            ("namespaces_rebuilding", coverage as u64),
+            ("hint_bytes", hint_bytes),
+            ("namespaces_rebuilding", rebuilding as u64),
         ]
     }
 }

@@ -25,18 +25,24 @@ impl LeaderlessService {
         handed_off: &mut HandedOff,
         next: usize,
     ) {
-        let all = open
+        let shards = open
             .iter()
             .flat_map(|(id, replica)| (0..replica.shards()).map(move |index| (*id, index, replica)));
-        let mut left: Vec<_> = all.filter(|(id, index, _)| !handed_off.contains(&(*id, *index))).collect();
-        let from = (next * SHARDS_AT_ONCE).checked_rem(left.len()).unwrap_or_default();
-        left.rotate_left(from);
-        let hand = |(id, index, replica)| -> Boxed<'_, _> {
+        let mut remaining: Vec<_> =
+            shards.filter(|(id, index, _)| !handed_off.contains(&(*id, *index))).collect();
+        let from = (next * SHARDS_AT_ONCE).checked_rem(remaining.len()).unwrap_or_default();
+        remaining.rotate_left(from);
+
+        let start_handoff = |(id, index, replica)| -> Boxed<'_, _> {
             Box::pin(async move { ((id, index), self.hand_off(replica, index).await) })
         };
-        let handoff = left.into_iter().take(SHARDS_AT_ONCE).map(hand).collect();
+        let handoff = remaining.into_iter().take(SHARDS_AT_ONCE).map(start_handoff).collect();
         let moved = join(handoff).await;
-        handed_off.extend(moved.into_iter().filter(|(_, all)| *all).map(|(shard, _)| shard));
+        for (shard, is_done) in moved {
+            if is_done {
+                handed_off.insert(shard);
+            }
+        }
     }
 
     /// Updates the number of slots that remain to be handed off under `placement`. Sets it to `None` while it
@@ -48,17 +54,20 @@ impl LeaderlessService {
         handed_off: &HandedOff,
     ) {
         let Some(host) = self.host() else { return };
-        let unopened = host
+        let has_unopened = host
             .namespaces_with_trees()
             .into_iter()
             .any(|id| is_served(&host, id) && !open.iter().any(|(other, _)| *other == id));
-        let set_aware = open.iter().all(|(_, replica)| replica.has_placement(placement));
+        let all_use_placement = open.iter().all(|(_, replica)| replica.has_placement(placement));
+
         let slots = |(id, replica): &(u16, Arc<LeaderlessReplica>)| {
             let shards = replica.shards();
             let left = (0..shards).filter(|index| !handed_off.contains(&(*id, *index))).count() as u64;
             left * u64::from(SLOTS / shards.max(1))
         };
-        let stock = Remaining { among: placement.stores().collect(), slots: open.iter().map(slots).sum() };
-        *self.remaining.lock() = (set_aware && !unopened).then_some(stock);
+
+        let remaining =
+            Remaining { among: placement.stores().collect(), slots: open.iter().map(slots).sum() };
+        *self.remaining.lock() = (all_use_placement && !has_unopened).then_some(remaining);
     }
 }

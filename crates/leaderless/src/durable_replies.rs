@@ -55,6 +55,7 @@ impl DurableReplies {
         if state.durable_replies.is_empty() || state.wanted {
             return;
         }
+
         state.wanted = true;
         drop(state);
         self.wanted.notify_one();
@@ -72,13 +73,14 @@ impl DurableReplies {
         while let Some((sequence, durability)) = self.next() {
             // If the log has failed, every reply that depends on a write that is not yet durable fails.
             let failed = store.commit_at(sequence, durability).wait().is_err();
-            let (done, left) =
+            let (done, lost) =
                 self.take(|reply| store.acknowledged(reply.durability) >= reply.sequence, failed);
+
             if !done.is_empty() {
                 tell(done, true);
             }
-            if !left.is_empty() {
-                tell(left, false);
+            if !lost.is_empty() {
+                tell(lost, false);
             }
         }
     }
@@ -95,8 +97,8 @@ impl DurableReplies {
                 && let Some(first) = state.durable_replies.first()
             {
                 let durability = first.durability;
-                let alike = state.durable_replies.iter().filter(|reply| reply.durability == durability);
-                return Some((alike.map(|reply| reply.sequence).max().unwrap_or_default(), durability));
+                let of_class = state.durable_replies.iter().filter(|reply| reply.durability == durability);
+                return Some((of_class.map(|reply| reply.sequence).max().unwrap_or_default(), durability));
             }
             self.wanted.wait(&mut state);
         }
@@ -110,13 +112,14 @@ impl DurableReplies {
         failed: bool,
     ) -> (Vec<PendingReply>, Vec<PendingReply>) {
         let mut state = self.state.lock();
-        let (done, left): (Vec<_>, Vec<_>) =
+        let (done, remaining): (Vec<_>, Vec<_>) =
             std::mem::take(&mut state.durable_replies).into_iter().partition(is_done);
         if failed {
-            return (done, left);
+            return (done, remaining);
         }
-        state.wanted |= !left.is_empty();
-        state.durable_replies = left;
+
+        state.wanted |= !remaining.is_empty();
+        state.durable_replies = remaining;
         (done, Vec::new())
     }
 }

@@ -36,17 +36,19 @@ impl LeaderlessService {
 
     /// Like [`LeaderlessService::check_lease`], but without the rate limit.
     fn check_lease_now(&self, host: &Arc<dyn Host>) {
-        let _one = self.changing_placement.lock();
+        let _changing = self.changing_placement.lock();
         let now_ms = host.hybrid_clock().now_ms(host.now_ms());
         let before_ms = self.checked_ms.swap(now_ms, AcqRel);
         let placement = self.placement();
         let others = self.others(&placement);
+
         for (namespace, replica) in self.opened() {
             let local = self.local(host, namespace);
-            let stood_still = before_ms > 0 && now_ms.saturating_sub(before_ms) > local.timeout_ms();
+            let was_paused = before_ms > 0 && now_ms.saturating_sub(before_ms) > local.timeout_ms();
+
             let mut leases = self.leases.lock();
             let Some(lease) = leases.get_mut(&namespace) else { continue };
-            if stood_still || lease.has_expired(local, &others) {
+            if was_paused || lease.has_expired(local, &others) {
                 if !replica.is_stale() {
                     let map = self.control.map();
                     let name = map.namespaces.get(&namespace).map_or("", |row| row.name.as_str());
@@ -56,11 +58,13 @@ impl LeaderlessService {
                         "this node was paused or isolated for the tombstone grace period: rebuilding its replica of {name}"
                     );
                 }
+
                 replica.mark_stale(&placement, &self.sources(&self.control.map()));
                 lease.restart(local, self.contact_ms.load(Acquire));
                 self.rebuild_needed.notify_one();
             }
         }
+
         if others.iter().any(|store| self.transport.is_up(*store)) {
             self.contact_ms.store(now_ms, Release);
         }
@@ -96,21 +100,25 @@ impl LeaderlessService {
         let context = RequestContext::internal(namespace, &self.placement());
         let others = self.others(&context.placement);
         let begun = self.local(host, namespace);
-        let seen = |store: &StoreId| {
+
+        let with_seen_ms = |store: &StoreId| {
             (*store, self.leases.lock().get(&namespace).map_or(0, |lease| lease.seen_ms(*store)))
         };
-        let up = others.iter().filter(|store| self.transport.is_up(**store));
-        let up: Vec<_> = up.map(seen).collect();
+        let reachable = others.iter().filter(|store| self.transport.is_up(**store));
+        let reachable: Vec<_> = reachable.map(with_seen_ms).collect();
+
         if !self.sync_compared(host).await {
             return;
         }
+
         let mut missed = vec![self.heartbeats.lock().suspected(namespace, &others, begun)];
-        let tell = |(store, seen_ms)| -> Boxed<'_, _> {
+        let send = |(store, seen_ms)| -> Boxed<'_, _> {
             let ask = ReplicaRequest::Heartbeat { now_ms: begun.now_ms, seen_ms };
             let context = &context;
             Box::pin(async move { (store, self.ask(context, store, ask).await) })
         };
-        let answers = join(up.into_iter().map(tell).collect()).await;
+        let answers = join(reachable.into_iter().map(send).collect()).await;
+
         // The process may have been paused while waiting. Check the lease before using the responses, which
         // may predate the pause.
         self.check_lease_now(host);
@@ -118,6 +126,7 @@ impl LeaderlessService {
             let Some(ReplicaResponse::HeartbeatAck { now_ms, is_unused, suspected }) = answer else {
                 continue;
             };
+
             if let Some(lease) = self.leases.lock().get_mut(&namespace) {
                 lease.renew(store, begun.uptime_ms, now_ms);
             }
@@ -128,17 +137,21 @@ impl LeaderlessService {
             }
             missed.push(suspected);
         }
+
         let local = self.local(host, namespace);
         if replica.is_stale() || local.uptime_ms - begun.uptime_ms > local.clock_margin_ms() {
             return;
         }
+
         let unresponsive = unresponsive(others.len() + 1, &missed);
         let Some(purge_upto_ms) =
             self.heartbeats.lock().purge_upto_ms(namespace, &others, &unresponsive, local)
         else {
             return;
         };
-        let (replica, floor) = (Arc::clone(replica), host.hybrid_clock().floor(purge_upto_ms));
+
+        let replica = Arc::clone(replica);
+        let floor = host.hybrid_clock().floor(purge_upto_ms);
         if let Err(error) = blocking(move || replica.set_tombstone_floor(floor).map_err(refused)).await {
             tracing::warn!("tombstones cannot be purged: {error}");
         }
@@ -150,9 +163,10 @@ impl LeaderlessService {
     async fn sync_compared(&self, host: &Arc<dyn Host>) -> bool {
         let store = host.store().clone();
         let synced = blocking(move || Ok(store.commit_at(store.visible(), Durability::Synced).wait()?)).await;
-        synced
-            .inspect_err(|error| tracing::warn!("could not sync the results of anti-entropy: {error}"))
-            .is_ok()
+        if let Err(error) = &synced {
+            tracing::warn!("could not sync the results of anti-entropy: {error}");
+        }
+        synced.is_ok()
     }
 
     /// Handles a heartbeat from another node. The sender has completed anti-entropy for all entries that this
@@ -168,9 +182,11 @@ impl LeaderlessService {
         if !is_served(host, namespace) {
             return Err(Error::NoNamespace(namespace.to_string()));
         }
+
         let local = self.local(host, namespace);
         let is_unused = is_unused(host, namespace) && !self.replicas.lock().contains_key(&namespace);
         let others = self.others(&self.placement());
+
         let mut heartbeats = self.heartbeats.lock();
         heartbeats.record(namespace, from, PeerHeartbeat { now_ms, seen_ms, after_ms: local.uptime_ms });
         let suspected = heartbeats.suspected(namespace, &others, local);
@@ -213,16 +229,20 @@ impl LeaderlessService {
     /// would then forget that it is stale.
     async fn store_liveness(self: &Arc<Self>) {
         let open = self.opened();
-        let Some(host) = self.host().filter(|_| open.iter().all(|(_, replica)| !replica.is_stale())) else {
+        let Some(host) = self.host() else { return };
+        if open.iter().any(|(_, replica)| replica.is_stale()) {
             return;
-        };
+        }
+
         let others = self.others(&self.placement());
         let mut alive_ms = Some(host.hybrid_clock().now_ms(host.now_ms()));
         for (namespace, _) in open {
             let local = self.local(&host, namespace);
-            let touched = self.leases.lock().get(&namespace).and_then(|lease| lease.alive_ms(local, &others));
-            alive_ms = alive_ms.min(touched);
+            let renewed_ms =
+                self.leases.lock().get(&namespace).and_then(|lease| lease.alive_ms(local, &others));
+            alive_ms = alive_ms.min(renewed_ms);
         }
+
         let Some(alive_ms) = alive_ms else { return };
         let service = Arc::clone(self);
         if let Err(error) = blocking(move || service.rebuild_state.set_alive(alive_ms)).await {

@@ -54,6 +54,7 @@ impl Hints {
                 *bytes.entry(to).or_default() += size(key.len(), found.value.len());
             }
         }
+
         Ok(Hints { store: store.clone(), tree, bytes_max_per_node, bytes, dropped: 0 })
     }
 
@@ -63,17 +64,20 @@ impl Hints {
         let mut value = BytesMut::new();
         put_entry(&hint.entry, &mut value);
         let size = size(key.len(), value.len());
+
         let bytes = self.bytes.entry(hint.to).or_default();
         if *bytes + size > self.bytes_max_per_node || key.len() > KEY_BYTES_MAX {
             self.dropped += 1;
             return Ok(None);
         }
+
         let before = self.tree.get(&key, &View::newest())?;
         if let Some(before) = &before
             && before.version >= hint.entry.version
         {
             return Ok(Some(before.sequence));
         }
+
         let mut batch = Batch::new();
         let mut replaced = 0;
         if let Some(before) = before {
@@ -82,6 +86,7 @@ impl Hints {
         }
         batch.put(&self.tree, &key, hint.entry.version, &value, Attributes::default());
         let commit = self.store.write(&batch, Durability::Written)?;
+
         *bytes = bytes.saturating_sub(replaced) + size;
         Ok(Some(commit.sequence()))
     }
@@ -93,6 +98,7 @@ impl Hints {
         let after = after.map(key_of);
         let low = after.as_deref().map_or(Bound::Included(&first[..]), Bound::Excluded);
         let high = end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
+
         let mut hints = Vec::new();
         for found in self.tree.range((low, high), &View::newest(), Direction::Forward)?.take(count_max) {
             let (tree_key, mut found) = found?;
@@ -113,10 +119,12 @@ impl Hints {
         if found.version != hint.entry.version {
             return Ok(());
         }
+
         let mut batch = Batch::new();
         batch.retract(&self.tree, &key, found.version);
         // If this removal is lost, the hint is delivered again, which is harmless.
         drop(self.store.write(&batch, Durability::Written)?);
+
         let bytes = self.bytes.entry(hint.to).or_default();
         *bytes = bytes.saturating_sub(size(key.len(), found.value.len()));
         Ok(())
@@ -128,7 +136,9 @@ impl Hints {
         for store in gone {
             loop {
                 let hints = self.next(store, None, REMOVED_AT_ONCE)?;
-                hints.iter().try_for_each(|hint| self.delivered(hint))?;
+                for hint in &hints {
+                    self.delivered(hint)?;
+                }
                 if hints.len() < REMOVED_AT_ONCE {
                     break;
                 }
@@ -144,8 +154,10 @@ impl Hints {
             let mut last = None;
             loop {
                 let hints = self.next(store, last.as_ref(), REMOVED_AT_ONCE)?;
-                let wrong = hints.iter().filter(|hint| hint.entry.version > version);
-                wrong.into_iter().try_for_each(|hint| self.delivered(hint))?;
+                for hint in hints.iter().filter(|hint| hint.entry.version > version) {
+                    self.delivered(hint)?;
+                }
+
                 last = hints.last().cloned();
                 if hints.len() < REMOVED_AT_ONCE {
                     break;
@@ -185,7 +197,9 @@ fn key_of(hint: &Hint) -> Vec<u8> {
 
 fn read_key(key: &Bytes) -> Option<(StoreId, u16, Bytes)> {
     let mut key = key.clone();
-    Some((StoreId(key.try_get_u64().ok()?), key.try_get_u16().ok()?, key))
+    let to = StoreId(key.try_get_u64().ok()?);
+    let namespace = key.try_get_u16().ok()?;
+    Some((to, namespace, key))
 }
 
 #[cfg(test)]

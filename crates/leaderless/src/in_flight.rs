@@ -90,14 +90,28 @@ impl InFlight {
         until: Instant,
     ) -> Arc<Request> {
         let number = self.begun.fetch_add(1, Relaxed) + 1;
-        let (asked, outcome, waits, timed_out) = (Vec::new(), None, None, false);
-        let state =
-            Mutex::new(State { coordinator, asked, postponed: Vec::new(), outcome, waits, timed_out });
-        let (ask, encoded) = (OnceLock::new(), OnceLock::new());
-        let request = Arc::new(Request { number, wanted, context, until, ask, encoded, state });
+        let state = Mutex::new(State {
+            coordinator,
+            asked: Vec::new(),
+            postponed: Vec::new(),
+            outcome: None,
+            waits: None,
+            timed_out: false,
+        });
+        let request = Arc::new(Request {
+            number,
+            wanted,
+            context,
+            until,
+            ask: OnceLock::new(),
+            encoded: OnceLock::new(),
+            state,
+        });
+
         if let Some(part) = self.part(number) {
             part.lock().insert(number, Arc::clone(&request));
         }
+
         // Wake the timeout task if it is idle. The partition lock orders this with that task's check in
         // `some`: either its idle flag is visible here, or its check finds the new request.
         if self.is_timer_idle.load(Relaxed) && self.is_timer_idle.swap(false, Relaxed) {
@@ -123,13 +137,13 @@ impl InFlight {
     }
 
     /// Feeds an event to a request's coordinator and returns the actions that the caller must execute.
-    pub(super) fn step(&self, request: &Request, input: CoordinatorEvent) -> Vec<CoordinatorAction> {
+    pub(super) fn step(&self, request: &Request, event: CoordinatorEvent) -> Vec<CoordinatorAction> {
         let mut state = request.state.lock();
         let mut answered = Vec::new();
-        match &input {
+        match &event {
             CoordinatorEvent::Answered(from, _) | CoordinatorEvent::Failed(from) => {
-                if let Some(at) = state.asked.iter().position(|asked| asked == from) {
-                    answered.push(state.asked.swap_remove(at));
+                if let Some(index) = state.asked.iter().position(|asked| asked == from) {
+                    answered.push(state.asked.swap_remove(index));
                 }
             }
             CoordinatorEvent::Deadline => {
@@ -137,21 +151,24 @@ impl InFlight {
                 answered = std::mem::take(&mut state.asked);
             }
         }
-        let mut steps = state.coordinator.step(input);
+
+        let mut actions = state.coordinator.step(event);
         if state.coordinator.is_answered() {
             // The client has its reply, so stop waiting for disconnected replicas. Reporting them as failed
             // stores their hints without delay.
             for store in std::mem::take(&mut state.postponed) {
-                steps.extend(state.coordinator.step(CoordinatorEvent::Failed(store)));
+                actions.extend(state.coordinator.step(CoordinatorEvent::Failed(store)));
             }
         }
+
         let is_over = state.coordinator.is_over();
         drop(state);
+
         self.release(&answered);
         if is_over {
             self.end(request);
         }
-        steps
+        actions
     }
 
     /// Notes that `store` has no connection and must be asked again. Returns `false` if the client already
@@ -161,6 +178,7 @@ impl InFlight {
         if state.coordinator.is_answered() {
             return false;
         }
+
         if let Some(index) = state.asked.iter().position(|asked| *asked == store) {
             state.asked.swap_remove(index);
             state.postponed.push(store);
@@ -172,12 +190,12 @@ impl InFlight {
 
     /// Removes and returns, for all requests, the replicas that had no connection and must be asked again.
     pub(super) fn take_postponed(&self) -> Vec<(Arc<Request>, StoreId)> {
-        let mut all = Vec::new();
+        let mut postponed = Vec::new();
         for request in self.late(None) {
             let stores = std::mem::take(&mut request.state.lock().postponed);
-            all.extend(stores.into_iter().map(|store| (Arc::clone(&request), store)));
+            postponed.extend(stores.into_iter().map(|store| (Arc::clone(&request), store)));
         }
-        all
+        postponed
     }
 
     /// Removes a finished request from the table.
@@ -201,6 +219,7 @@ impl InFlight {
             if state.coordinator.is_over() {
                 return Ok(None);
             }
+
             let mut asked = self.asked.lock();
             let count = asked.entry(to).or_default();
             if *count >= REQUESTS_PER_NODE_MAX {
@@ -209,17 +228,27 @@ impl InFlight {
             *count += 1;
             state.asked.push(to);
         }
+
         let mut builders = self.builders.lock();
-        let at = builders.iter().position(|outgoing| outgoing.to == to && outgoing.lane == lane);
-        let at = at.unwrap_or_else(|| {
-            builders.push(OutgoingRequests { to, lane, numbers: Vec::new(), builder: BatchBuilder::asks() });
-            builders.len() - 1
-        });
-        let Some(outgoing) = builders.get_mut(at) else { return Ok(None) };
+        let existing = builders.iter().position(|outgoing| outgoing.to == to && outgoing.lane == lane);
+        let index = match existing {
+            Some(index) => index,
+            None => {
+                builders.push(OutgoingRequests {
+                    to,
+                    lane,
+                    numbers: Vec::new(),
+                    builder: BatchBuilder::asks(),
+                });
+                builders.len() - 1
+            }
+        };
+        let Some(outgoing) = builders.get_mut(index) else { return Ok(None) };
+
         outgoing.numbers.push(request.number);
         outgoing.builder.put(request.number, ask);
-        let is_large = outgoing.builder.bytes() >= MESSAGE_BYTES;
-        Ok(is_large.then(|| builders.swap_remove(at)))
+        let is_full = outgoing.builder.bytes() >= MESSAGE_BYTES;
+        Ok(if is_full { Some(builders.swap_remove(index)) } else { None })
     }
 
     /// Removes and returns all batches that are waiting to be sent.
@@ -238,11 +267,12 @@ impl InFlight {
 
     /// Returns the requests that are waiting for a response from `store`.
     pub(super) fn waiting_for_peer(&self, store: StoreId) -> Vec<Arc<Request>> {
-        let mut all = self.late(None);
-        all.retain(|request| request.state.lock().asked.contains(&store));
-        all
+        let mut requests = self.late(None);
+        requests.retain(|request| request.state.lock().asked.contains(&store));
+        requests
     }
 
+    /// Counts one outstanding request less for each node in `answered`.
     fn release(&self, answered: &[StoreId]) {
         if answered.is_empty() {
             return;

@@ -48,7 +48,8 @@ impl LivenessLease {
     /// which the heartbeat was sent.
     pub(super) fn renew(&mut self, peer: StoreId, asked_ms: u64, now_ms: u64) {
         let peer = self.peers.entry(peer).or_default();
-        (peer.asked_ms, peer.now_ms) = (Some(asked_ms), now_ms);
+        peer.asked_ms = Some(asked_ms);
+        peer.now_ms = now_ms;
     }
 
     /// Returns the time up to which anti-entropy has compared all of the peer's data, in Unix milliseconds of
@@ -86,6 +87,7 @@ impl LivenessLease {
         if needed == 0 {
             return signed(local.uptime_ms);
         }
+
         let asked = |store| self.peers.get(store).and_then(|peer| peer.asked_ms);
         let mut asked: Vec<i64> = others.iter().filter_map(asked).map(signed).collect();
         asked.sort_unstable_by(|one, other| other.cmp(one));
@@ -95,9 +97,9 @@ impl LivenessLease {
     /// Whether the lease has expired: others may have purged tombstones that this node has not
     /// seen.
     pub(super) fn has_expired(&self, local: LocalTime, others: &[StoreId]) -> bool {
-        let out_ms = signed(local.uptime_ms).saturating_sub(self.renewed_ms(local, others));
+        let since_renewal_ms = signed(local.uptime_ms).saturating_sub(self.renewed_ms(local, others));
         let is_blind = is_mutated(Mutation::IsolatedMerges) || is_mutated(Mutation::StaleMerges);
-        out_ms > signed(local.lease_ms()) && !is_blind
+        since_renewal_ms > signed(local.lease_ms()) && !is_blind
     }
 
     /// Restarts the lease when the replica becomes stale, that is, may have missed deletions and must be
@@ -105,7 +107,8 @@ impl LivenessLease {
     /// has not finished by then starts over. `contact_ms` is when the node last reached any peer, in Unix
     /// milliseconds of its own clock.
     pub(super) fn restart(&mut self, local: LocalTime, contact_ms: u64) {
-        (self.base_ms, self.isolated_ms) = (signed(local.uptime_ms), contact_ms);
+        self.base_ms = signed(local.uptime_ms);
+        self.isolated_ms = contact_ms;
     }
 
     /// Returns the time from which this node was isolated until its lease expired, in Unix milliseconds of
@@ -119,13 +122,14 @@ impl LivenessLease {
     pub(super) fn alive_ms(&self, local: LocalTime, others: &[StoreId]) -> Option<u64> {
         let renewed_ms = u64::try_from(self.renewed_ms(local, others)).ok()?;
         let ago_ms = local.uptime_ms.saturating_sub(renewed_ms);
-        let theirs = others.iter().filter_map(|store| {
+
+        let peer_times_ms = others.iter().filter_map(|store| {
             let peer = self.peers.get(store)?;
             let asked_ms = peer.asked_ms?;
             Some(peer.now_ms.saturating_add(local.uptime_ms.saturating_sub(asked_ms)))
         });
-        let now_ms = match theirs.max() {
-            Some(theirs_ms) => local.now_ms.min(theirs_ms),
+        let now_ms = match peer_times_ms.max() {
+            Some(latest_ms) => local.now_ms.min(latest_ms),
             None if peers_needed(others.len() + 1) == 0 => local.now_ms,
             None => return None,
         };

@@ -23,23 +23,27 @@ impl LeaderlessService {
         ack: u8,
         from: u8,
     ) -> Result<Vec<Entry>> {
-        let (placement, key) = (self.placement(), Bytes::copy_from_slice(key));
+        let placement = self.placement();
+        let key = Bytes::copy_from_slice(key);
         let context = RequestContext::for_client(namespace, &placement, None);
         let ask = |store| -> Boxed<'_, _> {
             Box::pin(self.ask(&context, store, ReplicaRequest::Siblings { key: key.clone(), ack, from }))
         };
         let asked = placement.preference_list(slot(&key)).into_iter().take(from.into()).map(ask).collect();
-        let (mut answered, mut all) = (0, Vec::new());
+
+        let mut answered = 0;
+        let mut versions = Vec::new();
         for answer in join(asked).await {
             if let Some(ReplicaResponse::Fetched(entries)) = answer {
                 answered += 1;
-                all.extend(entries.into_iter().map(|(_, entry)| entry));
+                versions.extend(entries.into_iter().map(|(_, entry)| entry));
             }
         }
+
         if answered < ack {
             return Err(Error::TooFew { at_most: answered.into(), wanted: ack.into() });
         }
-        Ok(Siblings::of(all).concurrent)
+        Ok(Siblings::of(versions).concurrent)
     }
 
     /// Returns the base version for the next write of a key, which is used to detect concurrent writes.
@@ -54,7 +58,9 @@ impl LeaderlessService {
         if !self.host().is_some_and(|host| keeps_siblings(&host, namespace)) {
             return Ok(None);
         }
-        let (key, operation) = (Bytes::copy_from_slice(key), Operation::Read { from });
+
+        let key = Bytes::copy_from_slice(key);
+        let operation = Operation::Read { from };
         match self.coordinate(ClientRequest { namespace, key, operation, ack, durability: None }).await? {
             Outcome::Read(Some(entry)) => Ok(Some(entry.version)),
             _ => Ok(Some(0)),
@@ -80,16 +86,18 @@ impl LeaderlessService {
     /// has the nodes search their keys.
     pub async fn key_of_cursor(self: &Arc<Self>, namespace: u16, cursor: u64) -> Result<Bytes, ErrorReply> {
         let context = RequestContext::internal(namespace, &self.placement());
-        let mut suspected = 0;
+        let mut unanswered = 0;
         for search in [false, true] {
             let mut asked = JoinSet::new();
             for store in context.placement.stores() {
-                let (service, context) = (Arc::clone(self), context.clone());
+                let service = Arc::clone(self);
+                let context = context.clone();
                 asked.spawn(async move {
                     service.ask(&context, store, ReplicaRequest::KeyOfCursor { cursor, search }).await
                 });
             }
-            suspected = 0;
+
+            unanswered = 0;
             while let Some(answer) = asked.join_next().await {
                 match answer {
                     Ok(Some(ReplicaResponse::Key(Some(key)))) if is_cursor_of(cursor, namespace, &key) => {
@@ -97,15 +105,17 @@ impl LeaderlessService {
                         return Ok(key);
                     }
                     Ok(Some(_)) => {}
-                    _ => suspected += 1,
+                    _ => unanswered += 1,
                 }
             }
         }
-        if suspected == 0 {
+
+        if unanswered == 0 {
             return Err(ErrorReply::new("ERR invalid cursor"));
         }
+
         // A node that did not respond may know the cursor.
-        let all = context.placement.node_count() as u32;
-        Err(Error::TooFew { at_most: all - suspected, wanted: all }.error_reply())
+        let nodes = context.placement.node_count() as u32;
+        Err(Error::TooFew { at_most: nodes - unanswered, wanted: nodes }.error_reply())
     }
 }

@@ -70,7 +70,8 @@ impl MergedRange {
         key_range: KeyRange,
     ) -> MergedRange {
         let context = RequestContext::for_client(key_range.namespace, &service.placement(), None);
-        let (host, service) = (Arc::clone(host), Arc::clone(service));
+        let host = Arc::clone(host);
+        let service = Arc::clone(service);
         let mut merged = MergedRange { host, service, key_range, copies, context, cursors: Vec::new() };
         merged.rejoin_nodes();
         merged
@@ -122,6 +123,7 @@ impl MergedRange {
         self.context = RequestContext::for_client(self.key_range.namespace, &self.service.placement(), None);
         let placement = Arc::clone(&self.context.placement);
         self.cursors.retain(|cursor| placement.stores().any(|store| store == cursor.store));
+
         let KeyRange { from, is_first, end, .. } = &self.key_range;
         for store in placement.stores() {
             if self.cursors.iter().any(|cursor| cursor.store == store) {
@@ -137,16 +139,21 @@ impl MergedRange {
     async fn read_ahead(&mut self) -> Result<()> {
         let were_silent = self.unresponsive(&[]);
         self.fetch_missing().await;
-        let others = self.service.placement().fingerprint() != self.context.placement.fingerprint();
-        if self.unresponsive(&[]) > self.unresponsive_max() && (were_silent > 0 || others) {
+
+        let has_placement_changed =
+            self.service.placement().fingerprint() != self.context.placement.fingerprint();
+        if self.unresponsive(&[]) > self.unresponsive_max() && (were_silent > 0 || has_placement_changed) {
             // Nodes that did not answer before may do so by now.
             self.rejoin_nodes();
             self.fetch_missing().await;
         }
+
         if self.unresponsive(&[]) <= self.unresponsive_max() {
             return Ok(());
         }
-        let ((ack, from), unresponsive) = (self.copies, self.unresponsive(&[]));
+
+        let (ack, from) = self.copies;
+        let unresponsive = self.unresponsive(&[]);
         Err(Error::TooFew {
             at_most: usize::from(from).saturating_sub(unresponsive) as u32,
             wanted: ack.into(),
@@ -157,20 +164,27 @@ impl MergedRange {
     async fn fetch_missing(&mut self) {
         let mut asked = JoinSet::new();
         for cursor in self.cursors.iter().filter(|cursor| cursor.needs_more()) {
-            let (service, context, store) = (Arc::clone(&self.service), self.context.clone(), cursor.store);
-            let (from, is_first, end) = (cursor.from.clone(), cursor.is_first, self.key_range.end.clone());
+            let from = cursor.from.clone();
+            let is_first = cursor.is_first;
+            let end = self.key_range.end.clone();
             let ask = match self.key_range.keys {
                 Some(most) => ReplicaRequest::Keys { from, is_first, end, most: most.min(KEYS_MAX) },
                 None => ReplicaRequest::Range { from, is_first, end },
             };
+
+            let service = Arc::clone(&self.service);
+            let context = self.context.clone();
+            let store = cursor.store;
             asked.spawn(async move { (store, service.ask(&context, store, ask).await) });
         }
+
         let stragglers_until = Instant::now() + STRAGGLERS_WAIT;
         while !asked.is_empty() {
             let pending = self.cursors.iter().filter(|cursor| cursor.needs_more()).map(|cursor| cursor.store);
             let is_enough = self.unresponsive(&pending.collect::<Vec<_>>()) <= self.unresponsive_max();
             let next = asked.join_next();
             let next = if is_enough { timeout_at(stragglers_until, next).await } else { Ok(next.await) };
+
             match next {
                 Ok(Some(Ok((store, Some(ReplicaResponse::Fetched(entries)))))) => {
                     self.take_in(store, entries);
@@ -179,13 +193,17 @@ impl MergedRange {
                 Err(_) => break,
             }
         }
+
         self.cursors.retain(|cursor| !cursor.needs_more());
     }
 
     fn take_in(&mut self, store: StoreId, entries: Vec<(Bytes, Entry)>) {
         let Some(cursor) = self.cursors.iter_mut().find(|cursor| cursor.store == store) else { return };
         match entries.last() {
-            Some((last, _)) => (cursor.from, cursor.is_first) = (last.clone(), false),
+            Some((last, _)) => {
+                cursor.from = last.clone();
+                cursor.is_first = false;
+            }
             None => cursor.is_done = true,
         }
         cursor.ahead = entries.into();
@@ -198,6 +216,7 @@ impl MergedRange {
         while !self.cursors.iter().any(Cursor::needs_more) {
             let fronts = self.cursors.iter().filter_map(|cursor| cursor.ahead.front());
             let Some(key) = fronts.map(|(key, _)| key).min().cloned() else { break };
+
             let mut newest: Option<Entry> = None;
             for cursor in &mut self.cursors {
                 let Some((_, entry)) = cursor.ahead.pop_front_if(|(other, _)| *other == key) else {
@@ -208,7 +227,9 @@ impl MergedRange {
                     newest = Some(entry);
                 }
             }
-            (self.key_range.from, self.key_range.is_first) = (key.clone(), false);
+
+            self.key_range.from = key.clone();
+            self.key_range.is_first = false;
             let living = newest.filter(|entry| expired_since(entry.expires_at, now).is_none());
             merged.push((key, living.and_then(|entry| entry.value)));
         }

@@ -29,6 +29,7 @@ impl Placement {
             nodes.into_iter().map(|(store, name, zone)| ((store, hash(name)), (name, zone))).unzip();
         nodes.sort_unstable();
         let roster = Roster::of(&named);
+
         let add = |sum, (store, name): &(StoreId, u64)| {
             xxh3_64_with_seed(&[store.0.to_le_bytes(), name.to_le_bytes()].concat(), sum)
         };

@@ -27,16 +27,19 @@ impl LeaderlessService {
         replica: &LeaderlessReplica,
         is_opened: bool,
     ) -> Result<()> {
-        let _one = self.changing_placement.lock();
-        let (map, placement) = (self.control.map(), self.placement());
+        let _changing = self.changing_placement.lock();
+        let map = self.control.map();
+        let placement = self.placement();
         self.record_first_map(&map)?;
         if !is_opened && replica.has_placement(&placement) {
             return Ok(());
         }
+
         let local = self.local(host, replica.namespace());
         let moment = LeaseTime { now_ms: local.now_ms, lease_ms: local.lease_ms() };
         self.rebuild_state.note_departure(replica.namespace(), &placement, self.me)?;
         self.rebuild_state.set_placement(replica, &placement, &self.sources(&map), moment, is_opened)?;
+
         if is_opened {
             self.open_lease(host, replica);
         }
@@ -50,12 +53,13 @@ impl LeaderlessService {
     pub(super) fn sources(&self, map: &Map) -> Sources {
         let others = map.addresses().into_iter().map(|(store, _)| store);
         let name = |store: &StoreId| map.nodes.get(store).map(|row| &row.info.name);
-        let mine = name(&self.me);
+        let local_name = name(&self.me);
+
         // Another node that came back with an empty disk rebuilds itself, so it does not count as removed.
         let left = map.nodes.values().filter(|row| row.state == NodeState::Left).map(|row| &row.info.name);
         Sources {
             others: others.filter(|store| *store != self.me).collect(),
-            removed: left.filter(|name| Some(*name) == mine || map.named(name).is_none()).count(),
+            removed: left.filter(|name| Some(*name) == local_name || map.named(name).is_none()).count(),
         }
     }
 
@@ -82,6 +86,7 @@ impl LeaderlessService {
             }
             Ok(())
         });
+
         if let Err(error) = opened.await {
             tracing::warn!("a replica of an available namespace cannot be opened yet: {error}");
         }
@@ -92,11 +97,11 @@ impl LeaderlessService {
         for (_, replica) in self.opened().into_iter().filter(|(_, replica)| !replica.has_placement(placement))
         {
             let service = Arc::clone(self);
-            let begun = blocking(move || match service.host() {
+            let updated = blocking(move || match service.host() {
                 Some(host) => service.set_placement(&host, &replica, false),
                 None => Ok(()),
             });
-            if let Err(error) = begun.await {
+            if let Err(error) = updated.await {
                 tracing::debug!("could not apply the new placement to a replica yet: {error}");
             }
         }
@@ -113,6 +118,7 @@ impl LeaderlessService {
     /// Rebuilds a replica from the nodes that are reachable.
     pub(super) async fn rebuild(self: &Arc<Self>, replica: &Arc<LeaderlessReplica>) {
         self.announce(replica).await;
+
         let map = self.control.map();
         for peer in replica.not_streamed() {
             if map.state(peer) == NodeState::Left {
@@ -121,19 +127,21 @@ impl LeaderlessService {
                 self.stream_from(replica, peer).await;
             }
         }
+
         if replica.is_complete() {
-            let (service, replica) = (Arc::clone(self), Arc::clone(replica));
-            let noted = blocking(move || {
-                let _one = service.changing_placement.lock();
+            let service = Arc::clone(self);
+            let replica = Arc::clone(replica);
+            let recorded = blocking(move || {
+                let _changing = service.changing_placement.lock();
                 let placement = service.placement();
-                let holds = replica.is_complete() && replica.has_placement(&placement);
-                if holds {
+                let is_still_complete = replica.is_complete() && replica.has_placement(&placement);
+                if is_still_complete {
                     service.rebuild_state.set_complete(replica.namespace(), placement.roster())
                 } else {
                     Ok(())
                 }
             });
-            if let Err(error) = noted.await {
+            if let Err(error) = recorded.await {
                 tracing::warn!("could not record that a replica is complete: {error}");
             }
         }
@@ -143,20 +151,19 @@ impl LeaderlessService {
     /// `ack` as soon as they know.
     async fn announce(self: &Arc<Self>, replica: &Arc<LeaderlessReplica>) {
         let context = RequestContext::internal(replica.namespace(), &self.placement());
-        let reached = |store: &StoreId| self.transport.is_up(*store);
+        let is_reachable = |store: &StoreId| self.transport.is_up(*store);
         let ask = |store| -> Boxed<'_, _> {
             let context = &context;
             Box::pin(async move { (store, self.ask(context, store, ReplicaRequest::Status).await) })
         };
-        let asked = replica.unaware().into_iter().filter(reached).map(ask).collect();
+        let asked = replica.unaware().into_iter().filter(is_reachable).map(ask).collect();
+
         for (store, answer) in join(asked).await {
             if let Some(answer) = answer
                 && replica.has_placement(&context.placement)
             {
-                replica.set_aware(
-                    store,
-                    matches!(answer, ReplicaResponse::Status(status) if status.is_complete),
-                );
+                let is_complete = matches!(answer, ReplicaResponse::Status(status) if status.is_complete);
+                replica.set_aware(store, is_complete);
             }
         }
     }
@@ -164,29 +171,34 @@ impl LeaderlessService {
     async fn stream_from(self: &Arc<Self>, replica: &Arc<LeaderlessReplica>, peer: StoreId) {
         reach!("available/entries-fetched");
         let context = RequestContext::internal(replica.namespace(), &self.placement());
-        let (mut collect, mut ask) = Stream::begin(peer);
+        let (mut stream, mut ask) = Stream::begin(peer);
         while let Some(answer) = self.ask(&context, peer, ask).await {
             let Some(host) = self.host() else { return };
-            let (service, replica, placement) =
-                (Arc::clone(self), Arc::clone(replica), Arc::clone(&context.placement));
+            let service = Arc::clone(self);
+            let replica = Arc::clone(replica);
+            let placement = Arc::clone(&context.placement);
             let stepped = blocking(move || {
                 let isolated_from = service.isolated_from(&host, replica.namespace());
-                let next = collect
+                let next = stream
                     .step(answer, &replica, &placement, (ceiling(&host), isolated_from))
                     .map_err(refused)?;
                 if let StreamStep::Done(streamed) = &next {
                     // The received entries must be durable before the rebuild from this peer is recorded as
                     // finished.
                     host.store().commit_at(host.store().visible(), Durability::Synced).wait()?;
-                    let _one = service.changing_placement.lock();
+                    let _changing = service.changing_placement.lock();
                     if replica.has_placement(&placement) {
                         streamed.note(&replica);
                     }
                 }
-                Ok((collect, next))
+                Ok((stream, next))
             });
+
             match stepped.await {
-                Ok((going_on, StreamStep::Send(next))) => (collect, ask) = (going_on, next),
+                Ok((continued, StreamStep::Send(next))) => {
+                    stream = continued;
+                    ask = next;
+                }
                 Ok(_) => return,
                 Err(error) => {
                     tracing::debug!(store = peer.0, %error, "could not stream entries from a node yet");
@@ -201,19 +213,23 @@ impl LeaderlessService {
     pub(super) async fn hand_off(self: &Arc<Self>, replica: &Arc<LeaderlessReplica>, index: u16) -> bool {
         reach!("remove/entries-handed-off");
         let context = RequestContext::internal(replica.namespace(), &self.placement());
-        let (mut handoff, mut answer) = (Handoff::begin(index), None);
+        let mut handoff = Handoff::begin(index);
+        let mut answer = None;
+
         loop {
-            let (replica, placement) = (Arc::clone(replica), Arc::clone(&context.placement));
+            let replica = Arc::clone(replica);
+            let placement = Arc::clone(&context.placement);
             let stepped = blocking(move || {
                 let next = handoff.step(answer.as_ref(), &replica, &placement).map_err(refused)?;
                 Ok((handoff, next))
             });
+
             match stepped.await {
-                Ok((going_on, HandoffStep::Send(to, ask))) => {
-                    handoff = going_on;
+                Ok((continued, HandoffStep::Send(to, ask))) => {
+                    handoff = continued;
                     answer = self.ask(&context, to, ask).await;
                 }
-                Ok((_, HandoffStep::Done(all))) => return all,
+                Ok((_, HandoffStep::Done(is_all_handed_off))) => return is_all_handed_off,
                 Err(error) => {
                     tracing::debug!(%error, "could not hand off misplaced entries; will retry in the next round");
                     return false;

@@ -89,7 +89,9 @@ impl RebuildState {
             // liveness lease starts now.
             self.set_alive(moment.now_ms)?;
         }
-        let (namespace, roster) = (replica.namespace(), placement.roster());
+
+        let namespace = replica.namespace();
+        let roster = placement.roster();
         let mut start_state = self.start_state(namespace, roster, moment)?;
         if !is_opened {
             // Only the set of nodes has changed. The liveness lease was checked when the replica was opened,
@@ -97,6 +99,7 @@ impl RebuildState {
             let is_incomplete = !replica.is_complete() || self.is_incomplete(namespace, roster)?;
             start_state = StartState { is_incomplete, is_stale: false };
         }
+
         let before = self.complete_placement(namespace)?.unwrap_or_default();
         replica.set_placement(placement, start_state, sources, before);
         if replica.is_complete() { self.set_complete(namespace, roster) } else { Ok(()) }

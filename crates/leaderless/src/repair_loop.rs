@@ -49,32 +49,38 @@ struct RepairRound {
 impl LeaderlessService {
     /// Runs the repair loop until the node shuts down.
     pub async fn run_repair(self: Arc<Self>) {
-        let (mut round, mut pause) = (RepairRound::default(), REPAIR_EVERY);
+        let mut round = RepairRound::default();
+        let mut pause = REPAIR_EVERY;
         loop {
             tokio::select! {
                 () = self.rebuild_needed.notified() => {}
                 () = self.placement_differs(round.nodes) => {}
                 () = tokio::time::sleep(pause) => {}
             }
+
             if self.nodes() == 0 {
                 continue;
             }
             if let Some(host) = self.host() {
                 self.check_lease(&host);
             }
+
             // Neither a rebuild nor a removal is throttled, because the cluster lacks copies until they end.
-            let (placement, begun) = (self.placement(), Instant::now());
+            let placement = self.placement();
+            let begun = Instant::now();
             self.move_entries(&placement, &mut round).await;
-            let now = Instant::now();
+
+            let repair_begun = Instant::now();
             if placement.has(self.me) {
                 self.repair_once(&placement, &mut round).await;
             }
-            let least = if self.has_nothing_to_repair() { POLL_EVERY } else { REPAIR_EVERY };
-            pause = least.max(since(now) * PAUSE_FACTOR);
+
+            let pause_min = if self.has_nothing_to_repair() { POLL_EVERY } else { REPAIR_EVERY };
+            pause = pause_min.max(since(repair_begun) * PAUSE_FACTOR);
             let is_complete =
                 round.is_checked && self.opened().iter().all(|(_, replica)| replica.is_complete());
             if placement.has(self.me) && !is_complete {
-                pause = since(begun).clamp(least, REBUILD_PAUSE_MAX);
+                pause = since(begun).clamp(pause_min, REBUILD_PAUSE_MAX);
             }
         }
     }
@@ -106,11 +112,13 @@ impl LeaderlessService {
             *round = RepairRound { nodes: placement.fingerprint(), ..RepairRound::default() };
             *self.remaining.lock() = None;
         }
+
         self.update_replicas(placement).await;
         if !placement.has(self.me) {
             self.decommission(placement, round).await;
             return;
         }
+
         round.is_checked = round.is_checked || self.check_closed_replicas(placement).await;
         for (_, replica) in self.opened().iter().filter(|(_, replica)| !replica.is_complete()) {
             self.rebuild(replica).await;
@@ -120,27 +128,33 @@ impl LeaderlessService {
     /// Delivers hints to the next peer, and compares a shard with it.
     async fn repair_once(self: &Arc<Self>, placement: &Arc<Placement>, round: &mut RepairRound) {
         let open = self.opened();
-        let is_there = |store: &StoreId| *store != self.me && self.transport.is_up(*store);
-        let others: Vec<_> = placement.stores().filter(is_there).collect();
+        let is_reachable_peer = |store: &StoreId| *store != self.me && self.transport.is_up(*store);
+        let others: Vec<_> = placement.stores().filter(is_reachable_peer).collect();
         let Some(peer) = others.get(round.next % others.len().max(1)).copied() else { return };
         round.next += 1;
+
         self.deliver_hints(peer).await;
+
         // Rotate through the peers, and through the shards for each peer.
-        let all =
+        let shards =
             open.iter().flat_map(|(_, replica)| (0..replica.shards()).map(move |index| (replica, index)));
-        let all: Vec<(&Arc<LeaderlessReplica>, u16)> = all.collect();
-        let next = (round.next / others.len().max(1)).checked_rem(all.len()).unwrap_or_default();
-        let Some((replica, index)) = all.get(next).copied() else { return };
+        let shards: Vec<(&Arc<LeaderlessReplica>, u16)> = shards.collect();
+        let next = (round.next / others.len().max(1)).checked_rem(shards.len()).unwrap_or_default();
+        let Some((replica, index)) = shards.get(next).copied() else { return };
+
         let id = (replica.namespace(), index);
         if !round.handed_off.contains(&id) && self.hand_off(replica, index).await {
             round.handed_off.insert(id);
         }
+
         let now = Instant::now();
-        let mut next = all.iter().cycle().skip(next).take(all.len());
-        let due = next.find(|(replica, index)| {
-            let (id, changes) = ((replica.namespace(), *index), replica.changes(*index));
+        let mut in_turn = shards.iter().cycle().skip(next).take(shards.len());
+        let due = in_turn.find(|(replica, index)| {
+            let id = (replica.namespace(), *index);
+            let changes = replica.changes(*index);
             !replica.is_stale() && round.schedule.is_due(id, peer, changes, now)
         });
+
         if let Some((replica, index)) = due.copied() {
             round.schedule.begin_comparison((replica.namespace(), index), peer, now);
             let context = RequestContext::internal(replica.namespace(), placement);
@@ -161,7 +175,8 @@ impl LeaderlessService {
 
     /// Drops the hints for nodes that have left, which can never be delivered.
     async fn drop_hints(self: &Arc<Self>) {
-        let (hints, map) = (Arc::clone(&self.hints), self.control.map());
+        let hints = Arc::clone(&self.hints);
+        let map = self.control.map();
         let comes_back = move |store| map.state(store) != NodeState::Left;
         if let Err(error) = blocking(move || hints.lock().retain(comes_back)).await {
             tracing::warn!(
@@ -175,23 +190,30 @@ impl LeaderlessService {
         if self.hints.try_lock().is_some_and(|hints| hints.bytes(to) == 0) {
             return;
         }
+
         let placement = self.placement();
         let hints = Arc::clone(&self.hints);
-        let Ok(next) = blocking(move || hints.lock().next(to, None, HINTS_AT_ONCE)).await else { return };
-        for hint in next {
+        let Ok(to_deliver) = blocking(move || hints.lock().next(to, None, HINTS_AT_ONCE)).await else {
+            return;
+        };
+
+        for hint in to_deliver {
             let ask = ReplicaRequest::Write {
                 key: hint.key.clone(),
                 entry: hint.entry.clone(),
                 reason: WriteReason::Repair,
             };
             let context = RequestContext::internal(hint.namespace, &placement);
+
             // Drop hints older than the grace period: a tombstone that superseded the entry may have been
             // purged by now.
-            let is_over = hint.entry.version <= self.purged_upto(hint.namespace);
-            if !is_over && !matches!(self.ask(&context, to, ask).await, Some(ReplicaResponse::Stored { .. }))
+            let is_expired = hint.entry.version <= self.purged_upto(hint.namespace);
+            if !is_expired
+                && !matches!(self.ask(&context, to, ask).await, Some(ReplicaResponse::Stored { .. }))
             {
                 return;
             }
+
             counts::add(&self.counts.delivered, 1);
             let hints = Arc::clone(&self.hints);
             if blocking(move || hints.lock().delivered(&hint)).await.is_err() {
@@ -211,13 +233,18 @@ impl LeaderlessService {
         let (mut repair, mut ask) = begun;
         while let Some(answer) = self.ask(context, peer, ask).await {
             let Some(host) = self.host() else { return false };
-            let (replica, placement) = (Arc::clone(replica), Arc::clone(&context.placement));
+            let replica = Arc::clone(replica);
+            let placement = Arc::clone(&context.placement);
             let stepped = blocking(move || {
                 let next = repair.step(answer, &replica, &placement, ceiling(&host));
                 Ok((repair, next.map_err(refused)?))
             });
+
             match stepped.await {
-                Ok((going_on, RepairStep::Send(next))) => (repair, ask) = (going_on, next),
+                Ok((continued, RepairStep::Send(next))) => {
+                    repair = continued;
+                    ask = next;
+                }
                 Ok((_, RepairStep::Done { slots, moved, refused })) => {
                     counts::add(&self.counts.moved, moved);
                     if refused > 0 {

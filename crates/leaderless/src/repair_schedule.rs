@@ -31,8 +31,10 @@ impl RepairSchedule {
     pub(super) fn is_due(&mut self, index: Shard, with: StoreId, changes: u64, now: Instant) -> bool {
         let (before, since) = self.changes.entry(index).or_insert((0, now));
         if *before != changes {
-            (*before, *since) = (changes, now);
+            *before = changes;
+            *since = now;
         }
+
         let is_quiescent = changes == 0 || now.saturating_duration_since(*since) >= QUIESCENT_AFTER;
         is_quiescent
             || self

@@ -121,10 +121,13 @@ impl LeaderlessReplica {
         let digests = trees.iter().map(|_| Mutex::default()).collect();
         // Restore the version up to which tombstones may have been purged, because those purged before a
         // restart stay purged.
-        let forgotten = trees.iter().map(Tree::tombstone_floor).max().unwrap_or(0);
-        let (tombstone_floor, coverage) = (AtomicU64::new(forgotten), Coverage::default());
-        let (among, keeps_siblings) = (RwLock::new(None), AtomicBool::new(false));
+        let purged_upto = trees.iter().map(Tree::tombstone_floor).max().unwrap_or(0);
+        let tombstone_floor = AtomicU64::new(purged_upto);
+        let coverage = Coverage::default();
+        let among = RwLock::new(None);
+        let keeps_siblings = AtomicBool::new(false);
         let stripes = (0..siblings::STRIPES).map(|_| Mutex::default()).collect();
+
         LeaderlessReplica {
             me,
             namespace,
@@ -189,8 +192,8 @@ impl LeaderlessReplica {
         // The write lock waits for running requests to finish.
         let among = self.among.write();
         let is_current = *among == Some(placement.fingerprint());
-        self.coverage
-            .mark_stale(sources, if is_current { placement.roster().clone() } else { Roster::default() });
+        let roster = if is_current { placement.roster().clone() } else { Roster::default() };
+        self.coverage.mark_stale(sources, roster);
     }
 
     /// Returns whether the replica may have entries that were deleted while it was isolated.
@@ -225,6 +228,7 @@ impl LeaderlessReplica {
         self.coverage.is_complete()
     }
 
+    /// Locks the replica's set of nodes against changes, provided that it is `placement`.
     fn among(&self, placement: &Placement) -> Result<RwLockReadGuard<'_, Option<u64>>, Refusal> {
         let among = self.among.read();
         let fits = *among == Some(placement.fingerprint()) || is_mutated(Mutation::PlacementsMix);
@@ -234,12 +238,10 @@ impl LeaderlessReplica {
     /// Returns a reason to refuse the request that does not depend on the stored data, if there is one.
     fn refusal(&self, ask: &ReplicaRequest, placement: &Placement, ceiling: u64) -> Option<Refusal> {
         let counts = |key: &Bytes, ack, from| {
-            self.coverage.is_counted(
-                CountedRequest { slot: slot(key), ack, from, is_read: true },
-                placement,
-                self.me,
-            )
+            let request = CountedRequest { slot: slot(key), ack, from, is_read: true };
+            self.coverage.is_counted(request, placement, self.me)
         };
+
         match ask {
             ReplicaRequest::Write { entry, .. } if entry.version > ceiling => {
                 Some(Refusal::Ahead { version: entry.version })
@@ -276,6 +278,7 @@ impl LeaderlessReplica {
     ) -> ReplicaResponse {
         self.highest_written.fetch_max(entry.version, Release);
         let WriteReason::Client { ack } = reason else { return answer };
+
         // Cap the number of copies at the number of nodes, because the quorum `ack` refers to the replicas
         // that exist.
         let from = entry.from.min(u8::try_from(placement.node_count()).unwrap_or(u8::MAX));
@@ -303,6 +306,7 @@ impl LeaderlessReplica {
         if let Some(refusal) = self.refusal(ask, placement, ceiling) {
             return Err(refusal);
         }
+
         match ask {
             ReplicaRequest::Write { key, entry, reason } => {
                 let (answer, sequence) = if self.keeps_siblings() {
@@ -316,16 +320,10 @@ impl LeaderlessReplica {
             ReplicaRequest::Siblings { key, .. } => self.conflicts(key),
             ReplicaRequest::Status => {
                 let floor = self.tombstone_floor.load(Acquire);
-                let (is_stale, is_complete) = (self.is_stale(), self.is_complete());
-                Ok((
-                    ReplicaResponse::Status(ReplicaStatus {
-                        floor,
-                        is_stale,
-                        is_complete,
-                        ..ReplicaStatus::default()
-                    }),
-                    0,
-                ))
+                let is_stale = self.is_stale();
+                let is_complete = self.is_complete();
+                let status = ReplicaStatus { floor, is_stale, is_complete, ..ReplicaStatus::default() };
+                Ok((ReplicaResponse::Status(status), 0))
             }
             ReplicaRequest::Digests { index } => {
                 Ok((ReplicaResponse::Digests(self.digests(*index, from, placement)?), 0))
@@ -368,6 +366,7 @@ impl LeaderlessReplica {
         if self.keeps_siblings() {
             return None;
         }
+
         let _among = match self.among(placement) {
             Ok(among) => among,
             Err(refusal) => return Some(Err(refusal)),
@@ -375,6 +374,7 @@ impl LeaderlessReplica {
         if let Some(refusal) = self.refusal(ask, placement, ceiling) {
             return Some(Err(refusal));
         }
+
         match ask {
             ReplicaRequest::Write { key, entry, reason } => {
                 let (_, tree) = self.tree_of(key).ok()?;
@@ -382,8 +382,9 @@ impl LeaderlessReplica {
                     Cached::Ready(found) => found,
                     Cached::WouldRead => return None,
                 };
-                let kept = self.keep(key, entry, *reason, placement, found, Batch::new());
-                Some(kept.map(|(answer, sequence)| {
+
+                let stored = self.keep(key, entry, *reason, placement, found, Batch::new());
+                Some(stored.map(|(answer, sequence)| {
                     (self.complete_write(key, entry, *reason, placement, answer), sequence)
                 }))
             }
@@ -429,43 +430,49 @@ impl LeaderlessReplica {
     ) -> Result<(ReplicaResponse, Sequence), Refusal> {
         let (index, tree) = self.tree_of(key)?;
         let found = self.without_wrong_version(key, tree, found, &mut batch);
-        let keeps = self.is_owner(key, entry, placement);
+
+        let is_owner = self.is_owner(key, entry, placement);
         let wider = found.filter(|found| found.tag & SHADOW == 0 && found.tag > entry.from);
         let answer = |newer| ReplicaResponse::Stored { newer, wider: wider.map_or(0, |found| found.tag) };
         match found {
             Some(found) if found.version > entry.version => {
                 return Ok((answer(found.version), self.write_siblings(&batch)?.max(found.sequence)));
             }
-            Some(found) if found.version == entry.version && (!keeps || found.tag & SHADOW == 0) => {
+            Some(found) if found.version == entry.version && (!is_owner || found.tag & SHADOW == 0) => {
                 return Ok((answer(0), self.write_siblings(&batch)?.max(found.sequence)));
             }
-            None if !keeps => return Ok((answer(0), 0)),
+            None if !is_owner => return Ok((answer(0), 0)),
             // The tombstone is already old enough to be purged here, so do not store it.
             None if entry.value.is_none() && entry.version <= self.tombstone_floor.load(Acquire) => {
                 return Ok((answer(0), self.write_siblings(&batch)?));
             }
-            Some(found) if !keeps && is_mutated(Mutation::OldCopiesStay) => {
+            Some(found) if !is_owner && is_mutated(Mutation::OldCopiesStay) => {
                 return Ok((answer(0), found.sequence));
             }
             _ => {}
         }
-        let tag = if keeps { entry.from } else { entry.from | SHADOW };
-        let attributes = Attributes { expires_at: entry.expires_at.filter(|_| keeps), tag };
-        with_user_key(key, |key| match entry.value.as_deref().filter(|_| keeps) {
-            Some(value) => batch.put(tree, key, entry.version, value, attributes),
-            None => batch.delete(tree, key, entry.version, attributes),
+
+        let tag = if is_owner { entry.from } else { entry.from | SHADOW };
+        let expires_at = if is_owner { entry.expires_at } else { None };
+        let attributes = Attributes { expires_at, tag };
+        with_user_key(key, |key| match entry.value.as_deref() {
+            Some(value) if is_owner => batch.put(tree, key, entry.version, value, attributes),
+            _ => batch.delete(tree, key, entry.version, attributes),
         });
+
         // If the replica still has an older entry, no purged tombstone can have deleted the key since. The
         // new entry is then safe to store even if it is older than purged tombstones.
         let is_newer = found.is_some();
         if (reason == WriteReason::Move && !is_mutated(Mutation::MovedAreRefused)) || is_newer {
             batch.take_over();
         }
+
         let commit = match self.store.write(&batch, SUBMIT_DURABILITY) {
             // Tombstones this old have been purged. The entry may have been deleted, and must not come back.
             Err(kvorum_engine::Error::BelowFloor { .. }) => return Ok((answer(entry.version + 1), 0)),
             written => written?,
         };
+
         self.changed(index);
         Ok((answer(0), if is_mutated(Mutation::AcknowledgesEarly) { 0 } else { commit.sequence() }))
     }
@@ -496,19 +503,22 @@ impl LeaderlessReplica {
     /// marker with the entry's version and no value.
     pub(crate) fn remove_copy(&self, key: &[u8], entry: &Entry) -> Result<(), Refusal> {
         let (index, tree) = self.tree_of(key)?;
-        let _one = self.stripe(key);
+        let _stripe = self.stripe(key);
+
         let attributes = Attributes { expires_at: None, tag: entry.from | SHADOW };
         let mut batch = Batch::new();
         // Write the marker of the removed copy even if tombstones of its version may have been purged
         // already.
         batch.take_over();
         with_user_key(key, |key| batch.delete(tree, key, entry.version, attributes));
+
         if self.keeps_siblings() && self.get(key)?.is_none_or(|found| found.version <= entry.version) {
             let row_key = sibling_key(key);
             if let Some(row) = tree.get(&row_key, &View::newest())? {
                 batch.delete(tree, &row_key, row.version + 1, Attributes::default());
             }
         }
+
         // Do not wait for this write to be durable: if it is lost, the copy is found and removed again.
         drop(self.store.write(&batch, Durability::Written)?);
         self.changed(index);

@@ -68,19 +68,19 @@ impl LeaderlessService {
 
     fn receive_requests(self: &Arc<Self>, from: StoreId, lane: Lane, asks: BatchParts) {
         let Some(host) = self.host() else { return };
-        let (placement, mut builder) = (self.placement(), BatchBuilder::answers());
+        let placement = self.placement();
+        let mut builder = BatchBuilder::answers();
+
         for (number, bytes) in asks {
             if let Reply::Now(answer) = self.reply(&host, &placement, from, lane, number, bytes) {
                 builder.put(number, &answer);
             }
             if builder.bytes() >= MESSAGE_BYTES {
-                self.send_responses(
-                    from,
-                    lane,
-                    std::mem::replace(&mut builder, BatchBuilder::answers()).finish(),
-                );
+                let full_batch = std::mem::replace(&mut builder, BatchBuilder::answers());
+                self.send_responses(from, lane, full_batch.finish());
             }
         }
+
         if !builder.is_empty() {
             self.send_responses(from, lane, builder.finish());
         }
@@ -101,20 +101,17 @@ impl LeaderlessService {
         if head != context.head() {
             return Reply::Now(encode_response(&ReplicaResponse::PlacementMismatch));
         }
+
         match self.answer_cached(host, &context, &ask) {
             CachedResult::Answered(answer, depends_on) => {
                 let durability = durability_of(host, &context);
                 if host.store().acknowledged(durability) >= depends_on {
                     return Reply::Now(encode_response(&answer));
                 }
-                let to = Some((from, lane));
-                match self.durable_replies.put(PendingReply {
-                    sequence: depends_on,
-                    durability,
-                    number,
-                    to,
-                    answer,
-                }) {
+
+                let reply =
+                    PendingReply { sequence: depends_on, durability, number, to: Some((from, lane)), answer };
+                match self.durable_replies.put(reply) {
                     Ok(()) => Reply::Later,
                     Err(_) => Reply::Now(REFUSED),
                 }
@@ -133,6 +130,7 @@ impl LeaderlessService {
                         .answer_locally(from, &context, ask)
                         .await
                         .map(|answer| encode_response(&answer));
+
                     let mut builder = BatchBuilder::answers();
                     builder.put(number, &answer.unwrap_or(REFUSED));
                     service.slow_requests.leave();
@@ -151,6 +149,7 @@ impl LeaderlessService {
         if sent != Err(NotSent::Full) || !self.slow_requests.enter() {
             return;
         }
+
         let service = Arc::clone(self);
         tokio::spawn(async move {
             // Retry only until the coordinator's request has timed out.
@@ -167,23 +166,24 @@ impl LeaderlessService {
 
     /// Commits the writes that pending replies depend on and sends those replies, until the node shuts down.
     pub fn run_durable_replies(self: &Arc<Self>, store: &Store) {
-        self.durable_replies.run(store, &mut |replies, well| self.send_durable(replies, well));
+        self.durable_replies.run(store, &mut |replies, is_durable| self.send_durable(replies, is_durable));
     }
 
-    fn send_durable(self: &Arc<Self>, replies: Vec<PendingReply>, well: bool) {
+    fn send_durable(self: &Arc<Self>, replies: Vec<PendingReply>, is_durable: bool) {
         let mut builders: Vec<(StoreId, Lane, BatchBuilder)> = Vec::new();
         for PendingReply { number, to, answer, .. } in replies {
             let Some((to, lane)) = to else {
                 if let Some(request) = self.in_flight.get(number) {
-                    self.handle_event(&request, answered(self.me, well.then_some(answer)));
+                    self.handle_event(&request, answered(self.me, is_durable.then_some(answer)));
                 }
                 continue;
             };
-            let bytes = if well { encode_response(&answer) } else { REFUSED };
-            let is_room = |(other, on, builder): &(StoreId, Lane, BatchBuilder)| {
-                (*other, *on) == (to, lane) && builder.bytes() < MESSAGE_BYTES
+
+            let bytes = if is_durable { encode_response(&answer) } else { REFUSED };
+            let has_room = |(batch_to, batch_lane, builder): &(StoreId, Lane, BatchBuilder)| {
+                (*batch_to, *batch_lane) == (to, lane) && builder.bytes() < MESSAGE_BYTES
             };
-            match builders.iter_mut().find(|builder| is_room(builder)) {
+            match builders.iter_mut().find(|builder| has_room(builder)) {
                 Some((_, _, builder)) => builder.put(number, &bytes),
                 None => {
                     let mut builder = BatchBuilder::answers();
@@ -192,9 +192,11 @@ impl LeaderlessService {
                 }
             }
         }
+
         for (to, lane, builder) in builders {
             self.send_responses(to, lane, builder.finish());
         }
+
         // Flush the work that the replies triggered in requests coordinated by this node.
         self.flush();
     }

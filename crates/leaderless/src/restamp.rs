@@ -21,10 +21,12 @@ impl LeaderlessService {
         loop {
             tokio::time::sleep(POLL_EVERY).await;
             let Some(host) = self.host() else { continue };
+
             // A version from the future may have been stored after the last correction had passed its key.
             for (_, replica) in self.opened() {
                 host.hybrid_clock().observe(replica.take_highest_written());
             }
+
             if !self.has_wrong_stamps(&host) {
                 continue;
             }
@@ -56,6 +58,7 @@ impl LeaderlessService {
             ahead_ms,
             "this node's clock was ahead: the versions that it issued in available namespaces are moved back"
         );
+
         let replicas = self.opened();
         let restamp = || -> Result<u64> {
             let mut highest = 0;
@@ -64,16 +67,25 @@ impl LeaderlessService {
             }
             Ok(highest)
         };
+
         // Correct most entries before the clock is set back, while new writes still get versions above all
         // those that the wrong clock issued.
         let highest = restamp()?;
-        replicas.iter().for_each(|(_, replica)| replica.set_wrong_above(shift.above));
+        for (_, replica) in &replicas {
+            replica.set_wrong_above(shift.above);
+        }
         host.hybrid_clock().go_back(highest, now_ms);
+
         // The second pass covers all writes so far. If they were observed later, the corrections would never end.
-        replicas.iter().for_each(|(_, replica)| _ = replica.take_highest_written());
-        let done = restamp().and_then(|_| self.hints.lock().remove_above(shift.above));
-        replicas.iter().for_each(|(_, replica)| replica.set_wrong_above(u64::MAX));
-        done?;
+        for (_, replica) in &replicas {
+            replica.take_highest_written();
+        }
+        let second_pass = restamp().and_then(|_| self.hints.lock().remove_above(shift.above));
+        for (_, replica) in &replicas {
+            replica.set_wrong_above(u64::MAX);
+        }
+
+        second_pass?;
         host.lower_stamp_bound()
     }
 }

@@ -58,8 +58,8 @@ impl Roster {
     }
 
     pub(crate) fn member(&self, name: u64) -> Option<Member> {
-        let at = self.members.binary_search_by_key(&name, |member| member.name).ok()?;
-        self.members.get(at).copied()
+        let index = self.members.binary_search_by_key(&name, |member| member.name).ok()?;
+        self.members.get(index).copied()
     }
 
     /// Returns the names of all nodes in the preference order of `slot`.
@@ -69,9 +69,12 @@ impl Roster {
         if self.has_zones {
             order.sort_unstable_by_key(|(_, weight, member)| (member.zone, *weight));
             for zone in order.chunk_by_mut(|one, other| one.2.shares_zone(other.2)) {
-                (0..).zip(zone).for_each(|(round, entry)| entry.0 = round);
+                for (round, entry) in zone.iter_mut().enumerate() {
+                    entry.0 = round;
+                }
             }
         }
+
         order.sort_unstable();
         order.into_iter().map(|(_, _, member)| member.name)
     }
@@ -81,8 +84,8 @@ impl Roster {
         let rank = if self.has_zones {
             self.preference_list(slot).position(|other| other == name)?
         } else {
-            let own = weight(self.member(name)?.name, slot);
-            self.members.iter().filter(|other| weight(other.name, slot) > own).count()
+            let node_weight = weight(self.member(name)?.name, slot);
+            self.members.iter().filter(|other| weight(other.name, slot) > node_weight).count()
         };
         u8::try_from(rank).ok()
     }
@@ -94,9 +97,9 @@ impl Roster {
         let Some(now) = now else { return true };
         let pairs = || before.members.iter().zip(&now);
         (self.has_zones || before.has_zones)
-            && pairs().enumerate().any(|(at, (was, is))| {
+            && pairs().enumerate().any(|(index, (was, is))| {
                 pairs()
-                    .take(at)
+                    .take(index)
                     .any(|(other_was, other_is)| was.shares_zone(*other_was) != is.shares_zone(*other_is))
             })
     }
@@ -116,7 +119,7 @@ impl Roster {
         let has_zones = !bytes.len().is_multiple_of(2) && bytes.try_get_u8() == Ok(WITH_ZONES);
         let mut members = Vec::new();
         while let Ok(name) = bytes.try_get_u64_le() {
-            let zone = has_zones.then(|| bytes.try_get_u64_le().ok()).flatten().filter(|zone| *zone != 0);
+            let zone = if has_zones { bytes.try_get_u64_le().ok().filter(|zone| *zone != 0) } else { None };
             members.push(Member { name, zone });
         }
         Roster::sorted(members)

@@ -144,6 +144,7 @@ impl LeaderlessService {
     pub fn placement(&self) -> Arc<Placement> {
         let map = self.control.map();
         let mut known = self.placement.lock();
+
         // Never go back to an older map: another thread may already have installed a newer one.
         if known.0 < map.version {
             let placement = Placement::in_zones(
@@ -154,6 +155,7 @@ impl LeaderlessService {
             }
             *known = (map.version, Arc::new(placement));
         }
+
         Arc::clone(&known.1)
     }
 
@@ -206,6 +208,7 @@ impl LeaderlessService {
             } else {
                 self.call(context, to, &ask, until).await.map_err(Error::Storage)
             };
+
             let is_too_early = match &answer {
                 Ok(ReplicaResponse::PlacementMismatch) => {
                     self.placement().fingerprint() == context.placement.fingerprint()
@@ -218,12 +221,15 @@ impl LeaderlessService {
             }
             tokio::time::sleep(RETRY_AFTER).await;
         };
-        let answer = answer
-            .inspect_err(|error| tracing::debug!(store = to.0, %error, "a replica did not answer"))
-            .ok()
-            .filter(|answer| {
-                !matches!(answer, ReplicaResponse::PlacementMismatch | ReplicaResponse::Rebuilding)
-            })?;
+
+        let answer = match answer {
+            Ok(ReplicaResponse::PlacementMismatch | ReplicaResponse::Rebuilding) => return None,
+            Ok(answer) => answer,
+            Err(error) => {
+                tracing::debug!(store = to.0, %error, "a replica did not answer");
+                return None;
+            }
+        };
         self.observe_version(&answer);
         Some(answer)
     }
@@ -251,22 +257,24 @@ impl LeaderlessService {
         until: Instant,
     ) -> Result<ReplicaResponse, String> {
         let _counted = self.count_call(to).ok_or("too many outstanding calls to that node")?;
+
         let lane = Lane::Data(match ask {
             ReplicaRequest::Write { key, .. }
             | ReplicaRequest::Read { key, .. }
             | ReplicaRequest::Siblings { key, .. } => slot(key) as u8,
             _ => 0,
         });
+
         let body = encode_request(&context.head(), ask);
-        let mut left = until.saturating_duration_since(Instant::now());
+        let mut time_left = until.saturating_duration_since(Instant::now());
         if matches!(
             ask,
             ReplicaRequest::StrongDigest { at: Some(_), .. } | ReplicaRequest::DigestsWith { .. }
         ) {
-            left += SHARD_READ_TIME_MAX;
+            time_left += SHARD_READ_TIME_MAX;
         }
 
-        let answer = self.transport.call(to, lane, Channel::Entity, body, left).await;
+        let answer = self.transport.call(to, lane, Channel::Entity, body, time_left).await;
         let answer = decode_response(answer.map_err(|error| error.to_string())?);
         answer.ok_or_else(|| "malformed response".into())
     }
@@ -277,6 +285,7 @@ impl LeaderlessService {
         if *count >= CALLS_PER_NODE_MAX {
             return None;
         }
+
         *count += 1;
         Some(CallSlot { service: self, to })
     }
@@ -291,6 +300,7 @@ impl LeaderlessService {
         if head != context.head() {
             return Ok(encode_response(&ReplicaResponse::PlacementMismatch));
         }
+
         let answered = self.answer_locally(from, &context, ask).await;
         answered.map(|answer| encode_response(&answer)).map_err(|error| error.to_string())
     }
@@ -306,17 +316,21 @@ impl LeaderlessService {
         let RequestContext { namespace, placement, .. } = context;
         let namespace = *namespace;
         let host = self.host().ok_or_else(|| Error::Unknown("the node is shutting down".into()))?;
+
         if let ReplicaRequest::StrongDigest { index, at, expired_ms } = ask {
             let shard = ShardId { namespace, index };
             let (checkpoint, digest) = blocking(move || host.strong_digest(shard, at, expired_ms)).await?;
             return Ok(ReplicaResponse::StrongDigest { checkpoint, digest });
         }
+
         if let ReplicaRequest::Heartbeat { now_ms, seen_ms } = ask {
             return self.handle_heartbeat(&host, from, namespace, now_ms, seen_ms);
         }
+
         if let Some(cached_cursor) = self.cached_cursor(namespace, &ask) {
             return Ok(cached_cursor);
         }
+
         if ask == ReplicaRequest::Status
             && is_unused(&host, namespace)
             && !self.replicas.lock().contains_key(&namespace)
@@ -326,21 +340,26 @@ impl LeaderlessService {
                 ..ReplicaStatus::default()
             }));
         }
+
         let (answer, depends_on) = match self.answer_cached(&host, context, &ask) {
             CachedResult::Answered(answer, depends_on) => (answer, depends_on),
             CachedResult::Refused(Refusal::Rebuilding) => return Ok(ReplicaResponse::Rebuilding),
             CachedResult::Refused(refusal @ Refusal::Ahead { .. }) => return Ok(self.ahead(from, &refusal)),
             CachedResult::Refused(refusal) => return Err(refused(refusal)),
             CachedResult::Slow => {
-                let (service, host, placement) = (Arc::clone(self), Arc::clone(&host), Arc::clone(placement));
+                let service = Arc::clone(self);
+                let host = Arc::clone(&host);
+                let placement = Arc::clone(placement);
                 blocking(move || service.answer_blocking(&host, from, namespace, &ask, &placement)).await?
             }
         };
+
         let durability = durability_of(&host, context);
         let commit = Commit::new(host.store(), depends_on, durability);
         if commit.is_done() {
             return Ok(answer);
         }
+
         if from == self.me {
             commit.durable().await?;
         } else {
@@ -358,9 +377,11 @@ impl LeaderlessService {
         ask: &ReplicaRequest,
     ) -> CachedResult {
         let known = self.replicas.lock().get(&context.namespace).cloned();
-        let Some(replica) = known.filter(|_| is_served(host, context.namespace)) else {
+        let Some(replica) = known else { return CachedResult::Slow };
+        if !is_served(host, context.namespace) {
             return CachedResult::Slow;
-        };
+        }
+
         self.check_lease(host);
         replica.set_keeps_siblings(keeps_siblings(host, context.namespace));
         match replica.handle_cached(ask, &context.placement, ceiling(host)) {
@@ -387,7 +408,9 @@ impl LeaderlessService {
     ) -> Result<(ReplicaResponse, Sequence)> {
         let replica = self.replica(host, namespace)?;
         replica.set_keeps_siblings(keeps_siblings(host, namespace));
-        let (mut waited, mut has_retried) = (Duration::ZERO, false);
+
+        let mut waited = Duration::ZERO;
+        let mut has_retried = false;
         loop {
             match replica.handle(from, ask, placement, ceiling(host)) {
                 Err(Refusal::Storage(Error::Busy { retry_after })) if waited < CAPACITY_WAIT_MAX => {
@@ -421,21 +444,24 @@ impl LeaderlessService {
     /// may have missed deletions and must not be read. Blocks if its trees have to be created.
     pub fn is_complete(&self, host: &Arc<dyn Host>, namespace: u16) -> Result<Option<bool>> {
         let replica = self.replica(host, namespace)?;
-        Ok(Some(replica.is_complete()).filter(|_| !replica.is_stale()))
+        let is_complete = replica.is_complete();
+        Ok(if replica.is_stale() { None } else { Some(is_complete) })
     }
 
     /// Returns the local replica of a namespace, opening it if necessary. Blocks if its trees have to be
     /// created.
     pub(super) fn replica(&self, host: &Arc<dyn Host>, namespace: u16) -> Result<Arc<LeaderlessReplica>> {
-        let kept = host.namespace(namespace).filter(NamespaceState::is_served);
-        let id = kept.ok_or_else(|| Error::NoNamespace(namespace.to_string()))?.id;
+        let state = host.namespace(namespace).filter(NamespaceState::is_served);
+        let id = state.ok_or_else(|| Error::NoNamespace(namespace.to_string()))?.id;
         if let Some(replica) = self.replicas.lock().get(&namespace) {
             return Ok(Arc::clone(replica));
         }
-        let made = LeaderlessReplica::new(self.me, id, host.store().clone(), Arc::clone(host).trees(id)?);
-        self.set_placement(host, &made, true)?;
+
+        let opened = LeaderlessReplica::new(self.me, id, host.store().clone(), Arc::clone(host).trees(id)?);
+        self.set_placement(host, &opened, true)?;
+
         let mut replicas = self.replicas.lock();
-        Ok(Arc::clone(replicas.entry(namespace).or_insert_with(|| Arc::new(made))))
+        Ok(Arc::clone(replicas.entry(namespace).or_insert_with(|| Arc::new(opened))))
     }
 }
 
@@ -470,17 +496,17 @@ pub(super) fn durability_of(host: &Arc<dyn Host>, context: &RequestContext) -> D
 
 /// Returns whether `namespace` is an existing available namespace.
 pub(super) fn is_served(host: &Arc<dyn Host>, namespace: u16) -> bool {
-    host.namespace(namespace).is_some_and(|kept| kept.is_served())
+    host.namespace(namespace).is_some_and(|state| state.is_served())
 }
 
 /// Returns whether a namespace keeps values that lost against a concurrent write (siblings).
 pub(super) fn keeps_siblings(host: &Arc<dyn Host>, namespace: u16) -> bool {
-    host.namespace(namespace).is_some_and(|kept| kept.keeps_siblings)
+    host.namespace(namespace).is_some_and(|state| state.keeps_siblings)
 }
 
 /// Returns whether a namespace has never been written to on this node.
 pub(super) fn is_unused(host: &Arc<dyn Host>, namespace: u16) -> bool {
-    host.namespace(namespace).is_some_and(|kept| !kept.has_trees)
+    host.namespace(namespace).is_some_and(|state| !state.has_trees)
 }
 
 fn observe(host: &Arc<dyn Host>, ask: &ReplicaRequest) {

@@ -40,8 +40,11 @@ impl Siblings {
     pub(super) fn decode(mut from: Bytes) -> Siblings {
         let read = |from: &mut Bytes| Some((from.try_get_u64_le().ok()?, from.try_get_u64_le().ok()?));
         let Some((winner, base)) = read(&mut from) else { return Siblings::default() };
+
         let mut concurrent = Vec::new();
-        while let Some(sibling) = (!from.is_empty()).then(|| entry(&mut from)).flatten() {
+        while !from.is_empty()
+            && let Some(sibling) = entry(&mut from)
+        {
             concurrent.push(sibling);
         }
         Siblings { winner, base, concurrent }
@@ -51,7 +54,9 @@ impl Siblings {
         let mut to = BytesMut::new();
         to.put_u64_le(self.winner);
         to.put_u64_le(self.base);
-        self.concurrent.iter().for_each(|sibling| put_entry(sibling, &mut to));
+        for sibling in &self.concurrent {
+            put_entry(sibling, &mut to);
+        }
         to
     }
 
@@ -87,13 +92,18 @@ impl Siblings {
         // base).
         all.sort_by_key(|entry| std::cmp::Reverse((entry.version, entry.base.is_some())));
         all.dedup_by_key(|entry| entry.version);
+
         let Some(first) = all.first() else { return Siblings::default() };
-        let (winner, base, value) = (first.version, first.base.unwrap_or(SAW_ALL), first.value.clone());
+        let winner = first.version;
+        let base = first.base.unwrap_or(SAW_ALL);
+        let value = first.value.clone();
+
         let mut bytes = 0;
         let mut fits = |entry: &Entry| {
             bytes += entry.value.as_ref().map_or(0, Bytes::len);
             bytes <= SIBLINGS_BYTES_MAX
         };
+
         // Concurrently written values (siblings) are stored on the winning entry's replicas, whatever
         // replication factor they were written with.
         let from = first.from;

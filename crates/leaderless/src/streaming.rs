@@ -52,8 +52,8 @@ impl Stream {
     /// Starts rebuilding the local replica from `peer`, and returns the first request to send to it.
     pub(super) fn begin(peer: StoreId) -> (Stream, ReplicaRequest) {
         let mode = RepairMode { accepts_old_entries: true, ..RepairMode::default() };
-        let collect = Stream { peer, index: 0, repair: None, mode, is_complete: false, refused: 0 };
-        (collect, ReplicaRequest::Status)
+        let stream = Stream { peer, index: 0, repair: None, mode, is_complete: false, refused: 0 };
+        (stream, ReplicaRequest::Status)
     }
 
     /// Processes the response to the last request. A stale replica's entries above version `isolated_from`
@@ -74,10 +74,11 @@ impl Stream {
                     // so neither has better data and nothing is copied.
                     return Ok(self.done());
                 }
+
                 // An entry that the peer lacks counts as deleted only if the peer's replica is complete.
-                let judges = status.is_complete || is_mutated(Mutation::TrustsIncompleteReplica);
-                self.mode.fetch_only = replica.is_stale() && !judges;
-                if replica.is_stale() && judges {
+                let trusts_peer = status.is_complete || is_mutated(Mutation::TrustsIncompleteReplica);
+                self.mode.fetch_only = replica.is_stale() && !trusts_peer;
+                if replica.is_stale() && trusts_peer {
                     self.mode.deleted_upto = status.floor.min(isolated_from);
                     self.mode.pushes_old_entries = true;
                 }
@@ -96,6 +97,7 @@ impl Stream {
             },
             _ => return Ok(StreamStep::Failed),
         };
+
         self.repair = Some(repair);
         Ok(StreamStep::Send(ask))
     }
@@ -113,9 +115,10 @@ pub(super) struct Handoff {
     after: Option<Bytes>,
     more: bool,
     found: VecDeque<(Bytes, u64)>,
-    one: Option<HandoffEntry>,
+    /// The entry that is being handed off.
+    current: Option<HandoffEntry>,
     /// Whether every entry found so far that belongs on other nodes has been handed off to them.
-    all: bool,
+    is_all_handed_off: bool,
 }
 
 /// An entry that is being handed off.
@@ -141,7 +144,14 @@ pub(super) enum HandoffStep {
 impl Handoff {
     /// Starts the handoff of shard `index`.
     pub(super) fn begin(index: u16) -> Handoff {
-        Handoff { index, after: None, more: true, found: VecDeque::new(), one: None, all: true }
+        Handoff {
+            index,
+            after: None,
+            more: true,
+            found: VecDeque::new(),
+            current: None,
+            is_all_handed_off: true,
+        }
     }
 
     /// Processes the response to the last request. `answer` is `None` if there was no response, and on the
@@ -157,43 +167,47 @@ impl Handoff {
             // nothing, because its entries may have been deleted on other nodes.
             return Ok(HandoffStep::Done(false));
         }
-        if let Some(one) = &mut self.one {
+
+        if let Some(current) = &mut self.current {
             match answer {
-                Some(ReplicaResponse::Stored { newer, .. }) => one.is_old |= *newer > one.entry.version,
-                _ => one.is_refused = true,
+                Some(ReplicaResponse::Stored { newer, .. }) => {
+                    current.is_old |= *newer > current.entry.version;
+                }
+                _ => current.is_refused = true,
             }
         }
+
         loop {
-            if let Some(mut one) = self.one.take() {
-                if let Some((to, entry)) = one.asks.pop_front() {
+            if let Some(mut current) = self.current.take() {
+                if let Some((to, entry)) = current.asks.pop_front() {
                     let ask =
-                        ReplicaRequest::Write { key: one.key.clone(), entry, reason: WriteReason::Move };
-                    self.one = Some(one);
+                        ReplicaRequest::Write { key: current.key.clone(), entry, reason: WriteReason::Move };
+                    self.current = Some(current);
                     return Ok(HandoffStep::Send(to, ask));
                 }
-                self.end(&one, replica)?;
+                self.end(&current, replica)?;
             } else if let Some((key, version)) = self.found.pop_front() {
-                self.one = take(key, version, replica, placement)?;
-                self.all &= self.one.is_some();
+                self.current = take(key, version, replica, placement)?;
+                self.is_all_handed_off &= self.current.is_some();
             } else if self.more {
                 let found = replica.misplaced(self.index, placement, self.after.as_deref())?;
                 self.more = found.len() >= LISTED_MAX;
                 self.after = found.last().map(|(key, _)| key.clone());
                 self.found = found.into();
             } else {
-                return Ok(HandoffStep::Done(self.all));
+                return Ok(HandoffStep::Done(self.is_all_handed_off));
             }
         }
     }
 
     /// Finishes an entry after all owners were contacted. Removes the local copy if all owners have the
     /// entry, or if a newer one is known.
-    fn end(&mut self, one: &HandoffEntry, replica: &LeaderlessReplica) -> Result<(), Refusal> {
-        if !one.is_refused || one.is_old || is_mutated(Mutation::DropsTooEarly) {
+    fn end(&mut self, current: &HandoffEntry, replica: &LeaderlessReplica) -> Result<(), Refusal> {
+        if !current.is_refused || current.is_old || is_mutated(Mutation::DropsTooEarly) {
             // A newer local entry written in the meantime is unaffected.
-            replica.remove_copy(&one.key, &one.entry)
+            replica.remove_copy(&current.key, &current.entry)
         } else {
-            self.all = false;
+            self.is_all_handed_off = false;
             Ok(())
         }
     }
@@ -210,7 +224,8 @@ fn take(
     let Some(entry) = entries.first().filter(|entry| entry.version == version).cloned() else {
         return Ok(None);
     };
-    let keepers = placement.preference_list(slot(&key)).into_iter().take(entry.from.into());
-    let asks = keepers.flat_map(|to| entries.iter().map(move |entry| (to, entry.clone()))).collect();
+
+    let owners = placement.preference_list(slot(&key)).into_iter().take(entry.from.into());
+    let asks = owners.flat_map(|to| entries.iter().map(move |entry| (to, entry.clone()))).collect();
     Ok(Some(HandoffEntry { key, entry, asks, is_refused: false, is_old: false }))
 }

@@ -76,12 +76,13 @@ pub(super) fn peers_needed(nodes: usize) -> usize {
 /// Returns the nodes that a majority of `nodes` nodes report as silent. `missed` holds one list of silent
 /// nodes for each node that was asked.
 pub(super) fn unresponsive(nodes: usize, missed: &[Vec<StoreId>]) -> BTreeSet<StoreId> {
-    let mut by: BTreeMap<StoreId, usize> = BTreeMap::new();
+    let mut reports: BTreeMap<StoreId, usize> = BTreeMap::new();
     for store in missed.iter().flatten() {
-        *by.entry(*store).or_default() += 1;
+        *reports.entry(*store).or_default() += 1;
     }
+
     let needed = if is_mutated(Mutation::EachPurgesAlone) { 1 } else { majority(nodes) };
-    by.into_iter().filter(|(_, count)| *count >= needed).map(|(store, _)| store).collect()
+    reports.into_iter().filter(|(_, count)| *count >= needed).map(|(store, _)| store).collect()
 }
 
 impl PeerHeartbeats {
@@ -123,6 +124,7 @@ impl PeerHeartbeats {
         if is_mutated(Mutation::PurgesByOwnClock) {
             since_ms = local.now_ms;
         }
+
         let purge_upto_ms = since_ms.saturating_sub(local.grace_ms);
         // Round down, so that replicas usually purge the same tombstones.
         Some(purge_upto_ms - purge_upto_ms % FLOOR_STEP_MS.min(local.grace_ms / 4).max(1))

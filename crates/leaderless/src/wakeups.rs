@@ -34,9 +34,12 @@ impl Drop for Open {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.closed = true;
-        let left = std::mem::take(&mut state.wakers);
+        let wakers = std::mem::take(&mut state.wakers);
         drop(state);
-        left.into_iter().for_each(Waker::wake);
+
+        for waker in wakers {
+            waker.wake();
+        }
     }
 }
 
@@ -60,9 +63,11 @@ impl Wakeups {
             drop(state);
             return waker.wake();
         }
+
         let was_empty = state.wakers.is_empty();
         state.wakers.push(waker);
         drop(state);
+
         if was_empty {
             self.filled.notify_one();
         }
@@ -74,7 +79,9 @@ impl Open {
         loop {
             self.0.filled.notified().await;
             let wakers = std::mem::take(&mut self.0.state.lock().wakers);
-            wakers.into_iter().for_each(Waker::wake);
+            for waker in wakers {
+                waker.wake();
+            }
         }
     }
 }

@@ -175,6 +175,7 @@ pub(crate) fn encode_request(head: &RequestHeader, ask: &ReplicaRequest) -> Byte
     to.put_u64_le(head.nodes);
     let durability = DURABILITIES.iter().position(|durability| *durability == head.durability);
     to.put_u8(durability.expect("every durability class has a number") as u8);
+
     match ask {
         ReplicaRequest::Write { key, entry, reason } => {
             to.put_slice(&[0, reason.number()]);
@@ -243,9 +244,11 @@ pub(crate) fn encode_request(head: &RequestHeader, ask: &ReplicaRequest) -> Byte
 
 /// Decodes a request, or returns `None` if the bytes are malformed.
 pub(crate) fn decode_request(mut from: Bytes) -> Read<(RequestHeader, ReplicaRequest)> {
-    let (namespace, nodes) = (from.try_get_u16_le().ok()?, from.try_get_u64_le().ok()?);
+    let namespace = from.try_get_u16_le().ok()?;
+    let nodes = from.try_get_u64_le().ok()?;
     let durability = *DURABILITIES.get(usize::from(from.try_get_u8().ok()?))?;
     let head = RequestHeader { namespace, nodes, durability };
+
     let ask = match from.try_get_u8().ok()? {
         0 => {
             let reason = match from.try_get_u8().ok()? {
@@ -263,15 +266,15 @@ pub(crate) fn decode_request(mut from: Bytes) -> Read<(RequestHeader, ReplicaReq
         3 => {
             let index = from.try_get_u16_le().ok()?;
             let slots = all(&mut from, 2, |from| from.try_get_u16_le().ok())?;
-            let (has, after) = (from.try_get_u8().ok()? == 1, bytes(&mut from)?);
-            ReplicaRequest::List { index, slots, after: has.then_some(after) }
+            let has_after = from.try_get_u8().ok()? == 1;
+            let after = bytes(&mut from)?;
+            ReplicaRequest::List { index, slots, after: has_after.then_some(after) }
         }
         4 => ReplicaRequest::Fetch { index: from.try_get_u16_le().ok()?, keys: all(&mut from, 4, bytes)? },
         5 => ReplicaRequest::Status,
         6 => {
-            let (is_first, has_end) = (from.try_get_u8().ok()? == 1, from.try_get_u8().ok()? == 1);
-            let (start, end) = (bytes(&mut from)?, bytes(&mut from)?);
-            ReplicaRequest::Range { from: start, is_first, end: has_end.then_some(end) }
+            let (start, is_first, end) = range(&mut from)?;
+            ReplicaRequest::Range { from: start, is_first, end }
         }
         7 => {
             let index = from.try_get_u16_le().ok()?;
@@ -287,9 +290,8 @@ pub(crate) fn decode_request(mut from: Bytes) -> Read<(RequestHeader, ReplicaReq
             ReplicaRequest::Siblings { key: bytes(&mut from)?, ack, from: copies }
         }
         10 => {
-            let (is_first, has_end) = (from.try_get_u8().ok()? == 1, from.try_get_u8().ok()? == 1);
-            let (start, end) = (bytes(&mut from)?, bytes(&mut from)?);
-            let (end, most) = (has_end.then_some(end), from.try_get_u16_le().ok()?);
+            let (start, is_first, end) = range(&mut from)?;
+            let most = from.try_get_u16_le().ok()?;
             ReplicaRequest::Keys { from: start, is_first, end, most }
         }
         11 => {
@@ -376,22 +378,22 @@ pub(crate) fn decode_response(mut from: Bytes) -> Read<ReplicaResponse> {
         0 => ReplicaResponse::Stored { newer: from.try_get_u64_le().ok()?, wider: from.try_get_u8().ok()? },
         1 => {
             let mut found = all(&mut from, ENTRY_BYTES_MIN, entry)?;
-            (found.len() <= 1).then(|| ReplicaResponse::Found(found.pop()))?
+            if found.len() > 1 {
+                return None;
+            }
+            ReplicaResponse::Found(found.pop())
         }
         2 => ReplicaResponse::Digests(all(&mut from, 10, |from| {
             Some((from.try_get_u16_le().ok()?, from.try_get_u64_le().ok()?))
         })?),
         3 => {
             let listed = all(&mut from, 22, |from| {
-                let (key, version) = (bytes(from)?, from.try_get_u64_le().ok()?);
-                let (copies, shadow) = (copies(from.try_get_u8().ok()?)?, from.try_get_u8().ok()? == 1);
-                Some(KeyVersion {
-                    key,
-                    version,
-                    from: copies,
-                    shadow,
-                    siblings_digest: from.try_get_u64_le().ok()?,
-                })
+                let key = bytes(from)?;
+                let version = from.try_get_u64_le().ok()?;
+                let copies = copies(from.try_get_u8().ok()?)?;
+                let shadow = from.try_get_u8().ok()? == 1;
+                let siblings_digest = from.try_get_u64_le().ok()?;
+                Some(KeyVersion { key, version, from: copies, shadow, siblings_digest })
             })?;
             ReplicaResponse::List { listed, more: from.try_get_u8().ok()? == 1 }
         }
@@ -402,7 +404,9 @@ pub(crate) fn decode_response(mut from: Bytes) -> Read<ReplicaResponse> {
         6 => {
             let floor = from.try_get_u64_le().ok()?;
             let mut flag = || Some(from.try_get_u8().ok()? == 1);
-            let (is_stale, is_complete, is_unused) = (flag()?, flag()?, flag()?);
+            let is_stale = flag()?;
+            let is_complete = flag()?;
+            let is_unused = flag()?;
             ReplicaResponse::Status(ReplicaStatus { floor, is_stale, is_complete, is_unused })
         }
         7 => ReplicaResponse::Rebuilding,
@@ -412,11 +416,15 @@ pub(crate) fn decode_response(mut from: Bytes) -> Read<ReplicaResponse> {
         }
         9 => {
             let mut key = all(&mut from, 4, bytes)?;
-            (key.len() <= 1).then(|| ReplicaResponse::Key(key.pop()))?
+            if key.len() > 1 {
+                return None;
+            }
+            ReplicaResponse::Key(key.pop())
         }
         10 => ReplicaResponse::Ahead,
         11 => {
-            let (now_ms, is_unused) = (from.try_get_u64_le().ok()?, from.try_get_u8().ok()? == 1);
+            let now_ms = from.try_get_u64_le().ok()?;
+            let is_unused = from.try_get_u8().ok()? == 1;
             let suspected = all(&mut from, 8, |from| from.try_get_u64_le().ok().map(StoreId))?;
             ReplicaResponse::HeartbeatAck { now_ms, is_unused, suspected }
         }
@@ -434,6 +442,7 @@ pub(super) fn put_entry(entry: &Entry, to: &mut BytesMut) {
     let flags = [entry.value.is_some(), entry.expires_at.is_some(), entry.shadow, entry.base.is_some()];
     to.put_u8(flags.iter().zip(0..).map(|(flag, bit)| u8::from(*flag) << bit).sum());
     put_bytes(entry.value.as_deref().unwrap_or_default(), to);
+
     if let Some(expires_at) = entry.expires_at {
         to.put_u64_le(expires_at);
     }
@@ -445,7 +454,8 @@ pub(super) fn put_entry(entry: &Entry, to: &mut BytesMut) {
 pub(super) fn entry(from: &mut Bytes) -> Read<Entry> {
     let version = from.try_get_u64_le().ok()?;
     let copies = copies(from.try_get_u8().ok()?)?;
-    let (flags, value) = (from.try_get_u8().ok()?, bytes(from)?);
+    let flags = from.try_get_u8().ok()?;
+    let value = bytes(from)?;
     let expires_at = if flags & 2 == 0 { None } else { Some(from.try_get_u64_le().ok()?) };
     let base = if flags & 8 == 0 { None } else { Some(from.try_get_u64_le().ok()?) };
     Some(Entry {
@@ -460,7 +470,10 @@ pub(super) fn entry(from: &mut Bytes) -> Read<Entry> {
 
 fn at_most_one(from: &mut Bytes) -> Read<Option<u64>> {
     let mut found = all(from, 8, |from| from.try_get_u64_le().ok())?;
-    (found.len() <= 1).then(|| found.pop())
+    if found.len() > 1 {
+        return None;
+    }
+    Some(found.pop())
 }
 
 fn copies(from: u8) -> Read<u8> {
@@ -478,6 +491,15 @@ fn put_range(kind: u8, from: &[u8], is_first: bool, end: Option<&[u8]>, to: &mut
     put_bytes(end.unwrap_or_default(), to);
 }
 
+/// Reads what `put_range` wrote after the kind: the start, whether it is included, and the end.
+fn range(from: &mut Bytes) -> Read<(Bytes, bool, Option<Bytes>)> {
+    let is_first = from.try_get_u8().ok()? == 1;
+    let has_end = from.try_get_u8().ok()? == 1;
+    let start = bytes(from)?;
+    let end = bytes(from)?;
+    Some((start, is_first, has_end.then_some(end)))
+}
+
 fn put_bytes(bytes: &[u8], to: &mut BytesMut) {
     to.put_u32_le(u32::try_from(bytes.len()).unwrap_or(u32::MAX));
     to.put_slice(bytes);
@@ -485,19 +507,26 @@ fn put_bytes(bytes: &[u8], to: &mut BytesMut) {
 
 fn bytes(from: &mut Bytes) -> Read<Bytes> {
     let length = from.try_get_u32_le().ok()? as usize;
-    (length <= from.len()).then(|| from.split_to(length))
+    if length > from.len() {
+        return None;
+    }
+    Some(from.split_to(length))
 }
 
 fn put_all<T>(all: &[T], to: &mut BytesMut, put: impl Fn(&T, &mut BytesMut)) {
     to.put_u32_le(u32::try_from(all.len()).unwrap_or(u32::MAX));
-    all.iter().for_each(|one| put(one, to));
+    for element in all {
+        put(element, to);
+    }
 }
 
 /// Decodes a count followed by that many elements of at least `least` bytes each. Rejects a count that the
 /// remaining input cannot hold.
 fn all<T>(from: &mut Bytes, least: usize, get: impl Fn(&mut Bytes) -> Read<T>) -> Read<Vec<T>> {
     let count = from.try_get_u32_le().ok()? as usize;
-    (count.saturating_mul(least) <= from.len()).then_some(())?;
+    if count.saturating_mul(least) > from.len() {
+        return None;
+    }
     (0..count).map(|_| get(from)).collect()
 }
 

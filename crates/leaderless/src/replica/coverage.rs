@@ -175,34 +175,39 @@ impl Coverage {
         {
             return true;
         }
+
         let state = self.state.lock();
         let missing = if is_read { &state.not_streamed } else { &state.unaware };
         let is_owner = |roster| placement.rank_in(roster, slot, me).is_some_and(|rank| rank < from);
-        let kept = state.rosters.iter().all(is_owner);
-        if missing.is_empty() || (kept && !(is_read && state.is_stale)) {
+        let was_always_owner = state.rosters.iter().all(is_owner);
+        if missing.is_empty() || (was_always_owner && !(is_read && state.is_stale)) {
             return true;
         }
+
         let is_missed = |store: &StoreId| {
             // For a read, a node whose replica was incomplete when it sent its data counts as not having sent
             // any.
             missing.contains(store) || (is_read && state.partial.contains(store))
         };
-        if kept && state.rosters.iter().all(|roster| roster == placement.roster()) {
+        if was_always_owner && state.rosters.iter().all(|roster| roster == placement.roster()) {
             // The nodes are unchanged, so only the slot's other replicas can have deleted entries of this
             // stale one. Only they are needed for its rebuild.
-            let keepers =
+            let owners =
                 placement.preference_list(slot).into_iter().take(from.into()).filter(|store| *store != me);
-            return keepers.filter(is_missed).count() <= usize::from(from.saturating_sub(ack));
+            return owners.filter(is_missed).count() <= usize::from(from.saturating_sub(ack));
         }
+
         if is_mutated(Mutation::OwnersAnswerAtOnce)
             && !state.rosters.contains(&Roster::default())
             && !state.is_stale
         {
             return true;
         }
+
         // A node that is no longer in the placement may have owned the slot.
         let mut missed = missing.iter().filter(|store| !placement.has(**store)).count();
         missed += if is_read { state.removed } else { 0 };
+
         // Without zones the nodes keep their relative order, so the previous owners come first. With zones, any
         // node may have been an owner.
         let is_order_kept = !placement.roster().has_zones() && !state.rosters.iter().any(Roster::has_zones);
@@ -215,6 +220,7 @@ impl Coverage {
                 break;
             }
         }
+
         missed <= usize::from(from.saturating_sub(ack))
     }
 }

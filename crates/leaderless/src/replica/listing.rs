@@ -23,14 +23,20 @@ impl LeaderlessReplica {
         end: Option<&[u8]>,
         keys: Option<u16>,
     ) -> Result<(ReplicaResponse, Sequence), Refusal> {
-        let (from, end) = (user_key(from), end.map(user_key));
+        let from = user_key(from);
+        let end = end.map(user_key);
         let low = if is_first { Bound::Included(&from[..]) } else { Bound::Excluded(&from[..]) };
         let high = Bound::Excluded(end.as_deref().unwrap_or(USER_KEYS_END));
         let most = keys.map_or(LISTED_MAX, |most| most.clamp(1, KEYS_MAX).into());
-        let (mut entries, mut bytes, mut sequence) = (Vec::new(), 0, 0);
+
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        let mut sequence = 0;
         if end.as_ref().is_some_and(|end| *end <= from) {
             return Ok((ReplicaResponse::Fetched(entries), sequence));
         }
+
+        // Merge the shards: this map has the next entry of each, with the iterator that it came from.
         let mut heads = BTreeMap::new();
         for tree in &self.trees {
             let mut range = tree.range((low, high), &View::newest(), Direction::Forward)?.with_tombstones();
@@ -42,6 +48,7 @@ impl LeaderlessReplica {
                 heads.insert(key, (found, range));
             }
         }
+
         while entries.len() < most
             && let Some((key, (found, mut range))) = heads.pop_first()
         {
@@ -50,16 +57,19 @@ impl LeaderlessReplica {
             if keys.is_some() {
                 entry.value = entry.value.map(|_| Bytes::new());
             }
+
             bytes += key.len() + entry.value.as_ref().map_or(0, Bytes::len);
             if bytes > FETCHED_BYTES && !entries.is_empty() {
                 break;
             }
             entries.push((key.slice(1..), entry));
+
             if let Some(found) = range.next() {
                 let (key, found) = found?;
                 heads.insert(key, (found, range));
             }
         }
+
         Ok((ReplicaResponse::Fetched(entries), sequence))
     }
 
@@ -82,10 +92,12 @@ impl LeaderlessReplica {
 
     /// Returns a random key, or `None` if the replica has no keys.
     pub(super) fn pick_random_key(&self, seed: u64) -> Result<Option<Bytes>, Refusal> {
-        let (mut dice, snapshot) = (fastrand::Rng::with_seed(seed), self.store.snapshot());
+        let mut dice = fastrand::Rng::with_seed(seed);
+        let snapshot = self.store.snapshot();
         let trees: Vec<&Tree> = self.trees.iter().collect();
         let weights: Vec<u64> = trees.iter().map(|tree| keys_estimate(tree)).collect();
         let (before, from) = trees.split_at(weighted_start(&weights, &mut dice));
+
         for tree in from.iter().chain(before) {
             if let Some(key) = random_key(tree, &View::newest().of(&snapshot), &mut dice, &mut |_, _| true)? {
                 return Ok(Some(key));

@@ -6,7 +6,10 @@ use kvorum_catalog::keys::sibling_bound;
 
 impl LeaderlessReplica {
     pub(super) fn fetch(&self, keys: &[Bytes]) -> Result<(ReplicaResponse, Sequence), Refusal> {
-        let (mut entries, mut bytes, mut sequence) = (Vec::new(), 0, 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        let mut sequence = 0;
+
         for key in keys {
             let Some(found) = self.get(key)? else { continue };
             bytes += key.len() + found.value.len();
@@ -16,6 +19,7 @@ impl LeaderlessReplica {
             sequence = sequence.max(found.sequence);
             entries.extend(self.entries_to_send(key)?.into_iter().map(|entry| (key.clone(), entry)));
         }
+
         Ok((ReplicaResponse::Fetched(entries), sequence))
     }
 
@@ -28,16 +32,18 @@ impl LeaderlessReplica {
         after: Option<&[u8]>,
         upto: Option<&[u8]>,
     ) -> Result<Vec<KeyVersion>, Refusal> {
-        let (after, upto) = (after.map(user_key), upto.map(user_key));
+        let after = after.map(user_key);
+        let upto = upto.map(user_key);
         let low = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let high = upto.as_deref().map_or(Bound::Excluded(USER_KEYS_END), Bound::Included);
         if after.is_some() && after >= upto && upto.is_some() {
             return Ok(Vec::new());
         }
+
         let mut listed = Vec::new();
-        self.scan(index, (low, high), |one| {
-            if slots.is_empty() || slots.contains(&slot(&one.key)) {
-                listed.push(one);
+        self.scan(index, (low, high), |entry| {
+            if slots.is_empty() || slots.contains(&slot(&entry.key)) {
+                listed.push(entry);
             }
             listed.len() < LISTED_MAX
         })?;
@@ -55,23 +61,26 @@ impl LeaderlessReplica {
         let (Some(changes), Some(digests)) = (self.changes.get(position), self.digests.get(position)) else {
             return Err(Refusal::NoShard(index));
         };
+
         let mut digests = digests.lock();
-        let at = (changes.load(Acquire), self.tombstone_floor.load(Acquire));
-        if digests.at != Some(at) {
+        let shard_state = (changes.load(Acquire), self.tombstone_floor.load(Acquire));
+        if digests.at != Some(shard_state) {
             let mut sums = HashMap::new();
-            self.scan(index, (Bound::Unbounded, Bound::Excluded(USER_KEYS_END)), |one| {
-                if !one.shadow {
-                    let version = if is_mutated(Mutation::DigestsWithoutVersions) { 0 } else { one.version };
-                    let mut digest = xxh3_64_with_seed(&one.key, version);
-                    if one.siblings_digest != 0 {
-                        digest = xxh3_64_with_seed(&digest.to_le_bytes(), one.siblings_digest);
+            self.scan(index, (Bound::Unbounded, Bound::Excluded(USER_KEYS_END)), |entry| {
+                if !entry.shadow {
+                    let version =
+                        if is_mutated(Mutation::DigestsWithoutVersions) { 0 } else { entry.version };
+                    let mut digest = xxh3_64_with_seed(&entry.key, version);
+                    if entry.siblings_digest != 0 {
+                        digest = xxh3_64_with_seed(&digest.to_le_bytes(), entry.siblings_digest);
                     }
-                    *sums.entry((slot(&one.key), one.from)).or_insert(0) ^= digest;
+                    *sums.entry((slot(&entry.key), entry.from)).or_insert(0) ^= digest;
                 }
                 true
             })?;
-            *digests = Digests { at: Some(at), sums };
+            *digests = Digests { at: Some(shard_state), sums };
         }
+
         let mut shared = std::collections::BTreeMap::new();
         for ((slot, from), sum) in &digests.sums {
             let ranks = [self.me, peer].map(|store| placement.rank(*slot, store));
@@ -93,12 +102,12 @@ impl LeaderlessReplica {
         let after = after.map(user_key);
         let low = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut misplaced = Vec::new();
-        self.scan(index, (low, Bound::Excluded(USER_KEYS_END)), |one| {
-            let rank = placement.rank(slot(&one.key), self.me);
-            let is_served =
-                rank.is_some_and(|rank| rank < one.from) || is_mutated(Mutation::StoresBeyondFrom);
-            if !one.shadow && !is_served {
-                misplaced.push((one.key, one.version));
+        self.scan(index, (low, Bound::Excluded(USER_KEYS_END)), |entry| {
+            let rank = placement.rank(slot(&entry.key), self.me);
+            let is_owner =
+                rank.is_some_and(|rank| rank < entry.from) || is_mutated(Mutation::StoresBeyondFrom);
+            if !entry.shadow && !is_owner {
+                misplaced.push((entry.key, entry.version));
             }
             misplaced.len() < LISTED_MAX
         })?;
@@ -114,22 +123,25 @@ impl LeaderlessReplica {
     ) -> Result<(), Refusal> {
         let tree = self.trees.get(usize::from(index)).ok_or(Refusal::NoShard(index))?;
         let floor = self.tombstone_floor.load(Acquire);
-        let mut siblings = match self.keeps_siblings() {
-            true => {
-                let (low, high) = (sibling_bound(bounds.0, true), sibling_bound(bounds.1, false));
-                let bounds = (low.as_ref().map(Vec::as_slice), high.as_ref().map(Vec::as_slice));
-                Some(tree.range(bounds, &View::newest(), Direction::Forward)?.peekable())
-            }
-            false => None,
+
+        let mut siblings = if self.keeps_siblings() {
+            let low = sibling_bound(bounds.0, true);
+            let high = sibling_bound(bounds.1, false);
+            let bounds = (low.as_ref().map(Vec::as_slice), high.as_ref().map(Vec::as_slice));
+            Some(tree.range(bounds, &View::newest(), Direction::Forward)?.peekable())
+        } else {
+            None
         };
+
         let range = tree.range(bounds, &View::newest(), Direction::Forward)?.with_tombstones();
         for found in range {
             let (key, found) = found?;
-            let is_gone = found.kind == FoundKind::Tombstone && found.version <= floor;
             let is_deletion = found.kind == FoundKind::Tombstone;
-            if is_gone || (is_deletion && is_mutated(Mutation::ComparesNoDeletions)) {
+            let is_purgeable = is_deletion && found.version <= floor;
+            if is_purgeable || (is_deletion && is_mutated(Mutation::ComparesNoDeletions)) {
                 continue;
             }
+
             let (from, shadow) = of_tag(found.tag);
             let mut siblings_digest = 0;
             if let Some(siblings) = &mut siblings {
@@ -137,13 +149,14 @@ impl LeaderlessReplica {
                     row.as_ref().is_ok_and(|(other, _)| other.get(1..) < key.get(1..))
                 };
                 while siblings.next_if(is_before).is_some() {}
-                let is_its = |row: &Result<(Bytes, Found), _>| {
+                let is_of_key_or_error = |row: &Result<(Bytes, Found), _>| {
                     row.as_ref().map_or(true, |(other, _)| other.get(1..) == key.get(1..))
                 };
-                if let Some(row) = siblings.next_if(is_its) {
+                if let Some(row) = siblings.next_if(is_of_key_or_error) {
                     siblings_digest = Siblings::decode(row?.1.value).digest(found.version);
                 }
             }
+
             let siblings_digest =
                 if shadow || is_mutated(Mutation::SiblingsStay) { 0 } else { siblings_digest };
             let listed =
@@ -158,7 +171,10 @@ impl LeaderlessReplica {
     /// Returns the entry of a key, with the version that its writer had read, followed by the concurrently
     /// written entries (siblings).
     pub(crate) fn entries(&self, key: &[u8]) -> Result<Vec<Entry>, Refusal> {
-        self.get(key)?.map_or(Ok(Vec::new()), |found| self.entries_of(key, found))
+        match self.get(key)? {
+            Some(found) => self.entries_of(key, found),
+            None => Ok(Vec::new()),
+        }
     }
 
     /// Returns the entries to send to another replica, which are those of [`LeaderlessReplica::entries`].

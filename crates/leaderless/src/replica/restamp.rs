@@ -65,9 +65,12 @@ impl LeaderlessReplica {
                         break;
                     }
                 }
+
                 let Some(last) = wrong.last() else { break };
                 from = Bound::Excluded(last.to_vec());
-                wrong.iter().try_for_each(|key| self.move_back(tree, key, shift))?;
+                for key in &wrong {
+                    self.move_back(tree, key, shift)?;
+                }
                 self.changed(index);
             }
         }
@@ -86,18 +89,23 @@ impl LeaderlessReplica {
             newest.get_or_insert(found);
         }
         let Some(found) = newest else { return Ok(()) };
+
         let version = found.version - shift.back;
         let attributes = Attributes { expires_at: found.expires_at, tag: found.tag };
         let mut batch = Batch::new();
         // The entry was not deleted, so accept it even if its corrected version is older than purged
         // tombstones.
         batch.take_over();
-        wrong.into_iter().for_each(|version| batch.retract(tree, key, version));
+        for wrong_version in wrong {
+            batch.retract(tree, key, wrong_version);
+        }
+
         if found.is_value() {
             batch.put(tree, key, version, &found.value, attributes);
         } else {
             batch.delete(tree, key, version, attributes);
         }
+
         // If this write is lost, the wrong version is found and corrected again.
         drop(self.store.write_waiting(&batch, SUBMIT_DURABILITY)?);
         Ok(())

@@ -31,13 +31,14 @@ impl LeaderlessReplica {
         reason: WriteReason,
         placement: &Placement,
     ) -> Result<(ReplicaResponse, Sequence), Refusal> {
-        let _one = self.stripe(key);
+        let _stripe = self.stripe(key);
         let (_, tree) = self.tree_of(key)?;
         let found = self.get(key)?;
         let version = found.as_ref().map(|found| {
             let Found { version, sequence, kind, expires_at, tag, .. } = *found;
             FoundVersion { version, sequence, kind, expires_at, tag }
         });
+
         let mut batch = Batch::new();
         if self.is_owner(key, entry, placement) {
             let row_key = sibling_key(key);
@@ -51,6 +52,7 @@ impl LeaderlessReplica {
                 batch.put(tree, &row_key, version, &siblings.encode(), Attributes::default());
             }
         }
+
         self.keep(key, entry, reason, placement, version, batch)
     }
 
