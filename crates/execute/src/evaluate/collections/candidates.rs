@@ -24,25 +24,32 @@ impl<S: Site> BufferView<'_, '_, S> {
         all: &ElementRange<'_>,
         window: Window<'_, '_>,
     ) -> Result<Option<TreeKey>, Stop> {
-        let tree = self.site.tree(self.namespace, all.owner()).filter(|_| self.is_write);
-        let Some(tree) = tree else { return Ok(None) };
+        if !self.is_write {
+            return Ok(None);
+        }
+        let Some(tree) = self.site.tree(self.namespace, all.owner()) else { return Ok(None) };
         self.check_latched(all.owner())?;
-        let (set, waits, mut reads) = ((tree.id(), all.bounds().0), self.fetched.window_scans, 0);
+
+        let (prefix, _) = all.bounds();
+        let set = (tree.id(), prefix);
+        let waits = self.fetched.window_scans;
+        let mut reads = 0;
         loop {
             match self.local.candidates.next(set, self.now_ms) {
                 Next::Key(key) if self.is_member(tree, all.owner(), &key) => return Ok(Some(key)),
                 Next::Key(_) => {}
                 Next::Read(members) if reads < WINDOWS_MAX => {
-                    let (keys, seen) = self.read_candidates(tree, set.1, &window(members << reads))?;
-                    if keys.is_empty() && seen.elements > 0 {
+                    let (keys, summary) = self.read_candidates(tree, prefix, &window(members << reads))?;
+                    if keys.is_empty() && summary.elements > 0 {
                         return Ok(None);
                     }
-                    if keys.is_empty() && seen.cut.is_some() {
-                        return match waits < WINDOWS_MAX {
-                            true => Err(self.needs_window(tree, set.1, &window(MEMBERS_MAX << (2 * waits)))),
-                            false => Ok(None),
-                        };
+                    if keys.is_empty() && summary.cut.is_some() {
+                        if waits >= WINDOWS_MAX {
+                            return Ok(None);
+                        }
+                        return Err(self.needs_window(tree, prefix, &window(MEMBERS_MAX << (2 * waits))));
                     }
+
                     self.local.candidates.keep(set, self.now_ms, keys);
                     reads += 1;
                 }
@@ -52,7 +59,9 @@ impl<S: Site> BufferView<'_, '_, S> {
     }
 
     fn needs_window(&self, tree: &Tree, prefix: &[u8], window: &ElementRange<'_>) -> Stop {
-        let ((low, high), tree, seed) = (window.bounds(), tree.clone(), !self.seed());
+        let (low, high) = window.bounds();
+        let tree = tree.clone();
+        let seed = !self.seed();
         let scan = WindowScan { tree, prefix: prefix.into(), low: low.into(), high: high.into(), seed };
         self.lacks(Needs::Window(Box::new(scan)))
     }
@@ -77,7 +86,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         window: &ElementRange<'_>,
     ) -> Result<(Vec<TreeKey>, VisitSummary), Stop> {
         let mut keys = Vec::new();
-        let seen =
+        let summary =
             self.visit_entries(tree, &window.clone().limit(READ_MEMBERS_MAX), &mut |rest, value| {
                 if !value.is_empty() {
                     keys.clear();
@@ -88,7 +97,8 @@ impl<S: Site> BufferView<'_, '_, S> {
                 keys.push(key);
                 ControlFlow::Continue(())
             })?;
+
         fastrand::Rng::with_seed(!self.seed()).shuffle(&mut keys);
-        Ok((keys, seen))
+        Ok((keys, summary))
     }
 }

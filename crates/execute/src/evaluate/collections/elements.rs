@@ -73,25 +73,31 @@ impl<S: Site> BufferView<'_, '_, S> {
 
     pub(crate) fn fetched_whole(&self, all: &ElementRange<'_>) -> WholeRead {
         let pending_reads = self.site.pending_reads(self.namespace, all.owner());
-        if !pending_reads.is_some_and(|pending_reads| pending_reads.is_wanted(all.owner())) {
+        let is_wanted = pending_reads.is_some_and(|pending_reads| pending_reads.is_wanted(all.owner()));
+        if !is_wanted {
             return WholeRead::None;
         }
+
         let fetched = self.fetched_elements(&WantedElements::range(self.namespace, all));
-        fetched.map_or(WholeRead::Awaited, |_| WholeRead::Done)
+        if fetched.is_some() { WholeRead::Done } else { WholeRead::Awaited }
     }
 
     pub(crate) fn stored_element(&self, key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
         let changes = self.overlay.elements(self.namespace);
-        if let Some(change) = changes.and_then(|all| all.get(self.shard(key.owner()), key.tree_key())) {
+        if let Some(changes) = changes
+            && let Some(change) = changes.get(self.shard(key.owner()), key.tree_key())
+        {
             return Ok(change.value.as_ref().map(Value::to_bytes));
         }
+
         self.check_latched(key.owner())?;
         let Some(tree) = self.site.tree(self.namespace, key.owner()) else { return Ok(None) };
 
         // A write that reads an element of a list nearly always pops it.
-        let found = match self.is_write && key.is_in_list() {
-            true => tree.get_to_delete(key.tree_key()),
-            false => tree.get_cached(key.tree_key(), &TreeView::newest()),
+        let found = if self.is_write && key.is_in_list() {
+            tree.get_to_delete(key.tree_key())
+        } else {
+            tree.get_cached(key.tree_key(), &TreeView::newest())
         };
         match found.map_err(stop)? {
             Cached::Ready(found) => Ok(found.filter(Found::is_value).map(|found| found.value)),
@@ -105,21 +111,22 @@ impl<S: Site> BufferView<'_, '_, S> {
         }
     }
 
-    pub(crate) fn stored_elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
-        let none = ElementChanges::default();
-        let changes = self.overlay.elements(self.namespace).unwrap_or(&none);
-        merge_changes(self.shard(range.owner()), range, changes, each, |range, each| {
-            if self.visit_front(range, &mut *each)? { Ok(()) } else { self.visit_together(range, each) }
+    pub(crate) fn stored_elements(&self, range: &ElementRange<'_>, visit: Visit<'_>) -> Result<(), Stop> {
+        let no_changes = ElementChanges::default();
+        let changes = self.overlay.elements(self.namespace).unwrap_or(&no_changes);
+        merge_changes(self.shard(range.owner()), range, changes, visit, |range, visit| {
+            if self.visit_front(range, &mut *visit)? { Ok(()) } else { self.visit_together(range, visit) }
         })
     }
 
-    pub(crate) fn visit_tree(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
+    pub(crate) fn visit_tree(&self, range: &ElementRange<'_>, visit: Visit<'_>) -> Result<(), Stop> {
         self.check_latched(range.owner())?;
         let Some(tree) = self.site.tree(self.namespace, range.owner()) else { return Ok(()) };
         if caches_empty_ranges(range) {
-            return self.visit_skipping_empty_ranges(tree, range, each);
+            return self.visit_skipping_empty_ranges(tree, range, visit);
         }
-        match self.visit_entries(tree, range, each)?.cut {
+
+        match self.visit_entries(tree, range, visit)?.cut {
             None => Ok(()),
             Some(_) => Err(self.lacks_elements(WantedElements::range(self.namespace, range))),
         }
@@ -131,25 +138,27 @@ impl<S: Site> BufferView<'_, '_, S> {
         &self,
         tree: &Tree,
         range: &ElementRange<'_>,
-        each: Visit<'_>,
+        visit: Visit<'_>,
     ) -> Result<VisitSummary, Stop> {
-        let mut seen = VisitSummary { is_enough: range.elements_max() == 0, ..VisitSummary::default() };
+        let mut summary = VisitSummary { is_enough: range.elements_max() == 0, ..VisitSummary::default() };
         if self.fetched.has_elements()
             && let Some(found) = self.fetched_elements(&WantedElements::range(self.namespace, range))
         {
-            // `each` returns `Break` when it needs no more elements, which ends the iteration.
-            let visited = found.entries.iter().try_for_each(|(key, value)| each(rest_of(key), &value.into()));
-            seen.elements = found.entries.len();
-            seen.is_enough = visited.is_break() || seen.elements >= range.elements_max();
-            return Ok(seen);
+            // `visit` returns `Break` when it needs no more elements, which ends the iteration.
+            let visited =
+                found.entries.iter().try_for_each(|(key, value)| visit(rest_of(key), &value.into()));
+            summary.elements = found.entries.len();
+            summary.is_enough = visited.is_break() || summary.elements >= range.elements_max();
+            return Ok(summary);
         }
+
         let (low, high) = range.bounds();
         let way = direction(range.is_backward());
         let mut scan = tree.scan_cached(low..high, &TreeView::newest(), way, STEP).map_err(stop)?;
-        let mut passing = RangeVisitor {
+        let mut visitor = RangeVisitor {
             range,
-            each,
-            seen,
+            visit,
+            summary,
             thresholds: &self.local.limits.thresholds,
             looked_at: 0,
             bytes: 0,
@@ -157,32 +166,34 @@ impl<S: Site> BufferView<'_, '_, S> {
             last: None,
             caches_empty_ranges: caches_empty_ranges(range),
         };
-        while !passing.seen.is_enough && passing.seen.cut.is_none() {
+
+        while !visitor.summary.is_enough && visitor.summary.cut.is_none() {
             let visited = scan.visit_values(STEP.entries, &mut |key, value, buffer| {
-                passing.show(key, &ElementValue::within(buffer, value))
+                visitor.show(key, &ElementValue::within(buffer, value))
             });
             match visited.map_err(stop)? {
                 // The visitor has stopped. Continue with a zero limit, only to learn whether the range has
                 // ended too.
                 Visited::Enough => scan.renew(NOTHING),
                 Visited::End => {
-                    passing.end_empty_range(None);
+                    visitor.end_empty_range(None);
                     break;
                 }
-                Visited::LimitReached if passing.may_continue() => {
-                    passing.looked_at += STEP.entries;
-                    passing.crossed += STEP.entries;
-                    passing.seen.crossed += STEP.entries;
+                Visited::LimitReached if visitor.may_continue() => {
+                    visitor.looked_at += STEP.entries;
+                    visitor.crossed += STEP.entries;
+                    visitor.summary.crossed += STEP.entries;
                     scan.renew(STEP);
                 }
-                Visited::LimitReached => passing.seen.cut = Some(StopReason::Limit),
-                Visited::WouldRead => passing.seen.cut = Some(StopReason::Cold),
+                Visited::LimitReached => visitor.summary.cut = Some(StopReason::Limit),
+                Visited::WouldRead => visitor.summary.cut = Some(StopReason::Cold),
             }
         }
-        self.crossed.set(self.crossed.get() + passing.seen.crossed);
+
+        self.crossed.set(self.crossed.get() + visitor.summary.crossed);
         #[cfg(test)]
-        LOOKED_AT.set(LOOKED_AT.get() + passing.looked_at);
-        Ok(passing.seen)
+        LOOKED_AT.set(LOOKED_AT.get() + visitor.looked_at);
+        Ok(visitor.summary)
     }
 
     /// Assigns unique ids (incarnations) to the large collections that a command creates. The id prefixes the
@@ -191,11 +202,13 @@ impl<S: Site> BufferView<'_, '_, S> {
         if effects.requested_incarnations() > 0 && !self.local.supports_elements() {
             return Err(self.lacks(Needs::Format));
         }
+
         let before = self.incarnations.get();
         let Some(after) = before.checked_add(effects.requested_incarnations()) else {
             return Err(ErrorReply::unsupported("ERR too many large collections are written at once").into());
         };
         self.incarnations.set(after);
+
         effects.settle_incarnations(before, |owner| {
             let rewritten_at = self.overlay.version(self.namespace, owner);
             self.site.next_version(self.namespace, owner, rewritten_at)
@@ -213,8 +226,8 @@ fn caches_empty_ranges(range: &ElementRange<'_>) -> bool {
 /// The state of a scan that passes the elements of a range from a tree to a visitor.
 struct RangeVisitor<'p, 'k> {
     range: &'p ElementRange<'k>,
-    each: Visit<'p>,
-    seen: VisitSummary,
+    visit: Visit<'p>,
+    summary: VisitSummary,
     thresholds: &'p Thresholds,
     looked_at: u64,
     bytes: u64,
@@ -231,6 +244,7 @@ impl RangeVisitor<'_, '_> {
         self.looked_at < self.thresholds.latched_entries && self.bytes < self.thresholds.latched_bytes
     }
 
+    /// Passes an element to the visitor. Breaks once the visitor has enough, or the scan has reached its limits.
     fn show(&mut self, key: &[u8], value: &ElementValue<'_>) -> ControlFlow<()> {
         if self.caches_empty_ranges {
             self.end_empty_range(Some(key));
@@ -238,12 +252,14 @@ impl RangeVisitor<'_, '_> {
             last.clear();
             last.extend_from_slice(key);
         }
+
         self.looked_at += 1;
         self.bytes += (key.len() + value.len()) as u64;
-        self.seen.elements += 1;
-        let visited = (self.each)(rest_of(key), value);
-        self.seen.is_enough = visited.is_break() || self.seen.elements >= self.range.elements_max();
-        if self.seen.is_enough || !self.may_continue() {
+        self.summary.elements += 1;
+
+        let visited = (self.visit)(rest_of(key), value);
+        self.summary.is_enough = visited.is_break() || self.summary.elements >= self.range.elements_max();
+        if self.summary.is_enough || !self.may_continue() {
             ControlFlow::Break(())
         } else {
             ControlFlow::Continue(())
@@ -255,11 +271,14 @@ impl RangeVisitor<'_, '_> {
         if self.crossed == 0 || !self.caches_empty_ranges {
             return;
         }
-        let ((low, high), last) = (self.range.bounds(), self.last.as_deref());
+
+        let (low, high) = self.range.bounds();
+        let last = self.last.as_deref();
         let (before, after) = if self.range.is_backward() { (next, last) } else { (last, next) };
         let from = before.map_or_else(|| low.into(), |key| successor(key).into());
+
         let crossed = std::mem::take(&mut self.crossed);
-        self.seen.empty_ranges.push(EmptyRange { from, to: after.unwrap_or(high).into(), crossed });
+        self.summary.empty_ranges.push(EmptyRange { from, to: after.unwrap_or(high).into(), crossed });
     }
 }
 

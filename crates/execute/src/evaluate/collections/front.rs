@@ -22,13 +22,18 @@ impl<S: Site> BufferView<'_, '_, S> {
         if !range.is_by_score() || ranks.is_empty() {
             return Ok(false);
         }
+
         self.check_latched(range.owner())?;
         let Some(tree) = self.site.tree(self.namespace, range.owner()) else { return Ok(false) };
         let Some(set) = self.set_now(tree, range) else { return Ok(false) };
+
         let no_value = Bytes::new();
         let mut visit = || ranks.visit_front(set, range, |member| each(member, &(&no_value).into()));
         let may_extend = !range.is_backward() && range.elements_max() <= ASKED_MEMBERS_MAX;
-        Ok(visit() || may_extend && self.extend_front(tree, set, range)? && visit())
+        if visit() {
+            return Ok(true);
+        }
+        Ok(may_extend && self.extend_front(tree, set, range)? && visit())
     }
 
     /// Extends the cached first members of a sorted set with members that are in memory, if the range starts
@@ -39,24 +44,30 @@ impl<S: Site> BufferView<'_, '_, S> {
         set: VersionedSet<'_>,
         range: &ElementRange<'_>,
     ) -> Result<bool, Stop> {
-        let (ranks, whole) = (&self.local.ranks, range.whole());
-        let ((low, _), (first, last)) = (range.bounds(), whole.bounds());
+        let ranks = &self.local.ranks;
+        let whole = range.whole();
+        let (low, _) = range.bounds();
+        let (first, last) = whole.bounds();
+
         let Some(end) = ranks.front_end(set) else { return Ok(false) };
         let from = if end.is_empty() { first } else { &end };
         if low > from || end.is_empty() && !self.is_write {
             return Ok(false);
         }
+
         let Some((from, to)) = ranks.next_part(set, (from, last), false) else {
             ranks.extend_front(set, first, &[], last.into());
             return Ok(true);
         };
+
         let part = whole.within(&from, &to).limit(range.elements_max().max(READ_MEMBERS_MIN));
         let mut members: Vec<Key> = Vec::with_capacity(part.elements_max());
-        let seen = self.visit_entries(tree, &part, &mut |rest, _| {
+        let summary = self.visit_entries(tree, &part, &mut |rest, _| {
             members.push([first, rest].concat().into());
             ControlFlow::Continue(())
         })?;
-        let is_whole = seen.cut.is_none() && !seen.is_enough;
+
+        let is_whole = summary.cut.is_none() && !summary.is_enough;
         let end = if is_whole { to } else { members.last().map_or(from, |last| successor(last).into()) };
         ranks.extend_front(set, first, &members, end);
         Ok(true)

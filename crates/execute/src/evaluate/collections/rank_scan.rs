@@ -54,6 +54,7 @@ impl RankScan {
             if !local.ranks.awaits_scan(self.id) {
                 return Ok(());
             }
+
             let snapshot = local.store.snapshot();
             let view = View::newest().of(&snapshot);
             let metadata = with_user_key(&self.owner, |key| self.tree.get(key, &view))?;
@@ -61,6 +62,7 @@ impl RankScan {
                 return Ok(());
             };
             let found = self.read(local, &view, count_in(&metadata.value).unwrap_or(0))?;
+
             let Some((_, shard)) = local.namespaces.first_of_group(self.shard) else { return Ok(()) };
             // Writes that happened during the scan are recorded and applied to its result. Take the shard's
             // latch, so that no write is in the tree without having been recorded yet.
@@ -79,7 +81,9 @@ impl RankScan {
                     Scanned::Entry(key, _) => Some(key),
                     _ => None,
                 };
-                let (mut from, mut to) = (self.low.clone(), self.high.clone());
+
+                let mut from = self.low.clone();
+                let mut to = self.high.clone();
                 match found {
                     Some(key) if *is_backward => from = successor(&key).into(),
                     Some(key) => to = Key::from(&*key),
@@ -88,9 +92,12 @@ impl RankScan {
                 Found::EmptyRange(EmptyRange { from, to, crossed: CROSSED })
             }
             WantedRanks::Whole => {
-                let all =
-                    local.ranks.may_fit_whole(count).then(|| self.read_whole(local, view)).transpose()?;
-                all.flatten().map_or_else(|| self.count(local, view, Key::default(), None), Ok)?
+                let whole =
+                    if local.ranks.may_fit_whole(count) { self.read_whole(local, view)? } else { None };
+                match whole {
+                    Some(found) => found,
+                    None => self.count(local, view, Key::default(), None)?,
+                }
             }
             WantedRanks::Counted { from, to } => self.count(local, view, from.clone(), to.clone())?,
         })
@@ -103,7 +110,8 @@ impl RankScan {
     /// Reads all members, unless they take too much memory.
     fn read_whole(&self, local: &LocalStore, view: &View<'_>) -> Result<Option<Found>> {
         let mut scan = self.scan(view, Direction::Forward, ScanLimit::NONE)?;
-        let (mut members, mut has_long_names) = (Members::default(), false);
+        let mut members = Members::default();
+        let mut has_long_names = false;
         while let Scanned::Entry(key, _) = scan.step()? {
             has_long_names |= !is_named_by_key(rest_of(&key));
             members.push(rest_of(&key));
@@ -111,6 +119,7 @@ impl RankScan {
                 return Ok(None);
             }
         }
+
         Ok(Some(Found::Whole { members, low: self.low.clone(), high: self.high.clone(), has_long_names }))
     }
 
@@ -119,6 +128,7 @@ impl RankScan {
         let limit = ScanLimit { entries: every * ENTRIES_FOR_MEMBER, ..ScanLimit::NONE };
         let mut counter = Counter { every, bytes_max: local.ranks.bytes_max(), ..Counter::default() };
         counter.count(self.scan(view, Direction::Forward, limit)?, limit)?;
+
         let Counter { buckets, every, last, .. } = counter;
         Ok(Found::Counted { from, to, buckets, every, last: last.map(|key| Key::from(&*key)) })
     }
@@ -144,13 +154,15 @@ impl Counter {
     }
 
     fn count(&mut self, mut scan: Scan, limit: ScanLimit) -> Result<()> {
-        let (mut is_full, mut bytes) = (true, 0);
+        let mut is_full = true;
+        let mut bytes = 0;
+
         loop {
             match scan.step()? {
                 Scanned::Entry(key, _) => {
-                    match self.buckets.last_mut().filter(|bucket| !is_full && bucket.count < self.every) {
-                        Some(bucket) => bucket.count += 1,
-                        None => {
+                    match self.buckets.last_mut() {
+                        Some(bucket) if !is_full && bucket.count < self.every => bucket.count += 1,
+                        _ => {
                             bytes += key.len() + size_of::<Bucket>();
                             self.buckets.push(Bucket { from: Key::from(&*key), count: 1 });
                             if bytes > self.bytes_max / 2 {

@@ -34,7 +34,8 @@ impl<S: Site> BufferView<'_, '_, S> {
     /// caches are disabled.
     pub(crate) fn set_now<'k>(&self, tree: &Tree, range: &ElementRange<'k>) -> Option<VersionedSet<'k>> {
         self.local.ranks.every()?;
-        let (incarnation, owner) = (incarnation_of(range.bounds().0)?, range.owner());
+        let incarnation = incarnation_of(range.bounds().0)?;
+        let owner = range.owner();
         Some(VersionedSet {
             id: SetId { tree: tree.id(), incarnation },
             owner,
@@ -50,9 +51,12 @@ impl<S: Site> BufferView<'_, '_, S> {
         wanted: WantedRanks,
     ) -> Stop {
         self.local.ranks.begin_scan(set, matches!(wanted, WantedRanks::Whole));
-        let (shard, owner) = (shard_of(self.namespace, set.owner), set.owner.to_vec());
+
+        let shard = shard_of(self.namespace, set.owner);
+        let owner = set.owner.to_vec();
         let (low, high) = range.bounds();
-        let (low, high) = (low.into(), high.into());
+        let low = low.into();
+        let high = high.into();
         let scan = RankScan { shard, tree: tree.clone(), id: set.id, owner, low, high, wanted };
         self.lacks(Needs::Ranks(Box::new(scan)))
     }
@@ -65,38 +69,45 @@ impl<S: Site> BufferView<'_, '_, S> {
         range: &ElementRange<'_>,
         each: Visit<'_>,
     ) -> Result<(), Stop> {
-        let (ranks, is_backward) = (&self.local.ranks, range.is_backward());
+        let ranks = &self.local.ranks;
+        let is_backward = range.is_backward();
         let set = if ranks.is_empty() { None } else { self.set_now(tree, range) };
         let set_now = || set.or_else(|| self.set_now(tree, range));
         let mut rest = range.clone();
+
         loop {
             let part = match set.map(|set| ranks.next_part(set, rest.bounds(), is_backward)) {
                 None => rest.clone(),
                 Some(Some((low, high))) => rest.within(&low, &high),
                 Some(None) => return Ok(()),
             };
-            let mut seen = self.visit_entries(tree, &part, &mut *each)?;
-            let ((low, high), (from, to)) = (rest.bounds(), part.bounds());
-            let is_empty_range = seen.elements == 0 && seen.cut.is_none() && !seen.is_enough;
+            let mut summary = self.visit_entries(tree, &part, &mut *each)?;
+
+            let (low, high) = rest.bounds();
+            let (from, to) = part.bounds();
+            let is_empty_range = summary.elements == 0 && summary.cut.is_none() && !summary.is_enough;
             if is_empty_range && low < from && to < high {
                 // The only member between two empty ranges is gone, so merge them.
-                seen.empty_ranges.push(EmptyRange { from: from.into(), to: to.into(), crossed: 0 });
+                summary.empty_ranges.push(EmptyRange { from: from.into(), to: to.into(), crossed: 0 });
             }
-            if !seen.empty_ranges.is_empty()
+
+            if !summary.empty_ranges.is_empty()
                 && let Some(set) = set_now()
             {
-                ranks.note_empty_ranges(set, seen.empty_ranges);
+                ranks.note_empty_ranges(set, summary.empty_ranges);
             }
+
             if range.is_by_score()
                 && let Some(set) = set_now()
             {
-                self.note_read(tree, set, range, SCAN_COST + seen.elements as u64 + seen.crossed)?;
+                self.note_read(tree, set, range, SCAN_COST + summary.elements as u64 + summary.crossed)?;
             }
-            if let Some(cut) = seen.cut {
+
+            if let Some(cut) = summary.cut {
                 let may_be_empty_range = match cut {
-                    StopReason::Limit => seen.elements == 0,
+                    StopReason::Limit => summary.elements == 0,
                     StopReason::Cold => {
-                        seen.elements == 0 && rest.elements_max() <= FEW && self.fetched.rank_scans == 0
+                        summary.elements == 0 && rest.elements_max() <= FEW && self.fetched.rank_scans == 0
                     }
                 };
                 if may_be_empty_range
@@ -107,11 +118,12 @@ impl<S: Site> BufferView<'_, '_, S> {
                 }
                 return Err(self.lacks_elements(WantedElements::range(self.namespace, &part)));
             }
+
             let (low, high) = if is_backward { (low, from) } else { (to, high) };
-            if seen.is_enough || low >= high {
+            if summary.is_enough || low >= high {
                 return Ok(());
             }
-            rest = rest.within(low, high).limit(rest.elements_max() - seen.elements);
+            rest = rest.within(low, high).limit(rest.elements_max() - summary.elements);
         }
     }
 
@@ -129,11 +141,12 @@ impl<S: Site> BufferView<'_, '_, S> {
         if worthwhile < ranks.every().unwrap_or(0) * WHOLE_COST_EVERY_MIN || !self.may_prefetch() {
             return Ok(());
         }
+
         let count = self.get(range.owner())?.and_then(|record| count_in(&record.value));
-        match count.is_some_and(|count| count <= worthwhile && ranks.may_fit_whole(count)) {
-            true => Err(self.needs_scan((tree, set), &range.whole(), WantedRanks::Whole)),
-            false => Ok(()),
+        if count.is_some_and(|count| count <= worthwhile && ranks.may_fit_whole(count)) {
+            return Err(self.needs_scan((tree, set), &range.whole(), WantedRanks::Whole));
         }
+        Ok(())
     }
 
     /// Counts the members of a range, including the changes of earlier commands.
@@ -148,21 +161,25 @@ impl<S: Site> BufferView<'_, '_, S> {
         if low >= high {
             return Ok(0);
         }
+
         self.check_latched(range.owner())?;
         let Some(tree) = self.site.tree(self.namespace, range.owner()) else { return Ok(0) };
         let set = self.set_now(tree, range).filter(|_| range.is_by_score());
         let Some(set) = set else { return self.count_each(range) };
+
         let ranks = &self.local.ranks;
         if let Some(count) = ranks.count_in_whole(set, low, high) {
             return Ok(count);
         }
-        if let Some(all) = ranks.count(set) {
-            let rank = |key: &[u8], open| match rest_of(key) {
-                [] => Ok(open),
+
+        if let Some(total) = ranks.count(set) {
+            let rank = |key: &[u8], rank_if_unbounded| match rest_of(key) {
+                [] => Ok(rank_if_unbounded),
                 _ => self.rank_in_tree(tree, set, range, key),
             };
-            return Ok(rank(high, all)?.saturating_sub(rank(low, 0)?));
+            return Ok(rank(high, total)?.saturating_sub(rank(low, 0)?));
         }
+
         if !self.may_prefetch() {
             return self.count_each(range);
         }
@@ -197,6 +214,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         let (low, high) = whole.bounds();
         let from = if place.from.is_empty() { low } else { &place.from };
         let bucket = whole.within(from, place.to.as_deref().unwrap_or(high));
+
         let size_max = self.local.ranks.every().unwrap_or(0).saturating_mul(BUCKET_SIZES_MAX);
         if place.count > size_max && self.may_prefetch() {
             let wanted = WantedRanks::Counted { from: place.from.clone(), to: place.to.clone() };
@@ -213,13 +231,15 @@ impl<S: Site> BufferView<'_, '_, S> {
         range: &ElementRange<'_>,
         key: &[u8],
     ) -> Result<u64, Stop> {
-        let (ranks, whole) = (&self.local.ranks, range.whole());
+        let ranks = &self.local.ranks;
+        let whole = range.whole();
         let Some(place) = ranks.of_key(set, key) else {
             return self.count_each(&whole.within(whole.bounds().0, key));
         };
         if *place.from == *key {
             return Ok(place.before);
         }
+
         let bucket = self.bucket((tree, set), range, &place)?;
         let before = self.count_in_bucket(set, &bucket.within(bucket.bounds().0, key), &place)?;
         Ok(place.before + before)
@@ -233,8 +253,11 @@ impl<S: Site> BufferView<'_, '_, S> {
         first: &ElementRange<'_>,
         place: &BucketPosition,
     ) -> Result<u64, Stop> {
-        let (whole, mut parts) = (first.whole(), Vec::new());
-        let (mut count, mut part) = (0, Bucket { from: place.from.clone(), count: 0 });
+        let whole = first.whole();
+        let mut parts = Vec::new();
+        let mut count = 0;
+        let mut part = Bucket { from: place.from.clone(), count: 0 };
+
         self.visit_tree(first, &mut |rest, _| {
             // When a bucket of the rank index is split, no new bucket may have fewer members than the target
             // `every`, so the last one takes the remainder.
@@ -247,6 +270,7 @@ impl<S: Site> BufferView<'_, '_, S> {
             ControlFlow::Continue(())
         })?;
         debug_assert!(count <= place.count, "{count} members where {} were counted", place.count);
+
         if !parts.is_empty() {
             part.count += place.count.saturating_sub(count);
             parts.push(part);
@@ -258,8 +282,8 @@ impl<S: Site> BufferView<'_, '_, S> {
     /// Returns a sorted set member at or before `rank`, from which the caller can step to that rank. Takes
     /// into account the changes of earlier commands that are not stored yet.
     pub(crate) fn anchor_stored(&self, range: &ElementRange<'_>, rank: u64) -> Result<Option<Anchor>, Stop> {
-        let none = ElementChanges::default();
-        let changes = self.overlay.elements(self.namespace).unwrap_or(&none);
+        let no_changes = ElementChanges::default();
+        let changes = self.overlay.elements(self.namespace).unwrap_or(&no_changes);
         changes.anchor_after(self.shard(range.owner()), range, rank, |rank| self.anchor_in_tree(range, rank))
     }
 
@@ -267,9 +291,11 @@ impl<S: Site> BufferView<'_, '_, S> {
         self.check_latched(range.owner())?;
         let Some(tree) = self.site.tree(self.namespace, range.owner()) else { return Ok(None) };
         let Some(set) = self.set_now(tree, range) else { return Ok(None) };
+
         if let Some(anchor) = self.local.ranks.anchor_in_whole(set, rank) {
             return Ok(anchor);
         }
+
         match self.local.ranks.of_rank(set, rank) {
             Some(mut place) => {
                 let mut bucket = self.bucket((tree, set), range, &place)?;

@@ -37,7 +37,8 @@ pub(crate) struct ReadAhead {
 
 impl ReadAhead {
     fn of(tree: TreeId, range: &ElementRange<'_>, version: Version) -> ReadAhead {
-        let ((low, high), is_backward) = (range.bounds(), range.is_backward());
+        let (low, high) = range.bounds();
+        let is_backward = range.is_backward();
         let elements = Vec::with_capacity(AHEAD_ELEMENTS_MIN);
         ReadAhead {
             tree,
@@ -53,16 +54,19 @@ impl ReadAhead {
     /// Returns the cached elements for `range`, if it is the same range or only starts later. After many pops, a
     /// command skips the elements that the earlier ones have removed.
     fn continued_at(mut self, range: &ElementRange<'_>, version: Version) -> Option<ReadAhead> {
-        let ((low, high), (own_low, own_high)) = (range.bounds(), (&self.low[..], &self.high[..]));
+        let (low, high) = range.bounds();
+        let cached_low = &self.low[..];
+        let cached_high = &self.high[..];
         let is_rest = if self.is_backward {
-            low == own_low && high <= own_high
+            low == cached_low && high <= cached_high
         } else {
-            high == own_high && low >= own_low
+            high == cached_high && low >= cached_low
         };
         if !is_rest || self.is_backward != range.is_backward() || self.version != version {
             return None;
         }
-        if (low, high) != (own_low, own_high) {
+
+        if (low, high) != (cached_low, cached_high) {
             let skipped = self
                 .elements
                 .iter()
@@ -73,7 +77,8 @@ impl ReadAhead {
                 return None;
             }
             self.elements.drain(..skipped);
-            (self.low, self.high) = (low.into(), high.into());
+            self.low = low.into();
+            self.high = high.into();
         }
         Some(self)
     }
@@ -93,73 +98,84 @@ impl ReadAhead {
 
 impl<S: Site> BufferView<'_, '_, S> {
     /// Visits a range of stored elements, caching them for later commands of the buffer.
-    pub(crate) fn visit_together(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
-        let is_kept = self.is_write && self.has_next_command && range.elements_max() <= KEPT_ELEMENTS_MAX;
-        let known = self.read_ahead.take();
-        let tree = self.site.tree(self.namespace, range.owner()).filter(|_| is_kept || known.is_some());
-        let Some((tree, version)) =
-            tree.and_then(|tree| Some((tree, version_in(tree, range.owner(), self.is_write)?)))
-        else {
-            return self.visit_tree(range, each);
-        };
-        let known = known.filter(|known| known.tree == tree.id());
-        let known = known.and_then(|known| known.continued_at(range, version));
-        let is_again = known.is_some();
-        if !is_again && !is_kept {
-            return self.visit_tree(range, each);
+    pub(crate) fn visit_together(&self, range: &ElementRange<'_>, visit: Visit<'_>) -> Result<(), Stop> {
+        let should_cache =
+            self.is_write && self.has_next_command && range.elements_max() <= KEPT_ELEMENTS_MAX;
+        let cached = self.read_ahead.take();
+        if !should_cache && cached.is_none() {
+            return self.visit_tree(range, visit);
         }
+        let Some(tree) = self.site.tree(self.namespace, range.owner()) else {
+            return self.visit_tree(range, visit);
+        };
+        let Some(version) = version_in(tree, range.owner(), self.is_write) else {
+            return self.visit_tree(range, visit);
+        };
+
+        let cached = cached.filter(|cached| cached.tree == tree.id());
+        let cached = cached.and_then(|cached| cached.continued_at(range, version));
+        let is_continued = cached.is_some();
+        if !is_continued && !should_cache {
+            return self.visit_tree(range, visit);
+        }
+
         self.check_latched(range.owner())?;
-        let mut known = known.unwrap_or_else(|| ReadAhead::of(tree.id(), range, version));
+        let mut cached = cached.unwrap_or_else(|| ReadAhead::of(tree.id(), range, version));
         let mut left = range.elements_max();
+
         let mut show = |rest: &[u8], value: &ElementValue<'_>| {
             left = left.saturating_sub(1);
-            if each(rest, value).is_break() {
+            if visit(rest, value).is_break() {
                 left = 0;
             }
             if left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
-        let shown = known.elements.iter().try_for_each(|(rest, value)| show(rest, &value.into()));
-        if shown.is_continue() && !known.is_whole {
-            let behind = known.behind(range).limit(range.elements_max().saturating_sub(known.elements.len()));
+
+        let shown = cached.elements.iter().try_for_each(|(rest, value)| show(rest, &value.into()));
+        if shown.is_continue() && !cached.is_whole {
+            let remainder =
+                cached.behind(range).limit(range.elements_max().saturating_sub(cached.elements.len()));
             let mut is_enough = false;
-            self.visit_tree(&behind, &mut |rest, value| {
-                known.keep(rest, value);
+            self.visit_tree(&remainder, &mut |rest, value| {
+                cached.keep(rest, value);
                 let shown = show(rest, value);
                 is_enough = shown.is_break();
                 shown
             })?;
-            known.is_whole = !is_enough;
-            if is_again && is_kept && is_enough {
-                self.read_on(tree, range, &mut known)?;
+            cached.is_whole = !is_enough;
+            if is_continued && should_cache && is_enough {
+                self.read_on(tree, range, &mut cached)?;
             }
         }
+
         let is_short =
-            known.elements.iter().all(|(rest, value)| rest.len() + value.len() <= ELEMENT_BYTES_MAX);
-        self.read_ahead.set(Some(known).filter(|_| is_short));
+            cached.elements.iter().all(|(rest, value)| rest.len() + value.len() <= ELEMENT_BYTES_MAX);
+        self.read_ahead.set(is_short.then_some(cached));
         Ok(())
     }
 
     /// Reads further elements ahead, as far as they are in memory.
-    fn read_on(&self, tree: &Tree, range: &ElementRange<'_>, known: &mut ReadAhead) -> Result<(), Stop> {
-        let count = known.elements.len().clamp(AHEAD_ELEMENTS_MIN, AHEAD_ELEMENTS_MAX);
-        let behind = known.behind(range).limit(count);
-        let seen = self.visit_entries(tree, &behind, &mut |rest, value| {
-            known.keep(rest, value);
+    fn read_on(&self, tree: &Tree, range: &ElementRange<'_>, cached: &mut ReadAhead) -> Result<(), Stop> {
+        let count = cached.elements.len().clamp(AHEAD_ELEMENTS_MIN, AHEAD_ELEMENTS_MAX);
+        let remainder = cached.behind(range).limit(count);
+        let summary = self.visit_entries(tree, &remainder, &mut |rest, value| {
+            cached.keep(rest, value);
             ControlFlow::Continue(())
         })?;
-        known.is_whole = seen.cut.is_none() && !seen.is_enough;
+
+        cached.is_whole = summary.cut.is_none() && !summary.is_enough;
         Ok(())
     }
 
     /// Returns the part of `range` from which an earlier command has cached elements.
     pub(crate) fn kept_part(&self, range: &ElementRange<'_>) -> Option<(TreeKey, TreeKey)> {
-        let known = self.read_ahead.take();
+        let cached = self.read_ahead.take();
         let (low, high) = range.bounds();
-        let part = known.as_ref().filter(|known| low <= &known.low[..] && &known.high[..] <= high);
+        let part = cached.as_ref().filter(|cached| low <= &cached.low[..] && &cached.high[..] <= high);
         let tree = || self.site.tree(self.namespace, range.owner()).map(Tree::id);
-        let part = part.filter(|known| Some(known.tree) == tree());
-        let part = part.map(|known| (known.low.clone(), known.high.clone()));
-        self.read_ahead.set(known);
+        let part = part.filter(|cached| Some(cached.tree) == tree());
+        let part = part.map(|cached| (cached.low.clone(), cached.high.clone()));
+        self.read_ahead.set(cached);
         part
     }
 }

@@ -35,13 +35,16 @@ impl WantedElements {
     }
 
     pub(crate) fn one(namespace: NamespaceId, key: &ElementKey<'_>) -> WantedElements {
-        let (owner, low) = (key.owner().to_vec(), key.tree_key().into());
+        let owner = key.owner().to_vec();
+        let low = key.tree_key().into();
         WantedElements { namespace, owner, low, high: None, is_backward: false, limit: 1 }
     }
 
     pub(crate) fn range(namespace: NamespaceId, range: &ElementRange<'_>) -> WantedElements {
-        let (owner, (low, high)) = (range.owner().to_vec(), range.bounds());
-        let (is_backward, limit) = (range.is_backward(), range.elements_max());
+        let owner = range.owner().to_vec();
+        let (low, high) = range.bounds();
+        let is_backward = range.is_backward();
+        let limit = range.elements_max();
         WantedElements { namespace, owner, low: low.into(), high: Some(high.into()), is_backward, limit }
     }
 
@@ -55,22 +58,21 @@ impl WantedElements {
         let view = View::newest();
         let Some(high) = &self.high else {
             let found = tree.get(&self.low, &view)?.filter(Found::is_value);
-            return Ok(found
-                .map(|found| (Bytes::copy_from_slice(&self.low), found.value))
-                .into_iter()
-                .collect());
+            let entry = found.map(|found| (Bytes::copy_from_slice(&self.low), found.value));
+            return Ok(entry.into_iter().collect());
         };
-        let mut all = Vec::new();
+
+        let mut entries = Vec::new();
         for pair in tree.range(&self.low[..]..&high[..], &view, direction(self.is_backward))?.take(self.limit)
         {
             let (key, found) = pair?;
             let bytes = (key.len() + found.value.len()) as u64;
-            all.push((key, found.value));
+            entries.push((key, found.value));
             if !should_continue(bytes) {
                 break;
             }
         }
-        Ok(all)
+        Ok(entries)
     }
 }
 

@@ -26,7 +26,8 @@ pub struct WindowScan {
 impl WindowScan {
     /// Scans the range and caches its members as candidates for pops. Blocks.
     pub(crate) fn run(&self, local: &LocalStore) -> kvorum_catalog::Result<()> {
-        let (range, mut keys) = (&self.low[..]..&self.high[..], Vec::new());
+        let range = &self.low[..]..&self.high[..];
+        let mut keys = Vec::new();
         for pair in self.tree.range(range, &View::newest(), Direction::Forward)?.take(READ_MEMBERS_MAX) {
             let (key, found) = pair?;
             if !found.value.is_empty() {
@@ -36,6 +37,7 @@ impl WindowScan {
             }
             keys.push(TreeKey::from_slice(&key));
         }
+
         fastrand::Rng::with_seed(self.seed).shuffle(&mut keys);
         local.candidates.keep((self.tree.id(), &self.prefix), local.time.now(), keys);
         Ok(())

@@ -68,6 +68,7 @@ pub fn find_script(scripts: &Mutex<Scripts>, name: ScriptName<'_>) -> Result<Arc
     if let Some(script) = cached {
         return Ok(script);
     }
+
     let ScriptName::Text(text) = name else {
         return Err(ErrorReply::new("NOSCRIPT No matching script. Please use EVAL."));
     };

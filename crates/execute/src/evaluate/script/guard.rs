@@ -38,7 +38,7 @@ type GuardCache = VecDeque<(Bytes, u16, Arc<dyn ScriptGuard>)>;
 #[derive(Default)]
 pub struct Guards {
     compile: OnceLock<(Box<Compile>, Arc<Table>)>,
-    made: Mutex<GuardCache>,
+    cache: Mutex<GuardCache>,
 }
 
 impl Guards {
@@ -59,19 +59,22 @@ impl Guards {
         namespace: NamespaceId,
     ) -> Result<Option<Arc<dyn ScriptGuard>>, ErrorReply> {
         let Some(rules) = rules else { return Ok(None) };
-        let is_made = |made: &&(Bytes, u16, _)| made.0 == rules && made.1 == namespace.id();
-        if let Some((_, _, guard)) = self.made.lock().iter().find(is_made) {
+
+        let is_match = |entry: &&(Bytes, u16, _)| entry.0 == rules && entry.1 == namespace.id();
+        if let Some((_, _, guard)) = self.cache.lock().iter().find(is_match) {
             return Ok(Some(Arc::clone(guard)));
         }
+
         let refused = || ErrorReply::unsupported("ERR this node cannot check the permissions of scripts");
         let (compile, table) = self.compile.get().ok_or_else(refused)?;
         let name = table.get(namespace.id()).ok_or_else(refused)?.name();
         let guard = compile(rules, &name)?;
-        let mut made = self.made.lock();
-        if made.len() == GUARDS_MAX {
-            made.pop_front();
+
+        let mut cache = self.cache.lock();
+        if cache.len() == GUARDS_MAX {
+            cache.pop_front();
         }
-        made.push_back((Bytes::copy_from_slice(rules), namespace.id(), Arc::clone(&guard)));
+        cache.push_back((Bytes::copy_from_slice(rules), namespace.id(), Arc::clone(&guard)));
         Ok(Some(guard))
     }
 }

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 /// The result of a script's last `DBSIZE`.
 pub(super) struct KeyCount {
     count: i64,
-    /// The keys that were written since. Each has whether it existed, unless that is as it was before the script.
+    /// The keys that were written since, each with whether it existed at that count. `None` means that the script had not
+    /// changed the key, so the view below its effects has the answer.
     written: BTreeMap<Vec<u8>, Option<bool>>,
 }
 
@@ -32,7 +33,8 @@ impl KeyCount {
                 Some(existed) => existed,
                 None => below.meta(&key)?.is_some(),
             };
-            self.count += i64::from(effects.get(&key).is_some_and(is_put)) - i64::from(existed);
+            let exists = effects.get(&key).is_some_and(is_put);
+            self.count += i64::from(exists) - i64::from(existed);
         }
         Ok(self.count)
     }

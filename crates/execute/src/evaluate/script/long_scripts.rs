@@ -52,7 +52,9 @@ impl LongScripts {
             .iter()
             .filter(|run| run.code.is_function == is_function)
             .min_by_key(|run| run.is_killed.load(Relaxed));
-        run.ok_or_else(|| running.first().map(|run| run.code.clone()))?.is_killed.store(true, Relaxed);
+        let Some(run) = run else { return Err(running.first().map(|run| run.code.clone())) };
+
+        run.is_killed.store(true, Relaxed);
         Ok(())
     }
 
@@ -85,6 +87,7 @@ impl RunningCode {
             (false, false) => "EVALSHA",
             (false, true) => "EVALSHA_RO",
         };
+
         let head = [command.to_owned(), name.clone(), call.keys.len().to_string()];
         let words = call.keys.iter().chain(call.args).map(|word| Bytes::copy_from_slice(word));
         let words = head.into_iter().map(Bytes::from).chain(words).collect();

@@ -189,6 +189,7 @@ impl<'s, 'e, 'r> Running<'s, 'e, 'r> {
         self.rules = call.rules;
         let guards = &self.env.local.scripts.guards;
         self.guard = guards.of(call.rules, self.env.namespace).map_err(Ended::Interrupted)?;
+
         let call = Call {
             keys: call.keys,
             args: call.args,
@@ -298,20 +299,17 @@ impl Running<'_, '_, '_> {
             SessionCommand::Select => self.select(words.at(1)).map(Some),
             // The count would include the entries that the caller may not see.
             SessionCommand::SlowlogLen if self.guard.is_some() => Ok(None),
-            _ => Ok(self
-                .env
-                .local
-                .scripts
-                .server_commands
-                .get()
-                .and_then(|execute| execute(self.env.namespace, command, words))),
+            _ => {
+                let execute = self.env.local.scripts.server_commands.get();
+                Ok(execute.and_then(|execute| execute(self.env.namespace, command, words)))
+            }
         }
     }
 
     /// `SELECT`: accepts only the script's own namespace, because its writes form one entry of one log.
     fn select(&self, name: &[u8]) -> Result<Reply, Stop> {
-        let own = self.env.local.namespaces.get(self.env.namespace.id());
-        if own.is_some_and(|own| own.name().as_bytes() == name) {
+        let namespace = self.env.local.namespaces.get(self.env.namespace.id());
+        if namespace.is_some_and(|namespace| namespace.name().as_bytes() == name) {
             return Ok(Reply::Ok);
         }
         Err(ErrorReply::unsupported(
@@ -338,7 +336,9 @@ impl Host for Running<'_, '_, '_> {
     fn call(&mut self, command: &'static CommandSpec, words: Args<'_>) -> Result<Reply, Ended> {
         self.calls += 1;
         let mut outcome = self.command(command, words);
-        if let Some(long) = self.long.as_ref().filter(|long| long.memory.take_lack_of_right()) {
+        if let Some(long) = &self.long
+            && long.memory.take_lack_of_right()
+        {
             long.acquire_memory(&self.timer)?;
             outcome = self.command(command, words);
         }
@@ -369,13 +369,11 @@ impl Host for Running<'_, '_, '_> {
 
     fn interrupted(&self) -> Option<Ended> {
         match &self.long {
-            Some(long) => long
-                .limit
-                .check(
-                    &self.timer,
-                    self.batch_bytes() + self.large_writes.staged_bytes + long.reserved_bytes as u64,
-                )
-                .err(),
+            Some(long) => {
+                let data_bytes =
+                    self.batch_bytes() + self.large_writes.staged_bytes + long.reserved_bytes as u64;
+                long.limit.check(&self.timer, data_bytes).err()
+            }
             None => self.timer.exceeds(LATCHED_CPU_TIME_MAX).then_some(Ended::OverBudget),
         }
     }
@@ -422,7 +420,8 @@ fn not_allowed(command: &CommandSpec) -> Stop {
 
 /// Returns the reply to `TIME`: the time against which expiry is checked.
 fn time(now_ms: u64) -> Reply {
-    let [seconds, micros] = [now_ms / 1000, now_ms % 1000 * 1000].map(|part| part.to_string());
+    let seconds = (now_ms / 1000).to_string();
+    let micros = (now_ms % 1000 * 1000).to_string();
     Reply::Array(vec![Reply::Bulk(seconds.into()), Reply::Bulk(micros.into())])
 }
 

@@ -22,10 +22,12 @@ impl Running<'_, '_, '_> {
             Keyspace::FlushDb => {
                 check_flush(words).map_err(Stop::Error)?;
                 (self.env.reaches_all)()?;
+
                 self.effects.clear_all();
                 self.bytes = 0;
                 self.key_count = None;
                 self.unit.admit_script();
+
                 if self.env.local.pubsub.publishes_writes() {
                     return Ok(Reply::Ok.publishing(vec![Publication::any_written()]));
                 }
@@ -36,15 +38,17 @@ impl Running<'_, '_, '_> {
             }
             _ => {}
         }
+
         (self.env.reaches_all)()?;
         let is_count = matches!(kind, Keyspace::DbSize);
-        if is_count && let Some(mut known) = self.key_count.take() {
-            let count = known.update(self.env.view, self.effects)?;
-            self.key_count = Some(known);
+        if is_count && let Some(mut key_count) = self.key_count.take() {
+            let count = key_count.update(self.env.view, self.effects)?;
+            self.key_count = Some(key_count);
             return Ok(Reply::Integer(count));
         }
 
-        let reply = self.env.all_keys.ok_or(Stop::TooLong)?(kind, command, words, self.effects)?;
+        let read_all = self.env.all_keys.ok_or(Stop::TooLong)?;
+        let reply = read_all(kind, command, words, self.effects)?;
         if is_count && let Reply::Integer(count) = reply {
             self.key_count = Some(KeyCount::new(count));
         }
