@@ -98,6 +98,7 @@ fn evaluate_tasks(
         incarnations: 0,
         commands: 0,
     };
+
     let mut results = Vec::with_capacity(tasks.len());
     for task in tasks {
         batch.commands = 0;
@@ -106,15 +107,19 @@ fn evaluate_tasks(
             Some(watched) => task.with_requests(|requests| batch.transaction(task, requests, watched)),
             None => task.with_requests(|requests| batch.pipeline(task, requests)),
         };
-        groups.lost.get().map_or(Ok(()), Err)?;
-        results.push(match (result, groups.deferral.take(), groups.discovery.take().finish(task)) {
-            (Ok(result), _, None) => result,
-            (Err(Stop::Error(error)), _, None) => TaskResult::Refused(error),
-            (_, stopped, discovered) => {
-                TaskResult::Deferred(stopped.or(discovered).unwrap_or(Deferral::Full))
-            }
+        if let Some(group_index) = groups.lost.get() {
+            return Err(group_index);
+        }
+
+        let deferral = groups.deferral.take();
+        let discovered = groups.discovery.take().finish(task);
+        results.push(match (result, discovered) {
+            (Ok(result), None) => result,
+            (Err(Stop::Error(error)), None) => TaskResult::Refused(error),
+            (_, discovered) => TaskResult::Deferred(deferral.or(discovered).unwrap_or(Deferral::Full)),
         });
     }
+
     assert!(!should_panic!("evaluation"), "the simulation has injected this failure");
     Ok(batch.finish(results))
 }
@@ -129,8 +134,9 @@ impl Evaluation<'_> {
     /// Executes commands individually, until one must be deferred.
     fn pipeline(&mut self, task: &Task, requests: &[Request<'_>]) -> Result<TaskResult, Stop> {
         let mut replies = Vec::with_capacity(requests.len());
-        for (at, request) in requests.iter().enumerate() {
-            let record = task.record.as_ref().filter(|(of, _)| *of == at).map(|(_, key)| key);
+        for (index, request) in requests.iter().enumerate() {
+            let record =
+                task.record.as_ref().filter(|(record_index, _)| *record_index == index).map(|(_, key)| key);
             let reply = match self.single(task, request, record) {
                 Ok(reply) => reply,
                 Err(Stop::Error(error)) if !self.groups.is_dry_run() => Reply::Error(error),
@@ -141,6 +147,7 @@ impl Evaluation<'_> {
                     break;
                 }
             };
+
             self.reply_bytes += reply.value_bytes();
             let is_interrupted = Interruption::by_reply(request.spec, &reply).is_some();
             replies.push(reply);
@@ -151,18 +158,21 @@ impl Evaluation<'_> {
         Ok(TaskResult::Done(replies))
     }
 
+    /// Executes one command of a pipeline, unless its idempotency record has the reply already.
     fn single(
         &mut self,
         task: &Task,
         request: &Request<'_>,
         record: Option<&LockedKey>,
     ) -> Result<Reply, Stop> {
-        let (requests, mut own) = (std::slice::from_ref(request), Writes::new());
+        let requests = std::slice::from_ref(request);
+        let mut own_writes = Writes::new();
         if let Some(reply) = self.remembered(record, requests)? {
             return Ok(reply);
         }
-        let (reply, _) = self.command(task, request, &mut own, None)?;
-        self.keep(own, record, requests, || reply.clone())?;
+
+        let (reply, _) = self.command(task, request, &mut own_writes, None)?;
+        self.keep(own_writes, record, requests, || reply.clone())?;
         Ok(reply)
     }
 
@@ -173,7 +183,7 @@ impl Evaluation<'_> {
         watched: &[(NamespaceId, Bytes, Watch)],
     ) -> Result<TaskResult, Stop> {
         let local = self.groups.local;
-        let mut steps = Steps { batch: self, task, requests, own: Writes::new(), written_bytes: 0 };
+        let mut steps = Steps { batch: self, task, requests, own_writes: Writes::new(), written_bytes: 0 };
         match run_transaction(&mut steps, requests, watched, task.mode, local)? {
             Conclusion::Executed(replies) | Conclusion::Recalled(replies) => {
                 self.reply_bytes += replies.iter().map(Reply::value_bytes).sum::<u64>();
@@ -189,21 +199,25 @@ impl Evaluation<'_> {
         &mut self,
         task: &Task,
         request: &Request<'_>,
-        own: &mut Writes,
+        own_writes: &mut Writes,
         unit: Option<&mut AtomicUnit<'_>>,
     ) -> Result<(Reply, u64), Stop> {
-        let (namespace, none, mut effects) = (request.namespace, Effects::new(), Effects::new());
-        let layers = [&self.writes, &*own].map(|writes| writes.get(&namespace).unwrap_or(&none));
+        let namespace = request.namespace;
+        let no_writes = Effects::new();
+        let mut effects = Effects::new();
+        let layers = [&self.writes, &*own_writes].map(|writes| writes.get(&namespace).unwrap_or(&no_writes));
+
         let run = match request.spec.run {
             Run::Data(run) => run,
             Run::Answer(answer) => return Ok((answer(request.args)?, 0)),
-            Run::Keyspace(Keyspace::FlushDb) => return self.flush(request, &[namespace], own),
-            Run::Keyspace(Keyspace::FlushAll) => return self.flush(request, &task.databases(), own),
+            Run::Keyspace(Keyspace::FlushDb) => return self.flush(request, &[namespace], own_writes),
+            Run::Keyspace(Keyspace::FlushAll) => return self.flush(request, &task.databases(), own_writes),
             Run::Keyspace(kind) => return Ok((read_all(self.groups, kind, request, &layers)?, 0)),
             Run::Session(_) | Run::Container => {
                 return Err(crate::evaluate::errors::not_a_data_command(request));
             }
         };
+
         let state = CommandState {
             stored: GroupsView::new(self.groups, namespace).for_command(request.spec),
             layers,
@@ -213,21 +227,23 @@ impl Evaluation<'_> {
         };
         self.commands += 1;
         let reply = state.evaluate(run, request, &mut effects)?;
-        let after = self.incarnations.checked_add(effects.requested_incarnations());
-        let after = after
-            .ok_or_else(|| ErrorReply::unsupported("ERR too many large collections are written at once"))?;
-        effects.settle_incarnations(std::mem::replace(&mut self.incarnations, after), |key| {
-            state.stored.next_version(key)
-        });
+
+        let Some(after) = self.incarnations.checked_add(effects.requested_incarnations()) else {
+            return Err(ErrorReply::unsupported("ERR too many large collections are written at once").into());
+        };
+        let before = std::mem::replace(&mut self.incarnations, after);
+        effects.settle_incarnations(before, |key| state.stored.next_version(key));
         drop(state);
+
         if let Some(unit) = unit {
             unit.add_effects(namespace, request.spec, &effects);
         }
+
         let bytes = effects_bytes(&effects);
         if !effects.is_empty() {
             let space_use = self.space_uses.entry(namespace).or_default();
             *space_use = effects.space_use().max(*space_use);
-            own.entry(namespace).or_default().extend(effects.into_owned());
+            own_writes.entry(namespace).or_default().extend(effects.into_owned());
         }
         Ok((reply, bytes))
     }
@@ -236,13 +252,13 @@ impl Evaluation<'_> {
         &self,
         request: &Request<'_>,
         namespaces: &[NamespaceId],
-        own: &mut Writes,
+        own_writes: &mut Writes,
     ) -> Result<(Reply, u64), Stop> {
         check_flush(request.args)?;
         for namespace in namespaces {
             self.groups.local.namespaces.check_access(*namespace, request.spec)?;
             self.groups.use_all(*namespace)?;
-            own.entry(*namespace).or_default().clear_all();
+            own_writes.entry(*namespace).or_default().clear_all();
         }
         Ok((Reply::Ok, 0))
     }
@@ -251,11 +267,13 @@ impl Evaluation<'_> {
     fn presence(&self, namespace: NamespaceId, key: &[u8]) -> Result<Presence, Stop> {
         let stored = GroupsView::new(self.groups, namespace);
         let entry = stored.entry(key, false)?;
-        let (exists, version) =
-            match self.writes.get(&namespace).filter(|all| all.clears_all() || all.contains(key)) {
-                Some(all) => (matches!(all.get(key), Some(Effect::Put { .. })), stored.next_version(key)),
-                None => (stored.is_live(&entry), entry.version),
-            };
+
+        let (exists, version) = match self.writes.get(&namespace) {
+            Some(writes) if writes.clears_all() || writes.contains(key) => {
+                (matches!(writes.get(key), Some(Effect::Put { .. })), stored.next_version(key))
+            }
+            _ => (stored.is_live(&entry), entry.version),
+        };
         Ok(if exists { Presence::Version(version) } else { Presence::AbsentSince(version) })
     }
 
@@ -280,27 +298,34 @@ impl Evaluation<'_> {
     /// Adds the writes of a finished transaction to the batch, together with its idempotency record.
     fn keep(
         &mut self,
-        own: Writes,
+        own_writes: Writes,
         record: Option<&LockedKey>,
         requests: &[Request<'_>],
         reply: impl FnOnce() -> Reply,
     ) -> Result<(), Stop> {
         self.groups.end_dry_run()?;
+
         let format = self.groups.local.error_format();
-        let record = record.filter(|_| !own.is_empty());
-        let record = record.map(|key| {
-            (key, IdempotencyRecord::new(&key.tree_key, requests, &reply(), format, self.groups.now_ms))
-        });
+        let record = match record {
+            Some(key) if !own_writes.is_empty() => Some((
+                key,
+                IdempotencyRecord::new(&key.tree_key, requests, &reply(), format, self.groups.now_ms),
+            )),
+            _ => None,
+        };
         let record_bytes = record.as_ref().map_or(0, |(_, record)| record.value.len() as u64);
-        for effects in own.values() {
+
+        for effects in own_writes.values() {
             // A merge can bring all prepare records of a namespace into one group, which resolves them in one item.
             // By then the namespace may have a history too.
             check_item(effects.as_slice(), effects.elements(), record_bytes + RESERVED_BYTES, true)
                 .map_err(|error| error.error_reply())?;
         }
-        self.bytes += record_bytes + own.values().map(effects_bytes).sum::<u64>();
-        own.into_iter()
-            .for_each(|(namespace, effects)| self.writes.entry(namespace).or_default().extend(effects));
+
+        self.bytes += record_bytes + own_writes.values().map(effects_bytes).sum::<u64>();
+        for (namespace, effects) in own_writes {
+            self.writes.entry(namespace).or_default().extend(effects);
+        }
         if let Some((place, IdempotencyRecord { key, value, expires_at })) = record {
             let change = KeyChange {
                 key: key.into(),
@@ -317,19 +342,25 @@ impl Evaluation<'_> {
         let used = self.groups.used.take().into_iter();
         let mut shards: BTreeMap<_, _> =
             used.map(|(shard, used)| (shard, ShardChanges { used, ..ShardChanges::default() })).collect();
-        self.writes.iter().for_each(|(namespace, effects)| divide(*namespace, effects, &mut shards));
-        self.records
-            .into_iter()
-            .for_each(|((shard, _), record)| shards.entry(shard).or_default().requests.push(record));
+        for (namespace, effects) in &self.writes {
+            divide(*namespace, effects, &mut shards);
+        }
+        for ((shard, _), record) in self.records {
+            shards.entry(shard).or_default().requests.push(record);
+        }
+
         let mut changes = vec![Vec::new(); self.groups.locked.len()];
-        for (shard, of_shard) in shards {
-            assert!(!of_shard.used.is_empty(), "every key that is written has been locked");
+        for (shard, shard_changes) in shards {
+            assert!(!shard_changes.used.is_empty(), "every key that is written has been locked");
             let group = self.groups.of(shard).and_then(|(index, _)| changes.get_mut(index));
             match group {
-                Some(group) => group.push(ShardChanges { index: shard.index, ..of_shard }),
-                None => assert_eq!(of_shard.bytes(), 0, "every shard that is written is in a locked group"),
+                Some(group) => group.push(ShardChanges { index: shard.index, ..shard_changes }),
+                None => {
+                    assert_eq!(shard_changes.bytes(), 0, "every shard that is written is in a locked group");
+                }
             }
         }
+
         EvaluatedTasks {
             time_ms: self.groups.now_ms,
             results,
@@ -345,8 +376,8 @@ struct Steps<'s, 'e> {
     batch: &'s mut Evaluation<'e>,
     task: &'s Task,
     requests: &'s [Request<'s>],
-    own: Writes,
-    /// An upper bound on the size of `own`.
+    own_writes: Writes,
+    /// An upper bound on the size of `own_writes`.
     written_bytes: u64,
 }
 
@@ -361,7 +392,7 @@ impl<'r> CommandSteps<'r> for Steps<'_, '_> {
         unit: &mut AtomicUnit<'_>,
     ) -> Result<Reply, Stop> {
         let request = &Request { args: args.unwrap_or(request.args), ..*request };
-        let (reply, bytes) = match self.batch.command(self.task, request, &mut self.own, Some(unit)) {
+        let (reply, bytes) = match self.batch.command(self.task, request, &mut self.own_writes, Some(unit)) {
             Err(Stop::Error(error)) => (Reply::Error(error), 0),
             other => other?,
         };
@@ -372,7 +403,7 @@ impl<'r> CommandSteps<'r> for Steps<'_, '_> {
     fn written_bytes(&mut self) -> u64 {
         if self.written_bytes > self.batch.groups.local.limits.batch_bytes_max {
             // The sum includes the writes that later commands have replaced.
-            self.written_bytes = self.own.values().map(effects_bytes).sum();
+            self.written_bytes = self.own_writes.values().map(effects_bytes).sum();
         }
         self.written_bytes
     }
@@ -388,14 +419,14 @@ impl<'r> TransactionSteps<'r> for Steps<'_, '_> {
     }
 
     fn keep(&mut self, replies: &[Reply]) -> Result<(), Stop> {
-        let (record, requests) = (self.task.record.as_ref().map(|(_, key)| key), self.requests);
-        self.batch.keep(std::mem::take(&mut self.own), record, requests, || {
+        let record = self.task.record.as_ref().map(|(_, key)| key);
+        let requests = self.requests;
+        self.batch.keep(std::mem::take(&mut self.own_writes), record, requests, || {
             // The record is written before the versions are known.
             let mut stored = replies.to_vec();
-            requests
-                .iter()
-                .zip(&mut stored)
-                .for_each(|(request, reply)| replace_version(request, reply, |_| 0));
+            for (request, reply) in requests.iter().zip(&mut stored) {
+                replace_version(request, reply, |_| 0);
+            }
             Reply::Array(stored)
         })
     }

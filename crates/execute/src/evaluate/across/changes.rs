@@ -18,9 +18,12 @@ pub(super) fn divide(
     effects: &Effects<'_>,
     shards: &mut BTreeMap<ShardId, ShardChanges>,
 ) {
-    for shard in ShardId::all_of(namespace).filter(|_| effects.clears_all()) {
-        shards.entry(shard).or_default().clears = true;
+    if effects.clears_all() {
+        for shard in ShardId::all_of(namespace) {
+            shards.entry(shard).or_default().clears = true;
+        }
     }
+
     for effect in effects.as_slice() {
         shards.entry(shard_of(namespace, effect.key())).or_default().keys.push(match effect {
             Effect::Put { key, value, expires_at, value_type } => KeyChange {
@@ -37,6 +40,7 @@ pub(super) fn divide(
             },
         });
     }
+
     // In descending order the purge markers come first. Added after the elements, they would remove those that the
     // batch has written into a purged range.
     for (key, change) in effects.elements().iter().rev() {
@@ -56,7 +60,8 @@ pub(super) fn element_write(key: &[u8], change: &ElementChange<'_>) -> ElementWr
 /// Adds writes to the elements of the collection `owner` in the shard with this index.
 pub fn add_elements(to: &mut ElementChanges<'static>, shard: u16, owner: &Bytes, run: &[ElementWrite]) {
     for ElementWrite { key, value, was_there } in run {
-        let (owner, value) = (Value::Owned(owner.clone()), value.clone().map(Value::Owned));
+        let owner = Value::Owned(owner.clone());
+        let value = value.clone().map(Value::Owned);
         to.set(shard, key, ElementChange { owner, value, was_there: *was_there });
     }
 }
@@ -65,8 +70,10 @@ impl Item<'static> {
     /// Adds the writes of a batch to one shard of a namespace.
     pub fn add_changes(&mut self, namespace: NamespaceId, changes: &ShardChanges) {
         let shard = ShardId { namespace: namespace.id(), index: changes.index };
-        (self.bytes, self.stamp) = (self.bytes + changes.bytes(), Some(changes.stamp));
+        self.bytes += changes.bytes();
+        self.stamp = Some(changes.stamp);
         self.clears.extend(changes.clears.then_some(shard));
+
         self.effects.extend(changes.keys.iter().cloned().map(
             |KeyChange { key, value, expires_at, value_type }| match value {
                 Some(value) => {
@@ -75,12 +82,13 @@ impl Item<'static> {
                 None => Effect::Delete { key: Value::Owned(key) },
             },
         ));
+
         for (owner, run) in &changes.elements {
             add_elements(&mut self.elements, shard.index, owner, run);
         }
         for KeyChange { key, value, expires_at, .. } in &changes.requests {
-            let (value, expires_at) =
-                (value.as_deref().unwrap_or_default().to_vec(), expires_at.unwrap_or(0));
+            let value = value.as_deref().unwrap_or_default().to_vec();
+            let expires_at = expires_at.unwrap_or(0);
             self.records.push((shard, IdempotencyRecord { key: key.to_vec(), value, expires_at }));
         }
     }

@@ -36,7 +36,10 @@ impl CommandState<'_> {
         effects: &mut Effects<'r>,
     ) -> Result<Reply, Stop> {
         let groups = self.stored.groups;
-        request.spec.keys_of(request.args).try_for_each(|key| self.stored.use_key(key))?;
+        for key in request.spec.keys_of(request.args) {
+            self.stored.use_key(key)?;
+        }
+
         let seed = self.seed;
         let scripts = |view: &dyn View, call: &ScriptCall<'_>, effects: &mut Effects<'_>| {
             self.run_script(view, call, effects)
@@ -44,6 +47,7 @@ impl CommandState<'_> {
         let earlier =
             StagedView { below: &self.stored, effects: self.layers[0], seed, scripts: Some(&scripts) };
         let view = StagedView { below: &earlier, effects: self.layers[1], ..earlier };
+
         let reply = groups.local.evaluate(run, request, &view, groups.now_ms, Some(self), effects)?;
         Ok(groups.local.mutation.apply(ExecutionPath::AcrossGroups, reply))
     }
@@ -54,9 +58,15 @@ impl CommandState<'_> {
         call: &ScriptCall<'_>,
         effects: &mut Effects<'_>,
     ) -> Result<Reply, Stop> {
-        let (groups, namespace) = (self.stored.groups, self.stored.namespace);
-        let all_keys = |kind, spec, args: Args<'_>, own: &Effects<'_>| {
-            read_all(groups, kind, &Request { namespace, spec, args }, &[self.layers[0], self.layers[1], own])
+        let groups = self.stored.groups;
+        let namespace = self.stored.namespace;
+        let all_keys = |kind, spec, args: Args<'_>, script_writes: &Effects<'_>| {
+            read_all(
+                groups,
+                kind,
+                &Request { namespace, spec, args },
+                &[self.layers[0], self.layers[1], script_writes],
+            )
         };
         let sample = groups.local.traffic.sample_script(namespace, true, call.keys);
         let env = ScriptEnv {
@@ -71,7 +81,11 @@ impl CommandState<'_> {
             now_ms: groups.now_ms,
             holder: None,
         };
-        self.final_abort().map_or(Ok(()), Err)?;
+
+        if let Some(error) = self.final_abort() {
+            return Err(error.into());
+        }
+
         groups.script_reads.reset();
         let was_dry_run = groups.is_dry_run();
         let code = env.local.scripts.find(call.name)?;
@@ -103,8 +117,10 @@ impl CommandState<'_> {
     /// inconsistent values of a dry run can send a correct script into an endless loop.
     fn final_abort(&self) -> Option<ErrorReply> {
         let aborts = self.task.aborts.lock();
-        let (count, (_, last)) = (1..).zip(aborts.iter().filter(|(seed, _)| *seed == self.seed)).last()?;
-        (count >= ABORTED_DRY_RUNS_MAX || last.cause() == Cause::ScriptKilled).then(|| last.clone())
+        let of_script = aborts.iter().filter(|(seed, _)| *seed == self.seed);
+        let (count, (_, last)) = (1..).zip(of_script).last()?;
+        let is_final = count >= ABORTED_DRY_RUNS_MAX || last.cause() == Cause::ScriptKilled;
+        is_final.then(|| last.clone())
     }
 
     /// Refuses to show a script the version of a write of its batch, which is not assigned until the batch commits.
@@ -113,6 +129,7 @@ impl CommandState<'_> {
         if self.layers[0].contains(key) {
             return Err(self.stored.groups.defer(Deferral::Full));
         }
+
         if call.reveals_new_version(self.layers[1]) {
             let text =
                 "ERR a script that uses several replica groups cannot read the version of its own write";

@@ -78,30 +78,29 @@ impl<'g> Groups<'g> {
         now_ms: u64,
         entries: Entries,
     ) -> Groups<'g> {
-        let (read_ahead, discovery, has_staged) = Default::default();
-        let (cached_bytes, used, expired_ms, deferral, lost) = Default::default();
         Groups {
             local,
             locked,
             ask,
             now_ms,
             entries: entries.into(),
-            cached_bytes,
-            read_ahead,
+            cached_bytes: Cell::default(),
+            read_ahead: RefCell::default(),
             script_reads: RemoteReads::default(),
-            discovery,
-            has_staged,
-            used,
-            expired_ms,
-            deferral,
-            lost,
+            discovery: RefCell::default(),
+            has_staged: Cell::default(),
+            used: RefCell::default(),
+            expired_ms: Cell::default(),
+            deferral: Cell::default(),
+            lost: Cell::default(),
         }
     }
 
     /// Returns the group of a shard with its index, if it is locked.
     pub(super) fn of(&self, shard: ShardId) -> Option<(usize, &LockedGroup)> {
         let index = self.locked.partition_point(|group| group.shards.first <= shard).checked_sub(1)?;
-        self.locked.get(index).filter(|group| group.shards.contains(shard)).map(|group| (index, group))
+        let group = self.locked.get(index)?;
+        group.shards.contains(shard).then_some((index, group))
     }
 
     /// Returns whether the batch reads the present state from leaders that know all kinds of queries.
@@ -133,9 +132,11 @@ impl<'g> Groups<'g> {
     pub(super) fn use_key(&self, namespace: NamespaceId, shard: ShardId, lock: u64) -> Result<(), Stop> {
         let group = self.of(shard).filter(|(_, group)| group.scope.contains(lock));
         let (_, group) = group.ok_or_else(|| self.defer(Deferral::AllKeys(namespace)))?;
+
         let mut used = self.used.borrow_mut();
         let keys = used.entry(shard).or_default();
         keys.insert(lock);
+
         // A script can read any number of keys, but the prepare records that list them must stay small.
         let keys_max = 16 * ATOMIC_KEYS_MAX / usize::from(namespace.shards());
         if group.scope == Scope::All && matches!(keys, Scope::Keys(all) if all.len() > keys_max) {
@@ -163,15 +164,16 @@ impl<'g> Groups<'g> {
 
     /// Returns whether `expires_at` has passed, and if so records that the batch relies on it.
     pub(super) fn is_expired(&self, expires_at: Option<u64>) -> bool {
-        expired_since(expires_at, self.now_ms)
-            .inspect(|at| self.expired_ms.update(|last| last.max(*at)))
-            .is_some()
+        let Some(expired_ms) = expired_since(expires_at, self.now_ms) else { return false };
+        self.expired_ms.update(|last| last.max(expired_ms));
+        true
     }
 
     /// Like [`Groups::is_expired`], for a key of a namespace that may hold expiry.
     pub(super) fn is_expired_in(&self, namespace: NamespaceId, expires_at: Option<u64>) -> bool {
         self.is_expired(
-            expires_at.filter(|at| *at < self.local.namespaces.expiry_time(namespace.id(), self.now_ms)),
+            expires_at
+                .filter(|time_ms| *time_ms < self.local.namespaces.expiry_time(namespace.id(), self.now_ms)),
         )
     }
 
@@ -194,6 +196,7 @@ impl<'g> Groups<'g> {
         if self.lost.get().is_some() {
             return Err(Stop::WouldRead);
         }
+
         self.timed_ask(group.grant, shard, query).map_err(|error| match error {
             QueryError::Failed(error) => Stop::Error(error),
             QueryError::Interrupted => {
@@ -219,6 +222,7 @@ impl<'g> Groups<'g> {
         if let Some(entry) = self.cached(&place, with_value) {
             return Ok(entry);
         }
+
         match self.query(place.0, Query::Entry { key: place.1.clone(), with_value })? {
             QueryResult::Entry { entry } => Ok(self.cache(place, entry)),
             _ => Err(unexpected()),
@@ -231,6 +235,7 @@ impl<'g> Groups<'g> {
             self.read_ahead.borrow_mut().note_hit(lock_of(&place.1));
             return Ok(entry);
         }
+
         let (shard, key) = place.clone();
         let is_locked = self.is_locked(shard, lock_of(&key));
         let query = if self.read_ahead.borrow_mut().note_miss() && self.has_all_queries() {
@@ -238,6 +243,7 @@ impl<'g> Groups<'g> {
         } else {
             Query::Entry { key, with_value }
         };
+
         let result = if is_locked {
             self.query(shard, query)?
         } else {
@@ -249,12 +255,13 @@ impl<'g> Groups<'g> {
             QueryResult::Entries { entry, following } => (entry, following),
             _ => return Err(unexpected()),
         };
+
         // A guess must never be taken for the value of a locked key.
-        for (key, entry) in
-            following.into_iter().filter(|(key, _)| is_locked == self.is_locked(shard, lock_of(key)))
-        {
-            self.read_ahead.borrow_mut().unused.insert(lock_of(&key));
-            self.cache((shard, key), entry);
+        for (key, entry) in following {
+            if is_locked == self.is_locked(shard, lock_of(&key)) {
+                self.read_ahead.borrow_mut().unused.insert(lock_of(&key));
+                self.cache((shard, key), entry);
+            }
         }
         Ok(self.cache(place, entry))
     }
@@ -271,8 +278,9 @@ impl<'g> Groups<'g> {
         if self.cached_bytes.get() > CACHE_BYTES_MAX {
             self.forget_entries();
         }
-        self.cached_bytes
-            .update(|bytes| bytes + ENTRY_BYTES + place.1.len() + entry.value.as_ref().map_or(0, Bytes::len));
+
+        let entry_bytes = ENTRY_BYTES + place.1.len() + entry.value.as_ref().map_or(0, Bytes::len);
+        self.cached_bytes.update(|bytes| bytes + entry_bytes);
         self.entries.borrow_mut().insert(place, entry.clone());
         entry
     }

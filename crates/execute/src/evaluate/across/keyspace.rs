@@ -41,27 +41,32 @@ fn read_stored(
 ) -> Result<(), Stop> {
     let is_wanted =
         |shards: &ShardRange| shards.first.namespace == request.namespace.id() && shards.end() > first;
-    let mut all: Vec<ShardRange> = groups.locked.iter().map(|group| group.shards).filter(is_wanted).collect();
+    let mut ranges: Vec<ShardRange> =
+        groups.locked.iter().map(|group| group.shards).filter(is_wanted).collect();
     if matches!(answer, Answer::Random(_)) {
-        fastrand::Rng::with_seed(groups.local.cursors.lock().draw()).shuffle(&mut all);
+        fastrand::Rng::with_seed(groups.local.cursors.lock().draw()).shuffle(&mut ranges);
     }
+
     let words: Vec<Bytes> = request.args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect();
-    let (mut bytes, bytes_max) = (0, groups.local.limits.reply_bytes_max);
-    for shards in all {
+    let mut bytes = 0;
+    let bytes_max = groups.local.limits.reply_bytes_max;
+    for shards in ranges {
         let query = Query::Keyspace { words: words.clone(), hidden: hidden.to_vec(), now_ms: groups.now_ms };
         let QueryResult::Keyspace { number, mut keys, expired } = groups.query(shards.first, query)? else {
             return Err(unexpected());
         };
+
         groups.expired_ms.update(|last| last.max(expired.unwrap_or(0)));
         bytes += keys.iter().map(|key| (key.len() + KEY_OVERHEAD_BYTES) as u64).sum::<u64>();
+
         match answer {
             _ if bytes > bytes_max => return Err(too_many_keys(bytes_max).error_reply().into()),
             Answer::Count(count) => *count += number,
-            Answer::Keys(all) => all.append(&mut keys),
+            Answer::Keys(found) => found.append(&mut keys),
             Answer::Random(key) => *key = keys.pop(),
-            Answer::Page(cursor, all) => {
+            Answer::Page(cursor, found) => {
                 *cursor = number;
-                all.append(&mut keys);
+                found.append(&mut keys);
             }
         }
         if matches!(answer, Answer::Random(Some(_)) | Answer::Page(1.., _)) {

@@ -43,14 +43,15 @@ impl Lookups {
         if self.count <= SINGLE_LOOKUPS {
             return Ok(groups.entry((shard, Bytes::copy_from_slice(key)), true)?.value);
         }
+
         if self.pages.len() > PAGES_MAX {
             self.pages.clear();
         }
         let prefix = &key[..key.len() - rest_of(key).len()];
         let page = self.pages.entry((shard, prefix.to_vec())).or_default();
         if !(&page.low[..]..=&page.last[..]).contains(&key) {
-            let (low, high) =
-                (Bytes::copy_from_slice(key), Bytes::from(end_of_prefix(prefix).ok_or_else(unexpected)?));
+            let low = Bytes::copy_from_slice(key);
+            let high = Bytes::from(end_of_prefix(prefix).ok_or_else(unexpected)?);
             let query = Query::Elements {
                 low: low.clone(),
                 high: high.clone(),
@@ -60,19 +61,21 @@ impl Lookups {
             let QueryResult::Elements { entries, is_complete } = groups.query(shard, query)? else {
                 return Err(unexpected());
             };
-            let last = entries.last().filter(|_| !is_complete).map_or(high, |(last, _)| last.clone());
+
+            let last = match entries.last() {
+                Some((last, _)) if !is_complete => last.clone(),
+                _ => high,
+            };
             *page = Page { low, last, entries, hits: 0 };
         }
+
         page.hits += 1;
-        Ok(page
-            .entries
-            .binary_search_by(|(other, _)| other[..].cmp(key))
-            .ok()
-            .map(|at| page.entries[at].1.clone()))
+        let index = page.entries.binary_search_by(|(other, _)| other[..].cmp(key)).ok();
+        Ok(index.map(|index| page.entries[index].1.clone()))
     }
 
     /// Drops the pages of a shard in which elements have been staged.
     pub(super) fn forget(&mut self, shard: ShardId) {
-        self.pages.retain(|(of, _), _| *of != shard);
+        self.pages.retain(|(page_shard, _), _| *page_shard != shard);
     }
 }

@@ -34,12 +34,15 @@ fn answer(view: &dyn View, range: ElementRange<'_>, read: MemberRead) -> Result<
             QueryResult::Anchor { anchor }
         }
         MemberRead::Page { limit, .. } => {
-            let (range, mut entries, mut bytes) = (range.limit(limit as usize), Vec::new(), 0);
+            let range = range.limit(limit as usize);
+            let mut entries = Vec::new();
+            let mut bytes = 0;
             view.elements(&range, &mut |rest, value| {
                 bytes += rest.len() + value.len();
                 entries.push((Bytes::copy_from_slice(&range.key(rest)), value.to_bytes()));
                 if bytes < PAGE_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             })?;
+
             QueryResult::Elements {
                 is_complete: bytes < PAGE_BYTES && entries.len() < range.elements_max(),
                 entries,

@@ -202,13 +202,18 @@ impl LockedTree<'_> {
     }
 
     fn entries(&self, key: &[u8], with_value: bool) -> Result<QueryResult> {
-        let (bounds, mut following) = ((Bound::Excluded(key), Bound::Excluded(USER_KEYS_END)), Vec::new());
+        let bounds = (Bound::Excluded(key), Bound::Excluded(USER_KEYS_END));
+        let mut following = Vec::new();
         // Tombstones count towards the limit, so that a long run of them is not crossed for each key.
         let range = self.tree.range(bounds, &self.view, Direction::Forward)?.with_tombstones().keys_only();
+
         let mut room = FOLLOWING_BYTES_MAX;
         for next in range.take(FOLLOWING_MAX) {
             let (key, _) = next?;
-            let mut entry = self.cached_entry(&key).map_or_else(|| self.entry(&key, false), Ok)?;
+            let mut entry = match self.cached_entry(&key) {
+                Some(entry) => entry,
+                None => self.entry(&key, false)?,
+            };
             entry.value.take_if(|value| value.len() > room);
             room -= entry.value.as_ref().map_or(0, Bytes::len);
             following.push((key, entry));
@@ -221,13 +226,15 @@ impl LockedTree<'_> {
             let value_type = ValueType::from_tag(tag);
             return StoredEntry { exists: true, version, expires_at, value_type, value };
         }
+
         // The watermark is read after the key, because it rises before a tombstone is dropped.
         let unknown = self.tree.dropped_tombstones().max(self.without_tombstones);
         StoredEntry { version: found.map_or(0, |found| found.version).max(unknown), ..StoredEntry::default() }
     }
 
     fn elements(&self, low: &[u8], high: &[u8], is_backward: bool, limit: u64) -> Result<QueryResult> {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for entry in self.tree.range(low..high, &self.view, direction(is_backward))? {
             let (key, found) = entry?;
             bytes += key.len() + found.value.len();
@@ -240,8 +247,8 @@ impl LockedTree<'_> {
     }
 
     fn count(&self, low: &[u8], high: &[u8]) -> Result<u64> {
-        let mut all = self.tree.range(low..high, &self.view, Direction::Forward)?.keys_only();
-        Ok(all.try_fold(0, |count, entry| entry.map(|_| count + 1))?)
+        let mut keys = self.tree.range(low..high, &self.view, Direction::Forward)?.keys_only();
+        Ok(keys.try_fold(0, |count, entry| entry.map(|_| count + 1))?)
     }
 }
 

@@ -96,28 +96,31 @@ impl Task {
             keys.extend(spec.keys_of(*args).map(|key| LockedKey::of(*namespace, key, !is_blind)));
         }
         keys.extend(watched.iter().flatten().map(|(namespace, key, _)| LockedKey::of(*namespace, key, true)));
-        let record = record_key.and_then(|(at, tree_key)| {
+
+        let record = record_key.and_then(|(index, tree_key)| {
             // The record must be where the leader of a single group looks for it after a merge.
-            let own = if watched.is_some() { requests } else { requests.get(at..=at)? };
-            let first = own.iter().find_map(|own| Some((own.namespace, own.spec.keys_of(own.args).next()?)));
-            let (namespace, key) =
-                first.or(own.iter().find(|own| own.spec.is_write()).map(|own| (own.namespace, &b""[..])))?;
-            Some((at, LockedKey { tree_key: tree_key.into(), ..LockedKey::of(namespace, key, true) }))
+            let covered = if watched.is_some() { requests } else { requests.get(index..=index)? };
+            let first_key = covered
+                .iter()
+                .find_map(|request| Some((request.namespace, request.spec.keys_of(request.args).next()?)));
+            let first_write = covered.iter().find(|request| request.spec.is_write());
+            let (namespace, key) = first_key.or(first_write.map(|request| (request.namespace, &b""[..])))?;
+            Some((index, LockedKey { tree_key: tree_key.into(), ..LockedKey::of(namespace, key, true) }))
         });
         keys.extend(record.iter().map(|(_, key)| key.clone()));
+
         let bytes = requests.iter().map(request_bytes).sum();
         let mode = TransactionMode::Multi;
-        let (aborts, undeclared, seed, databases) = Default::default();
         Task {
             commands: OwnedRequests::of(requests),
             watched,
             mode,
             record,
             keys,
-            aborts,
-            undeclared,
-            seed,
-            databases,
+            aborts: Mutex::default(),
+            undeclared: Mutex::default(),
+            seed: std::sync::OnceLock::new(),
+            databases: Mutex::default(),
             bytes,
         }
     }
@@ -178,8 +181,10 @@ pub(crate) fn replace_version_if(
     if !request.spec.reports_version {
         return;
     }
+
     let mut messages = Vec::new();
     reply.take_messages(&mut messages);
+
     let field = match &mut *reply {
         Reply::Array(parts) => parts.get_mut(1),
         single => Some(single),
@@ -189,5 +194,6 @@ pub(crate) fn replace_version_if(
     {
         *field = Reply::version(actual(shard_of(request.namespace, request.args.at(1))));
     }
+
     *reply = std::mem::replace(reply, Reply::Nil).publishing(messages);
 }

@@ -57,10 +57,12 @@ impl<'v> GroupsView<'v> {
 
     /// Records the use of a key. If it is not locked, the command continues as a dry run.
     pub(super) fn use_key(&self, key: &[u8]) -> Result<(), Stop> {
-        let (shard, lock) = (self.shard_of(key), user_lock(key));
+        let shard = self.shard_of(key);
+        let lock = user_lock(key);
         if self.groups.is_locked(shard, lock) || !self.groups.has_all_queries() {
             return self.groups.use_key(self.namespace, shard, lock);
         }
+
         self.groups.discovery.borrow_mut().add(self.namespace, key);
         Ok(())
     }
@@ -86,7 +88,9 @@ impl<'v> GroupsView<'v> {
     }
 
     fn read_range(&self, range: &ElementRange<'_>, read: MemberRead) -> Result<QueryResult, Stop> {
-        let (shard, (low, high)) = (self.locked_shard(range.owner())?, bounds(range));
+        let shard = self.locked_shard(range.owner())?;
+        let (low, high) = bounds(range);
+
         // The leader uses its indexes under its latch, which a long read must not hold.
         let is_indexed = match read {
             MemberRead::Page { limit, .. } => {
@@ -99,7 +103,11 @@ impl<'v> GroupsView<'v> {
         } else {
             read.without_index(low, high)
         };
-        query.map_or(Ok(QueryResult::Anchor { anchor: None }), |query| self.groups.query(shard, query))
+
+        match query {
+            Some(query) => self.groups.query(shard, query),
+            None => Ok(QueryResult::Anchor { anchor: None }),
+        }
     }
 
     pub(super) fn is_live(&self, entry: &StoredEntry) -> bool {
@@ -111,20 +119,20 @@ impl<'v> GroupsView<'v> {
         self.groups.has_staged.set(true);
         // An element of the new collection may have been found absent before.
         self.groups.forget_entries();
-        self.lookups.borrow_mut().forget(self.shard_of(owner));
-        number(
-            &self.groups.query(
-                self.shard_of(owner),
-                Query::Stage { owner: Bytes::copy_from_slice(owner), elements },
-            )?,
-        )
+        let shard = self.shard_of(owner);
+        self.lookups.borrow_mut().forget(shard);
+
+        let query = Query::Stage { owner: Bytes::copy_from_slice(owner), elements };
+        number(&self.groups.query(shard, query)?)
     }
 
-    fn visit(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
-        let ((mut low, mut high), is_backward) = (bounds(range), range.is_backward());
+    fn visit(&self, range: &ElementRange<'_>, visit: Visit<'_>) -> Result<(), Stop> {
+        let (mut low, mut high) = bounds(range);
+        let is_backward = range.is_backward();
         let mut left = range.elements_max();
         // A command that asks for a moderate number of elements usually reads all of them.
         let mut page = if left <= FIRST_PAGE * PAGE_GROWTH { left } else { FIRST_PAGE };
+
         while left > 0 && low < high {
             let read = MemberRead::Page { is_backward, limit: page.min(left) as u64 };
             let QueryResult::Elements { entries, is_complete } =
@@ -132,13 +140,19 @@ impl<'v> GroupsView<'v> {
             else {
                 return Err(unexpected());
             };
-            let visited = entries.iter().try_for_each(|(key, value)| each(rest_of(key), &value.into()));
-            match entries.last().filter(|_| visited.is_continue() && !is_complete) {
+
+            let visited = entries.iter().try_for_each(|(key, value)| visit(rest_of(key), &value.into()));
+            if visited.is_break() || is_complete {
+                break;
+            }
+
+            match entries.last() {
                 Some((last, _)) if is_backward => high = last.clone(),
                 Some((last, _)) => low = [last, &[0][..]].concat().into(),
                 None => break,
             }
-            (left, page) = (left.saturating_sub(entries.len()), page.saturating_mul(PAGE_GROWTH));
+            left = left.saturating_sub(entries.len());
+            page = page.saturating_mul(PAGE_GROWTH);
         }
         Ok(())
     }
@@ -170,7 +184,9 @@ impl Staging for GroupsView<'_> {
     fn write(&self, owner: &[u8], piece: &ElementChanges<'_>) -> Result<(), Stop> {
         self.settings().write_limits.check_batch(piece.batch_bytes())?;
         self.memory.staged(owner, piece.batch_bytes());
-        self.stage(owner, piece.iter().map(|(key, change)| element_write(key, change)).collect()).map(drop)
+
+        let elements = piece.iter().map(|(key, change)| element_write(key, change)).collect();
+        self.stage(owner, elements).map(drop)
     }
 }
 
@@ -185,7 +201,8 @@ impl View for GroupsView<'_> {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
-        Ok(Some(self.entry(key, true)?).filter(|entry| self.is_live(entry)).map(record))
+        let entry = self.entry(key, true)?;
+        Ok(self.is_live(&entry).then(|| record(entry)))
     }
 
     fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
@@ -241,8 +258,12 @@ impl View for GroupsView<'_> {
 
     fn expired(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         let entry = self.entry(key, false)?;
-        let is_expired = self.groups.is_expired_in(self.namespace, entry.expires_at);
-        is_expired.then(|| self.entry(key, entry.value_type == ValueType::Hash).map(record)).transpose()
+        if !self.groups.is_expired_in(self.namespace, entry.expires_at) {
+            return Ok(None);
+        }
+
+        let with_value = entry.value_type == ValueType::Hash;
+        Ok(Some(record(self.entry(key, with_value)?)))
     }
 
     fn label(&self, _key: &[u8]) -> Label {
@@ -269,6 +290,7 @@ impl Hints for GroupsView<'_> {
     }
 
     fn anchored_every(&self) -> Option<usize> {
-        usize::try_from(self.groups.local.ranks.every().filter(|_| self.has_indexes())?).ok()
+        let every = self.groups.local.ranks.every()?;
+        if self.has_indexes() { usize::try_from(every).ok() } else { None }
     }
 }

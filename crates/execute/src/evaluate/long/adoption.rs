@@ -102,7 +102,10 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
     pub(crate) fn adopt(&mut self, requests: &[Request<'_>]) -> Result<(Vec<Reply>, Writes), Stop> {
         let progress = self.progress_of(&self.own_fetched().long, requests).ok_or(Stop::TooLong)?;
         let run = match progress.outcome.as_ref().ok_or(Stop::TooLong)? {
-            Outcome::AwaitsUnlock => return self.await_unlock([None]).and(Err(Stop::TooLong)),
+            Outcome::AwaitsUnlock => {
+                self.await_unlock([None])?;
+                return Err(Stop::TooLong);
+            }
             Outcome::Ran(run) => run,
         };
 
@@ -157,9 +160,8 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
             return Ok(true);
         }
 
-        self.await_unlock(
-            footprint.keys().map(|(_, key)| Some(key)).chain(footprint.has_all_keys.then_some(None)),
-        )?;
+        let keys = footprint.keys().map(|(_, key)| Some(key));
+        self.await_unlock(keys.chain(footprint.has_all_keys.then_some(None)))?;
         if !footprint.is_unwritten(&self.site) || self.may_revive(progress, footprint) {
             return Ok(false);
         }
@@ -190,7 +192,9 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
                 return Ok(false);
             }
         }
-        self.check_capacity().map(|()| true)
+
+        self.check_capacity()?;
+        Ok(true)
     }
 
     /// Returns whether another request may have seen something expire that the run has seen alive.
@@ -207,8 +211,14 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
     fn await_unlock<'k>(&self, keys: impl IntoIterator<Item = Option<&'k [u8]>>) -> Result<(), Stop> {
         let Some(contacts) = self.site.lock_contacts() else { return Ok(()) };
         contacts.note_write();
-        keys.into_iter().for_each(|key| contacts.use_key(key));
-        contacts.awaited().map_or(Ok(()), |keys| Err(self.lacks(Needs::Unlock(keys))))
+        for key in keys {
+            contacts.use_key(key);
+        }
+
+        match contacts.awaited() {
+            Some(keys) => Err(self.lacks(Needs::Unlock(keys))),
+            None => Ok(()),
+        }
     }
 
     /// Stops the evaluation while writes have to wait, because a refused write would waste the run. A leader

@@ -64,7 +64,11 @@ pub(super) fn next_version(writer: &Writer) -> u64 {
 
 pub(super) fn latch_all<'l>(local: &'l LocalStore, ranges: &[ShardRange]) -> Latches<'l> {
     let mut shards = ShardSet::default();
-    ranges.iter().flat_map(|range| range.iter()).for_each(|shard| shards.insert(shard));
+    for range in ranges {
+        for shard in range.iter() {
+            shards.insert(shard);
+        }
+    }
     Latches::take(&local.namespaces, &shards)
 }
 
@@ -74,7 +78,7 @@ impl LocalStore {
         let holds = &self.long_commands.holds;
         let shards = ShardRange::all_of(namespace);
         // A unit that has already been validated is then in the snapshot.
-        let _latches = (!holds.is_empty()).then(|| latch_all(self, &[shards]));
+        let _latches = if holds.is_empty() { None } else { Some(latch_all(self, &[shards])) };
 
         // In this order, the time is not earlier than any write in the snapshot.
         let snapshot = self.store.snapshot();

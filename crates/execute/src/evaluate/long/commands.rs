@@ -78,14 +78,14 @@ impl Steps<'_> {
 
     fn command(
         &mut self,
-        at: usize,
+        index: usize,
         request: &Request<'_>,
         unit: Option<&mut AtomicUnit<'_>>,
     ) -> Result<Reply, Stop> {
         let UnitRun { local, basis, .. } = self.run;
         let Request { namespace, spec, args } = *request;
-        let none = Effects::new();
-        let earlier = self.writes.get(&namespace).unwrap_or(&none);
+        let no_writes = Effects::new();
+        let earlier = self.writes.get(&namespace).unwrap_or(&no_writes);
         let command = Command { stored: UnitView::new(self.run, namespace, spec), earlier };
 
         let data_fn = match spec.run {
@@ -96,19 +96,24 @@ impl Steps<'_> {
                 return Err(single_shard_error(spec.name));
             }
             Run::Keyspace(Keyspace::FlushAll) => return self.flush(request, &self.run.unit.databases),
-            Run::Keyspace(kind) => return command.read_all(kind, request, &none),
+            Run::Keyspace(kind) => return command.read_all(kind, request, &no_writes),
             Run::Session(_) | Run::Container => return Err(not_a_data_command(request)),
         };
-        spec.keys_of(args).try_for_each(|key| command.stored.use_key(key))?;
+        for key in spec.keys_of(args) {
+            command.stored.use_key(key)?;
+        }
 
         let scripts = |view: &dyn View, call: &ScriptCall<'_>, effects: &mut Effects<'_>| {
             command.run_script(view, call, effects)
         };
-        let seed = seed_of(self.run.unit.seed, at);
+        let seed = seed_of(self.run.unit.seed, index);
         let view = StagedView { below: &command.stored, effects: earlier, seed, scripts: Some(&scripts) };
+
         let mut effects = Effects::new();
         let reply = local.evaluate(data_fn, request, &view, basis.now_ms, Some(&command), &mut effects)?;
-        effects.as_slice().iter().try_for_each(|effect| command.stored.use_key(effect.key()))?;
+        for effect in effects.as_slice() {
+            command.stored.use_key(effect.key())?;
+        }
 
         if let Some(unit) = unit {
             unit.add_effects(namespace, spec, &effects);
@@ -137,12 +142,12 @@ impl<'r> CommandSteps<'r> for Steps<'_> {
 
     fn execute(
         &mut self,
-        at: usize,
+        index: usize,
         request: &Request<'r>,
         args: Option<Args<'_>>,
         unit: &mut AtomicUnit<'_>,
     ) -> Result<Reply, Stop> {
-        match self.command(at, &Request { args: args.unwrap_or(request.args), ..*request }, Some(unit)) {
+        match self.command(index, &Request { args: args.unwrap_or(request.args), ..*request }, Some(unit)) {
             Err(Stop::Error(error)) => Ok(Reply::Error(error)),
             outcome => outcome,
         }
@@ -171,8 +176,8 @@ impl Command<'_> {
         effects: &mut Effects<'_>,
     ) -> Result<Reply, Stop> {
         let UnitView { run, namespace, .. } = self.stored;
-        let all_keys = |kind, spec, args: Args<'_>, own: &Effects<'_>| {
-            self.read_all(kind, &Request { namespace, spec, args }, own)
+        let all_keys = |kind, spec, args: Args<'_>, script_writes: &Effects<'_>| {
+            self.read_all(kind, &Request { namespace, spec, args }, script_writes)
         };
         let sample = run.local.traffic.sample_script(namespace, run.unit.is_replicated, call.keys);
         let env = ScriptEnv {
@@ -195,8 +200,13 @@ impl Command<'_> {
         Ok(run.local.mutation.apply(ExecutionPath::LongScript, reply))
     }
 
-    /// Executes a command over all keys. `own` has the writes of the script that has called it.
-    fn read_all(&self, kind: Keyspace, request: &Request<'_>, own: &Effects<'_>) -> Result<Reply, Stop> {
+    /// Executes a command over all keys. `script_writes` has the writes of the script that has called it.
+    fn read_all(
+        &self,
+        kind: Keyspace,
+        request: &Request<'_>,
+        script_writes: &Effects<'_>,
+    ) -> Result<Reply, Stop> {
         let UnitRun { local, basis, .. } = self.stored.run;
         let command = KeyspaceCommand::parse(local, kind, request, basis.now_ms)?;
         self.stored.use_all()?;
@@ -207,7 +217,10 @@ impl Command<'_> {
             self.stored.rely_on(result.expired);
             Ok(result.answer)
         };
-        command.run_with_changes(&StoredKeys { local, view: &self.stored, read: &read }, &[self.earlier, own])
+        command.run_with_changes(
+            &StoredKeys { local, view: &self.stored, read: &read },
+            &[self.earlier, script_writes],
+        )
     }
 }
 

@@ -128,7 +128,9 @@ impl LongJob {
 
         if unit.is_replicated && plan.version_misses > 0 {
             let gap = VERSION_GAP_FACTOR.pow(plan.version_misses).min(VERSION_GAP_MAX);
-            basis.groups.iter_mut().for_each(|group| group.next_version += gap);
+            for group in &mut basis.groups {
+                group.next_version += gap;
+            }
         }
 
         let basis = Arc::new(basis);

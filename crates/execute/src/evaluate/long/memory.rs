@@ -56,9 +56,10 @@ impl<'m> CommandMemory<'m> {
     }
 
     fn shared_right(&self) -> &'m MemoryRight {
-        match self.is_script.get() {
-            true => &self.local.long_scripts.much_memory,
-            false => &self.local.long_commands.much_memory,
+        if self.is_script.get() {
+            &self.local.long_scripts.much_memory
+        } else {
+            &self.local.long_commands.much_memory
         }
     }
 

@@ -22,17 +22,19 @@ pub enum Piece<'p> {
 }
 
 impl Piece<'_> {
-    /// Calls `each` with the key, the value and the attributes of every entry, if the piece is written at
+    /// Calls `visit` with the key, the value and the attributes of every entry, if the piece is written at
     /// `version`. A delete has no value.
-    pub fn entries(self, version: u64, mut each: impl FnMut(&[u8], Option<&[u8]>, Attributes)) {
+    pub fn entries(self, version: u64, mut visit: impl FnMut(&[u8], Option<&[u8]>, Attributes)) {
         match self {
             Piece::Owner(owner) => {
                 let key = [&[KeyKind::Owner as u8], Incarnation::new(version, 0).as_bytes()].concat();
-                each(&key, Some(owner), Attributes { expires_at: None, tag: STAGED_TAG });
+                visit(&key, Some(owner), Attributes { expires_at: None, tag: STAGED_TAG });
             }
-            Piece::Elements(changes) => changes.iter().for_each(|(key, change)| {
-                each(key, change.value.as_ref().map(|value| value.as_slice()), Attributes::default());
-            }),
+            Piece::Elements(changes) => {
+                for (key, change) in changes.iter() {
+                    visit(key, change.value.as_ref().map(|value| value.as_slice()), Attributes::default());
+                }
+            }
         }
     }
 }
@@ -66,13 +68,16 @@ impl PieceWriter for StandaloneWriter {
         let (Some(guard), Some(latched), Some(tree)) = (guard, local.shard(shard), local.tree(shard)) else {
             return Err(PieceError::Interrupted);
         };
-        let (mut writer, mut batch) = (latched.latch(), Batch::new());
+
+        let mut writer = latched.latch();
+        let mut batch = Batch::new();
         writer.close();
         let version = writer.write();
         piece.entries(version, |key, value, attributes| match value {
             Some(value) => batch.put(tree, key, version, value, attributes),
             None => batch.delete(tree, key, version, attributes),
         });
+
         match local.store.write(&batch, Durability::Written) {
             Ok(commit) => {
                 writer.taken(commit.sequence());

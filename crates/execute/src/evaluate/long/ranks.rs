@@ -30,6 +30,7 @@ impl UnitView<'_> {
         let local = self.run.local;
         let owner = range.owner();
         let Some(id) = self.set_id(range).filter(|id| local.ranks.knows(*id)) else { return Ok(None) };
+
         let stored = self.stored(owner)?.filter(|found| incarnation_in(&found.value) == Some(id.incarnation));
         let Some(version) = stored.map(|found| found.version) else { return Ok(None) };
         let Some((_, shard)) = local.namespaces.first_of_group(shard_of(self.namespace, owner)) else {
@@ -51,16 +52,14 @@ impl UnitView<'_> {
             return Ok(None);
         }
 
-        let first_part = match range.is_by_score() || range.is_pending() {
-            true => {
-                self.cached(range, |ranks, set| Some(ranks.next_part(set, (low, high), range.is_backward())))?
-            }
-            false => None,
+        let first_part = if range.is_by_score() || range.is_pending() {
+            self.cached(range, |ranks, set| Some(ranks.next_part(set, (low, high), range.is_backward())))?
+        } else {
+            None
         };
         let Some(first_part) = first_part else { return Ok(Some(range.clone())) };
-        Ok(first_part.map(|(from, to)| match range.is_backward() {
-            true => range.within(low, &to),
-            false => range.within(&from, high),
+        Ok(first_part.map(|(from, to)| {
+            if range.is_backward() { range.within(low, &to) } else { range.within(&from, high) }
         }))
     }
 
@@ -88,9 +87,9 @@ impl UnitView<'_> {
 
     /// Returns the number of members before the tree key `key`.
     fn rank_of(&self, set: SetId, whole: &ElementRange<'_>, key: &[u8]) -> Result<u64, Stop> {
-        let own = self.run.anchors.borrow().last(set, |(rest, _)| *whole.key(rest) <= *key);
+        let remembered = self.run.anchors.borrow().last(set, |(rest, _)| *whole.key(rest) <= *key);
         let shared = self.cached(whole, |ranks, set| ranks.of_key(set, key))?;
-        let (rest, rank) = own.max(shared.as_ref().map(start_of).unwrap_or_default());
+        let (rest, rank) = remembered.max(shared.as_ref().map(start_of).unwrap_or_default());
         self.pass(set, &whole.within(&whole.key(&rest), key), rank)
     }
 }

@@ -108,7 +108,9 @@ impl LongState {
 
         if let Some(Outcome::Ran(lost)) = progress.outcome.take() {
             kvorum_catalog::reach!("long/repeated");
-            lost.output.lock().iter().for_each(|output| output.release_space(local));
+            if let Some(output) = &*lost.output.lock() {
+                output.release_space(local);
+            }
             progress.plan.learn_from(&lost);
             progress.claim(&local.long_commands.holds);
         } else if progress.hold.is_none() {
@@ -158,9 +160,10 @@ impl UnitProgress {
 
     /// Queues the unit again in its turn, and gives up what it holds.
     pub(super) fn claim(&mut self, holds: &Arc<KeyHolds>) {
-        let keys = match self.plan.holds_all {
-            true => Scope::All,
-            false => self.plan.keys.iter().map(|(_, key)| user_lock(key)).collect(),
+        let keys = if self.plan.holds_all {
+            Scope::All
+        } else {
+            self.plan.keys.iter().map(|(_, key)| user_lock(key)).collect()
         };
         let claim = Claim { shards: self.unit.shards.clone(), keys, is_read_only: self.is_read_only() };
         self.hold = Some(holds.queue(claim, self.hold.as_ref()));

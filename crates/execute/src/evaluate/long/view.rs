@@ -80,7 +80,10 @@ impl<'v> UnitView<'v> {
 
         self.run.footprint.borrow_mut().has_all_keys = true;
         self.run.footprint.borrow_mut().shards.extend(shards.iter());
-        self.run.basis.groups.iter().try_for_each(|group| self.check_locks(group, None))
+        for group in &self.run.basis.groups {
+            self.check_locks(group, None)?;
+        }
+        Ok(())
     }
 
     /// Stops the run, so that the gateway node repeats the unit across groups. Returns `error` if it cannot.
@@ -116,11 +119,13 @@ impl<'v> UnitView<'v> {
         let expired_ms = expired_since(expires_at, self.expiry_ms);
         self.rely_on(expired_ms);
 
-        if let Some(first_ms) = first_ms.filter(|_| expired_ms.is_none()) {
+        if expired_ms.is_none()
+            && let Some(first_ms) = first_ms
+        {
             // Behind a field that has expired, the next one may be due at any time.
             let first_ms = first_ms.max(self.expiry_ms);
-            let known = &mut self.run.footprint.borrow_mut().first_expiry_ms;
-            *known = Some(known.map_or(first_ms, |known| known.min(first_ms)));
+            let earliest = &mut self.run.footprint.borrow_mut().first_expiry_ms;
+            *earliest = Some(earliest.map_or(first_ms, |earliest| earliest.min(first_ms)));
         }
         expired_ms.is_none()
     }
@@ -143,9 +148,8 @@ impl<'v> UnitView<'v> {
     /// Compaction may drop a tombstone or an expired value at any time, so these have no version.
     fn live_version(&self, key: &[u8], view: &TreeView<'_>) -> Result<Option<u64>, Stop> {
         let value = self.entry(key, view)?.filter(|found| found.kind == FoundKind::Value);
-        Ok(value
-            .filter(|found| expired_since(found.expires_at, self.expiry_ms).is_none())
-            .map(|found| found.version))
+        let live = value.filter(|found| expired_since(found.expires_at, self.expiry_ms).is_none());
+        Ok(live.map(|found| found.version))
     }
 
     fn value(&self, owner: &[u8], tree_key: &[u8], view: &TreeView<'_>) -> Result<Option<Found>, Stop> {
@@ -179,11 +183,11 @@ impl<'v> UnitView<'v> {
         if self.is_staged(owner, tree_key) { TreeView::newest() } else { self.snapshot() }
     }
 
-    pub(super) fn visit(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
+    pub(super) fn visit(&self, range: &ElementRange<'_>, visit: Visit<'_>) -> Result<(), Stop> {
         self.check_wanted()?;
         let Some(tree) = self.tree(range.owner()) else { return Ok(()) };
         let Some(range) = self.without_empty_start(range)? else { return Ok(()) };
-        visit_elements(tree, &self.view_of(range.owner(), range.bounds().0), &range, each)
+        visit_elements(tree, &self.view_of(range.owner(), range.bounds().0), &range, visit)
     }
 }
 
@@ -202,7 +206,8 @@ impl View for UnitView<'_> {
 
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         self.use_key(key)?;
-        Ok(self.stored(key)?.filter(|found| self.is_live(found.expires_at, first_expiry(found))).map(record))
+        let live = self.stored(key)?.filter(|found| self.is_live(found.expires_at, first_expiry(found)));
+        Ok(live.map(record))
     }
 
     fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {

@@ -15,9 +15,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         if !self.has_holds {
             return Ok(());
         }
-        self.wait_for(
-            self.local.long_commands.holds.meet_all(self.fetched.long.hold(), self.shards(namespace)),
-        )
+        let holds = &self.local.long_commands.holds;
+        self.wait_for(holds.meet_all(self.fetched.long.hold(), self.shards(namespace)))
     }
 
     /// Stops the evaluation if another request holds a key that `effects` change.
@@ -58,6 +57,9 @@ impl<S: Site> BufferView<'_, '_, S> {
     }
 
     fn wait_for(&self, waiter: Option<Waiter>) -> Result<(), Stop> {
-        waiter.map_or(Ok(()), |waiter| Err(self.lacks(Needs::Turn(waiter))))
+        match waiter {
+            Some(waiter) => Err(self.lacks(Needs::Turn(waiter))),
+            None => Ok(()),
+        }
     }
 }
