@@ -125,8 +125,8 @@ pub fn may_have_prepares(tree: &Tree, view: &View<'_>) -> bool {
 }
 
 /// Returns the lowest stamp of the batches that are prepared in a group.
-pub fn lowest_prepared(all: &Transactions) -> Option<Stamp> {
-    let records = all.prepared().values().filter_map(|prepared| prepared.records.first());
+pub fn lowest_prepared(transactions: &Transactions) -> Option<Stamp> {
+    let records = transactions.prepared().values().filter_map(|prepared| prepared.records.first());
     records
         .filter_map(|record| PrepareContent::decode(record.content.clone()).ok())
         .map(|(_, changes)| changes.stamp)
@@ -136,32 +136,27 @@ pub fn lowest_prepared(all: &Transactions) -> Option<Stamp> {
 /// Reads the records of a group for its leader of `epoch`. Blocks.
 pub fn recover(shards: ShardRange, trees: &[Tree], epoch: Epoch, now: Moment) -> Result<Transactions> {
     let malformed = |DecodeError(expected)| Error::Storage(format!("a transaction record lacks {expected}"));
-    let (mut prepared, mut decisions) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+    let mut prepared = BTreeMap::<_, Vec<_>>::new();
+    let mut decisions = Vec::new();
+
     for (shard, tree) in shards.iter().zip(trees) {
         for entry in tree.range(&[KIND][..]..&[KIND + 1][..], &View::newest(), Direction::Forward)? {
             let (key, content) = entry.map(|(key, found)| (key, found.value))?;
             match key[..] {
                 [_, PREPARE, high, low] => {
                     let (batch, changes) = PrepareContent::decode(content.clone()).map_err(malformed)?;
-                    prepared.entry(batch).or_default().push(changes.record(
-                        shard,
-                        u16::from_be_bytes([high, low]),
-                        content,
-                    ));
+                    let slot = u16::from_be_bytes([high, low]);
+                    prepared.entry(batch).or_default().push(changes.record(shard, slot, content));
                 }
                 [_, DECISION, high, low] => {
                     let (batch, _) = DecisionContent::decode(content.clone()).map_err(malformed)?;
-                    decisions.push(Decision {
-                        slot: u16::from_be_bytes([high, low]),
-                        batch,
-                        content,
-                        pending: None,
-                        since: now,
-                    });
+                    let slot = u16::from_be_bytes([high, low]);
+                    decisions.push(Decision { slot, batch, content, pending: None, since: now });
                 }
                 _ => return Err(malformed(DecodeError("a known kind"))),
             }
         }
     }
+
     Ok(Participant::recover(epoch, Rules::default(), prepared, decisions, now))
 }

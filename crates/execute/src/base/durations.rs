@@ -52,7 +52,10 @@ impl DurationCounter {
 
     /// Resets all counts to zero.
     pub fn reset(&self) {
-        self.counts.iter().chain([&self.nanos]).for_each(|counter| counter.store(0, Relaxed));
+        for counter in &self.counts {
+            counter.store(0, Relaxed);
+        }
+        self.nanos.store(0, Relaxed);
     }
 }
 

@@ -40,6 +40,7 @@ impl UserCache {
         if agreed.version <= known.version {
             return known;
         }
+
         let mut known = self.known.write();
         if agreed.version > known.version {
             *known = Arc::new(agreed.clone());
@@ -56,6 +57,7 @@ impl LocalStore {
         if !users.apply(change).map_err(Error::Invalid)? {
             return Ok(false);
         }
+
         self.store_users(&users)?;
         let version = users.version;
         *self.users.known.write() = Arc::new(users);

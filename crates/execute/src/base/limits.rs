@@ -195,13 +195,17 @@ pub(crate) fn check_item(
     record_bytes: u64,
     has_history: bool,
 ) -> Result<(), Error> {
-    let told =
+    let logged_bytes =
         |effect: &Effect<'_>| effect_bytes(effect) + effect.key().len() as u64 * (1 + u64::from(has_history));
-    let keys: usize = elements.iter().map(|(key, _)| key.len()).sum();
-    let bytes = record_bytes + effects.iter().map(told).sum::<u64>() + elements.batch_bytes() + keys as u64;
+    let element_key_bytes: usize = elements.iter().map(|(key, _)| key.len()).sum();
+    let bytes = record_bytes
+        + effects.iter().map(logged_bytes).sum::<u64>()
+        + elements.batch_bytes()
+        + element_key_bytes as u64;
     if bytes <= ITEM_BYTES_MAX {
         return Ok(());
     }
+
     let text = format!("atomic write of {bytes} bytes is over the replication limit of {ITEM_BYTES_MAX}");
     Err(Error::TooLarge(text))
 }

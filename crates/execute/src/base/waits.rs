@@ -77,9 +77,9 @@ impl Waits {
 
     /// Returns the increase since `before` and updates `before` to the current totals.
     pub(crate) fn since(&self, before: &mut Waited) -> Waited {
-        let all =
+        let totals =
             Waited { disk: self.disk.total(), commit: self.commit.total(), forward: self.forward.total() };
-        all.since(std::mem::replace(before, all))
+        totals.since(std::mem::replace(before, totals))
     }
 }
 

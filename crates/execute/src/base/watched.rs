@@ -80,8 +80,9 @@ pub fn encode_watches(keys: &[(NamespaceId, Bytes, Watch)]) -> Vec<(Bytes, u64)>
 pub fn decode_versions(keys: Vec<Bytes>, mut numbers: &[u64]) -> Option<Vec<(Bytes, u64)>> {
     let mut pairs = Vec::with_capacity(numbers.len());
     for key in keys {
-        let own = numbers.split_off(..if numbers.first() == Some(&0) { 2 } else { 1 })?;
-        pairs.extend(own.iter().map(|number| (key.clone(), *number)));
+        let count = if numbers.first() == Some(&0) { 2 } else { 1 };
+        let key_numbers = numbers.split_off(..count)?;
+        pairs.extend(key_numbers.iter().map(|number| (key.clone(), *number)));
     }
     Some(pairs)
 }

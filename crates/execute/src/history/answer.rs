@@ -52,6 +52,7 @@ impl ClosedShards {
             }
             _ => None,
         };
+
         blocking(move || {
             let _turn = turn;
             self.read_within_history(&local, &request)
@@ -64,6 +65,7 @@ impl ClosedShards {
             HistoryWork::Feed { after, .. } => after.completed(),
             _ => request.stamp,
         };
+
         let reply = self.check_horizon(oldest).and_then(|()| self.read(local, request));
         // A snapshot does not keep compaction from dropping expired entries, and change records expire. Nothing that
         // was read can have been dropped unless the horizon has passed it by now.
@@ -73,18 +75,23 @@ impl ClosedShards {
     fn check_horizon(&self, oldest: Stamp) -> Result<()> {
         let mut horizon = Stamp::default();
         for tree in &self.trees {
-            horizon = horizon.max(Window::read(tree, &View::newest())?.ok_or_else(discarded)?.horizon);
+            let window = Window::read(tree, &View::newest())?.ok_or_else(discarded)?;
+            horizon = horizon.max(window.horizon);
         }
         if oldest < horizon { Err(gone(horizon)) } else { Ok(()) }
     }
 
     fn read(&self, local: &LocalStore, request: &HistoryRequest) -> Result<HistoryReply> {
-        let (stamp, mut shards) = (request.stamp.min(self.closed), Vec::with_capacity(self.trees.len()));
+        let stamp = request.stamp.min(self.closed);
+        let mut shards = Vec::with_capacity(self.trees.len());
         for (shard, tree) in request.shards.iter().zip(&self.trees) {
-            shards.push((shard.index, ShardHistory::open(tree, &self.snapshot)?.ok_or_else(discarded)?));
+            let history = ShardHistory::open(tree, &self.snapshot)?.ok_or_else(discarded)?;
+            shards.push((shard.index, history));
         }
+
         let invalid = || Error::Invalid("this request does not read a history".to_owned());
         let (index, first) = shards.first().ok_or_else(invalid)?;
+
         Ok(match &request.work {
             HistoryWork::Feed { after, prefix, query } => {
                 HistoryReply::Feed { page: feed(&shards, *after, stamp, prefix, query)? }
@@ -96,17 +103,9 @@ impl ClosedShards {
                 let states =
                     shards.iter().map(|(_, history)| history.state_at(stamp)).collect::<Result<_>>()?;
                 let past = PastTrees { snapshot: &self.snapshot, first: *index, states };
-                HistoryReply::Read {
-                    result: scan_group(
-                        local,
-                        self.namespace,
-                        request.shards,
-                        words,
-                        hidden,
-                        *now_ms,
-                        Some(&past),
-                    )?,
-                }
+                let result =
+                    scan_group(local, self.namespace, request.shards, words, hidden, *now_ms, Some(&past))?;
+                HistoryReply::Read { result }
             }
             HistoryWork::Read { query } => {
                 let state = first.state_at(stamp)?;

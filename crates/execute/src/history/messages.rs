@@ -156,17 +156,23 @@ fields!(enum ChangeKind {
 /// Encodes two optional fields with one byte of flags. Without the second, that is the encoding of the first alone,
 /// which release 0.3.0 reads.
 fn put_extended(first: Option<&impl Field>, second: Option<&impl Field>, to: &mut BytesMut) {
-    Field::put(&(u8::from(first.is_some()) | u8::from(second.is_some()) << 1), to);
-    first.into_iter().for_each(|first| first.put(to));
-    second.into_iter().for_each(|second| second.put(to));
+    let flags = u8::from(first.is_some()) | u8::from(second.is_some()) << 1;
+    Field::put(&flags, to);
+
+    if let Some(first) = first {
+        first.put(to);
+    }
+    if let Some(second) = second {
+        second.put(to);
+    }
 }
 
 fn get_extended<A: Field, B: Field>(from: &mut Reader) -> Result<(Option<A>, Option<B>), DecodeError> {
     let flags @ 0..4 = from.byte()? else { return Err(DecodeError("known flags")) };
-    Ok((
-        (flags & 1 != 0).then(|| A::get(from)).transpose()?,
-        (flags & 2 != 0).then(|| B::get(from)).transpose()?,
-    ))
+
+    let first = if flags & 1 != 0 { Some(A::get(from)?) } else { None };
+    let second = if flags & 2 != 0 { Some(B::get(from)?) } else { None };
+    Ok((first, second))
 }
 
 impl Field for FeedQuery {
@@ -176,7 +182,8 @@ impl Field for FeedQuery {
     }
 
     fn get(from: &mut Reader) -> Result<Self, DecodeError> {
-        let ((count, bytes_max), (values_of, wanted)) = (Field::get(from)?, get_extended(from)?);
+        let (count, bytes_max) = Field::get(from)?;
+        let (values_of, wanted) = get_extended(from)?;
         Ok(FeedQuery { count, bytes_max, values_of, wanted })
     }
 }
@@ -186,11 +193,9 @@ impl Field for Change {
         (self.position, self.kind).put(to);
         self.key.put(to);
         (self.version, (self.value_type, self.expires_at)).put(to);
-        put_extended(
-            self.value.as_ref(),
-            Some(&self.details).filter(|details| **details != Details::default()),
-            to,
-        );
+
+        let details = (self.details != Details::default()).then_some(&self.details);
+        put_extended(self.value.as_ref(), details, to);
     }
 
     fn get(from: &mut Reader) -> Result<Self, DecodeError> {

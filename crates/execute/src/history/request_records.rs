@@ -42,7 +42,7 @@ pub(super) fn read<'t>(
 
             bytes += RECORD_BYTES;
             let is_needed = is_portable(&key) && expired_since(found.expires_at, now_ms).is_none();
-            if let Some(expires_at) = found.expires_at.filter(|_| is_needed) {
+            if is_needed && let Some(expires_at) = found.expires_at {
                 bytes += key.len() + found.value.len();
                 let key = Bytes::copy_from_slice(&key);
                 records.push(RequestRecord {

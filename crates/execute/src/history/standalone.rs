@@ -27,7 +27,7 @@ pub async fn answer(
     request: HistoryRequest,
 ) -> Result<Option<HistoryReply>> {
     let id = namespace.id();
-    let own = Arc::clone(local);
+    let owned_local = Arc::clone(local);
     let has_revision = |holder: u16, revision: u64| {
         local.namespaces.get(holder).is_some_and(|known| known.settings().link().revision == revision)
     };
@@ -50,8 +50,8 @@ pub async fn answer(
         }
         HistoryWork::StoreRequests { records } => {
             let store = move || {
-                make_trees(&own, id)?;
-                request_records::store(&own, request.shards.first, &records)
+                make_trees(&owned_local, id)?;
+                request_records::store(&owned_local, request.shards.first, &records)
             };
             Ok(blocking(store).await?.then_some(HistoryReply::Done))
         }
@@ -64,7 +64,7 @@ pub async fn answer(
         }
         HistoryWork::Start | HistoryWork::Stop => {
             let starts = request.work == HistoryWork::Start;
-            let change = move || if starts { start(&own, id) } else { adjust(&own, id) };
+            let change = move || if starts { start(&owned_local, id) } else { adjust(&owned_local, id) };
             blocking(change).await.map(|()| Some(HistoryReply::Done))
         }
         _ => {
@@ -77,7 +77,7 @@ pub async fn answer(
                 snapshot: local.store.snapshot(),
                 closed: request.stamp,
             };
-            shards.answer(own, request).await.map(Some)
+            shards.answer(owned_local, request).await.map(Some)
         }
     }
 }
@@ -96,14 +96,14 @@ async fn durable_extent(
         && (clock < least
             || clock.is_older_than(max_age_ms, local.time.now()) && local.store.admission().is_ok())
     {
-        let own = Arc::clone(local);
-        blocking(move || advance(&own, id, least)).await?;
+        let owned_local = Arc::clone(local);
+        blocking(move || advance(&owned_local, id, least)).await?;
         found = extent(local, namespace);
     }
 
     let Some((extent, sequence)) = found else {
-        let own = Arc::clone(local);
-        return blocking(move || start(&own, id)).await.map(|()| None);
+        let owned_local = Arc::clone(local);
+        return blocking(move || start(&owned_local, id)).await.map(|()| None);
     };
     // Whatever the durability class, a cursor must not name commits that a crash can take back.
     Commit::new(&local.store, sequence, Durability::Synced).durable().await?;
@@ -120,21 +120,25 @@ fn latch_all(local: &LocalStore, namespace: NamespaceId) -> Latches<'_> {
 fn extent(local: &LocalStore, namespace: &Namespace) -> Option<(Extent, Sequence)> {
     let _guard = local.standalone().filter(|guard| guard.covers(namespace))?;
     let mut latches = latch_all(local, namespace.id());
-    latches.writers().try_fold((Extent::default(), 0), |(all, sequence), writer| {
+
+    let mut combined = Extent::default();
+    let mut sequence = 0;
+    for writer in latches.writers() {
         let Window { horizon, reserved, .. } = writer.window?;
-        Some((all.and(Extent { horizon, clock: reserved }), writer.sequence().max(sequence)))
-    })
+        combined = combined.and(Extent { horizon, clock: reserved });
+        sequence = writer.sequence().max(sequence);
+    }
+    Some((combined, sequence))
 }
 
 fn start(local: &LocalStore, id: NamespaceId) -> Result<()> {
-    make_trees(local, id).and_then(|()| adjust(local, id))
+    make_trees(local, id)?;
+    adjust(local, id)
 }
 
 fn adjust(local: &LocalStore, id: NamespaceId) -> Result<()> {
-    local
-        .namespaces
-        .get(id.id())
-        .map_or(Ok(()), |namespace| adjust_windows(local, namespace, TrustedTime::ZERO))
+    let Some(namespace) = local.namespaces.get(id.id()) else { return Ok(()) };
+    adjust_windows(local, namespace, TrustedTime::ZERO)
 }
 
 /// Advances the stamps of an idle namespace to `least`, or without one to the present.
@@ -169,24 +173,36 @@ fn change_windows(
     else {
         return Ok(());
     };
+
     let mut latches = latch_all(local, namespace.id());
     let mut windows: Vec<_> = latches.writers().map(|writer| writer.window).collect();
     let Some(change) = choose(&windows) else {
         return Ok(());
     };
+
     let clock = change.advance(&windows, namespace.last_stamp().max(least), now_ms);
     let mut batch = Batch::new();
     for ((shard, writer), window) in latches.iter_mut().zip(&mut windows) {
-        let (Some(tree), op) = (local.tree(shard), writer.write()) else { continue };
+        let tree = local.tree(shard);
+        let op = writer.write();
+        let Some(tree) = tree else { continue };
+
         *window = change.apply(*window, clock, op);
         match window {
             Some(window) => batch.put(tree, Window::KEY, op, &window.encode(), Attributes::default()),
             None => batch.delete(tree, Window::KEY, op, Attributes::default()),
         }
     }
+
     // This may use the reserve of a full disk, because shortening the history is the way to free space.
     let commit = local.store.write_reserved(&batch, Durability::Synced);
-    let commit = commit.inspect_err(|_| latches.writers().for_each(|writer| writer.refused()))?;
+    if commit.is_err() {
+        for writer in latches.writers() {
+            writer.refused();
+        }
+    }
+    let commit = commit?;
+
     for (writer, window) in latches.writers().zip(windows) {
         writer.taken(commit.sequence());
         writer.window = window;

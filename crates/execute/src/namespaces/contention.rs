@@ -19,7 +19,8 @@ impl Contention {
 
     /// Returns whether there was a wait within the last [`REPORTS`] calls. Concurrent calls may count as one.
     pub(crate) fn is_recent(&self) -> bool {
-        let left = self.reports_left.load(Relaxed).checked_sub(1);
-        left.inspect(|left| self.reports_left.store(*left, Relaxed)).is_some()
+        let Some(left) = self.reports_left.load(Relaxed).checked_sub(1) else { return false };
+        self.reports_left.store(left, Relaxed);
+        true
     }
 }

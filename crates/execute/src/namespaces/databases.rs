@@ -8,14 +8,16 @@ use std::sync::atomic::{AtomicU32, Ordering::*};
 pub struct Databases {
     /// For each number, the id in the upper 16 bits and the shard count in the lower 16 bits. It is 0 if there is no
     /// such database.
-    now: [AtomicU32; DATABASES_MAX as usize],
+    entries: [AtomicU32; DATABASES_MAX as usize],
 }
 
 impl Default for Databases {
     /// Returns the databases of a new store.
     fn default() -> Databases {
-        let databases = Databases { now: std::array::from_fn(|_| AtomicU32::new(0)) };
-        numbered().for_each(|database| databases.set(database));
+        let databases = Databases { entries: std::array::from_fn(|_| AtomicU32::new(0)) };
+        for database in numbered() {
+            databases.set(database);
+        }
         databases
     }
 }
@@ -28,8 +30,10 @@ impl Databases {
     }
 
     fn get(&self, number: u16) -> Option<NamespaceId> {
-        let now = self.now.get(usize::from(number))?.load(Acquire);
-        (now != 0).then_some(NamespaceId::database(number, (now >> 16) as u16, now as u16))
+        let entry = self.entries.get(usize::from(number))?.load(Acquire);
+        let id = (entry >> 16) as u16;
+        let shards = entry as u16;
+        (entry != 0).then_some(NamespaceId::database(number, id, shards))
     }
 
     /// Returns all numbered databases in order. `FLUSHALL` clears these.
@@ -39,9 +43,10 @@ impl Databases {
 
     /// Makes `database` the current namespace for its number.
     pub(super) fn set(&self, database: NamespaceId) {
-        let place = database.number().and_then(|number| self.now.get(usize::from(number)));
-        if let Some(place) = place {
-            place.store(u32::from(database.id()) << 16 | u32::from(database.shards()), Release);
+        if let Some(number) = database.number()
+            && let Some(entry) = self.entries.get(usize::from(number))
+        {
+            entry.store(u32::from(database.id()) << 16 | u32::from(database.shards()), Release);
         }
     }
 }

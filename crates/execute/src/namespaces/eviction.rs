@@ -37,7 +37,8 @@ pub struct EvictionState {
 /// the namespace mirrors another server, and only that server may decide which keys go.
 pub fn active_eviction(settings: &NamespaceSettings) -> Option<(Eviction, u64)> {
     let is_on = !settings.eviction.is_off() && settings.expiry_held_since.is_none();
-    settings.bytes_max.filter(|_| is_on).map(|bytes_max| (settings.eviction, bytes_max))
+    let bytes_max = settings.bytes_max?;
+    is_on.then_some((settings.eviction, bytes_max))
 }
 
 impl EvictionState {

@@ -54,7 +54,9 @@ impl Table {
     #[inline]
     pub(crate) fn note_command(&self, id: NamespaceId, spec: &CommandSpec, args: Args<'_>, now_ms: u64) {
         if self.recording_uses(id).is_some() && !spec.flags.has(Flags::KEEPS_IDLE) && !spec.runs_scripts() {
-            spec.keys_of(args).for_each(|key| self.last_uses.note(id.id(), key, now_ms));
+            for key in spec.keys_of(args) {
+                self.last_uses.note(id.id(), key, now_ms);
+            }
         }
     }
 
@@ -62,7 +64,9 @@ impl Table {
     #[inline]
     pub fn note_uses<'k>(&self, id: NamespaceId, keys: impl Iterator<Item = &'k [u8]>, now_ms: u64) {
         if self.recording_uses(id).is_some() {
-            keys.for_each(|key| self.last_uses.note(id.id(), key, now_ms));
+            for key in keys {
+                self.last_uses.note(id.id(), key, now_ms);
+            }
         }
     }
 

@@ -62,15 +62,18 @@ impl LastUses {
             let count = 1_u64 << (memory_bytes / MEMORY_PART / segment_bytes).max(1).ilog2();
             (0..count).map(|_| OnceLock::new()).collect()
         });
+
         let wanted = (data_bytes / DATA_BYTES_PER_SLOT).div_ceil(SEGMENT_SLOTS as u64).next_power_of_two();
         let count = segments.len().min(usize::try_from(wanted).unwrap_or(usize::MAX));
         let in_use = self.slots.load(Acquire) / SEGMENT_SLOTS;
         for (index, segment) in segments.iter().enumerate().take(count).skip(in_use) {
             // One more bit of the hash selects the slot, so each new slot starts as a copy of its former one.
             let former = index.checked_rem(in_use).and_then(|index| segments.get(index)?.get());
-            let time = |slot: usize| former.and_then(|all| all.get(slot)).map_or(0, |at| at.load(Relaxed));
+            let time =
+                |slot: usize| former.and_then(|times| times.get(slot)).map_or(0, |time| time.load(Relaxed));
             segment.get_or_init(|| (0..SEGMENT_SLOTS).map(|slot| AtomicU32::new(time(slot))).collect());
         }
+
         self.slots.fetch_max(count * SEGMENT_SLOTS, Release);
     }
 
@@ -79,8 +82,8 @@ impl LastUses {
         let time = (now_ms as u32).max(1);
         // Skipping an equal store keeps the cache line of a hot key shared between cores.
         let is_earlier = |stored: u32| stored == 0 || stored.wrapping_sub(time) > AHEAD_MS_MAX;
-        if let Some(slot) =
-            self.slot(KeyHash::of(namespace, key)).filter(|slot| is_earlier(slot.load(Relaxed)))
+        if let Some(slot) = self.slot(KeyHash::of(namespace, key))
+            && is_earlier(slot.load(Relaxed))
         {
             slot.store(time, Relaxed);
         }

@@ -56,6 +56,7 @@ impl LocalStore {
         }
         self.namespaces.check_capacity(settings.shards)?;
         self.check_version(settings)?;
+
         let id = self.system.next_namespace()?;
         self.install(id, name, settings).map(info)
     }
@@ -74,9 +75,11 @@ impl LocalStore {
         if settings.is_some() && before.has_trees() {
             return Err(Error::NotNow(used_database(name)));
         }
+
         let settings = &settings.unwrap_or_else(|| before.settings().after_drop(link));
         self.namespaces.check_capacity(settings.shards)?;
         self.check_version(settings)?;
+
         let id = self.system.next_namespace()?;
         self.replace(before.id().id(), id, name, settings).map(info)
     }
@@ -88,7 +91,8 @@ impl LocalStore {
         changes: &[NamespaceChange],
     ) -> Result<NamespaceInfo> {
         self.derive_namespace(name, |id, _| {
-            check_not_replaced(name, id, expected_id).map(|()| changes.to_vec())
+            check_not_replaced(name, id, expected_id)?;
+            Ok(changes.to_vec())
         })
     }
 
@@ -100,9 +104,12 @@ impl LocalStore {
     ) -> Result<NamespaceInfo> {
         let _one = self.changing_namespaces.lock();
         let namespace = self.find_namespace(name)?;
+
         let old = namespace.settings();
-        let settings = old.with(&derive(namespace.id().id(), &old)?)?;
+        let changes = derive(namespace.id().id(), &old)?;
+        let settings = old.with(&changes)?;
         self.check_version(&settings)?;
+
         self.install(namespace.id().id(), name, &settings).map(info)
     }
 
@@ -119,9 +126,11 @@ impl LocalStore {
         let found = [id, by].map(|id| self.namespaces.get(id).filter(|known| !known.is_dropped()));
         let is_current =
             by > id && found.map(|known| Some(known?.settings().link().revision)) == revisions.map(Some);
-        found[0]
-            .filter(|_| is_current)
-            .map_or(Ok(()), |old| self.replace(id, by, &old.name(), &inherit(&old.settings())).map(drop))
+
+        if is_current && let Some(old) = found[0] {
+            self.replace(id, by, &old.name(), &inherit(&old.settings()))?;
+        }
+        Ok(())
     }
 
     pub fn drop_namespace(&self, name: &str) -> Result<()> {
@@ -130,12 +139,16 @@ impl LocalStore {
         if id.is_built_in() {
             return Err(Error::Invalid(format!("{name} is a built-in namespace and cannot be dropped")));
         }
+
         self.remove(id.id())
     }
 
     /// Fails if the version of a store without a cluster does not allow these settings.
     pub(crate) fn check_version(&self, settings: &NamespaceSettings) -> Result<()> {
-        settings.feature().map_or(Ok(()), |feature| feature.check(self.version()))
+        match settings.feature() {
+            Some(feature) => feature.check(self.version()),
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn find_namespace(&self, name: &str) -> Result<&Namespace> {
@@ -148,6 +161,7 @@ impl LocalStore {
         let mut batch = Batch::new();
         self.system.put_namespace(&mut batch, id, &Row::kept(name, settings.clone()));
         self.write_with_retry(&batch, Durability::Synced)?.wait()?;
+
         self.cursors.lock().describe(id, settings);
         let namespace = self.namespaces.add(id, name, settings, self.epoch)?;
         self.pubsub.describe(namespace.id(), name, settings.events);
@@ -168,11 +182,13 @@ impl LocalStore {
         self.system.put_namespace(&mut batch, before, &Row::Dropped);
         self.system.put_namespace(&mut batch, id, &Row::kept(name, settings.clone()));
         self.write_with_retry(&batch, Durability::Synced)?.wait()?;
+
         self.cursors.lock().describe(id, settings);
         let namespace = self.namespaces.add(id, name, settings, self.epoch)?;
         self.pubsub.describe(namespace.id(), name, settings.events);
         self.pubsub.forget(before);
         self.reserve_last_uses();
+
         self.namespaces.retire(&self.store, before)?;
         Ok(namespace)
     }
@@ -192,6 +208,7 @@ impl LocalStore {
         let mut batch = Batch::new();
         self.system.put_namespace(&mut batch, id, &Row::Dropped);
         self.write_with_retry(&batch, Durability::Synced)?.wait()?;
+
         self.namespaces.remove(id);
         self.pubsub.forget(id);
         table::drop_trees(&self.store, id)

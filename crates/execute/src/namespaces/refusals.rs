@@ -50,6 +50,7 @@ impl Namespace {
                 "has no complete copy of its source yet"
             }
         };
+
         ErrorReply::new(format!(
             "READONLY You can't write against a read only replica. Namespace {} {why}.",
             self.name()
@@ -70,7 +71,9 @@ impl Table {
         let is_new = if link.covers_cluster {
             // A write of a client could replace the position.
             let read_only = Link { role: Role::Standby { source: String::new() }, ..link.clone() };
-            known.inspect(|known| _ = known.access.advance(id, &read_only));
+            if let Some(known) = known {
+                known.access.advance(id, &read_only);
+            }
             self.cluster_access.advance(id, link)
         } else {
             known.is_some_and(|known| known.access.advance(0, link))
@@ -85,6 +88,7 @@ impl Table {
     pub fn set_delayed(&self, id: NamespaceId, is_delayed: bool) {
         let Some(known) = self.get(id.id()) else { return };
         let state = if known.settings().link().covers_cluster { &self.cluster_access } else { &known.access };
+
         match (state.is_delayed.swap(is_delayed, Relaxed), is_delayed) {
             (false, true) => _ = self.delayed.fetch_add(1, Relaxed),
             (true, false) => _ = self.delayed.fetch_sub(1, Relaxed),
@@ -108,18 +112,24 @@ impl Table {
     #[inline]
     pub fn may_delay_writes(&self) -> bool {
         let until = self.delays_until.load(Relaxed);
-        self.delayed.load(Relaxed) > 0
-            || until != 0
-                && (boot_time::now().0 < until
-                    || self.delays_until.compare_exchange(until, 0, Relaxed, Relaxed).is_err())
+        if self.delayed.load(Relaxed) > 0 {
+            return true;
+        }
+        if until == 0 {
+            return false;
+        }
+
+        // A deadline that has passed is cleared, unless another thread has changed it meanwhile.
+        boot_time::now().0 < until || self.delays_until.compare_exchange(until, 0, Relaxed, Relaxed).is_err()
     }
 
     /// Fails unless clients may write to a namespace.
     #[inline]
     pub fn check_writable(&self, id: NamespaceId) -> Result<(), ErrorReply> {
-        self.get(id.id())
-            .filter(|known| !known.access().allows_writes())
-            .map_or(Ok(()), |known| Err(known.refusal()))
+        match self.get(id.id()) {
+            Some(known) if !known.access().allows_writes() => Err(known.refusal()),
+            _ => Ok(()),
+        }
     }
 
     /// Fails unless the role of a namespace allows this command. A script is judged by the commands that it calls.

@@ -55,7 +55,11 @@ impl Default for Space {
 impl Space {
     /// Changes the limit, keeping the known usage.
     pub(super) fn limit(&self, former: Option<u64>, bytes_max: Option<u64>) {
-        let Some(bytes_max) = bytes_max.map(signed) else { return self.left.store(UNLIMITED, Relaxed) };
+        let Some(bytes_max) = bytes_max.map(signed) else {
+            self.left.store(UNLIMITED, Relaxed);
+            return;
+        };
+
         match former.map(signed) {
             Some(former) => _ = self.left.fetch_add(bytes_max - former, Relaxed),
             None => self.left.store(bytes_max, Relaxed),
@@ -71,6 +75,7 @@ fn explain(usage: Usage, bytes_max: u64) -> String {
         Some(live) => format!("keys and values take {}", mib(live)),
         None => format!("data takes {}, including old versions that are not compacted yet", mib(charged)),
     };
+
     let rest = if charged < bytes_max { ", and the latest writes take the rest" } else { "" };
     format!("{measured}{rest}")
 }
@@ -78,12 +83,12 @@ fn explain(usage: Usage, bytes_max: u64) -> String {
 /// Describes what to do about a full namespace.
 fn advise(settings: &NamespaceSettings) -> String {
     let history = settings.pairs().into_iter().find(|(setting, _)| *setting == "history");
-    match history.filter(|_| settings.history_ms > 0) {
-        Some((_, history)) => format!(
+    match history {
+        Some((_, history)) if settings.history_ms > 0 => format!(
             "deleted data can count until the history of {history} has passed. A shorter history would \
              permanently discard the earlier values that a rewind needs; instead wait, delete keys, or raise the limit"
         ),
-        None => "delete keys, or raise the limit".to_owned(),
+        _ => "delete keys, or raise the limit".to_owned(),
     }
 }
 
@@ -129,10 +134,12 @@ impl Namespace {
     /// Fails unless a write may be executed although the balance `left` is used up.
     fn check_overdraft(&self, left: i64) -> Result<()> {
         let settings = self.settings();
+        let Some(bytes_max) = settings.bytes_max else { return Ok(()) };
         // The source has enforced the same limit, and a refusal here would stop the replication of all namespaces.
-        let Some(bytes_max) = settings.bytes_max.filter(|_| !self.is_in_standby_cluster()) else {
+        if self.is_in_standby_cluster() {
             return Ok(());
-        };
+        }
+
         let obstacle = match self.eviction.is_on() {
             false if self.has_space_after_measuring(bytes_max) => return Ok(()),
             false => "",
@@ -141,8 +148,11 @@ impl Namespace {
             true if left > -signed(bytes_max) => return Ok(()),
             true => "eviction has fallen behind, and ",
         };
-        let (name, limit) = (self.name(), size_text(bytes_max));
-        let (reason, advice) = (explain(*self.space.usage.lock(), bytes_max), advise(&settings));
+
+        let name = self.name();
+        let limit = size_text(bytes_max);
+        let reason = explain(*self.space.usage.lock(), bytes_max);
+        let advice = advise(&settings);
         Err(Error::NamespaceFull(format!(
             "the namespace {name} has reached its max-size of {limit}: {obstacle}{reason}; {advice}"
         )))
@@ -184,12 +194,15 @@ impl Namespace {
         if !had_space(*self.space.usage.lock()) {
             return false;
         }
+
         let mut meter = self.space.meter.lock();
         // Another thread may have measured while this one waited for the lock.
-        let (balance, earlier) = (self.space.left.load(Relaxed), meter.last);
+        let balance = self.space.left.load(Relaxed);
+        let earlier = meter.last;
         if balance > 0 || !had_space(earlier) {
             return balance > 0;
         }
+
         let usage = meter.measure(self, bytes_max);
         // If the trees have not changed, the writes that used up the space are in a batch that is not applied
         // yet. The measurement misses them, so it must not be used to correct the remaining space.
@@ -227,12 +240,15 @@ impl Namespace {
     pub fn measure(&self, share: LocalShare, bytes_max: u64, now: Duration) -> bool {
         let space = &self.space;
         let mut meter = space.meter.lock();
-        (meter.share, meter.now) = (share, now);
+        meter.share = share;
+        meter.now = now;
+
         let balance = space.left.load(Relaxed);
         let usage = meter.measure(self, bytes_max);
         let is_full = !self.correct_balance(balance, usage, bytes_max);
         drop(meter);
         self.log_if_changed(is_full);
+
         let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
         let is_due =
             now_ms.saturating_sub(space.flushed_ms.load(Relaxed)) >= FLUSHED_EVERY.as_millis() as u64;

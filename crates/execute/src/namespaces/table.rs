@@ -197,13 +197,13 @@ impl Namespace {
     /// Returns the durability class for a write: the stronger of the connection's request and the namespace's
     /// minimum, or the node's default if neither is set.
     pub fn durability(&self, asked: Option<Durability>, node: Durability) -> Durability {
-        let own = match self.durability.load(Relaxed) {
+        let minimum = match self.durability.load(Relaxed) {
             0 => Some(Durability::Buffered),
             1 => Some(Durability::Written),
             2 => Some(Durability::Synced),
             _ => None,
         };
-        own.max(asked).unwrap_or(node)
+        minimum.max(asked).unwrap_or(node)
     }
 
     pub(crate) fn keeps_history(&self) -> bool {
@@ -233,7 +233,8 @@ impl Namespace {
 
     /// Issues the stamp of a commit in standalone mode. The latches of its shards must be held until it is stored.
     pub(crate) fn next_stamp(&self, now_ms: u64) -> Stamp {
-        Stamp(self.last_stamp.update(AcqRel, Acquire, |last| Stamp(last).next_at(now_ms).0)).next_at(now_ms)
+        let previous = self.last_stamp.update(AcqRel, Acquire, |last| Stamp(last).next_at(now_ms).0);
+        Stamp(previous).next_at(now_ms)
     }
 
     /// Makes further stamps exceed `stamp`, which a commit has taken from another namespace.
@@ -244,23 +245,27 @@ impl Namespace {
     /// Reads the windows of the history for standalone mode. Blocks.
     fn recover_history(&self, store: &Store) {
         let snapshot = store.snapshot();
-        for (shard, tree) in self.shards.iter().filter_map(|shard| Some((shard, shard.tree.get()?))) {
+        for shard in &self.shards {
+            let Some(tree) = shard.tree.get() else { continue };
+
             // Without its window the shard starts a new history, which is better than not serving its data.
             let window = ShardHistory::recover(tree, &snapshot)
                 .inspect_err(|error| tracing::warn!("cannot read the history of {}: {error}", tree.name()));
             let window = window.ok().flatten();
+
             self.last_stamp.fetch_max(window.map_or(0, |window| window.reserved.0), AcqRel);
             shard.latch().window = window;
         }
     }
 
     pub fn describe(&self, name: &str, settings: &NamespaceSettings) {
-        let own = settings.durability.map_or(NODE_DEFAULT, |durability| durability as u8);
-        self.durability.store(own, Relaxed);
+        let minimum = settings.durability.map_or(NODE_DEFAULT, |durability| durability as u8);
+        self.durability.store(minimum, Relaxed);
         self.keeps_siblings.store(settings.conflicts == Conflicts::Keep, Relaxed);
         self.keeps_history.store(settings.history_ms > 0, Relaxed);
         self.holds_cluster_link.store(settings.link().covers_cluster, Relaxed);
         self.expiry_held_since.store(settings.expiry_held_since.unwrap_or(u64::MAX), Relaxed);
+
         let mut described = self.described.write();
         self.space.limit(described.1.bytes_max, settings.bytes_max);
         *described = (name.to_owned(), settings.clone());
@@ -284,7 +289,7 @@ impl Table {
     pub(crate) fn open(store: &Store, rows: &BTreeMap<u16, Row>, epoch: u64) -> Result<Table> {
         let table = Table {
             contention: Contention::default(),
-            first: places(),
+            first: empty_row(),
             rows: (0..(1 << 16) / ROW).map(|_| OnceLock::new()).collect(),
             names: RwLock::default(),
             retired: Mutex::default(),
@@ -298,13 +303,14 @@ impl Table {
             last_uses: LastUses::default(),
             evicted: AtomicU64::new(0),
         };
+
         for (id, row) in rows {
             match row {
                 Row::Kept { name, settings } => {
                     let added = table.add(*id, name, settings, epoch)?;
-                    for (shard, index) in added.shards() {
-                        if let Some(tree) = store.find_tree(&tree_name(shard)) {
-                            let _ = index.tree.set(tree);
+                    for (shard_id, shard) in added.shards() {
+                        if let Some(tree) = store.find_tree(&tree_name(shard_id)) {
+                            let _ = shard.tree.set(tree);
                         }
                     }
                     added.recover_history(store);
@@ -317,9 +323,10 @@ impl Table {
 
     /// Returns the namespace with this id, even if it has been dropped since this node started.
     pub fn get(&self, id: u16) -> Option<&Namespace> {
-        let (row, index) = (usize::from(id) / ROW, usize::from(id) % ROW);
-        let places = if row == 0 { &self.first } else { self.rows.get(row)?.get()? };
-        places.get(index)?.get()
+        let row = usize::from(id) / ROW;
+        let index = usize::from(id) % ROW;
+        let slots = if row == 0 { &self.first } else { self.rows.get(row)?.get()? };
+        slots.get(index)?.get()
     }
 
     /// Returns a shard, even if its namespace has been dropped since this node started.
@@ -362,9 +369,13 @@ impl Table {
 
     /// Fails if another namespace with `shards` shards would exceed a limit.
     pub fn check_capacity(&self, shards: u16) -> Result<()> {
-        let (count, used) = self
-            .all()
-            .fold((0, 0), |(count, used), namespace| (count + 1, used + u32::from(namespace.id().shards())));
+        let mut count = 0;
+        let mut used = 0;
+        for namespace in self.all() {
+            count += 1;
+            used += u32::from(namespace.id().shards());
+        }
+
         if count >= NAMESPACES_MAX {
             return Err(Error::Invalid(format!("the limit of {NAMESPACES_MAX} namespaces is reached")));
         }
@@ -379,45 +390,53 @@ impl Table {
     /// Adds a namespace or updates its name and settings. A numbered database replaces the previous one with
     /// its number, which is marked as dropped.
     pub fn add(&self, id: u16, name: &str, settings: &NamespaceSettings, epoch: u64) -> Result<&Namespace> {
-        let wrong = |what: &str| Err(Error::Storage(format!("namespace {id} ({name}): {what}")));
-        let (row, index) = (usize::from(id) / ROW, usize::from(id) % ROW);
+        let invalid = |what: &str| Err(Error::Storage(format!("namespace {id} ({name}): {what}")));
+
+        let row = usize::from(id) / ROW;
+        let index = usize::from(id) % ROW;
         let row = match row {
             0 => Some(&self.first),
-            _ => self.rows.get(row).map(|row| row.get_or_init(places)),
+            _ => self.rows.get(row).map(|row| row.get_or_init(empty_row)),
         };
-        let Some(index) = row.and_then(|row| row.get(index)) else {
-            return wrong("its id is out of range");
+        let Some(slot) = row.and_then(|row| row.get(index)) else {
+            return invalid("its id is out of range");
         };
+
         let mut names = self.names.write();
-        let before = names.get(name).copied().filter(|before| *before != id);
+        let namesake = names.get(name).copied().filter(|other| *other != id);
         // A recreated database has a higher id than its predecessor.
-        if before.is_some_and(|before| before > id || !replaces_namesake(name, settings)) {
-            return wrong("its name is already in use");
+        if namesake.is_some_and(|namesake| namesake > id || !replaces_namesake(name, settings)) {
+            return invalid("its name is already in use");
         }
+
         let handle = NamespaceId::named(id, name, settings.mode, settings.shards);
-        let namespace = index.get_or_init(|| Namespace::new(self, handle, name, settings, epoch));
+        let namespace = slot.get_or_init(|| Namespace::new(self, handle, name, settings, epoch));
         if namespace.is_dropped()
             || namespace.id().mode() != settings.mode
             || namespace.id().shards() != settings.shards
         {
-            return wrong("its id belonged to another namespace");
+            return invalid("its id belonged to another namespace");
         }
         if handle.number() != namespace.id().number() {
             namespace.numbered_handle.get_or_init(|| handle);
         }
+
         self.set_access(id, settings.link());
         namespace.describe(name, settings);
         names.retain(|_, other| *other != id);
         names.insert(name.to_owned(), id);
+
         if namespace.eviction.is_on() {
             self.records_uses.store(true, Relaxed);
             self.eviction_enabled.notify_one();
         }
+
         self.databases.set(namespace.id());
-        if let Some(before) = before.and_then(|before| self.get(before)) {
-            before.successor.get_or_init(|| id);
-            before.dropped.store(true, Release);
+        if let Some(replaced) = namesake.and_then(|namesake| self.get(namesake)) {
+            replaced.successor.get_or_init(|| id);
+            replaced.dropped.store(true, Release);
         }
+
         self.changes.send_replace(());
         Ok(namespace)
     }
@@ -437,7 +456,7 @@ pub fn replaces_namesake(name: &str, settings: &NamespaceSettings) -> bool {
     database_number(name).is_some() || settings.link().first_id.is_some()
 }
 
-fn places() -> SlotRow {
+fn empty_row() -> SlotRow {
     (0..ROW).map(|_| OnceLock::new()).collect()
 }
 

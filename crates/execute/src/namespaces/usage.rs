@@ -113,6 +113,7 @@ impl UsageMeter {
                 self.no_count_before = self.now + COUNT_BACKOFF;
             }
         }
+
         self.last = usage;
         usage
     }
@@ -134,10 +135,14 @@ fn live_bytes(tree: &Tree, budget: &mut CountBudget) -> Result<Option<u64>> {
     if tree.entries_with(KeyKind::Element as u8) == 0 {
         return Ok(tree.live_bytes(budget)?);
     }
-    let (table_bytes, limit) = (tree.stats().table_bytes, *budget);
+
+    let table_bytes = tree.stats().table_bytes;
+    let limit = *budget;
     let Some(mut dead) = dead_elements(tree, limit)? else { return Ok(None) };
+
     budget.keys += dead.count;
     let Some(bytes) = tree.live_bytes(budget)? else { return Ok(None) };
+
     // A compaction may have removed dead elements between the two scans.
     if dead.count > 0 && tree.stats().table_bytes != table_bytes {
         dead = dead_elements(tree, limit)?.unwrap_or_default();
@@ -154,8 +159,11 @@ struct DeadElements {
 
 /// Returns `None` if `budget` does not suffice.
 fn dead_elements(tree: &Tree, budget: CountBudget) -> Result<Option<DeadElements>> {
-    let (view, limit) = (View::newest(), ScanLimit { entries: budget.entries, bytes: u64::MAX });
-    let (first, end) = ([KeyKind::User as u8], [KeyKind::Owner as u8]);
+    let view = View::newest();
+    let limit = ScanLimit { entries: budget.entries, bytes: u64::MAX };
+    let first = [KeyKind::User as u8];
+    let end = [KeyKind::Owner as u8];
+
     let mut purged = PurgeFilter::read(tree, &view)?;
     let scan = tree.scan(
         (Bound::Included(&first[..]), Bound::Excluded(&end[..])),
@@ -163,7 +171,10 @@ fn dead_elements(tree: &Tree, budget: CountBudget) -> Result<Option<DeadElements
         Direction::Forward,
         limit,
     )?;
-    let (mut in_use, mut dead, mut live_count) = (HashSet::new(), DeadElements::default(), 0);
+
+    let mut in_use = HashSet::new();
+    let mut dead = DeadElements::default();
+    let mut live_count = 0;
     // User keys precede elements, so all incarnations in use are known before the first element.
     let visited = scan.visit_sizes(&mut |key, found, bytes| {
         let is_dead = match key.strip_prefix(&[KeyKind::Element as u8]) {
@@ -174,19 +185,22 @@ fn dead_elements(tree: &Tree, budget: CountBudget) -> Result<Option<DeadElements
                 found.expires_at.is_none() && (!is_in_use || purged.has(key, found.version))
             }
             None => {
-                let incarnation = (ValueType::from_tag(found.tag) != ValueType::String)
-                    .then(|| incarnation_in(&found.value))
-                    .flatten();
+                let is_collection = ValueType::from_tag(found.tag) != ValueType::String;
+                let incarnation = if is_collection { incarnation_in(&found.value) } else { None };
                 in_use.extend(incarnation.map(|incarnation| incarnation.as_bytes().to_vec()));
                 false
             }
         };
+
         if is_dead {
-            (dead.count, dead.bytes) = (dead.count + 1, dead.bytes + bytes);
+            dead.count += 1;
+            dead.bytes += bytes;
         } else if found.expires_at.is_none() {
             live_count += 1;
         }
+
         if live_count > budget.keys { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
+
     Ok((visited == Visited::End).then_some(dead))
 }

@@ -19,7 +19,8 @@ pub trait Field: Sized {
     fn decode(bytes: Bytes) -> Result<Self> {
         let mut from = Reader::new(bytes);
         let value = Self::get(&mut from)?;
-        from.end().map(|()| value)
+        from.end()?;
+        Ok(value)
     }
 }
 
@@ -125,7 +126,9 @@ impl<T: Field> Field for Box<T> {
 impl<T: Field> Field for Vec<T> {
     fn put(&self, to: &mut BytesMut) {
         put_count(self.len(), to);
-        self.iter().for_each(|item| item.put(to));
+        for item in self {
+            item.put(to);
+        }
     }
 
     fn get(from: &mut Reader) -> Result<Self> {

@@ -66,15 +66,17 @@ pub fn put(reply: &Reply, format: ErrorFormat, to: &mut BytesMut) {
         Reply::Double(number) => put_double(DOUBLE, *number, to),
         Reply::Decimal(number) => put_double(DECIMAL, *number, to),
         Reply::Boolean(truth) => to.put_slice(&[BOOLEAN, u8::from(*truth)]),
-        Reply::Array(all) => put_all(ARRAY, all, format, to),
-        Reply::Set(all) => put_all(SET, all, format, to),
+        Reply::Array(replies) => put_all(ARRAY, replies, format, to),
+        Reply::Set(replies) => put_all(SET, replies, format, to),
         Reply::Map(pairs) => put_pairs(MAP, pairs, format, to),
         Reply::Strings(strings) => put_strings(strings, to),
         Reply::Pairs(pairs) => put_pairs(PAIRS, pairs, format, to),
         Reply::ByKey(pairs) => put_pairs(BY_KEY, pairs, format, to),
         Reply::ByProtocol(both) => {
             to.put_u8(BY_PROTOCOL);
-            both.iter().for_each(|reply| put(reply, format, to));
+            for reply in &both[..] {
+                put(reply, format, to);
+            }
         }
         Reply::Publishing(publishing) => {
             to.put_u8(PUBLISHING);
@@ -96,7 +98,7 @@ fn put_double(kind: u8, number: f64, to: &mut BytesMut) {
 
 /// Returns the approximate encoded size of a reply, which also approximates its size in memory.
 pub fn reply_bytes(reply: &Reply) -> u64 {
-    let all = |replies: &[Reply]| replies.iter().map(reply_bytes).sum::<u64>();
+    let total = |replies: &[Reply]| replies.iter().map(reply_bytes).sum::<u64>();
     let text = |bytes: &[u8]| 5 + bytes.len() as u64;
     match reply {
         Reply::Ok | Reply::Nil | Reply::NilArray => 1,
@@ -106,11 +108,11 @@ pub fn reply_bytes(reply: &Reply) -> u64 {
         Reply::Error(error) => 1 + error::OVERHEAD_BYTES + error.text().len() as u64,
         Reply::Bulk(content) => text(content),
         Reply::Verbatim(words) => text(words.as_bytes()),
-        Reply::Array(replies) | Reply::Set(replies) => 5 + all(replies),
+        Reply::Array(replies) | Reply::Set(replies) => 5 + total(replies),
         Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
             5 + pairs.iter().map(|(key, value)| reply_bytes(key) + reply_bytes(value)).sum::<u64>()
         }
-        Reply::ByProtocol(both) => 1 + all(&both[..]),
+        Reply::ByProtocol(both) => 1 + total(&both[..]),
         Reply::Strings(strings) => 5 + 5 * strings.iter().len() as u64 + strings.value_bytes(),
         Reply::Publishing(publishing) => {
             5 + reply_bytes(&publishing.reply)
@@ -119,10 +121,12 @@ pub fn reply_bytes(reply: &Reply) -> u64 {
     }
 }
 
-fn put_all(kind: u8, all: &[Reply], format: ErrorFormat, to: &mut BytesMut) {
+fn put_all(kind: u8, replies: &[Reply], format: ErrorFormat, to: &mut BytesMut) {
     to.put_u8(kind);
-    put_count(all.len(), to);
-    all.iter().for_each(|each| put(each, format, to));
+    put_count(replies.len(), to);
+    for reply in replies {
+        put(reply, format, to);
+    }
 }
 
 fn put_pairs(kind: u8, pairs: &[(Reply, Reply)], format: ErrorFormat, to: &mut BytesMut) {
