@@ -36,6 +36,7 @@ impl ShortResponse {
         if self.content_type == JSON {
             return self;
         }
+
         let body = serde_json::json!({ "error": self.text.trim_end() });
         ShortResponse { text: format!("{body}\n"), content_type: JSON, ..self }
     }
@@ -65,6 +66,7 @@ impl ShortResponse {
             Error::Exists(_) | Error::NotNow(_) | Error::Standby(_) => StatusCode::CONFLICT,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
+
         let text = if matches!(error, Error::TooFew { .. }) { error.to_string() } else { error.resp() };
         let mut answer = ShortResponse::text(status, text);
         if let Error::Busy { retry_after } = error {

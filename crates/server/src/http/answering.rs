@@ -23,6 +23,7 @@ pub(crate) fn register_peer_query_handler(shared: &Arc<Shared>) {
 fn answer(shared: &Shared, question: &Value) -> Result<Value, String> {
     let number = |name: &str| question[name].as_u64().unwrap_or_default();
     let limit = usize::try_from(number("limit")).unwrap_or(usize::MAX);
+
     match question["ask"].as_str() {
         Some("status") => Ok(status::own(shared)),
         Some("history") => Ok(history::own(shared, number("minutes"), &question["series"])),

@@ -36,10 +36,15 @@ pub(super) struct TokenLogin(pub(super) Option<tokens::Login>);
 impl TokenLogin {
     /// Looks up the login for a token.
     pub(super) fn of(shared: &Shared, token: &[u8]) -> TokenLogin {
-        let (settings, table) = (shared.settings(), shared.acl.table());
+        let settings = shared.settings();
+        let table = shared.acl.table();
         let passwords = |user: &[u8]| table.passwords(&settings, user);
         let login = shared.tokens.find(token, crate::base::time::now(), passwords);
-        TokenLogin(login.filter(|_| settings.console != ConsoleAccess::Off).map(|login| tokens::Login {
+        if settings.console == ConsoleAccess::Off {
+            return TokenLogin(None);
+        }
+
+        TokenLogin(login.map(|login| tokens::Login {
             reads_only: login.reads_only || settings.console == ConsoleAccess::Read,
             ..login
         }))
@@ -58,11 +63,14 @@ pub(super) struct ConnectionAuth {
 
 impl ConnectionAuth {
     pub(super) fn of(stream: &Stream, shared: &Shared) -> ConnectionAuth {
-        let certificates = shared.certificates.as_ref().filter(|_| stream.is_secured());
-        let certificates = certificates.map(|known| known.in_use());
-        let needs_one = certificates.as_ref().is_some_and(|known| known.needs_client_certificate);
+        let certificates = match &shared.certificates {
+            Some(known) if stream.is_secured() => Some(known.in_use()),
+            _ => None,
+        };
+        let needs_certificate = certificates.as_ref().is_some_and(|known| known.needs_client_certificate);
+
         ConnectionAuth {
-            is_uncertified: needs_one && stream.certificate().is_none(),
+            is_uncertified: needs_certificate && stream.certificate().is_none(),
             visitor: Arc::new(ClientIdentity::new(certificates.and_then(|known| known.user_names(stream)))),
             socket: None,
         }
@@ -106,18 +114,22 @@ pub(super) fn admit<B>(
         let text = "a client certificate is required: curl --cert FILE --key FILE";
         return Err(ShortResponse::text(StatusCode::FORBIDDEN, text));
     }
+
     let host = host(&head)?;
-    let (headers, token) = (&head.headers, head.extensions.get::<TokenLogin>());
-    let from =
+    let headers = &head.headers;
+    let token = head.extensions.get::<TokenLogin>();
+    let origin =
         RequestOrigin { settings, users, access: &access, generation, headers, host: host.as_deref(), token };
+
     if !matches!(head.method, Method::GET | Method::HEAD) {
-        from.reject_cross_origin()?;
+        origin.reject_cross_origin()?;
         if head.headers.contains_key(CONTENT_RANGE) {
             let text = "partial writes are not supported: send the whole value, without Content-Range";
             return Err(ShortResponse::text(StatusCode::BAD_REQUEST, text));
         }
     }
-    let (rights, is_login) = match from.authenticate() {
+
+    let (rights, is_login) = match origin.authenticate() {
         Ok(login) => (login.rights, login.is_new),
         // Health probes send no password. They learn only whether the node is serving.
         Err(_) if is_health_check => (Arc::default(), false),
@@ -145,14 +157,17 @@ fn host(head: &Parts) -> Result<Option<String>, ShortResponse> {
         0 | 1 => {}
         _ => return bad("there is more than one Host header"),
     }
+
     let named = text(&head.headers, &HOST)?;
     let is_host = |name: &String| name.is_empty() || !name.contains('@') && name.parse::<Authority>().is_ok();
     if !named.as_ref().is_none_or(is_host) {
         return bad("the Host header is not a valid host");
     }
+
     Ok(head.uri.authority().map(|name| name.as_str().to_ascii_lowercase()).or(named))
 }
 
+/// Returns the value of a header in lower case, or `None` if the header is absent.
 fn text(headers: &HeaderMap, name: &HeaderName) -> Result<Option<String>, ShortResponse> {
     let Some(value) = headers.get(name) else { return Ok(None) };
     let text = value
@@ -179,14 +194,17 @@ impl RequestOrigin<'_> {
         if text(self.headers, &FETCH_SITE)?.as_deref() == Some("cross-site") {
             return foreign("cross-site requests are not allowed".into());
         }
+
         let Some(origin) = text(self.headers, &ORIGIN)? else { return Ok(()) };
-        let from = origin.split_once("://").map(|(_, authority)| authority);
-        let listed = |from: &str| self.settings.http_hosts.iter().any(|host| host.eq_ignore_ascii_case(from));
+        let origin_host = origin.split_once("://").map(|(_, authority)| authority);
+        let is_listed =
+            |name: &str| self.settings.http_hosts.iter().any(|host| host.eq_ignore_ascii_case(name));
         // Accept an origin that equals the request's host, or that is listed as a proxy in front of this
         // server.
-        if from.is_some() && (from == self.host || from.is_some_and(listed)) {
+        if origin_host.is_some() && (origin_host == self.host || origin_host.is_some_and(is_listed)) {
             return Ok(());
         }
+
         foreign(format!(
             "requests from the origin {origin} are not allowed. If a proxy serves this server under that name, add it to http_hosts (--http-hosts NAME)"
         ))
@@ -201,6 +219,7 @@ impl RequestOrigin<'_> {
             None => log_in(self.settings, self.users, &self.access.visitor, self.generation, header),
         };
         let Some(login) = found else { return Err(self.unauthorized()) };
+
         if login.is_open {
             self.check_host()?;
         }
@@ -220,7 +239,7 @@ impl RequestOrigin<'_> {
     /// Refuses requests that a foreign page may have made a browser send.
     fn check_host(&self) -> Result<(), ShortResponse> {
         if let Some(host) = self.host
-            && !is_own(self.settings, name_of(host))
+            && !is_own_host(self.settings, name_of(host))
         {
             let text = format!(
                 "Host {host} is not allowed. Without a password, HTTP accepts only localhost and IP addresses: set a password \
@@ -241,8 +260,10 @@ impl RequestOrigin<'_> {
         } else {
             "a password is required: Basic, or Bearer for the user default"
         };
+
         let is_script = self.headers.get(FETCH_DEST).is_some_and(|wanted| wanted == "empty");
         let scheme = if is_script { "Bearer" } else { "Basic realm=\"kvorum\"" };
+
         let mut answer = ShortResponse::text(StatusCode::UNAUTHORIZED, text);
         answer.header = Some((WWW_AUTHENTICATE, HeaderValue::from_static(scheme)));
         answer
@@ -272,7 +293,7 @@ fn name_of(authority: &str) -> &str {
 
 /// Returns whether a host name is known to refer to this server, so that it cannot be an attacker's name used
 /// for DNS rebinding.
-fn is_own(settings: &ServerSettings, name: &str) -> bool {
+fn is_own_host(settings: &ServerSettings, name: &str) -> bool {
     name == "localhost"
         || name.ends_with(".localhost")
         || name.parse::<IpAddr>().is_ok()

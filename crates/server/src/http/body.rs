@@ -88,6 +88,7 @@ impl Body {
     }
 }
 
+/// Reads the next frame from `source`.
 async fn next(source: Source) -> Next {
     match source {
         Source::Range(mut range) => {
@@ -122,10 +123,12 @@ impl Stream {
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
         let Stream::Waiting(waiting) = self else { return Poll::Ready(None) };
         let Poll::Ready((frame, source)) = waiting.as_mut().poll(context) else { return Poll::Pending };
+
         *self = match (&frame, source) {
             (Some(Ok(_)), Some(source)) => Stream::of(source),
             _ => Stream::Over,
         };
+
         // An error ends the connection without the final chunk, so that the client notices the
         // incomplete stream.
         Poll::Ready(frame.map(|frame| frame.map_err(io::Error::other)))

@@ -101,6 +101,7 @@ fn tags(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, ShortRes
             let text = format!("{name} must be * or a list of quoted tags, as returned in ETag");
             ShortResponse::text(StatusCode::BAD_REQUEST, text)
         })?;
+
         all = Some(match (all, parsed) {
             (Some(Tags::These(mut known)), Tags::These(more)) => {
                 known.extend(more);
@@ -125,6 +126,7 @@ fn list(line: &[u8]) -> Option<Vec<Tag>> {
         let inner = quoted.strip_prefix(b"\"")?;
         let (tag, after) = inner.split_at_checked(memchr::memchr(b'"', inner)?)?;
         tags.push(Tag { weak, version: parse_u64(tag) });
+
         let after = after.get(1..)?.trim_ascii_start();
         rest = match after.strip_prefix(b",") {
             Some(next) => next.trim_ascii_start(),

@@ -13,15 +13,18 @@ pub(super) const CONSISTENCY: [&str; 4] = ["read", "durability", "ack", "from"];
 pub(super) fn consistency(query: &Query) -> Result<Consistency, ShortResponse> {
     let bad = |text: &str| ShortResponse::text(StatusCode::BAD_REQUEST, text);
     let word = |name| query.get(name).map(|value| String::from_utf8_lossy(value).into_owned());
-    let mut asked = Consistency::default();
+
+    let mut requested = Consistency::default();
     if let Some(read) = word("read") {
         let read = ReadMode::from_name(&read).ok_or_else(|| bad("read must be leader, follower or stale"))?;
-        asked.read = Some(read);
+        requested.read = Some(read);
     }
     if let Some(durability) = word("durability") {
         let class = parse_durability(&durability);
-        asked.durability = Some(class.ok_or_else(|| bad("durability must be synced, written or buffered"))?);
+        requested.durability =
+            Some(class.ok_or_else(|| bad("durability must be synced, written or buffered"))?);
     }
-    (asked.ack, asked.from) = (number(query, "ack")?, number(query, "from")?);
-    Ok(asked)
+    requested.ack = number(query, "ack")?;
+    requested.from = number(query, "from")?;
+    Ok(requested)
 }

@@ -110,6 +110,7 @@ pub(super) fn answer(settings: &ServerSettings, head: &Parts) -> Result<Response
         answer.header = Some((ALLOW, HeaderValue::from_static("GET, HEAD")));
         return Err(answer);
     }
+
     let name = match head.uri.path() {
         "/" => return Ok(home::moved("console")),
         "/console" => "index.html",
@@ -120,6 +121,7 @@ pub(super) fn answer(settings: &ServerSettings, head: &Parts) -> Result<Response
     let file = FILES.iter().find(|file| file.name == name);
     let file =
         file.ok_or_else(|| ShortResponse::text(StatusCode::NOT_FOUND, "the console has no such file"))?;
+
     let bytes = file.bytes();
     let tag = format!("\"{:016x}\"", xxh3_64(&bytes));
     let is_known = |tags: &HeaderValue| tags.to_str().is_ok_and(|tags| tags.contains(&tag));
@@ -130,6 +132,7 @@ pub(super) fn answer(settings: &ServerSettings, head: &Parts) -> Result<Response
     } else {
         Response::new(Body::full(bytes))
     };
+
     let headers = response.headers_mut();
     for (header, value) in [
         (CONTENT_TYPE, file.content_type()),

@@ -53,7 +53,11 @@ impl EventStream {
                 return Some(piece);
             }
 
-            let feed = self.feed.as_mut().filter(|_| !self.shared.shutdown.is_stopping())?;
+            let feed = self.feed.as_mut()?;
+            if self.shared.shutdown.is_stopping() {
+                return None;
+            }
+
             let until: Instant = time::now() + SILENCE_MAX;
             match feed.next(&self.shared, tokio::time::sleep_until(until)).await {
                 Ok(page) => self.add(&page),
@@ -70,6 +74,7 @@ impl EventStream {
         }
     }
 
+    /// Queues an event for each change of a page, or one with the cursor if the page is empty.
     fn add(&mut self, page: &ChangePage) {
         let Some(feed) = &self.feed else { return };
         let cursor = self.shared.node.cursors_of(feed.namespace);
@@ -97,11 +102,14 @@ pub(super) fn add_change(
     options: ChangeOptions,
     mark: Option<(&str, bool)>,
 ) {
-    let ((event, type_name), version) = (names_of(change), change.version);
-    let (time, expires_at) = (Value::from(time_of(change)), Value::from(change.expires_at));
+    let (event, type_name) = names_of(change);
+    let version = change.version;
+    let time = Value::from(time_of(change));
+    let expires_at = Value::from(change.expires_at);
     text.push(&format!(
         "{{\"cursor\":\"{cursor}\",\"time\":{time},\"event\":\"{event}\",\"type\":\"{type_name}\",\"version\":\"{version}\",\"expires_at\":{expires_at}"
     ));
+
     let value = options.fields.values.then_some(("value", &change.value));
     for (name, bytes) in [("key", &change.key)].into_iter().chain(value) {
         text.push(",");
@@ -110,6 +118,7 @@ pub(super) fn add_change(
             None => text.push(&format!("\"{name}\":null")),
         }
     }
+
     if options.fields.elements {
         text.push(",\"elements\":");
         add_edits(text, change.details.edits.as_deref());
@@ -117,7 +126,9 @@ pub(super) fn add_change(
     if options.fields.cause {
         text.push(&format!(",\"cause\":\"{}\"", cause_of(change)));
     }
-    mark.into_iter().for_each(|(name, flag)| text.push(&format!(",\"{name}\":{flag}")));
+    if let Some((name, flag)) = mark {
+        text.push(&format!(",\"{name}\":{flag}"));
+    }
     text.push("}");
 }
 

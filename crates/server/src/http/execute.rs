@@ -98,11 +98,15 @@ pub(super) async fn run(
         let spec = resolve(args).map_err(|error| error_response(&Reply::Error(error)))?;
         requests.push(Request { namespace: job.namespace, spec, args });
     }
+
     while shared.node.delays_writes(job.namespace) && requests.iter().any(|request| request.spec.is_write()) {
         tokio::time::sleep(SWITCH_CHECK_EVERY).await;
     }
     let job = Job { namespace: shared.node.current(job.namespace), ..job };
-    requests.iter_mut().for_each(|request| request.namespace = job.namespace);
+    for request in &mut requests {
+        request.namespace = job.namespace;
+    }
+
     let mut session = Session::new();
     session.consistency = job.consistency;
     session.request_id = job.request_id.map(Bytes::copy_from_slice);
@@ -110,10 +114,12 @@ pub(super) async fn run(
     session.rules = job.rules.cloned();
     session.as_of = job.as_of;
     session.follows_copies = true;
+
     // Charge the replies to a new memory account, because the connection's account may still include an
     // earlier response.
     let account = shared.memory.account((Ipv4Addr::UNSPECIFIED, 0).into());
     let mut execution = Execution::new(shared, session, &account);
+
     let mut reservation = Reservation::new(&shared.memory, &account);
     let expected_bytes = shared.expected.of(&requests);
     if expected_bytes > 0 {
@@ -136,13 +142,17 @@ pub(super) async fn run(
             }
             Ok(None) | Err(_) => Vec::new(),
         };
-        invalidations.into_iter().for_each(|message| shared.publish(message, None));
+        for message in invalidations {
+            shared.publish(message, None);
+        }
     }
+
     let replies = executed.as_mut().ok().and_then(Option::as_deref_mut).unwrap_or_default();
     publish_messages(shared, &mut execution.session, replies);
     executed
 }
 
+/// Executes the requests, in order or as a transaction, and waits until their writes are durable.
 async fn execute(
     shared: &Shared,
     execution: &mut Execution<'_, Session>,
@@ -161,12 +171,15 @@ async fn execute(
         shared.expected.learn(requests, replies.iter().map(Reply::value_bytes).sum());
         return Ok(Some(replies));
     }
+
     let mut watched = Watched::new();
     for (key, version) in job.expected {
         watched.expect(job.namespace, key, *version);
     }
+
     let done = shared.node.run_transaction(execution, requests, &watched).await.map_err(read_failed)?;
     settle(done.commit).await?;
+
     match done.outcome {
         TransactionOutcome::Done(replies) if job.transaction == Some(TransactionMode::AllOrNothing) => {
             check_writes(requests, &replies).map(|()| Some(replies))

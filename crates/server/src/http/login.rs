@@ -49,6 +49,7 @@ impl ClientIdentity {
     fn find(&self, generation: u64, header: Option<&[u8]>) -> Option<Login> {
         let accepted = self.accepted.lock();
         let known = accepted.as_ref().filter(|known| known.generation == generation)?;
+
         let is_same = match (&known.header, header) {
             // Several users may share a connection through a proxy. Compare in constant time, so that none
             // can guess another's header.
@@ -60,7 +61,8 @@ impl ClientIdentity {
 
     /// Caches a successful login with its header.
     pub(super) fn keep(&self, generation: u64, header: Option<&[u8]>, login: &Login) {
-        let (header, login) = (header.map(<[u8]>::to_vec), Login { is_new: false, ..login.clone() });
+        let header = header.map(<[u8]>::to_vec);
+        let login = Login { is_new: false, ..login.clone() };
         *self.accepted.lock() = Some(Accepted { header, generation, login });
     }
 }
@@ -76,9 +78,11 @@ pub(super) fn log_in(
     if let Some(login) = visitor.find(generation, header) {
         return Some(login);
     }
+
     if let (None, Some(names)) = (header, &visitor.user_names) {
         return Some(Login { rights: users.named(names)?, is_open: false, is_new: true });
     }
+
     let given = header.and_then(credentials);
     let is_given = given.is_some();
     let (user, password) = given.unwrap_or_else(|| (DEFAULT.to_vec(), Vec::new()));
@@ -89,6 +93,7 @@ pub(super) fn log_in(
 /// User and password of an `Authorization` header: `Basic`, or `Bearer` with the password of `default`.
 fn credentials(header: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     use base64::Engine as _;
+
     let (scheme, rest) = header.split_at_checked(6)?;
     if scheme.eq_ignore_ascii_case(b"bearer") {
         return Some((DEFAULT.to_vec(), rest.trim_ascii().to_vec()));
@@ -96,9 +101,11 @@ fn credentials(header: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     if !scheme.eq_ignore_ascii_case(b"basic ") {
         return None;
     }
+
     let mut user = base64::engine::general_purpose::STANDARD.decode(rest.trim_ascii()).ok()?;
     let password = user.split_off(memchr::memchr(b':', &user)?).get(1..)?.to_vec();
-    Some((if user.is_empty() { DEFAULT.to_vec() } else { user }, password))
+    let user = if user.is_empty() { DEFAULT.to_vec() } else { user };
+    Some((user, password))
 }
 
 #[cfg(test)]

@@ -78,9 +78,13 @@ pub(crate) async fn serve(
     let stopping = shared.shutdown.clone();
     let mut access = ConnectionAuth::of(&stream, &shared);
     access.socket = Some(socket);
+
     let service = hyper::service::service_fn(|request: Request<hyper::body::Incoming>| {
-        let (shared, local, account) = (Arc::clone(&shared), Arc::clone(&local), Arc::clone(&account));
+        let shared = Arc::clone(&shared);
+        let local = Arc::clone(&local);
+        let account = Arc::clone(&account);
         let access = access.clone();
+
         let answer = async move {
             let request = request.map(|body| Upload::new(body, &shared.memory, &account));
             let response = answer_and_record(&shared, access, &account, request).await;
@@ -92,9 +96,11 @@ pub(crate) async fn serve(
             Ok::<_, Infallible>(kvorum_node::offload::allow(answer).await)
         }
     });
+
     let stream = WriteTimeout::new(stream, WRITES_WITHIN).reporting_to(Arc::clone(&account));
     let connection = protocol().serve_connection(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
+
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
         () = stopping.stopping() => {
@@ -116,24 +122,31 @@ async fn answer_and_record(
 ) -> Response<Body> {
     counters::add(&shared.counters.requests, 1);
     let begun = crate::base::time::now();
-    let (route, method) = (routes::pattern(request.uri().path()), request.method().clone());
+
+    let route = routes::pattern(request.uri().path());
+    let method = request.method().clone();
     let is_login = route == routes::SESSION && method == Method::POST;
     let gives_password = is_login || request.headers().contains_key(AUTHORIZATION);
-    let (uri, traced) = (request.uri().clone(), Traced::of(request.headers()));
+    let uri = request.uri().clone();
+    let traced = Traced::of(request.headers());
     // A long poll is slow on purpose.
     let skips_slow_log = route == routes::CHANGES
         || request.headers().get("kvorum-slow-log").is_some_and(|value| value == "skip");
+
     let response = traced.answer(answer(shared, access, account, request)).await;
+
     if !skips_slow_log {
         let finished = slow_log::Finished { route, method: &method, uri: &uri, traced: &traced };
         slow_log::note(shared, &finished, account.peer(), begun.elapsed());
     }
+
     if gives_password && response.status() == StatusCode::UNAUTHORIZED {
         shared.logins.fail(account.peer().ip(), crate::base::time::now());
         let event = audit::Event::new("login_failed").with("client", account.peer().to_string());
         shared.audit.add(event.with("protocol", "http"));
         tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
     }
+
     shared.http_times.note(route, method.as_str(), response.status().as_u16(), begun.elapsed());
     response
 }
@@ -173,14 +186,18 @@ async fn answer(
     mut request: Request<Upload>,
 ) -> Response<Body> {
     let uses_json_errors = routes::uses_json_errors(request.uri().path());
-    let in_its_form = |refusal: ShortResponse| if uses_json_errors { refusal.into_json() } else { refusal };
+    let in_route_format =
+        |refusal: ShortResponse| if uses_json_errors { refusal.into_json() } else { refusal };
+
     if let Err(refusal) = wait_for_users(shared, request.uri().path()).await {
-        return in_its_form(refusal).into_response();
+        return in_route_format(refusal).into_response();
     }
+
     request.extensions_mut().insert(access);
     if let Some(login) = auth::token(request.headers()).map(|token| TokenLogin::of(shared, token)) {
         request.extensions_mut().insert(login);
     }
+
     // Read the change counter of the settings and users before the data itself, so that a cached login is
     // never tagged with a newer counter value than the data that it was checked against.
     let generation = shared.generation();
@@ -195,7 +212,8 @@ async fn answer(
         }
         Err(refused) => Err(refused),
     };
-    let mut response = answered.unwrap_or_else(|refusal| in_its_form(refusal).into_response());
+    let mut response = answered.unwrap_or_else(|refusal| in_route_format(refusal).into_response());
+
     // Values may be any bytes, and a browser must not interpret them as a page.
     let headers = response.headers_mut();
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

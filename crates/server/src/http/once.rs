@@ -25,32 +25,40 @@ pub(super) async fn claim(
 ) -> Result<(), ShortResponse> {
     // Only strong (leader-based) namespaces record idempotency keys. Leaderless ones refuse them later, with
     // an error of their own.
-    let Some(id) = id.filter(|_| namespace.mode() == Mode::Strong) else { return Ok(()) };
+    if namespace.mode() != Mode::Strong {
+        return Ok(());
+    }
+    let Some(id) = id else { return Ok(()) };
+
     let mut hasher = Xxh3::new();
-    let mut part = |bytes: &[u8]| {
+    let mut hash_part = |bytes: &[u8]| {
         hasher.update(&(bytes.len() as u64).to_le_bytes());
         hasher.update(bytes);
     };
-    part(&namespace.id().to_le_bytes());
+    hash_part(&namespace.id().to_le_bytes());
     for words in commands {
-        part(&(words.len() as u64).to_le_bytes());
-        words.iter().for_each(|word| part(word));
+        hash_part(&(words.len() as u64).to_le_bytes());
+        for word in *words {
+            hash_part(word);
+        }
     }
     for (key, version) in expected {
-        part(key);
-        part(&version.to_le_bytes());
+        hash_part(key);
+        hash_part(&version.to_le_bytes());
     }
-    let print = hasher.digest128().to_le_bytes();
+    let fingerprint = hasher.digest128().to_le_bytes();
+
     let claimed = [kvorum_model::CLAIM_PREFIX, id].concat();
     // Database 0 can be a standby while other namespaces accept writes.
-    let home = Some(shared.node.current(NamespaceId::ZERO)).filter(|zero| shared.node.is_writable(*zero));
+    let zero = shared.node.current(NamespaceId::ZERO);
+    let home = if shared.node.is_writable(zero) { zero } else { namespace };
     let job = Job {
         request_id: Some(&claimed),
         transaction: Some(TransactionMode::Multi),
-        ..Job::in_order(home.unwrap_or(namespace), Consistency::default())
+        ..Job::in_order(home, Consistency::default())
     };
 
-    match run(shared, job, &[&[b"SET", &claimed, &print], &[b"DEL", &claimed]]).await {
+    match run(shared, job, &[&[b"SET", &claimed, &fingerprint], &[b"DEL", &claimed]]).await {
         // Do without the claim if there is no space for it: the request may be a delete, or concern another namespace.
         Err(refusal) if refusal.status == StatusCode::INSUFFICIENT_STORAGE => Ok(()),
         claimed => claimed.map(drop),

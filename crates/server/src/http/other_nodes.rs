@@ -10,11 +10,12 @@ use serde_json::{Value, json};
 /// Queries all other nodes. Returns their responses, and `{"node": …, "error": …}` for each node that did not
 /// respond.
 pub(super) async fn ask(shared: &Shared, question: &Value) -> (Vec<Value>, Vec<Value>) {
-    let (mut answers, mut silent) = (Vec::new(), Vec::new());
-    for one in shared.node.ask_servers(question.to_string().as_bytes()).await {
-        match one.answer.and_then(|answer| read(&answer)) {
+    let mut answers = Vec::new();
+    let mut silent = Vec::new();
+    for response in shared.node.ask_servers(question.to_string().as_bytes()).await {
+        match response.answer.and_then(|answer| read(&answer)) {
             Ok(answer) => answers.push(answer),
-            Err(error) => silent.push(json!({ "node": one.node, "error": error })),
+            Err(error) => silent.push(json!({ "node": response.node, "error": error })),
         }
     }
     (answers, silent)
@@ -23,10 +24,11 @@ pub(super) async fn ask(shared: &Shared, question: &Value) -> (Vec<Value>, Vec<V
 /// Asks one other node.
 pub(super) async fn ask_one(shared: &Shared, node: &str, question: &Value) -> Result<Value, ShortResponse> {
     let answer = shared.node.ask_server(node, question.to_string().as_bytes()).await;
-    let none =
+
+    let no_such_node =
         || ShortResponse::text(StatusCode::NOT_FOUND, format!("there is no node {node:?} in the cluster"));
     let failed = |why: String| ShortResponse::text(StatusCode::GATEWAY_TIMEOUT, format!("{node}: {why}"));
-    answer.ok_or_else(none)?.and_then(|answer| read(&answer)).map_err(failed)
+    answer.ok_or_else(no_such_node)?.and_then(|answer| read(&answer)).map_err(failed)
 }
 
 fn read(answer: &[u8]) -> Result<Value, String> {

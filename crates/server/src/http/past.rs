@@ -12,13 +12,19 @@ pub(super) async fn moment(
     namespace: NamespaceId,
     query: &Query,
 ) -> Result<Option<PastMoment>, ShortResponse> {
-    let (Some(at), node) = (query.get("at"), &caller.shared.node) else { return Ok(None) };
+    let Some(at) = query.get("at") else { return Ok(None) };
     caller.check(namespace, &[b"ASOF"])?;
+
+    let node = &caller.shared.node;
     // No time begins with a letter, and every cursor does.
-    let point = match at.first().is_some_and(u8::is_ascii_alphabetic) {
-        true if at.eq_ignore_ascii_case(b"now") => Ok(HistoryPoint::Now),
-        true => node.parse_cursor(namespace, at).map(HistoryPoint::Position),
-        false => node.parse_past_time(at),
+    let begins_with_letter = at.first().is_some_and(u8::is_ascii_alphabetic);
+    let point = if !begins_with_letter {
+        node.parse_past_time(at)
+    } else if at.eq_ignore_ascii_case(b"now") {
+        Ok(HistoryPoint::Now)
+    } else {
+        node.parse_cursor(namespace, at).map(HistoryPoint::Position)
     };
+
     node.past_moment(namespace, point.map_err(refusal)?).await.map(Some).map_err(refusal)
 }

@@ -78,6 +78,7 @@ impl Caller<'_> {
         if self.current_rights().is_all() {
             return Ok(());
         }
+
         let args = Args::new(words);
         let spec = find(&[args.name(), b"|", args.at(1)].concat()).or_else(|| find(args.name()));
         // An unknown command is rejected when it is executed.
@@ -92,9 +93,9 @@ impl Caller<'_> {
         args: Args<'_>,
     ) -> Result<(), ShortResponse> {
         let name = || self.shared.name_of(namespace);
-        let here = Namespace { id: namespace, name: &name };
+        let scope = Namespace { id: namespace, name: &name };
         self.current_rights()
-            .check_on(&self.shared.node, spec, args, here)
+            .check_on(&self.shared.node, spec, args, scope)
             .map_err(|denied| self.refuse(spec, &denied))
     }
 
@@ -102,24 +103,30 @@ impl Caller<'_> {
     /// if it is `None`.
     fn check_all(&self, namespace: Option<NamespaceId>, command: &str) -> Result<(), ShortResponse> {
         let Some(spec) = find(command.as_bytes()) else { return Ok(()) };
-        let may = match namespace {
+        let is_allowed = match namespace {
             None => self.rights.may_read_everything(spec),
             Some(namespace) => {
                 let name = || self.shared.name_of(namespace);
                 self.rights.may_read_all(spec, Namespace { id: namespace, name: &name })
             }
         };
-        if may { Ok(()) } else { Err(self.refuse(spec, &Denied::Key(0, Bytes::from_static(b"*")))) }
+
+        if is_allowed { Ok(()) } else { Err(self.refuse(spec, &Denied::Key(0, Bytes::from_static(b"*")))) }
     }
 
+    /// Records a denied command in the audit log and the ACL log, and returns the 403 response.
     fn refuse(&self, spec: &CommandSpec, denied: &Denied) -> ShortResponse {
-        let (user, client) = (self.rights.user().clone(), self.client.address().to_string());
+        let user = self.rights.user().clone();
+        let client = self.client.address().to_string();
         let event = denied.event(spec, &user).with("client", &client);
         self.shared.audit.add(event.with("protocol", "http"));
-        let (reason, object) = (denied.reason(), denied.object(spec));
+
+        let reason = denied.reason();
+        let object = denied.object(spec);
         let client = format!("addr={client} cmd={} user={}", spec.name, String::from_utf8_lossy(&user));
         let entries_max = self.shared.settings().acl_log_entries_max;
         self.shared.acl.log.add(Event { reason, context: "toplevel", object, user, client }, entries_max);
+
         ShortResponse::text(StatusCode::FORBIDDEN, format!("NOPERM {}", self.rights.error(spec, denied)))
     }
 
@@ -151,6 +158,7 @@ impl Caller<'_> {
         if !self.reads_only {
             return Ok(());
         }
+
         // Invalid commands can be skipped, because they are never executed.
         let writes = |spec: &&CommandSpec| !spec.flags.has(Flags::READONLY);
         let refused = commands.filter_map(|args| resolve(args).ok()).find(writes);
@@ -167,8 +175,8 @@ impl Caller<'_> {
     /// Returns whether the user may see why the node is not ready.
     pub(super) fn may_see_readiness_reason(&self) -> bool {
         let Some(info) = find(b"info") else { return false };
-        let here = Namespace { id: NamespaceId::ZERO, name: &String::new };
-        self.rights.check(info, Args::new(&[b"INFO"]), here).is_ok()
+        let scope = Namespace { id: NamespaceId::ZERO, name: &String::new };
+        self.rights.check(info, Args::new(&[b"INFO"]), scope).is_ok()
     }
 
     /// Records an administrative action in the audit log.
@@ -196,6 +204,7 @@ impl Caller<'_> {
         if self.reads_only && *method != Method::GET && !is_checked_later {
             return Err(ShortResponse::text(StatusCode::FORBIDDEN, "NOPERM this session is read-only"));
         }
+
         // The routes that an operator needs to diagnose and recover a cluster without a majority stay
         // available.
         let is_for_recovery = matches!(
@@ -211,10 +220,12 @@ impl Caller<'_> {
         if !is_for_recovery && self.shared.acl.is_stale(self.rights.user()) {
             return Err(ShortResponse::text(StatusCode::SERVICE_UNAVAILABLE, crate::acl::STALE_USERS));
         }
+
         if self.rights.is_all() {
             return Ok(());
         }
-        let name = |at: usize| names.get(at).map(Vec::as_slice).unwrap_or_default();
+
+        let name = |index: usize| names.get(index).map(Vec::as_slice).unwrap_or_default();
         let parameter = |name: &str| query.get(name).unwrap_or_default();
         let on_key = |namespace: NamespaceId, key: &[u8]| match *method {
             Method::PUT => self.check(namespace, &[b"SET", key, b""]),
@@ -222,6 +233,7 @@ impl Caller<'_> {
             _ => self.check(namespace, &[b"GET", key]),
         };
         let zero = NamespaceId::ZERO;
+
         match to {
             Handler::Entity => on_key(NamespaceId::ENTITY, parameter("id")),
             Handler::Entities => self.check_all(Some(NamespaceId::ENTITY), "get"),
@@ -275,6 +287,7 @@ impl Caller<'_> {
             _ => b"LIST",
         };
         self.check(NamespaceId::ZERO, &[b"NAMESPACE", command, name])?;
+
         // One selector must allow both the listing and the namespace.
         let is_listed = command != b"LIST" || self.rights.may_observe("namespace|list", name);
         if is_listed { self.check_name(name) } else { Err(self.refuse_namespace()) }
@@ -292,9 +305,9 @@ impl Caller<'_> {
     }
 
     fn refuse_namespace(&self) -> ShortResponse {
-        let select = find(b"select");
-        let refused =
-            || ShortResponse::text(StatusCode::FORBIDDEN, "NOPERM No permissions to access a database");
-        select.map_or_else(refused, |spec| self.refuse(spec, &Denied::Database))
+        match find(b"select") {
+            Some(spec) => self.refuse(spec, &Denied::Database),
+            None => ShortResponse::text(StatusCode::FORBIDDEN, "NOPERM No permissions to access a database"),
+        }
     }
 }

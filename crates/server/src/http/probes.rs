@@ -43,6 +43,7 @@ impl Reserved {
         if self.0.len() >= CONNECTIONS_MAX {
             self.0.pop_front();
         }
+
         let (connection, displaced) = oneshot::channel();
         self.0.push_back(connection);
         displaced
@@ -64,9 +65,14 @@ async fn exchange(arrival: Arrival, shared: Arc<Shared>) {
     let Ok(socket) = stream.register() else { return };
     let opened = timeout(REQUEST_TIMEOUT, tls::open(socket, peer, endpoint, denied, &shared)).await;
     let Ok(Some(stream)) = opened else { return };
-    let (access, account) = (ConnectionAuth::of(&stream, &shared), shared.memory.account(peer));
+
+    let access = ConnectionAuth::of(&stream, &shared);
+    let account = shared.memory.account(peer);
     let service = hyper::service::service_fn(|request: Request<Incoming>| {
-        let (shared, access, account) = (Arc::clone(&shared), access.clone(), Arc::clone(&account));
+        let shared = Arc::clone(&shared);
+        let access = access.clone();
+        let account = Arc::clone(&account);
+
         async move {
             if !PATHS.contains(&request.uri().path()) {
                 counters::add(&shared.counters.refused, 1);
@@ -74,10 +80,12 @@ async fn exchange(arrival: Arrival, shared: Arc<Shared>) {
                     ShortResponse::text(StatusCode::SERVICE_UNAVAILABLE, TOO_MANY_CLIENTS).into_response()
                 );
             }
+
             let request = request.map(|body| Upload::new(body, &shared.memory, &account));
             Ok::<_, Infallible>(super::answer_and_record(&shared, access, &account, request).await)
         }
     });
+
     let mut protocol = super::protocol();
     protocol.keep_alive(false).header_read_timeout(REQUEST_TIMEOUT);
     let connection = protocol.serve_connection(TokioIo::new(stream), service);

@@ -15,9 +15,9 @@ impl Query {
     /// have worked.
     pub(super) fn of(uri: &Uri, known: &[&str]) -> Result<Query, ShortResponse> {
         let query = Query::parse(uri.query().unwrap_or_default());
-        let is_odd = |name: &&Vec<u8>| !known.iter().any(|known| known.as_bytes() == name.as_slice());
-        match query.0.iter().map(|(name, _)| name).find(is_odd) {
-            Some(odd) => Err(unknown(&String::from_utf8_lossy(odd), known)),
+        let is_unknown = |name: &&Vec<u8>| !known.iter().any(|known| known.as_bytes() == name.as_slice());
+        match query.0.iter().map(|(name, _)| name).find(is_unknown) {
+            Some(name) => Err(unknown(&String::from_utf8_lossy(name), known)),
             None => Ok(query),
         }
     }
@@ -26,19 +26,16 @@ impl Query {
     /// digits stands for itself.
     fn parse(text: &str) -> Query {
         let pairs = text.split('&').filter(|pair| !pair.is_empty());
-        Query(
-            pairs
-                .map(|pair| {
-                    let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-                    (decode(name.as_bytes(), true), decode(value.as_bytes(), true))
-                })
-                .collect(),
-        )
+        let decoded = pairs.map(|pair| {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            (decode(name.as_bytes(), true), decode(value.as_bytes(), true))
+        });
+        Query(decoded.collect())
     }
 
     /// The first parameter with this name.
     pub(crate) fn get(&self, name: &str) -> Option<&[u8]> {
-        self.0.iter().find(|(own, _)| own == name.as_bytes()).map(|(_, value)| value.as_slice())
+        self.0.iter().find(|(known, _)| known == name.as_bytes()).map(|(_, value)| value.as_slice())
     }
 
     /// Parses a parameter that is `true` or `false`, and false if it is missing.
@@ -54,18 +51,19 @@ impl Query {
 }
 
 /// 400 for an unknown parameter; suggests the most similar known one.
-fn unknown(odd: &str, known: &[&str]) -> ShortResponse {
-    let likeness = |name: &&str| strsim::jaro_winkler(&odd.to_ascii_lowercase(), name);
+fn unknown(given: &str, known: &[&str]) -> ShortResponse {
+    let likeness = |name: &&str| strsim::jaro_winkler(&given.to_ascii_lowercase(), name);
     let nearest = known.iter().copied().max_by(|a, b| likeness(a).total_cmp(&likeness(b)));
+
     let hint = match nearest {
-        _ if odd.to_ascii_lowercase().contains("ttl") => {
+        _ if given.to_ascii_lowercase().contains("ttl") => {
             "; to set an expiry, send the Kvorum-TTL-Ms header with a PUT under /v1".into()
         }
         None => "; this path takes no parameters".into(),
         Some(near) if likeness(&near) >= LIKENESS_MIN => format!(", did you mean {near:?}?"),
         Some(_) => format!("; expected one of {}", known.join(", ")),
     };
-    ShortResponse::text(StatusCode::BAD_REQUEST, format!("unknown parameter {odd:?}{hint}"))
+    ShortResponse::text(StatusCode::BAD_REQUEST, format!("unknown parameter {given:?}{hint}"))
 }
 
 /// Decodes a segment of a path.
@@ -73,8 +71,8 @@ pub(super) fn part(text: &str) -> Vec<u8> {
     decode(text.as_bytes(), false)
 }
 
-/// Decodes percent-encoded bytes. If `plus` is set, `+` stands for a space.
-fn decode(text: &[u8], plus: bool) -> Vec<u8> {
+/// Decodes percent-encoded bytes. If `plus_is_space` is set, `+` stands for a space.
+fn decode(text: &[u8], plus_is_space: bool) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text;
     loop {
@@ -84,7 +82,7 @@ fn decode(text: &[u8], plus: bool) -> Vec<u8> {
                 out.push(digit(*high) * 16 + digit(*low));
                 after
             }
-            [b'+', after @ ..] if plus => {
+            [b'+', after @ ..] if plus_is_space => {
                 out.push(b' ');
                 after
             }

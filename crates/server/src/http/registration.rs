@@ -39,20 +39,24 @@ struct Admission {
 }
 
 impl Admission {
+    /// Returns whether the user, the token and the permission of the request are still valid.
     fn holds(&self) -> bool {
-        let (shared, Target { handler, names, query }) = (&*self.shared, &*self.target);
+        let shared = &*self.shared;
+        let Target { handler, names, query } = &*self.target;
+
         let Some(rights) = shared.acl.table().current_rights(self.rights.identity()) else { return false };
         if self.token.as_ref().is_some_and(|(token, login)| TokenLogin::of(shared, token) != *login) {
             return false;
         }
+
         // The feed checks the permissions for each page, and can tell its client what is missing.
         if rights.has_same_rules(&self.rights) || matches!(handler, Handler::Changes) {
             return true;
         }
+
         let caller = Caller { shared, rights, client: &self.client, reads_only: self.reads_only };
-        !caller
-            .permit(*handler, &self.method, names, query)
-            .is_err_and(|refusal| refusal.status == StatusCode::FORBIDDEN)
+        let permitted = caller.permit(*handler, &self.method, names, query);
+        !permitted.is_err_and(|refusal| refusal.status == StatusCode::FORBIDDEN)
     }
 }
 
@@ -75,11 +79,13 @@ impl Registration {
         {
             return Ok(None);
         }
+
         let seat = check_limits(caller, target.handler).map_err(|error| {
             let mut refusal = ShortResponse::text(StatusCode::TOO_MANY_REQUESTS, error.text().to_owned());
             refusal.header = Some((hyper::header::RETRY_AFTER, 1.into()));
             refusal
         })?;
+
         let token = super::auth::token(&head.headers).map(<[u8]>::to_vec);
         let admission = Arc::new(Admission {
             shared: Arc::clone(shared),
@@ -90,10 +96,12 @@ impl Registration {
             method: head.method.clone(),
             target: Arc::clone(target),
         });
+
         let registered = Arc::clone(&admission);
         shared.clients.begin_request(caller.client, Box::new(move || registered.holds()));
         let registration =
             Registration { _seat: seat, shared: Arc::clone(shared), client: Arc::clone(caller.client) };
+
         // A revocation since the request was authenticated has not found it in the list.
         if !admission.holds() {
             return Err(ShortResponse::text(
@@ -107,7 +115,9 @@ impl Registration {
 
 /// Counts a request towards the limits of its user.
 fn check_limits(caller: &Caller<'_>, handler: Handler) -> Result<Option<Seat>, kvorum_model::ErrorReply> {
-    let (usages, rights) = (&caller.shared.acl.usages, &caller.rights);
+    let usages = &caller.shared.acl.usages;
+    let rights = &caller.rights;
+
     let seat = usages.connect(rights.user(), rights.limits)?;
     // Commands are counted one by one.
     if rights.limits.is_set() && !matches!(handler, Handler::Commands) {

@@ -86,6 +86,7 @@ impl JsonText {
             self.reservation = Some(reservation);
             Body::text(self)
         };
+
         let mut response = Response::new(body);
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
         response
@@ -97,7 +98,7 @@ impl JsonText {
         while text.len() < PART_BYTES
             && let Some(part) = self.parts.front_mut()
         {
-            let taken = match part {
+            let encoded_bytes = match part {
                 JsonPart::Text(ready) => {
                     text.extend_from_slice(ready.as_bytes());
                     ready.clear();
@@ -115,13 +116,17 @@ impl JsonText {
                     part.len()
                 }
             };
-            self.bytes -= taken;
-            if matches!(part, JsonPart::Text(_))
-                || matches!(part, JsonPart::Utf8(rest) | JsonPart::Base64(rest) if rest.is_empty())
-            {
+            self.bytes -= encoded_bytes;
+
+            let is_finished = match part {
+                JsonPart::Text(_) => true,
+                JsonPart::Utf8(rest) | JsonPart::Base64(rest) => rest.is_empty(),
+            };
+            if is_finished {
                 self.parts.pop_front();
             }
         }
+
         if let Some(reservation) = &mut self.reservation {
             reservation.set(self.bytes);
         }
@@ -155,9 +160,9 @@ pub(super) fn put_text(answer: &mut Map<String, Value>, name: &str, bytes: &[u8]
 
 /// The end of the last complete character within `limit` bytes of a text.
 fn character_end(text: &[u8], limit: usize) -> usize {
-    let is_within = |end: &usize| text.get(*end).is_some_and(|byte| byte & 0xc0 == 0x80);
+    let is_continuation = |end: &usize| text.get(*end).is_some_and(|byte| byte & 0xc0 == 0x80);
     let end = text.len().min(limit);
-    (0..=end).rev().find(|end| !is_within(end)).unwrap_or(end)
+    (0..=end).rev().find(|end| !is_continuation(end)).unwrap_or(end)
 }
 
 #[cfg(test)]

@@ -65,7 +65,11 @@ pub(super) fn set_client(client: &Arc<Client>) {
 
 /// Calls `report` with the client of the current request, if it has been set.
 pub(super) fn with_client(report: impl FnOnce(&Client)) {
-    let _ = CURRENT.try_with(|current| current.client.get().map(|client| report(client)));
+    let _ = CURRENT.try_with(|current| {
+        if let Some(client) = current.client.get() {
+            report(client);
+        }
+    });
 }
 
 /// Returns the trace id of the current request, or an empty string if there is none.
@@ -89,13 +93,16 @@ fn parse(header: &[u8]) -> Option<&[u8]> {
     let (known, rest) = header.split_at_checked(55)?;
     let parts: Vec<&[u8]> = known.split(|byte| *byte == b'-').collect();
     let [version, trace, parent, flags] = parts.as_slice() else { return None };
+
     let is_hex = |part: &[u8], length| {
         part.len() == length && part.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
     };
-    let is_set = |part: &[u8]| part.iter().any(|byte| *byte != b'0');
-    let fits = is_hex(version, 2) && is_hex(trace, 32) && is_hex(parent, 16) && is_hex(flags, 2);
-    let ends = rest.is_empty() || *version != b"00" && rest.starts_with(b"-");
-    (fits && ends && *version != b"ff" && is_set(trace) && is_set(parent)).then_some(*trace)
+    let is_nonzero = |part: &[u8]| part.iter().any(|byte| *byte != b'0');
+
+    let is_well_formed = is_hex(version, 2) && is_hex(trace, 32) && is_hex(parent, 16) && is_hex(flags, 2);
+    let has_valid_end = rest.is_empty() || *version != b"00" && rest.starts_with(b"-");
+    let has_valid_values = *version != b"ff" && is_nonzero(trace) && is_nonzero(parent);
+    (is_well_formed && has_valid_end && has_valid_values).then_some(*trace)
 }
 
 #[cfg(test)]

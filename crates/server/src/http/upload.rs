@@ -66,11 +66,12 @@ impl Deref for Parsed {
 
 /// Receives a body that is a single value.
 pub(super) async fn collect(shared: &Shared, body: Upload) -> Result<ReceivedBody, ShortResponse> {
-    let (value, body_max) = (shared.node.value_bytes_max(), shared.settings().http_body_bytes_max);
-    if body_max < value {
+    let value_max = shared.node.value_bytes_max();
+    let body_max = shared.settings().http_body_bytes_max;
+    if body_max < value_max {
         return body.collect(body_max, "http_body_bytes_max").await;
     }
-    body.collect(value, "max_value, at most an eighth of memory").await
+    body.collect(value_max, "max_value, at most an eighth of memory").await
 }
 
 /// Receives a body with a list of commands.
@@ -90,6 +91,7 @@ pub(super) async fn collect_json(
     if body.is_empty() {
         return Ok(body.no_json());
     }
+
     must_be_json(headers)?;
     body.into_utf8().await?.json(numbers).await
 }
@@ -113,6 +115,7 @@ where
     let begun = crate::base::time::now();
     let frame = tokio::time::timeout(BODY_WITHIN, body.frame()).await;
     trace::note(|times| times.body += begun.elapsed());
+
     let Ok(frame) = frame else {
         let text = format!("timed out after {} s waiting for more of the body", BODY_WITHIN.as_secs());
         return Err(ShortResponse::text(StatusCode::REQUEST_TIMEOUT, text));
@@ -121,6 +124,7 @@ where
         let error: Box<dyn std::error::Error + Send + Sync> = error.into();
         ShortResponse::text(StatusCode::BAD_REQUEST, format!("cannot read the body: {error}"))
     })?;
+
     // An HTTP trailer frame carries no data, and yields an empty piece of the body.
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
@@ -156,29 +160,34 @@ impl Upload {
             let text = format!("the body of {length} bytes is over the limit of {limit} ({allowed_by})");
             Err(ShortResponse::text(StatusCode::PAYLOAD_TOO_LARGE, text))
         };
+
         let announced = self.incoming.size_hint().lower();
         if announced > limit {
             return too_long(announced);
         }
+
         let mut reservation = Reservation::new(&self.memory, &self.account);
         let mut whole = Vec::new();
-        let mut room = usize::try_from(announced).unwrap_or(usize::MAX);
+        let mut capacity = usize::try_from(announced).unwrap_or(usize::MAX);
         self.memory.room(announced).await;
-        reservation.set(room);
-        whole.reserve_exact(room);
+        reservation.set(capacity);
+        whole.reserve_exact(capacity);
+
         while let Some(piece) = self.next_piece().await? {
             let length = whole.len() + piece.len();
             if length as u64 > limit {
                 return too_long(length as u64);
             }
-            if length > room {
-                room = length.max(room * 2);
-                self.memory.room_to_grow((room - whole.len()) as u64, &self.account).await;
-                reservation.set(room);
-                whole.reserve_exact(room - whole.len());
+
+            if length > capacity {
+                capacity = length.max(capacity * 2);
+                self.memory.room_to_grow((capacity - whole.len()) as u64, &self.account).await;
+                reservation.set(capacity);
+                whole.reserve_exact(capacity - whole.len());
             }
             whole.extend_from_slice(&piece);
         }
+
         Ok(ReceivedBody { bytes: Bytes::from(whole), reservation })
     }
 }
@@ -198,6 +207,7 @@ impl ReceivedBody {
                 let length = text.utf8_bytes().ok_or_else(|| bad("the body is not valid UTF-16".into()))?;
                 self.reservation.memory().room(length as u64).await;
                 self.reservation.set(self.bytes.len() + length);
+
                 let converted = text.to_utf8(length);
                 self.reservation.set(length);
                 converted.into()
@@ -218,8 +228,10 @@ impl ReceivedBody {
             );
             return Err(ShortResponse::text(StatusCode::PAYLOAD_TOO_LARGE, text));
         }
+
         memory.room_to_grow(bytes.saturating_sub(self.bytes.len()) as u64, self.reservation.account()).await;
         self.reservation.set(self.bytes.len() + bytes);
+
         let invalid = |error| ShortResponse::text(StatusCode::BAD_REQUEST, format!("invalid JSON: {error}"));
         if numbers == Numbers::Verbatim
             && let Some(quoted) = quote_numbers(&self.bytes).map_err(invalid)?
@@ -227,6 +239,7 @@ impl ReceivedBody {
             self.bytes = quoted.into();
         }
         let value = serde_json::from_slice(&self.bytes).map_err(invalid)?;
+
         drop(self.bytes);
         self.reservation.set(bytes);
         Ok(Parsed { value, _reservation: self.reservation })

@@ -24,6 +24,7 @@ pub(crate) async fn take(
     let allow_partial = query.flag("partial")?;
     let held = collect_long(shared, body).await?;
     let held = Held::parse(&String::from_utf8_lossy(&held)).map_err(|error| ShortResponse::of(&error))?;
+
     let node = shared.node.clone();
     let take =
         move || if allow_partial { node.partial_backup_without(&held) } else { node.backup_without(&held) };
@@ -34,6 +35,7 @@ pub(crate) async fn take(
         let text = "another backup of this node is in progress; wait until it has finished";
         return Err(ShortResponse::text(StatusCode::CONFLICT, text));
     };
+
     let mut response = Response::new(Body::backup(backup));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     Ok(response)

@@ -57,15 +57,20 @@ pub(crate) async fn batch(
         let text = format!("a batch can have at most {OPERATIONS_MAX} operations");
         return Err(ShortResponse::text(StatusCode::PAYLOAD_TOO_LARGE, text));
     }
+
     let operations = parse(&parsed).map_err(|what| ShortResponse::text(StatusCode::BAD_REQUEST, what))?;
     let words: Vec<Vec<&[u8]>> =
         operations.iter().map(|operation| operation.words.iter().map(Vec::as_slice).collect()).collect();
     let commands: Vec<_> = words.iter().map(Vec::as_slice).collect();
-    commands.iter().try_for_each(|words| caller.check(namespace, words))?;
+    for words in &commands {
+        caller.check(namespace, words)?;
+    }
+
     let expected: Vec<_> =
         operations.iter().filter_map(|operation| Some((operation.key(), operation.if_version?))).collect();
     let request_id = request_id(headers)?;
     claim(shared, request_id, namespace, &commands, &expected).await?;
+
     for _ in 0..TRIES_MAX {
         let job = Job { expected: &expected, request_id, ..Job::atomically(namespace, consistency) };
         if let Some(replies) = run(shared, job, &commands).await? {
@@ -74,6 +79,7 @@ pub(crate) async fn batch(
             reservation.memory().wait_below_limit(reservation.account()).await;
             return results(&operations, replies, reservation);
         }
+
         let conflicts = conflicts(shared, namespace, consistency, &operations).await?;
         if !conflicts.is_empty() {
             let body =
@@ -81,6 +87,7 @@ pub(crate) async fn batch(
             return Err(ShortResponse::json(StatusCode::PRECONDITION_FAILED, &body));
         }
     }
+
     Err(ShortResponse::text(
         StatusCode::SERVICE_UNAVAILABLE,
         "the keys are being modified concurrently: try again",
@@ -97,11 +104,13 @@ async fn conflicts(
     let mut conflicts = Vec::new();
     for (index, operation) in operations.iter().enumerate() {
         let Some(expected) = operation.if_version else { continue };
+
         let job = Job::in_order(namespace, consistency);
         let reply = run_one(shared, job, &[b"GETV", operation.key()]).await?;
         if reply.is_error() {
             return Err(error_response_for_key(shared, job, operation.key(), &reply).await);
         }
+
         let version = version_in(&reply)?;
         if version != expected.to_string() {
             conflicts.push(json!({ "index": index, "version": version }));
@@ -129,6 +138,7 @@ fn results(
     Ok(text.into_response(reservation))
 }
 
+/// Appends the result of one operation as a JSON object.
 fn add_result(to: &mut JsonText, operation: &Operation, reply: &Reply) -> Result<(), ShortResponse> {
     match reply {
         Reply::Bulk(version) => to.push(&json!({ "version": text(version) }).to_string()),
@@ -157,16 +167,20 @@ fn add_result(to: &mut JsonText, operation: &Operation, reply: &Reply) -> Result
 fn parse(body: &Value) -> Result<Vec<Operation>, String> {
     let operations = body.get("operations").and_then(Value::as_array);
     let operations = operations.ok_or("the body must be {\"operations\": [...]}")?;
-    let each = operations.iter().enumerate();
-    each.map(|(index, one)| parse_one(one).map_err(|what| format!("operation {index}: {what}"))).collect()
+
+    let parse_numbered = |(index, operation): (usize, &Value)| {
+        parse_one(operation).map_err(|what| format!("operation {index}: {what}"))
+    };
+    operations.iter().enumerate().map(parse_numbered).collect()
 }
 
 fn parse_one(operation: &Value) -> Result<Operation, String> {
     let fields = operation.as_object().ok_or("must be an object")?;
     let known = ["op", "key", "key_base64", "value", "value_base64", "ttl_ms", "if_version"];
-    if let Some(odd) = fields.keys().find(|name| !known.contains(&name.as_str())) {
-        return Err(format!("unknown field {odd:?}; expected one of {}", known.join(", ")));
+    if let Some(unknown) = fields.keys().find(|name| !known.contains(&name.as_str())) {
+        return Err(format!("unknown field {unknown:?}; expected one of {}", known.join(", ")));
     }
+
     let key = bytes(fields, "key")?.ok_or("key or key_base64 is missing")?;
     let value = bytes(fields, "value")?;
     let if_version = match fields.get("if_version") {
@@ -180,6 +194,7 @@ fn parse_one(operation: &Value) -> Result<Operation, String> {
         None => None,
         Some(ttl) => Some(ttl.as_u64().filter(|ms| *ms > 0).ok_or("ttl_ms must be a positive integer")?),
     };
+
     let op = fields.get("op").and_then(Value::as_str).unwrap_or_default();
     let words = match (op, value) {
         ("put", Some(value)) => {

@@ -35,6 +35,7 @@ fn options(query: &Query, (count, count_max): (usize, usize)) -> Result<ChangeOp
     let limit = query.get("limit").map_or(Some(count), |limit| usize::try_from(parse_u64(limit)?).ok());
     let count = limit.filter(|limit| (1..=count_max).contains(limit));
     let count = count.ok_or_else(|| bad(format!("limit must be a number from 1 to {count_max}")))?;
+
     let fields = ChangeFields {
         values: flag(query, "values")?,
         elements: flag(query, "elements")?,
@@ -58,9 +59,9 @@ fn add_list(
     options: ChangeOptions,
 ) {
     text.push("\"changes\":[");
-    for (at, change) in page.changes.iter().enumerate() {
-        text.push(if at > 0 { "," } else { "" });
-        add_change(text, change, &cursor(change.position), options, mark_of(page, at, options));
+    for (index, change) in page.changes.iter().enumerate() {
+        text.push(if index > 0 { "," } else { "" });
+        add_change(text, change, &cursor(change.position), options, mark_of(page, index, options));
     }
     text.push("]}\n");
 }
@@ -73,12 +74,16 @@ pub(crate) async fn of_key(
     query: &Query,
     mut reservation: Reservation,
 ) -> Result<Response<Body>, ShortResponse> {
-    let (node, options, mut text) = (&shared.node, options(query, KEY_COUNTS)?, JsonText::default());
+    let node = &shared.node;
+    let options = options(query, KEY_COUNTS)?;
     let before = query.get("before").filter(|cursor| !cursor.is_empty());
     let before = before.map(|cursor| node.parse_cursor(namespace, cursor)).transpose().map_err(refusal)?;
+
     let changes = Box::pin(node.changes_of(namespace, key, before, options, &mut reservation))
         .await
         .map_err(refusal)?;
+
+    let mut text = JsonText::default();
     text.push("{");
     add_list(&mut text, &changes, &node.cursors_of(namespace), options);
     Ok(text.into_response(reservation))
@@ -97,12 +102,14 @@ pub(crate) async fn feed(
         ChangeOptions { transactions: flag(query, "transactions")?, ..options(query, FEED_COUNTS)? };
     let accepts = |value: &HeaderValue| value.to_str().is_ok_and(|value| value.contains(EVENT_STREAM));
     let is_stream = headers.get_all(ACCEPT).iter().any(accepts);
+
     let from = match start(shared, namespace, query, headers) {
         Err(refused) if is_stream && refused.status == StatusCode::SERVICE_UNAVAILABLE => {
             return Ok(stream(shared, None, None));
         }
         from => from?,
     };
+
     let wait_ms = query.get("wait_ms").map_or(Some(0), parse_u64).filter(|wait_ms| *wait_ms <= WAIT_MS_MAX);
     let wait_ms = wait_ms.ok_or_else(|| bad(format!("wait_ms must be a number from 0 to {WAIT_MS_MAX}")))?;
     let prefix = Bytes::copy_from_slice(query.get("prefix").unwrap_or_default());
@@ -114,6 +121,7 @@ pub(crate) async fn feed(
         options,
         memory: reservation,
     };
+
     // A stream reads its first page at once too, so that an error can have a status.
     let page = if wait_ms > 0 && !is_stream {
         Box::pin(feed.next(shared, tokio::time::sleep(Duration::from_millis(wait_ms)))).await
@@ -124,12 +132,15 @@ pub(crate) async fn feed(
         return Ok(stream(shared, Some(feed), page.as_ref().ok()));
     }
     let page = page.map_err(refusal)?;
-    let (cursor, mut text) = (shared.node.cursors_of(namespace), JsonText::default());
+
+    let cursor = shared.node.cursors_of(namespace);
+    let mut text = JsonText::default();
     text.push(&format!("{{\"cursor\":\"{}\",", cursor(page.end)));
     add_list(&mut text, &page, &cursor, options);
     Ok(text.into_response(feed.memory))
 }
 
+/// Returns the response with server-sent events.
 fn stream(shared: &Arc<Shared>, feed: Option<Feed>, page: Option<&ChangePage>) -> Response<Body> {
     let mut response = Response::new(Body::events(EventStream::new(Arc::clone(shared), feed, page)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));

@@ -18,12 +18,15 @@ const LIMIT_DEFAULT: u64 = 1000;
 /// `GET /v1/clients?limit=N&scope=node|cluster`.
 pub(crate) async fn list(shared: &Shared, query: &Query) -> Result<Response<Body>, ShortResponse> {
     let limit = number_within(query, "limit", 1, LIMIT_MAX, LIMIT_DEFAULT)?;
-    let (mut lists, mut silent) = (vec![own(shared, limit as usize)], Vec::new());
+
+    let mut lists = vec![own(shared, limit as usize)];
+    let mut silent = Vec::new();
     if is_for_cluster(query)? {
-        let others;
-        (others, silent) = other_nodes::ask(shared, &json!({ "ask": "clients", "limit": limit })).await;
+        let (others, failures) = other_nodes::ask(shared, &json!({ "ask": "clients", "limit": limit })).await;
         lists.extend(others);
+        silent = failures;
     }
+
     let total: u64 = lists.iter().filter_map(|list| list["total"].as_u64()).sum();
     let clients = lists.iter().filter_map(|list| list["clients"].as_array()).flatten();
     let clients: Vec<&Value> = clients.take(limit as usize).collect();
@@ -33,7 +36,9 @@ pub(crate) async fn list(shared: &Shared, query: &Query) -> Result<Response<Body
 
 /// Returns this node's connections, oldest first, and their total number.
 pub(crate) fn own(shared: &Shared, limit: usize) -> Value {
-    let (all, now) = (shared.clients.with_requests(), crate::base::time::now());
+    let all = shared.clients.with_requests();
+    let now = crate::base::time::now();
+
     let row = |client: &std::sync::Arc<Client>| {
         let facts = client.facts.lock().clone();
         let library = [text(&facts.library), text(&facts.library_version)].join(" ");
@@ -65,6 +70,7 @@ pub(crate) async fn disconnect(
 ) -> Result<Response<Body>, ShortResponse> {
     let no_client = || ShortResponse::text(StatusCode::NOT_FOUND, "there is no such client");
     let id = kvorum_model::parse_u64(id).ok_or_else(no_client)?;
+
     let node = query.get("node").map(text).filter(|name| Some(name.as_str()) != shared.node.name());
     let is_gone = match node {
         None => disconnect_here(shared, id),
@@ -73,6 +79,7 @@ pub(crate) async fn disconnect(
             other_nodes::ask_one(shared, &name, &question).await?.as_bool().unwrap_or(false)
         }
     };
+
     if !is_gone {
         return Err(no_client());
     }

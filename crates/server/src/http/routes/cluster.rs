@@ -19,6 +19,7 @@ pub(crate) async fn verify(shared: &Shared) -> Result<Response<Body>, ShortRespo
     if !shared.node.is_clustered() {
         return Err(standalone_error());
     }
+
     let verified = shared.node.verify_cluster().await.map_err(|error| ShortResponse::of(&error))?;
     json(Ok(serde_json::json!({
         "differing": verified.differing(),
@@ -29,13 +30,15 @@ pub(crate) async fn verify(shared: &Shared) -> Result<Response<Body>, ShortRespo
 
 /// `DELETE /v1/cluster/nodes/{name}`.
 pub(crate) async fn remove(caller: &Caller<'_>, name: &[u8]) -> Result<Response<Body>, ShortResponse> {
-    let (nodes, name) = (caller.shared.node.nodes(), name_of(caller.shared, name)?);
+    let nodes = caller.shared.node.nodes();
+    let name = name_of(caller.shared, name)?;
     removal(audited(caller, "node_removed", &name, nodes.remove(&name)).await)
 }
 
 /// `DELETE /v1/cluster/nodes/{name}/force`.
 pub(crate) async fn remove_lost(caller: &Caller<'_>, name: &[u8]) -> Result<Response<Body>, ShortResponse> {
-    let (nodes, name) = (caller.shared.node.nodes(), name_of(caller.shared, name)?);
+    let nodes = caller.shared.node.nodes();
+    let name = name_of(caller.shared, name)?;
     removal(audited(caller, "node_removed", &name, nodes.remove_lost(&name)).await)
 }
 
@@ -45,7 +48,9 @@ pub(crate) async fn drain(
     name: &[u8],
     method: &Method,
 ) -> Result<Response<Body>, ShortResponse> {
-    let (nodes, name) = (caller.shared.node.nodes(), name_of(caller.shared, name)?);
+    let nodes = caller.shared.node.nodes();
+    let name = name_of(caller.shared, name)?;
+
     let change = async {
         if method == Method::POST { nodes.drain(&name).await } else { nodes.end_drain(&name).await }
     };
@@ -83,9 +88,10 @@ pub(crate) async fn recover(
     query: &Query,
     method: &Method,
 ) -> Result<Response<Body>, ShortResponse> {
-    let (nodes, names) =
-        (caller.shared.node.nodes(), name_of(caller.shared, query.get("lost").unwrap_or_default())?);
+    let nodes = caller.shared.node.nodes();
+    let names = name_of(caller.shared, query.get("lost").unwrap_or_default())?;
     let lost: Vec<String> = names.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
+
     let recovery = if method == Method::POST {
         audited(caller, "cluster_recovered", &names, nodes.recover(&lost)).await
     } else {
@@ -101,6 +107,7 @@ pub(crate) async fn upgrade(caller: &Caller<'_>, method: &Method) -> Result<Resp
     if method != Method::POST {
         return json(serde_json::to_value(node.upgrade()));
     }
+
     let upgrade = node.finalize_upgrade().await.map_err(|error| ShortResponse::of(&error))?;
     caller.audit_action("upgrade_finalized", "object", upgrade.newest.to_string().as_bytes());
     json(serde_json::to_value(upgrade))
@@ -124,16 +131,17 @@ fn name_of(shared: &Shared, name: &[u8]) -> Result<String, ShortResponse> {
     Ok(String::from_utf8_lossy(name).into_owned())
 }
 
-fn removal(done: Result<Removal, Error>) -> Result<Response<Body>, ShortResponse> {
-    let removal = done.map_err(|error| ShortResponse::of(&error))?;
+/// Returns 200 if the node has left, and 202 if its removal is still in progress.
+fn removal(outcome: Result<Removal, Error>) -> Result<Response<Body>, ShortResponse> {
+    let removal = outcome.map_err(|error| ShortResponse::of(&error))?;
     let status = if removal.node.state == "left" { StatusCode::OK } else { StatusCode::ACCEPTED };
     let mut answer = json(serde_json::to_value(&removal))?;
     *answer.status_mut() = status;
     Ok(answer)
 }
 
-fn node(done: Result<NodeStatus, Error>) -> Result<Response<Body>, ShortResponse> {
-    json(serde_json::to_value(done.map_err(|error| ShortResponse::of(&error))?))
+fn node(outcome: Result<NodeStatus, Error>) -> Result<Response<Body>, ShortResponse> {
+    json(serde_json::to_value(outcome.map_err(|error| ShortResponse::of(&error))?))
 }
 
 fn json(value: serde_json::Result<Value>) -> Result<Response<Body>, ShortResponse> {

@@ -36,6 +36,7 @@ fn row(spec: &CommandSpec) -> Value {
 pub(crate) fn answer(headers: &HeaderMap) -> Response<Body> {
     let (list, tag) = &*LIST;
     let is_known = headers.get(IF_NONE_MATCH).is_some_and(|known| known == tag.as_str());
+
     let mut response = if is_known {
         let mut response = Response::new(Body::full(""));
         *response.status_mut() = StatusCode::NOT_MODIFIED;
@@ -43,6 +44,7 @@ pub(crate) fn answer(headers: &HeaderMap) -> Response<Body> {
     } else {
         ShortResponse::json(StatusCode::OK, list).into_response()
     };
+
     if let Ok(tag) = HeaderValue::from_str(tag) {
         response.headers_mut().insert(ETAG, tag);
     }

@@ -41,9 +41,11 @@ pub(crate) async fn commands(
     let reservation = body.reservation();
     let parsed = collect_json(shared, headers, body, Numbers::Verbatim).await?;
     let commands = parse(&parsed).map_err(|what| ShortResponse::text(StatusCode::BAD_REQUEST, what))?;
+
     permit(caller, namespace, &commands)?;
     refuse_open_transaction(&commands)?;
     refuse_request_id(headers, "put CLIENT REQUESTID before each write; no command was executed")?;
+
     let rights = Arc::clone(&caller.rights);
     let mut session = Session::of_request(shared, Arc::clone(caller.client), namespace, rights);
     session.node.consistency = consistency;
@@ -53,12 +55,14 @@ pub(crate) async fn commands(
         caller.check(namespace, &[b"WATCH", key])?;
         session.watched.expect(namespace, key, version);
     }
+
     let execution = Execution::new(shared, session, reservation.account());
     let mut running =
         Running { shared, execution, reservation, replies: Vec::new(), bytes: 0, interruption: None };
-    let ran = running.run(&commands).await;
+    let outcome = running.run(&commands).await;
     trace::waited(running.execution.waited());
-    ran?;
+    outcome?;
+
     if condition.is_some() && matches!(running.replies.last(), Some(Reply::NilArray)) {
         let text = "the key does not have the expected version; no command was executed";
         return Err(ShortResponse::text(StatusCode::PRECONDITION_FAILED, text));
@@ -79,13 +83,19 @@ fn condition<'q>(
         (Some(key), Some(Some(version))) => (key, version),
         _ => return bad("a condition needs if_key and a numeric if_version, which is 0 for an absent key"),
     };
-    let is = |words: &[Vec<u8>], name: &str| {
+
+    let is_command = |words: &[Vec<u8>], name: &str| {
         words.first().is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()))
     };
-    let ends = |words: &Vec<Vec<u8>>| ["EXEC", "DISCARD", "RESET", "QUIT"].iter().any(|name| is(words, name));
+    let ends_transaction = |words: &Vec<Vec<u8>>| {
+        ["EXEC", "DISCARD", "RESET", "QUIT"].iter().any(|name| is_command(words, name))
+    };
     match commands {
         [first, queued @ .., last]
-            if is(first, "MULTI") && first.len() == 1 && is(last, "EXEC") && !queued.iter().any(ends) =>
+            if is_command(first, "MULTI")
+                && first.len() == 1
+                && is_command(last, "EXEC")
+                && !queued.iter().any(ends_transaction) =>
         {
             Ok(Some(condition))
         }
@@ -106,6 +116,7 @@ fn permit(
     if caller.current_rights().is_all() {
         return Ok(());
     }
+
     let mut namespace = namespace;
     for words in &all {
         let args = Args::new(words);
@@ -115,6 +126,7 @@ fn permit(
             Run::Session(SessionCommand::Auth | SessionCommand::Hello | SessionCommand::Reset) => break,
             _ => caller.check_command(namespace, spec, args)?,
         }
+
         if matches!(spec.run, Run::Session(SessionCommand::Select)) {
             namespace = caller.shared.node.namespace(args.at(1)).unwrap_or(namespace);
         }
@@ -125,6 +137,7 @@ fn permit(
 /// Refuses a request that ends within a transaction. Its session ends with it, so the queued commands would
 /// be acknowledged and forgotten, and those of the next request executed at once.
 fn refuse_open_transaction(commands: &[Vec<Vec<u8>>]) -> Result<(), ShortResponse> {
+    // `None` for a command that neither begins nor ends a transaction.
     let opens = |words: &Vec<Vec<u8>>| {
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         match resolve(Args::new(&words)).ok()?.run {
@@ -135,9 +148,11 @@ fn refuse_open_transaction(commands: &[Vec<Vec<u8>>]) -> Result<(), ShortRespons
             _ => None,
         }
     };
+
     if commands.iter().rev().find_map(opens) != Some(true) {
         return Ok(());
     }
+
     let text = "MULTI needs EXEC or DISCARD in the same request; no command was executed";
     Err(ShortResponse::text(StatusCode::BAD_REQUEST, text))
 }
@@ -155,9 +170,11 @@ struct Running<'s> {
 }
 
 impl Running<'_> {
+    /// Executes the commands in order. Those that are not executed get an error reply that says why.
     async fn run(&mut self, commands: &[Vec<Vec<u8>>]) -> Result<(), ShortResponse> {
         let all: Vec<Vec<&[u8]>> =
             commands.iter().map(|words| words.iter().map(Vec::as_slice).collect()).collect();
+
         // Consecutive data commands go to the node together, as in a pipeline.
         let mut pending: Vec<&[&[u8]]> = Vec::new();
         for words in &all {
@@ -166,27 +183,32 @@ impl Running<'_> {
             if self.execution.session.closing {
                 break;
             }
+
             let namespace = self.execution.session.namespace;
             match self.execution.session.admit(Args::new(words)) {
                 Admitted::Request(_) => pending.push(words),
                 admitted => {
                     self.execute(namespace, &mut pending).await?;
+
                     let refusal = self.execution.session.refusal_of(
                         &admitted,
                         Args::new(words),
                         &mut self.interruption,
                     );
                     let step = Step::of(refusal.map_or(admitted, Admitted::Refused));
+
                     let reply = self.step(step, Args::new(words)).await?;
                     self.execution.session.note_context(Args::new(words), &reply);
                     self.add(reply);
                 }
             }
+
             if self.bytes > self.shared.memory.client_bytes_max() {
                 break;
             }
         }
         self.execute(self.execution.session.namespace, &mut pending).await?;
+
         let has_ended = self.execution.session.closing;
         let text = if has_ended && self.replies.last().is_some_and(is_retryable) {
             "UNAVAILABLE not executed: the session has ended"
@@ -207,13 +229,14 @@ impl Running<'_> {
         pending: &mut Vec<&[&[u8]]>,
     ) -> Result<(), ShortResponse> {
         // An interruption may refuse some commands and let others run.
-        let at_once = if self.interruption.is_some() { 1 } else { usize::MAX };
-        for pending in std::mem::take(pending).chunks(at_once) {
+        let chunk_len = if self.interruption.is_some() { 1 } else { usize::MAX };
+        for pending in std::mem::take(pending).chunks(chunk_len) {
             let rules = self.execution.session.node.rules.clone();
             // As on a connection, `CLIENT REQUESTID` applies to the next write.
-            let writes =
+            let has_write =
                 pending.iter().any(|words| resolve(Args::new(words)).is_ok_and(|spec| spec.is_write()));
-            let id = self.execution.session.node.request_id.take_if(|_| writes);
+            let id = self.execution.session.node.request_id.take_if(|_| has_write);
+
             if let Some(interruption) = &self.interruption
                 && let [words] = pending
                 && resolve(Args::new(words)).is_ok_and(|spec| interruption.refuses(spec))
@@ -221,6 +244,7 @@ impl Running<'_> {
                 self.add(Reply::Error(interruption.error()));
                 continue;
             }
+
             let job = Job::in_order(namespace, self.execution.session.node.consistency);
             let job = Job {
                 rules: rules.as_ref(),
@@ -229,10 +253,12 @@ impl Running<'_> {
                 ..job
             };
             let mut replies = run(self.shared, job, pending).await?;
+
             for (words, reply) in pending.iter().zip(replies.iter_mut().flatten()) {
                 let args = Args::new(words);
                 if let Ok(spec) = resolve(args) {
-                    let (session, request) = (&self.execution.session, [Request { namespace, spec, args }]);
+                    let session = &self.execution.session;
+                    let request = [Request { namespace, spec, args }];
                     let reply = std::slice::from_mut(reply);
                     session.filter(&request, reply);
                     if self.interruption.is_none() {
@@ -240,11 +266,15 @@ impl Running<'_> {
                     }
                 }
             }
-            replies.into_iter().flatten().for_each(|reply| self.add(reply));
+
+            for reply in replies.into_iter().flatten() {
+                self.add(reply);
+            }
         }
         Ok(())
     }
 
+    /// Publishes the messages that a reply carries, and adds it to the response.
     fn add(&mut self, mut reply: Reply) {
         publish_messages(self.shared, &mut self.execution.session.node, std::slice::from_mut(&mut reply));
         self.bytes += reply.value_bytes();
@@ -252,6 +282,7 @@ impl Running<'_> {
         self.replies.push(reply);
     }
 
+    /// Executes a command that the session handles itself, and returns its reply.
     async fn step(&mut self, step: Step, args: Args<'_>) -> Result<Reply, ShortResponse> {
         let spec = match step {
             Step::Answered(reply) => return Ok(reply),
@@ -261,6 +292,7 @@ impl Running<'_> {
         if let Err(error) = self.execution.session.prepare(spec, args).await {
             return Ok(Reply::Error(error));
         }
+
         Ok(match spec.run {
             Run::Session(command) if session::needs_connection(command) => {
                 let name = spec.name.to_ascii_uppercase().replace('|', " ");
@@ -274,11 +306,10 @@ impl Running<'_> {
                 }
                 reply
             }
-            _ => self
-                .execution
-                .session
-                .own(spec, args)
-                .map_or_else(Reply::Error, |reply| reply.unwrap_or(Reply::Nil)),
+            _ => match self.execution.session.own(spec, args) {
+                Ok(reply) => reply.unwrap_or(Reply::Nil),
+                Err(error) => Reply::Error(error),
+            },
         })
     }
 
@@ -288,8 +319,10 @@ impl Running<'_> {
             Ok(queue) => queue,
             Err(error) => return Ok(Reply::Error(error)),
         };
+
         let executed = session::run_queue(&mut self.execution, &queue).await.map_err(read_failed)?;
         self.execution.session.note_failure(&executed.reply, &mut self.interruption);
+
         let settled = settle(executed.commit).await;
         if let Some(invalidation) = executed.invalidation {
             self.shared.publish(invalidation, None);
@@ -328,10 +361,11 @@ impl Step {
     }
 }
 
+/// Appends replies as a JSON list.
 fn add_all(to: &mut JsonText, replies: Vec<Reply>) {
     to.push("[");
-    for (at, reply) in replies.into_iter().enumerate() {
-        if at > 0 {
+    for (index, reply) in replies.into_iter().enumerate() {
+        if index > 0 {
             to.push(",");
         }
         add(to, reply);
@@ -369,15 +403,17 @@ fn add(to: &mut JsonText, reply: Reply) {
     }
 }
 
+/// Decodes a body into its commands, each a list of arguments.
 fn parse(body: &Value) -> Result<Vec<Vec<Vec<u8>>>, String> {
     let commands = body.as_array().ok_or("the body must be a list of commands: [[\"GET\", \"a\"], ...]")?;
     if commands.len() > OPERATIONS_MAX {
         return Err(format!("a request can have at most {OPERATIONS_MAX} commands"));
     }
-    let command = |(at, command): (usize, &Value)| {
+
+    let command = |(index, command): (usize, &Value)| {
         let words = command.as_array().filter(|words| !words.is_empty());
-        let words = words.ok_or_else(|| format!("command {at} must be a list of arguments"))?;
-        words.iter().map(|one| word(one).map_err(|what| format!("command {at}: {what}"))).collect()
+        let words = words.ok_or_else(|| format!("command {index} must be a list of arguments"))?;
+        words.iter().map(|value| word(value).map_err(|what| format!("command {index}: {what}"))).collect()
     };
     commands.iter().enumerate().map(command).collect()
 }

@@ -21,6 +21,7 @@ pub(crate) async fn one(
     let id = parameter(query, "id")?;
     let quorum = Quorum { ack: number(query, "ack")?, from: number(query, "from")? };
     let entity = shared.node.entity();
+
     if *method == Method::GET {
         let found = entity.get(id, quorum).await.map_err(|error| ShortResponse::of(&error))?;
         let Some(entry) = found else {
@@ -28,6 +29,7 @@ pub(crate) async fn one(
         };
         return Ok(bytes(Body::full(entry.value)));
     }
+
     let status = if *method == Method::PUT {
         let value = collect(shared, body).await?;
         entity.put(id, &value, quorum).await.map_err(|error| ShortResponse::of(&error))?;
@@ -36,6 +38,7 @@ pub(crate) async fn one(
         entity.delete(id, quorum).await.map_err(|error| ShortResponse::of(&error))?;
         StatusCode::ACCEPTED
     };
+
     let mut response = Response::new(Body::full(""));
     *response.status_mut() = status;
     Ok(response)
@@ -53,6 +56,7 @@ pub(crate) async fn range(shared: &Shared, query: &Query) -> Result<Response<Bod
             "end is empty: omit it to read to the last key",
         ));
     }
+
     let entity = shared.node.entity();
     let range = match query.get("scope") {
         None | Some(b"node") => entity.range(start, end).await,
@@ -83,10 +87,10 @@ pub(crate) fn parameter<'q>(query: &'q Query, name: &str) -> Result<&'q [u8], Sh
 /// An optional parameter that must be a positive number.
 pub(crate) fn number(query: &Query, name: &str) -> Result<Option<u32>, ShortResponse> {
     let Some(value) = query.get(name) else { return Ok(None) };
-    let digits = value.iter().all(u8::is_ascii_digit);
-    let number = std::str::from_utf8(value).ok().filter(|_| digits).and_then(|text| text.parse().ok());
+    let is_digits = value.iter().all(u8::is_ascii_digit);
+    let number = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
     match number {
-        Some(number) if number > 0 => Ok(Some(number)),
+        Some(number) if is_digits && number > 0 => Ok(Some(number)),
         _ => Err(ShortResponse::text(StatusCode::BAD_REQUEST, format!("{name} must be a positive integer"))),
     }
 }

@@ -41,6 +41,7 @@ pub(crate) async fn list(
     if query.get("at").is_some() {
         return Err(bad("at cannot be combined with delimiter or details"));
     }
+
     let with_details = match query.get("details") {
         None | Some(b"false") => false,
         Some(b"true") => true,
@@ -54,9 +55,12 @@ pub(crate) async fn list(
         from: from.map_err(|_| bad("cursor must be the next field of an earlier page"))?.into(),
         entries_max: number_within(query, "limit", 1, LISTED_MAX, LISTED)? as u32,
     };
+
     let job = Job::in_order(namespace, consistency(query)?);
     let (entries, next) = visible_page(caller, namespace, wanted).await?;
-    let (mut prefixes, mut keys) = (Vec::new(), Vec::new());
+
+    let mut prefixes = Vec::new();
+    let mut keys = Vec::new();
     for entry in entries {
         match entry {
             FolderEntry::Folder(name) => prefixes.push(value_of(&name)),
@@ -68,6 +72,7 @@ pub(crate) async fn list(
     } else {
         keys.iter().map(|(key, _)| json!({ "key": value_of(key) })).collect()
     };
+
     let next = next.map(|next| URL_SAFE_NO_PAD.encode(next));
     let response_body = json!({ "prefixes": prefixes, "keys": keys, "next": next });
     Ok(ShortResponse::json(StatusCode::OK, &response_body).into_response())
@@ -92,12 +97,15 @@ async fn visible_page(
         let page = read(caller, namespace, &wanted).await?;
         return Ok((page.entries, page.next));
     };
-    let (ranges, mut entries) = (starts.ranges(&wanted.prefix), Vec::new());
+
+    let ranges = starts.ranges(&wanted.prefix);
+    let mut entries = Vec::new();
     let mut query = FolderQuery { entries_max: wanted.entries_max.max(LISTED as u32), ..wanted.clone() };
     while let Some(range) = ranges.iter().find(|range| query.from <= **range || query.from.starts_with(range))
     {
         query.from = query.from.max(range.clone());
         let page = read(caller, namespace, &query).await?;
+
         for entry in page.entries {
             let (is_visible, end) = match &entry {
                 FolderEntry::Key(key, _) => (caller.sees(namespace, key), Some([key, &[0][..]].concat())),
@@ -105,11 +113,14 @@ async fn visible_page(
                     (has_visible_key(caller, namespace, name, &wanted.from).await?, end_of_prefix(name))
                 }
             };
-            entries.extend(is_visible.then_some(entry));
+            if is_visible {
+                entries.push(entry);
+            }
             if entries.len() >= wanted.entries_max as usize {
                 return Ok((entries, end.map(Bytes::from)));
             }
         }
+
         let Some(next) = page.next else { break };
         query.from = next;
     }
@@ -125,6 +136,7 @@ async fn has_visible_key(
     from: &Bytes,
 ) -> Result<bool, ShortResponse> {
     let KeyVisibility::Some(starts) = caller.visibility_under(namespace, folder) else { return Ok(true) };
+
     for prefix in starts.ranges(folder) {
         let mut next = Some(from.clone());
         while let Some(from) = next {
@@ -154,28 +166,33 @@ async fn detailed(
     let is_available = job.namespace.mode() == Mode::Available;
     let words: Vec<Vec<&[u8]>> = keys
         .iter()
-        .flat_map(|(key, _)| match is_available {
-            true => vec![vec![&b"GETV"[..], key], vec![&b"PTTL"[..], key]],
-            false => vec![vec![&b"MEMORY"[..], b"USAGE", key]],
+        .flat_map(|(key, _)| {
+            if is_available {
+                vec![vec![&b"GETV"[..], key], vec![&b"PTTL"[..], key]]
+            } else {
+                vec![vec![&b"MEMORY"[..], b"USAGE", key]]
+            }
         })
         .collect();
     let commands: Vec<&[&[u8]]> = words.iter().map(Vec::as_slice).collect();
     let replies = run(caller.shared, job, &commands).await?.unwrap_or_default();
+
     let now_ms = caller.shared.node.now_ms();
-    let each = if is_available { 2 } else { 1 };
+    let replies_per_key = if is_available { 2 } else { 1 };
     let row = |((key, facts), replies): (&(Bytes, Option<KeyMetadata>), &[Reply])| {
         let mut row = Map::new();
         row.insert("key".into(), value_of(key));
-        let about = match facts {
+        let details = match facts {
             Some(facts) if !is_available => of_facts(facts, now_ms, replies),
             _ => of_replies(key, replies),
         };
-        row.extend(about.as_object().cloned().unwrap_or_default());
+        row.extend(details.as_object().cloned().unwrap_or_default());
         Value::Object(row)
     };
-    Ok(keys.iter().zip(replies.chunks(each)).map(row).collect())
+    Ok(keys.iter().zip(replies.chunks(replies_per_key)).map(row).collect())
 }
 
+/// Builds the listing entry of a key from its metadata and the reply to `MEMORY USAGE`.
 fn of_facts(facts: &KeyMetadata, now_ms: u64, replies: &[Reply]) -> Value {
     let bytes = match replies {
         [Reply::Integer(bytes)] => Some(*bytes),
@@ -185,7 +202,7 @@ fn of_facts(facts: &KeyMetadata, now_ms: u64, replies: &[Reply]) -> Value {
     json!({
         "type": facts.value_type.name(),
         "bytes": bytes,
-        "ttl_ms": facts.expires_at.map(|at| at.saturating_sub(now_ms)),
+        "ttl_ms": facts.expires_at.map(|expires_at| expires_at.saturating_sub(now_ms)),
         "version": facts.version.to_string(),
     })
 }

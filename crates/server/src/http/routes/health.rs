@@ -14,6 +14,7 @@ pub(crate) fn measures(shared: &Shared, head: &Parts) -> Response<Body> {
         head.headers.get_all(ACCEPT).iter().filter_map(|kinds| kinds.to_str().ok()).collect();
     let format = Format::wanted(&accept.join(","));
     let with_former = !head.uri.query().unwrap_or_default().split('&').any(|pair| pair == "former=no");
+
     let mut response = Response::new(Body::full(metrics::text(shared, format, with_former)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(format.content_type()));
     response

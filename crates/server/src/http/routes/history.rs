@@ -22,6 +22,7 @@ pub(crate) async fn answer(shared: &Shared, query: &Query) -> Result<Response<Bo
             names.split(|byte| *byte == b',').map(series_named).collect::<Result<Value, ShortResponse>>()?
         }
     };
+
     let mut nodes = vec![own(shared, minutes, &series)];
     if is_for_cluster(query)? {
         let question = json!({ "ask": "history", "minutes": minutes, "series": series });
@@ -48,12 +49,15 @@ fn series_named(name: &[u8]) -> Result<Value, ShortResponse> {
 pub(crate) fn own(shared: &Shared, minutes: u64, series: &Value) -> Value {
     let step_ms = shared.settings().history_step.as_millis().max(1);
     let points = usize::try_from(u128::from(minutes) * 60_000 / step_ms).unwrap_or(POINTS_MAX);
+
     let wanted = series.as_array();
-    let is_wanted =
-        |name: &str| wanted.is_none_or(|wanted| wanted.iter().any(|one| one.as_str() == Some(name)));
+    let is_wanted = |name: &str| {
+        wanted.is_none_or(|wanted| wanted.iter().any(|wanted_name| wanted_name.as_str() == Some(name)))
+    };
     let names = SERIES.iter().map(|series| series.name).enumerate().filter(|(_, name)| is_wanted(name));
-    let (places, names): (Vec<usize>, Vec<&str>) = names.unzip();
-    let track = shared.history.track(points, &places);
+    let (indexes, names): (Vec<usize>, Vec<&str>) = names.unzip();
+    let track = shared.history.track(points, &indexes);
+
     let values = |values: Vec<f64>| values.into_iter().map(|value| number(Some(value))).collect::<Value>();
     let named = names.into_iter().zip(track.series);
     let series: Map<String, Value> = named.map(|(name, all)| (name.to_owned(), values(all))).collect();

@@ -12,7 +12,8 @@ use serde_json::{Map, Value, json};
 
 /// `GET /v1/hotkeys?scope=node|cluster&limit=N`. Lists only keys that the caller may read.
 pub(crate) async fn answer(caller: &Caller<'_>, query: &Query) -> Result<Response<Body>, ShortResponse> {
-    let (rights, node) = (&caller.rights, &caller.shared.node);
+    let rights = &caller.rights;
+    let node = &caller.shared.node;
     let refused = |text: &str| ShortResponse::text(StatusCode::BAD_REQUEST, text);
     let limit = match query.get("limit") {
         None => KEYS_DEFAULT,
@@ -22,6 +23,7 @@ pub(crate) async fn answer(caller: &Caller<'_>, query: &Query) -> Result<Respons
             .filter(|limit| (1..=KEYS_MAX).contains(limit))
             .ok_or_else(|| refused(&format!("limit must be a number from 1 to {KEYS_MAX}")))?,
     };
+
     let asked = asked_for(rights, limit);
     let response_body = match query.get("scope") {
         None | Some(b"node") => json!({ "keys": rows(seen_by(rights, node, node.hot_keys(asked), limit)) }),

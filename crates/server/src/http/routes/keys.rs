@@ -44,18 +44,22 @@ pub(crate) async fn one(
     query: &Query,
     body: Upload,
 ) -> Result<Response<Body>, ShortResponse> {
-    let (shared, consistency) = (caller.shared, consistency(query)?);
+    let shared = caller.shared;
+    let consistency = consistency(query)?;
     let conditions = Conditions::of(&head.headers)?;
+
     if head.method == Method::GET {
         let as_of = past::moment(caller, namespace, query).await?;
         return get(shared, Job { as_of, ..Job::in_order(namespace, consistency) }, key, &conditions).await;
     }
+
     if query.get("at").is_some() {
         return Err(ShortResponse::text(
             StatusCode::BAD_REQUEST,
             "the past cannot be changed: only GET takes at",
         ));
     }
+
     let id = request_id(&head.headers)?;
     let write = Write { shared, namespace, consistency, id, key };
     if head.method == Method::DELETE {
@@ -66,6 +70,7 @@ pub(crate) async fn one(
             other => Err(error_response(&other)),
         };
     }
+
     let expiry = ttl(&head.headers)?;
     let value = collect(shared, body).await?;
     match write.run(&Change::Put { value: &value, expiry }, &conditions).await? {
@@ -85,11 +90,12 @@ async fn get(
 ) -> Result<Response<Body>, ShortResponse> {
     // If the shard's leader serves the read, fetch the value and its time to live in one transaction, so that
     // they are consistent.
-    let leader = job.consistency.read.is_none_or(|read| read == ReadMode::Leader);
+    let reads_from_leader = job.consistency.read.is_none_or(|read| read == ReadMode::Leader);
     let transaction =
-        (job.namespace.mode() == Mode::Strong && leader).then_some(TransactionMode::AllOrNothing);
+        (job.namespace.mode() == Mode::Strong && reads_from_leader).then_some(TransactionMode::AllOrNothing);
     let commands: [&[&[u8]]; 2] = [&[b"GETV", key], &[b"PTTL", key]];
     let replies = run(shared, Job { transaction, ..job }, &commands).await?.unwrap_or_default();
+
     let [Reply::Array(parts), time_left] = replies.as_slice() else {
         let error = replies.iter().find(|reply| reply.is_error()).unwrap_or(&Reply::Nil);
         return Err(error_response_for_key(shared, job, key, error).await);
@@ -97,26 +103,30 @@ async fn get(
     let [value, Reply::Bulk(version), Reply::Bulk(label)] = parts.as_slice() else {
         return Err(error_response(&Reply::Nil));
     };
+
     let version = text(version);
     let number = if matches!(value, Reply::Bulk(_)) { parse_u64(version.as_bytes()).unwrap_or(0) } else { 0 };
     if !conditions.is_matched(number) {
         return Err(conflict(&version));
     }
-    let unchanged = !conditions.is_changed(number);
+    let is_unchanged = !conditions.is_changed(number);
     let Reply::Bulk(value) = value else {
         return Err(ShortResponse::json(StatusCode::NOT_FOUND, &json!({ "error": "not found" })));
     };
-    let mut response = Response::new(if unchanged { Body::full("") } else { Body::full(value.clone()) });
-    if unchanged {
+
+    let mut response = Response::new(if is_unchanged { Body::full("") } else { Body::full(value.clone()) });
+    if is_unchanged {
         *response.status_mut() = StatusCode::NOT_MODIFIED;
     } else {
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     }
+
     if let Reply::Integer(ms) = time_left
         && *ms > 0
     {
         response.headers_mut().insert(TTL, HeaderValue::from(*ms));
     }
+
     let (word, age) = match label.strip_prefix(b"stale:") {
         Some(age) => (&b"stale"[..], Some(age)),
         None => (&label[..], None),
@@ -126,6 +136,7 @@ async fn get(
             response.headers_mut().insert(name, value);
         }
     }
+
     Ok(tagged(response, &version))
 }
 
@@ -143,12 +154,14 @@ pub(crate) async fn list(
             .filter(|limit| (1..=LISTED_KEYS_MAX).contains(limit))
             .ok_or_else(|| bad(format!("limit must be a number from 1 to {LISTED_KEYS_MAX}")))?,
     };
+
     // Clients send an empty cursor for the first page.
     let cursor = query.get("cursor").filter(|cursor| !cursor.is_empty()).unwrap_or(b"0");
     let prefix = query.get("prefix").unwrap_or_default();
     let pattern = pattern_of_prefix(prefix);
     let limit = limit.to_string();
     let words = [&b"SCAN"[..], cursor, b"MATCH", &pattern, b"COUNT", limit.as_bytes()];
+
     let job = Job {
         as_of: past::moment(caller, namespace, query).await?,
         rules: caller.rights.script_rules(),
@@ -158,14 +171,17 @@ pub(crate) async fn list(
         run_one(caller.shared, job, &words).await?
     } else {
         let mut session = Session::new();
-        (session.consistency, session.as_of) = (job.consistency, job.as_of);
+        session.consistency = job.consistency;
+        session.as_of = job.as_of;
         let scan = PermittedScan::new(caller.shared, session, caller.client.account(), namespace);
         Box::pin(scan.page(&caller.rights, Args::new(&words))).await.unwrap_or_else(Reply::Error)
     };
+
     let Reply::Array(parts) = &reply else { return Err(error_response(&reply)) };
     let [Reply::Bulk(next), Reply::Array(keys)] = parts.as_slice() else {
         return Err(error_response(&reply));
     };
+
     let keys = keys.iter().filter_map(|key| match key {
         Reply::Bulk(key) => Some(named(key)),
         _ => None,
@@ -192,6 +208,7 @@ fn ttl(headers: &HeaderMap) -> Result<Option<String>, ShortResponse> {
     Ok(Some(ms.to_string()))
 }
 
+/// Adds `version` to a response as its entity tag.
 fn tagged(mut response: Response<Body>, version: &str) -> Response<Body> {
     if let Ok(tag) = HeaderValue::from_str(&format!("\"{version}\"")) {
         response.headers_mut().insert(ETAG, tag);

@@ -155,23 +155,30 @@ async fn admit(caller: &Caller<'_>, head: &Parts) -> Result<Target, ShortRespons
         Some(known) => Query::of(&head.uri, known)?,
         None => Query::default(),
     };
-    let (node, name) = (&caller.shared.node, names.first().filter(|_| path.starts_with("/v1/ns/")));
+
+    let node = &caller.shared.node;
+    let namespace_name = if path.starts_with("/v1/ns/") { names.first() } else { None };
     let is_listing =
         matches!(route.to, Handler::Namespaces | Handler::Namespace) && head.method == Method::GET;
-    if is_listing || name.is_some_and(|name| node.namespace(name).is_none()) {
+    if is_listing || namespace_name.is_some_and(|name| node.namespace(name).is_none()) {
         node.namespaces().refresh().await.map_err(|error| ShortResponse::of(&error))?;
     }
+
     caller.permit(route.to, &head.method, &names, &query)?;
-    if matches!(
+    let cannot_honour_request_id = matches!(
         (route.to, &head.method),
         (Handler::Entity, &Method::PUT) | (Handler::Entity | Handler::Namespace, &Method::DELETE)
-    ) {
+    );
+    if cannot_honour_request_id {
         refuse_request_id(&head.headers, "nothing was changed")?;
     }
-    let namespace = name.and_then(|name| node.namespace(name));
+
+    let namespace = namespace_name.and_then(|name| node.namespace(name));
     let mut facts = caller.client.facts.lock();
-    (facts.user, facts.last_command) = (caller.rights.identity().clone(), route.path);
+    facts.user = caller.rights.identity().clone();
+    facts.last_command = route.path;
     facts.namespace = namespace.unwrap_or(facts.namespace);
+
     Ok(Target { handler: route.to, names, query })
 }
 
@@ -185,18 +192,23 @@ pub(super) async fn answer(
         // Handled like `GET`; hyper sends only the headers.
         head.method = Method::GET;
     }
+
     let path = head.uri.path();
     if home::is_asked_for(&head) || console::has(path) {
         return console::answer(&shared.settings(), &head);
     }
+
     let login = head.extensions.get::<TokenLogin>().and_then(|token| token.0.as_ref());
     let reads_only = login.is_some_and(|login| login.reads_only);
+
     let socket = head.extensions.get::<ConnectionAuth>().and_then(|connection| connection.socket);
     let (descriptor, local_address) = socket.unwrap_or((-1, (Ipv4Addr::UNSPECIFIED, 0).into()));
     let client = shared.clients.make(Arc::clone(body.account()), descriptor, local_address, Endpoint::Http);
     let caller = Caller { shared, rights, client: &client, reads_only };
+
     let target = Arc::new(admit(&caller, &head).await?);
     let registration = Registration::begin(shared, &caller, &head, &target)?;
+
     let reads_data = path == "/get" || path.starts_with("/v0/") || path.starts_with("/v1/ns/");
     if reads_data && head.method == Method::GET {
         shared.memory.admission().await;
@@ -209,6 +221,7 @@ pub(super) async fn answer(
         super::trace::set_client(&client);
         client.progress.activity.advance();
     }
+
     let mut response = handle(shared, &caller, &head, &target, body).await?;
     client.progress.activity.rest();
 
@@ -218,6 +231,7 @@ pub(super) async fn answer(
     Ok(response)
 }
 
+/// Calls the handler of the route.
 async fn handle(
     shared: &Arc<Shared>,
     caller: &Caller<'_>,
@@ -225,8 +239,9 @@ async fn handle(
     Target { handler, names, query }: &Target,
     body: Upload,
 ) -> Result<Response<Body>, ShortResponse> {
-    let name = |at: usize| names.get(at).map(Vec::as_slice).unwrap_or_default();
+    let name = |index: usize| names.get(index).map(Vec::as_slice).unwrap_or_default();
     let namespace = || namespaces::named(shared, name(0));
+
     match handler {
         Handler::Entity => entity::one(shared, &head.method, query, body).await,
         Handler::Entities => entity::range(shared, query).await,
@@ -311,6 +326,7 @@ fn no_such(path: &str) -> ShortResponse {
 }
 
 impl Route {
+    /// Returns whether `path` matches this route, without decoding its variable segments.
     fn fits(&self, path: &str) -> bool {
         let mut parts = path.splitn(self.path.split('/').count(), '/');
         self.path.split('/').all(|wanted| match parts.next() {
@@ -324,6 +340,7 @@ impl Route {
     fn names_in(&self, path: &str) -> Option<Vec<Vec<u8>>> {
         let mut parts = path.splitn(self.path.split('/').count(), '/');
         let mut names = Vec::new();
+
         for wanted in self.path.split('/') {
             let part = parts.next()?;
             if !wanted.starts_with('{') {
@@ -344,8 +361,10 @@ impl Route {
         if self.methods.contains(&method.as_str()) {
             return Ok(());
         }
+
         let head = self.methods.contains(&"GET").then_some("HEAD");
         let names = self.methods.iter().copied().chain(head).collect::<Vec<_>>().join(", ");
+
         let mut answer =
             ShortResponse::text(StatusCode::METHOD_NOT_ALLOWED, format!("method not allowed; use {names}"));
         answer.header = HeaderValue::from_str(&names).ok().map(|names| (ALLOW, names));

@@ -18,7 +18,8 @@ const UNTAGGED: u64 = u64::MAX;
 
 /// `GET /v1/ns`.
 pub(crate) fn list(caller: &Caller<'_>) -> Response<Body> {
-    let is_visible = |one: &&NamespaceInfo| caller.rights.may_observe("namespace|list", one.name.as_bytes());
+    let is_visible =
+        |info: &&NamespaceInfo| caller.rights.may_observe("namespace|list", info.name.as_bytes());
     let all: Vec<_> = caller.shared.node.namespaces().list().iter().filter(is_visible).map(object).collect();
     ShortResponse::json(StatusCode::OK, &json!({ "namespaces": all })).into_response()
 }
@@ -35,9 +36,11 @@ pub(crate) async fn one(
     head: &Parts,
     body: Upload,
 ) -> Result<Response<Body>, ShortResponse> {
-    let (shared, name) = (caller.shared, &text(name));
+    let shared = caller.shared;
+    let name = &text(name);
     let namespaces = shared.node.namespaces();
     let known = namespaces.get(name.as_bytes());
+
     if head.method == Method::DELETE {
         namespaces.drop(name).await.map_err(|error| of(&error))?;
         caller.audit_action("namespace_dropped", "namespace", name.as_bytes());
@@ -47,32 +50,36 @@ pub(crate) async fn one(
         let known = known.ok_or_else(|| of(&Error::NoNamespace(name.clone())))?;
         return Ok(ShortResponse::json(StatusCode::OK, &object(&known)).into_response());
     }
-    let asked = collect_json(shared, &head.headers, body, Numbers::Parsed).await?;
-    let changes = changes(&asked)?;
-    let is_other = |known: &NamespaceInfo| {
+
+    let requested = collect_json(shared, &head.headers, body, Numbers::Parsed).await?;
+    let changes = changes(&requested)?;
+    let has_other_layout = |known: &NamespaceInfo| {
         changes.iter().any(|change| match change {
             NamespaceChange::Mode(mode) => *mode != known.settings.mode,
             NamespaceChange::Shards(shards) => *shards != known.settings.shards,
             _ => false,
         })
     };
+
     let conditions = Conditions::of(&head.headers)?;
     let version = |known: Option<&NamespaceInfo>| if known.is_some() { UNTAGGED } else { 0 };
     let is_matched = conditions.is_matched(version(known.as_ref()));
     // A numbered database always exists. If its mode or number of shards differs, try to recreate it, unless
     // `If-Match` shows that the client wants to modify the existing one.
-    let stays = |known: &NamespaceInfo| {
-        known.id.number().is_none() || !is_other(known) || head.headers.contains_key(IF_MATCH)
+    let is_retained = |known: &NamespaceInfo| {
+        known.id.number().is_none() || !has_other_layout(known) || head.headers.contains_key(IF_MATCH)
     };
-    let known = known.filter(stays);
+    let known = known.filter(is_retained);
+
     if !is_matched || !conditions.is_changed(version(known.as_ref())) {
         let name = name.clone();
         let error = if known.is_some() { Error::Exists(name) } else { Error::NoNamespace(name) };
         return Err(ShortResponse::text(StatusCode::PRECONDITION_FAILED, error.to_string()));
     }
-    let (status, made) = match known {
+
+    let (status, info) = match known {
         Some(known) => {
-            if is_other(&known) {
+            if has_other_layout(&known) {
                 let text = format!(
                     "{name} already exists with a different mode or number of shards, which cannot be changed"
                 );
@@ -88,10 +95,11 @@ pub(crate) async fn one(
             (StatusCode::CREATED, namespaces.create(name, settings).await)
         }
     };
-    let made = made.map_err(|error| of(&error))?;
+    let info = info.map_err(|error| of(&error))?;
+
     let event = if status == StatusCode::CREATED { "namespace_created" } else { "namespace_changed" };
     caller.audit_action(event, "namespace", name.as_bytes());
-    Ok(ShortResponse::json(status, &object(&made)).into_response())
+    Ok(ShortResponse::json(status, &object(&info)).into_response())
 }
 
 /// A namespace with its settings.
@@ -99,8 +107,8 @@ fn object(info: &NamespaceInfo) -> Value {
     let mut object = Map::new();
     object.insert("name".into(), info.name.clone().into());
     for (word, value) in info.settings.pairs() {
-        let number =
-            matches!(word, "shards" | "groups" | "replication").then(|| value.parse::<u64>().ok()).flatten();
+        let is_numeric = matches!(word, "shards" | "groups" | "replication");
+        let number = if is_numeric { value.parse::<u64>().ok() } else { None };
         object.insert(word.into(), number.map_or_else(|| value.into(), Value::from));
     }
     Value::Object(object)
@@ -110,6 +118,7 @@ fn object(info: &NamespaceInfo) -> Value {
 fn changes(body: &Value) -> Result<Vec<NamespaceChange>, ShortResponse> {
     let bad = |text: String| ShortResponse::text(StatusCode::BAD_REQUEST, text);
     let object = body.as_object().ok_or_else(|| bad("the body must be an object of settings".into()))?;
+
     let change = |(word, value): (&String, &Value)| {
         let text = match value {
             Value::String(text) => text.clone(),

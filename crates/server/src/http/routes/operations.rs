@@ -24,9 +24,11 @@ pub(crate) async fn cancel(
     query: &Query,
 ) -> Result<Response<Body>, ShortResponse> {
     let kind = kind_named(word).map_err(|text| ShortResponse::text(StatusCode::BAD_REQUEST, text))?;
-    let (shared, node) = (caller.shared, query.get("node").map(String::from_utf8_lossy));
+    let shared = caller.shared;
+    let node = query.get("node").map(String::from_utf8_lossy);
     let question = json!({ "ask": "cancel", "kind": kind });
     caller.audit_action("operation_cancelled", "object", word);
+
     let (counts, silent) = match node.as_deref() {
         node if kind == OperationKind::Removal => {
             (vec![cancel_removals(shared, node).await?.into()], Vec::new())
@@ -41,6 +43,7 @@ pub(crate) async fn cancel(
             (counts, silent)
         }
     };
+
     let cancelled: u64 = counts.iter().filter_map(Value::as_u64).sum();
     Ok(ShortResponse::json(StatusCode::OK, &json!({ "cancelled": cancelled, "silent": silent }))
         .into_response())
@@ -50,15 +53,17 @@ pub(crate) async fn cancel(
 async fn cancel_removals(shared: &Shared, only: Option<&str>) -> Result<usize, ShortResponse> {
     // The removal may just have been requested through another node.
     shared.node.namespaces().refresh().await.map_err(|error| ShortResponse::of(&error))?;
+
     let mut nodes = shared.node.cluster_summary().map(|status| status.nodes).unwrap_or_default();
-    if let Some(name) =
-        only.filter(|name| nodes.iter().all(|node| node.name != *name || node.state == "left"))
+    if let Some(name) = only
+        && nodes.iter().all(|node| node.name != name || node.state == "left")
     {
         return Err(ShortResponse::text(
             StatusCode::NOT_FOUND,
             format!("the node {name:?} is unknown, or has already left"),
         ));
     }
+
     nodes.retain(|node| node.leaving.is_some() && only.is_none_or(|name| name == node.name));
     for node in &nodes {
         shared.node.nodes().cancel_removal(&node.name).await.map_err(|error| ShortResponse::of(&error))?;

@@ -30,6 +30,7 @@ pub(crate) async fn answer(
                     "the request has no session token to revoke",
                 ));
             };
+
             caller.shared.tokens.end(token);
             caller.shared.clients.end_revoked_requests();
             Ok(ShortResponse::json(StatusCode::OK, &json!({ "ended": true })).into_response())
@@ -40,11 +41,13 @@ pub(crate) async fn answer(
 
 /// Describes the request's user and the access level of the console.
 fn describe_session(caller: &Caller<'_>, head: &Parts) -> Response<Body> {
-    let (shared, settings) = (caller.shared, caller.shared.settings());
+    let shared = caller.shared;
+    let settings = shared.settings();
     let login = head.extensions.get::<TokenLogin>().and_then(|token| token.0.as_ref());
+
     let response_body = json!({
         "user": text(caller.rights.user()),
-        "access": word(caller.reads_only),
+        "access": access_name(caller.reads_only),
         "expires": login.map(|login| login.ends_ms),
         "console": settings.console.word(),
         "needs_password": !shared.acl.table().is_open(&settings),
@@ -52,7 +55,7 @@ fn describe_session(caller: &Caller<'_>, head: &Parts) -> Response<Body> {
     ShortResponse::json(StatusCode::OK, &response_body).into_response()
 }
 
-fn word(reads_only: bool) -> &'static str {
+fn access_name(reads_only: bool) -> &'static str {
     if reads_only { "read" } else { "write" }
 }
 
@@ -67,6 +70,7 @@ impl LoginRequest {
     fn of(body: &Value) -> Result<LoginRequest, ShortResponse> {
         let bad = |text: String| ShortResponse::text(StatusCode::BAD_REQUEST, text);
         let fields = body.as_object().ok_or_else(|| bad("the body must be an object".into()))?;
+
         let mut wanted = LoginRequest {
             user: String::from_utf8_lossy(DEFAULT).into_owned(),
             password: String::new(),
@@ -86,6 +90,7 @@ impl LoginRequest {
     }
 }
 
+/// Checks the password in the body, and issues a token.
 async fn begin(
     caller: &Caller<'_>,
     headers: &HeaderMap,
@@ -94,7 +99,9 @@ async fn begin(
     let shared = caller.shared;
     let parsed = collect_json(shared, headers, body, Numbers::Parsed).await?;
     let LoginRequest { user, password, reads_only } = LoginRequest::of(&parsed)?;
-    let (settings, table) = (shared.settings(), shared.acl.table());
+
+    let settings = shared.settings();
+    let table = shared.acl.table();
     let refused = |text: &str| ShortResponse::text(StatusCode::FORBIDDEN, text);
     match settings.console {
         ConsoleAccess::Off => return Err(refused("this server has no console (console = off)")),
@@ -103,21 +110,25 @@ async fn begin(
         }
         _ => {}
     }
+
     let rights = table.log_in(&settings, user.as_bytes(), password.as_bytes());
     let passwords = table.passwords(&settings, user.as_bytes());
     let Some((rights, passwords)) = rights.zip(passwords) else {
         return Err(ShortResponse::text(StatusCode::UNAUTHORIZED, "invalid user name or password"));
     };
+
     let now = (crate::base::time::now(), crate::base::time::since_epoch());
     let begun = shared.tokens.begin(rights.user().clone(), reads_only, passwords, now);
     let (token, login) = begun.map_err(|error| {
         let text = format!("cannot get random bytes from the system: {error}");
         ShortResponse::text(StatusCode::INTERNAL_SERVER_ERROR, text)
     })?;
+
     let event = audit::Event::new("login")
         .with("user", &login.user)
         .with("client", caller.client.address().to_string());
     shared.audit.add(event.with("protocol", "http"));
-    let response_body = json!({ "token": token, "access": word(reads_only), "user": text(&login.user), "expires": login.ends_ms });
+
+    let response_body = json!({ "token": token, "access": access_name(reads_only), "user": text(&login.user), "expires": login.ends_ms });
     Ok(ShortResponse::json(StatusCode::CREATED, &response_body).into_response())
 }

@@ -24,18 +24,24 @@ const LIMIT_DEFAULT: u64 = 128;
 
 /// `GET /v1/slowlog?limit=N&scope=node|cluster`.
 pub(crate) async fn answer(caller: &Caller<'_>, query: &Query) -> Result<Response<Body>, ShortResponse> {
+    let shared = caller.shared;
     let limit = number_within(query, "limit", 1, ENTRIES_MAX as u64, LIMIT_DEFAULT)?;
-    let (shared, limit) = (caller.shared, usize::try_from(limit).unwrap_or(ENTRIES_MAX));
+    let limit = usize::try_from(limit).unwrap_or(ENTRIES_MAX);
+
+    // Entries that the user may not see are removed below, so a restricted user needs all of them.
     let fetched = if caller.rights.is_all() { limit } else { ENTRIES_MAX };
-    let (mut entries, mut silent) = (own(shared, fetched), Vec::new());
+    let mut entries = own(shared, fetched);
+    let mut silent = Vec::new();
     if is_for_cluster(query)? {
-        let others;
-        (others, silent) = other_nodes::ask(shared, &json!({ "ask": "slowlog", "limit": fetched })).await;
+        let (others, failures) =
+            other_nodes::ask(shared, &json!({ "ask": "slowlog", "limit": fetched })).await;
+        silent = failures;
         for other in others {
             entries.extend(other.as_array().into_iter().flatten().cloned());
         }
         entries.sort_by_key(|entry| std::cmp::Reverse(entry["time"].as_u64()));
     }
+
     entries.retain(|entry| {
         let words: Vec<Vec<u8>> = entry["command"].as_array().into_iter().flatten().map(bytes_of).collect();
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
@@ -48,8 +54,10 @@ pub(crate) async fn answer(caller: &Caller<'_>, query: &Query) -> Result<Respons
 
 /// Decodes the result of [`value_of`].
 fn bytes_of(word: &Value) -> Vec<u8> {
-    let encoded = || STANDARD.decode(word["base64"].as_str().unwrap_or_default()).unwrap_or_default();
-    word.as_str().map_or_else(encoded, |text| text.as_bytes().to_vec())
+    match word.as_str() {
+        Some(text) => text.as_bytes().to_vec(),
+        None => STANDARD.decode(word["base64"].as_str().unwrap_or_default()).unwrap_or_default(),
+    }
 }
 
 /// A completed request.
@@ -64,10 +72,12 @@ pub(crate) struct Finished<'r> {
 /// headers.
 pub(crate) fn note(shared: &Shared, request: &Finished<'_>, client: SocketAddr, took: Duration) {
     let Times { body, commit, waited } = request.traced.times();
-    let (settings, took) = (shared.settings(), took.saturating_sub(body + commit));
+    let settings = shared.settings();
+    let took = took.saturating_sub(body + commit);
     if !settings.records_as_slow(took) {
         return;
     }
+
     let namespace = match request.route {
         "/get" | "/set" | "/del" => Some(NamespaceId::ZERO),
         route if route.starts_with("/v0/") => Some(NamespaceId::ENTITY),
@@ -78,8 +88,10 @@ pub(crate) fn note(shared: &Shared, request: &Finished<'_>, client: SocketAddr, 
         _ => None,
     };
     let Some(namespace) = namespace else { return };
+
     let target = request.uri.path_and_query().map_or("", PathAndQuery::as_str);
-    let (method, trace) = (request.method.as_str(), request.traced.id.clone());
+    let method = request.method.as_str();
+    let trace = request.traced.id.clone();
     let request = HttpRequest { method, target, client, trace, namespace, waited, commit };
     shared.slow_log.http(request, took, &settings);
 }

@@ -39,6 +39,7 @@ pub(crate) async fn answer(shared: &Shared, query: &Query) -> Result<Response<Bo
     if !is_for_cluster {
         return Ok(ShortResponse::json(StatusCode::OK, own).into_response());
     }
+
     let (others, silent) = other_nodes::ask(shared, &json!({ "ask": "status" })).await;
     let nodes = [own].into_iter().chain(&others).chain(&silent).collect();
     let status = OfCluster { own, nodes, cluster: shared.node.cluster_status() };
@@ -49,9 +50,12 @@ pub(crate) async fn answer(shared: &Shared, query: &Query) -> Result<Response<Bo
 pub(crate) fn own(shared: &Shared) -> Value {
     let node = &shared.node;
     let (problems, cluster) = node.problems_and_cluster();
-    let (latest, measures) = (shared.history.latest(), node.measures());
-    let (store, settings) = (&measures.store, shared.settings());
+    let latest = shared.history.latest();
+    let measures = node.measures();
+    let store = &measures.store;
+    let settings = shared.settings();
     let now = |name: &str| number(last(&latest, name));
+
     json!({
         "node": node.name(),
         "version": env!("CARGO_PKG_VERSION"),
@@ -118,26 +122,27 @@ fn disk(measures: &kvorum_node::NodeMetrics) -> Value {
 fn namespaces(shared: &Shared, cluster: Option<&ClusterStatus>, latest: &LatestPoint) -> Vec<Value> {
     let all = shared.node.stats().namespaces;
     let lookups = shared.command_stats.namespaces(&all);
-    let of = |one: &NamespaceStats| {
-        let lookups = lookups.iter().find(|(name, _)| *name == one.name).map(|(_, counts)| counts);
-        let keys = one.census.map_or(one.keys_estimate, |census| census.keys);
-        let part = cluster.map_or(1.0, |cluster| own_part(shared, cluster, one));
-        let rates = latest.namespaces.get(&one.name);
+
+    let row = |stats: &NamespaceStats| {
+        let lookups = lookups.iter().find(|(name, _)| *name == stats.name).map(|(_, counts)| counts);
+        let keys = stats.census.map_or(stats.keys_estimate, |census| census.keys);
+        let part = cluster.map_or(1.0, |cluster| own_part(shared, cluster, stats));
+        let rates = latest.namespaces.get(&stats.name);
         json!({
-            "name": one.name,
+            "name": stats.name,
             "keys": (keys as f64 * part).round() as u64,
-            "bytes": one.bytes,
+            "bytes": stats.bytes,
             "reads": number(rates.map(|rates| rates[0])),
             "writes": number(rates.map(|rates| rates[1])),
-            "used_bytes": one.used_bytes,
+            "used_bytes": stats.used_bytes,
             "hits": lookups.map(|counts| counts.hits),
             "misses": lookups.map(|counts| counts.misses),
-            "evicted": one.evicted,
-            "history_bytes": one.history.map(|(bytes, _)| bytes),
-            "history_seconds": one.history.map(|(_, age)| age.as_secs()),
+            "evicted": stats.evicted,
+            "history_bytes": stats.history.map(|(bytes, _)| bytes),
+            "history_seconds": stats.history.map(|(_, age)| age.as_secs()),
         })
     };
-    all.iter().map(of).collect()
+    all.iter().map(row).collect()
 }
 
 /// Returns the fraction of the keys stored on this node that count as its own, so that the sum over all nodes
@@ -149,11 +154,15 @@ fn own_part(shared: &Shared, cluster: &ClusterStatus, namespace: &NamespaceStats
         let copies = known.and_then(|known| known.settings.replication).map_or(COPIES_DEFAULT, usize::from);
         return 1.0 / copies.min(cluster.nodes.len()).max(1) as f64;
     }
-    let me = shared.node.name();
-    let mine =
+
+    let own_name = shared.node.name();
+    let local_shards =
         cluster.shards.iter().filter(|shard| shard.namespace == namespace.name && shard.here.is_some());
-    let (kept, led) = mine.fold((0_u32, 0_u32), |(kept, led), shard| {
-        (kept + 1, led + u32::from(shard.leader.as_deref() == me))
-    });
-    if kept == 0 { 1.0 } else { f64::from(led) / f64::from(kept) }
+    let mut stored = 0_u32;
+    let mut led = 0_u32;
+    for shard in local_shards {
+        stored += 1;
+        led += u32::from(shard.leader.as_deref() == own_name);
+    }
+    if stored == 0 { 1.0 } else { f64::from(led) / f64::from(stored) }
 }

@@ -20,16 +20,17 @@ const KEYS_MAX: usize = OPERATIONS_MAX;
 pub(crate) fn read(body: &[u8]) -> Result<Entries, ShortResponse> {
     let mut entries = Entries::new();
     let mut json = serde_json::Deserializer::from_slice(body);
-    let done = Reading(&mut entries).deserialize(&mut json).and_then(|()| json.end());
+    let parsed = Reading(&mut entries).deserialize(&mut json).and_then(|()| json.end());
     if entries.len() > KEYS_MAX {
         let text = format!("at most {KEYS_MAX} keys can be set at once: send the others in further requests");
         return Err(ShortResponse::text(StatusCode::PAYLOAD_TOO_LARGE, text));
     }
+
     let bad = |error| {
         let text = format!("the body must be an object of strings, {{\"key\": \"value\"}}: {error}");
         ShortResponse::text(StatusCode::BAD_REQUEST, text)
     };
-    done.map(|()| entries).map_err(bad)
+    parsed.map(|()| entries).map_err(bad)
 }
 
 /// Deserializes the JSON object of `POST /set` into keys and values, up to the maximum number of keys.
@@ -79,6 +80,7 @@ impl WriteBackEntry<'_> {
         let (Some((name, key)), Some((_, value))) = (field(entries, "key")?, field(entries, "value")?) else {
             return Ok(None);
         };
+
         let Some(version) = kvorum_model::parse_u64(version.as_bytes()) else {
             let text = "version must be a string of digits, as returned by /get; 0 requires that the key does not exist";
             return Err(ShortResponse::text(StatusCode::BAD_REQUEST, text));
@@ -95,6 +97,7 @@ fn field<'e>(entries: &'e Entries, name: &str) -> Result<Option<Field<'e>>, Shor
     if let Some(text) = entries.get(name) {
         return Ok(Some((text, Cow::Borrowed(text.as_bytes()))));
     }
+
     let Some(encoded) = entries.get(&format!("{name}_base64")) else { return Ok(None) };
     match base64::engine::general_purpose::STANDARD.decode(encoded) {
         Ok(bytes) => Ok(Some((encoded, Cow::Owned(bytes)))),

@@ -44,25 +44,30 @@ impl Write<'_> {
         if demand != WriteCondition::Compared {
             return self.change(change, demand).await?.map_err(|version| conflict(&version));
         }
+
         if self.id.is_some() {
             let text = "with an Idempotency-Key, a condition must be a single version or *";
             return Err(ShortResponse::text(StatusCode::BAD_REQUEST, text));
         }
+
         for _ in 0..TRIES_MAX {
             let job = Job::in_order(self.namespace, self.consistency);
             let found = run_one(self.shared, job, &[b"GETV", self.key]).await?;
             if found.is_error() {
                 return Err(error_response_for_key(self.shared, job, self.key, &found).await);
             }
+
             let version = version_in(&found)?;
             let number = parse_u64(version.as_bytes()).unwrap_or(0);
             if !conditions.is_matched(number) || !conditions.is_changed(number) {
                 return Err(conflict(&version));
             }
+
             if let Ok(reply) = self.change(change, WriteCondition::Version(number)).await? {
                 return Ok(reply);
             }
         }
+
         Err(ShortResponse::text(
             StatusCode::SERVICE_UNAVAILABLE,
             "the key is being modified concurrently: try again",
@@ -79,6 +84,7 @@ impl Write<'_> {
             WriteCondition::Version(version) => Some(version.to_string()),
             _ => None,
         };
+
         let mut words = match change {
             Change::Put { value, .. } => vec![&b"SETV"[..], self.key, value],
             Change::Delete if version.is_some() => vec![&b"DELEX"[..], self.key],
@@ -88,9 +94,14 @@ impl Write<'_> {
             words.extend([&b"IFVERSION"[..], version.as_bytes()]);
         }
         if let Change::Put { expiry, .. } = change {
-            words.extend(expiry.iter().flat_map(|expiry| [&b"PX"[..], expiry.as_bytes()]));
-            words.extend((demand == WriteCondition::Exists).then_some(&b"XX"[..]));
+            if let Some(expiry) = expiry {
+                words.extend([&b"PX"[..], expiry.as_bytes()]);
+            }
+            if demand == WriteCondition::Exists {
+                words.push(&b"XX"[..]);
+            }
         }
+
         claim(self.shared, self.id, self.namespace, &[&words], &[]).await?;
         let job = Job { request_id: self.id, ..Job::in_order(self.namespace, self.consistency) };
         match run_one(self.shared, job, &words).await? {
