@@ -26,6 +26,7 @@ pub(super) fn is_known_to_redis(allowed: bool, name: &str) -> bool {
         || MODULES.iter().any(|prefix| name.starts_with(prefix))
         // In Redis, `DEBUG` has no subcommands, so any first argument can be allowed.
         || allowed && command == "debug";
+
     // Rules are stored as text, in which spaces and parentheses have a meaning.
     is_known && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"@|.-_".contains(&byte))
 }

@@ -98,6 +98,7 @@ impl Audit {
                 Some((path.clone(), Some(file)))
             }
         };
+
         let (queue, events) = sync_channel(QUEUE_MAX);
         let mut writer =
             Writer { to, node: node.to_owned(), lost: Arc::clone(&lost), reported_lost: 0, reopen };
@@ -151,6 +152,7 @@ impl Writer {
                     self.reported_lost = lost;
                 }
             }
+
             if self.write(time, event).is_err() {
                 self.lost.fetch_add(1, Relaxed);
             }
@@ -168,10 +170,12 @@ impl Writer {
         let event = Value::Object(event).to_string();
         let rest = event.get(1..).expect_or_default();
         let mut line = format!("{{\"time\":\"{}\",{node}{rest}", stamp(time));
+
         let Some((path, file)) = &mut self.to else {
             tracing::info!(event = "audit", "{line}");
             return Ok(());
         };
+
         if self.reopen.0.swap(false, Relaxed) {
             *file = None;
         }
@@ -190,17 +194,25 @@ fn open(path: &Path) -> io::Result<File> {
 
 /// Formats a time in UTC, such as `2026-12-18T03:20:11.482Z`.
 fn stamp(time: Duration) -> String {
-    let (days, rest) = (time.as_secs() / 86_400, time.as_secs() % 86_400);
+    let days = time.as_secs() / 86_400;
+    let second_of_day = time.as_secs() % 86_400;
+
     // The calendar repeats every 400 years. Years start on March 1 here, so that leap days come last.
     let shifted = days + 719_468;
-    let (era, day) = (shifted / 146_097, shifted % 146_097);
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let (month, next) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
-    let year = year + era * 400 + next;
-    let (hour, minute, second) = (rest / 3600, rest / 60 % 60, rest % 60);
+    let era = shifted / 146_097;
+    let day_of_era = shifted % 146_097;
+    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    let months_since_march = (5 * day_of_year + 2) / 153;
+
+    let is_in_next_year = months_since_march >= 10;
+    let year = year_of_era + era * 400 + u64::from(is_in_next_year);
+    let month = if is_in_next_year { months_since_march - 9 } else { months_since_march + 3 };
+    let day = day_of_year - (153 * months_since_march + 2) / 5 + 1;
+
+    let hour = second_of_day / 3600;
+    let minute = second_of_day / 60 % 60;
+    let second = second_of_day % 60;
     let millis = time.subsec_millis();
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z")
 }

@@ -27,8 +27,13 @@ impl Audit {
     ) -> Result<T, Error> {
         let mut pending = PendingEvent { audit: self, event: Some(event) };
         let result = change.await;
-        let decided = pending.event.take_if(|_| !matches!(result, Err(Error::Unknown(_))));
-        if let (Some(event), Ok(_)) = (decided, &result) {
+
+        // If the outcome is unknown, the event stays in the guard, which logs it.
+        let is_decided = !matches!(result, Err(Error::Unknown(_)));
+        if is_decided
+            && let Some(event) = pending.event.take()
+            && result.is_ok()
+        {
             self.add(event);
         }
         result

@@ -20,11 +20,13 @@ static NUMBERS: LazyLock<CommandNumbers> = LazyLock::new(|| {
     let all = table();
     let names = all.iter().flat_map(|spec| spec.subcommands).map(|sub| sub.name);
     let subcommands: HashMap<_, _> = names.zip(all.len()..).collect();
-    let alias = |(own, spec): (usize, &CommandSpec)| {
-        let number = spec.permitted_as.and_then(|other| kvorum_model::place(other.as_bytes())).unwrap_or(own);
+
+    let entry = |(index, spec): (usize, &CommandSpec)| {
+        let number =
+            spec.permitted_as.and_then(|other| kvorum_model::place(other.as_bytes())).unwrap_or(index);
         (number, OnlyKey::of(spec))
     };
-    let table = all.iter().enumerate().map(alias).collect();
+    let table = all.iter().enumerate().map(entry).collect();
     CommandNumbers { table, count: all.len() + subcommands.len(), subcommands }
 });
 
@@ -65,19 +67,22 @@ impl CommandSet {
         CommandSet { bits: vec![if all { u64::MAX } else { 0 }; words].into(), first_arguments: Vec::new() }
     }
 
+    /// Includes or excludes a command, and drops the rules about its first argument.
     fn put(&mut self, spec: &'static CommandSpec, allowed: bool) {
         let Some(number) = number_of(spec) else { return };
         if let Some(word) = self.bits.get_mut(number / 64) {
             let bit = 1 << (number % 64);
             *word = if allowed { *word | bit } else { *word & !bit };
         }
-        self.first_arguments.retain(|(of, _)| *of != number);
+        self.first_arguments.retain(|(command, _)| *command != number);
     }
 
     /// Includes or excludes a command with its subcommands.
     fn put_all(&mut self, spec: &'static CommandSpec, allowed: bool) {
         self.put(spec, allowed);
-        spec.subcommands.iter().for_each(|sub| self.put(sub, allowed));
+        for subcommand in spec.subcommands {
+            self.put(subcommand, allowed);
+        }
     }
 
     /// Whether a command may be run with these arguments.
@@ -92,10 +97,10 @@ impl CommandSet {
     }
 
     fn has_first_argument(&self, number: usize, args: Args<'_>) -> bool {
-        let fits = |(of, word): &(usize, String)| {
-            *of == number && args.get(1).is_some_and(|first| first.eq_ignore_ascii_case(word.as_bytes()))
+        let matches = |(command, word): &(usize, String)| {
+            *command == number && args.get(1).is_some_and(|first| first.eq_ignore_ascii_case(word.as_bytes()))
         };
-        self.first_arguments.iter().any(fits)
+        self.first_arguments.iter().any(matches)
     }
 }
 
@@ -118,6 +123,7 @@ pub(super) enum BadCommand {
     FirstArgumentOfSubcommand,
 }
 
+/// Finds the target of a command rule. `allowed` is the rule's sign: `true` for `+`.
 fn parse(allowed: bool, name: &str) -> Result<RuleTarget, BadCommand> {
     match find_target(allowed, name) {
         Err(BadCommand::Unknown) if is_known_to_redis(allowed, name) => Ok(RuleTarget::Absent),
@@ -129,10 +135,13 @@ fn find_target(allowed: bool, name: &str) -> Result<RuleTarget, BadCommand> {
     if let Some(category) = name.strip_prefix('@') {
         return Categories::named(category.as_bytes()).map(RuleTarget::Category).ok_or(BadCommand::Unknown);
     }
+
     let known = find(name.as_bytes());
-    let Some((command, first)) = name.rsplit_once('|').filter(|_| allowed) else {
+    let parts = if allowed { name.rsplit_once('|') } else { None };
+    let Some((command, first)) = parts else {
         return known.map(RuleTarget::Command).ok_or(BadCommand::Unknown);
     };
+
     let parent = find(command.as_bytes()).ok_or(BadCommand::Unknown)?;
     if command.contains('|') {
         return Err(BadCommand::FirstArgumentOfSubcommand);
@@ -140,9 +149,11 @@ fn find_target(allowed: bool, name: &str) -> Result<RuleTarget, BadCommand> {
     if first.is_empty() {
         return Err(BadCommand::Syntax);
     }
-    match parent.subcommands.is_empty() {
-        false => known.map(RuleTarget::Command).ok_or(BadCommand::Unknown),
-        true => Ok(RuleTarget::FirstArgument(parent, first.to_owned())),
+
+    if parent.subcommands.is_empty() {
+        Ok(RuleTarget::FirstArgument(parent, first.to_owned()))
+    } else {
+        known.map(RuleTarget::Command).ok_or(BadCommand::Unknown)
     }
 }
 
@@ -176,10 +187,10 @@ impl CommandRules {
     /// [`CommandRules::compile`] for their effect.
     pub(super) fn add_any(&mut self, allowed: bool, name: &str) {
         let name = name.to_ascii_lowercase();
-        let is_void = |(_, other): &(bool, String)| {
+        let is_superseded = |(_, other): &(bool, String)| {
             other.strip_prefix(&*name).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
         };
-        self.rules.retain(|rule| !is_void(rule));
+        self.rules.retain(|rule| !is_superseded(rule));
         self.rules.push((allowed, name));
     }
 
@@ -191,7 +202,9 @@ impl CommandRules {
             match parse(*allowed, name) {
                 Ok(RuleTarget::Command(spec)) => set.put_all(spec, *allowed),
                 Ok(RuleTarget::FirstArgument(spec, first)) => {
-                    set.first_arguments.extend(number_of(spec).map(|number| (number, first)));
+                    if let Some(number) = number_of(spec) {
+                        set.first_arguments.push((number, first));
+                    }
                 }
                 Ok(RuleTarget::Category(category)) => {
                     // An alias follows the categories of its base command, which may differ from its own:
@@ -200,9 +213,11 @@ impl CommandRules {
                         if spec.all_categories().has(category) {
                             set.put_all(spec, *allowed);
                         }
-                        let subs = spec.subcommands.iter();
-                        let subs = subs.filter(|sub| sub.all_categories().has(category));
-                        subs.for_each(|sub| set.put(sub, *allowed));
+                        for subcommand in spec.subcommands {
+                            if subcommand.all_categories().has(category) {
+                                set.put(subcommand, *allowed);
+                            }
+                        }
                     }
                 }
                 Err(_) if !allowed && name.starts_with('@') => return None,
@@ -216,8 +231,11 @@ impl CommandRules {
 impl fmt::Display for CommandRules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.from_all { "+@all" } else { "-@all" })?;
-        let sign = |allowed: bool| if allowed { '+' } else { '-' };
-        self.rules.iter().try_for_each(|(allowed, name)| write!(f, " {}{name}", sign(*allowed)))
+        for (allowed, name) in &self.rules {
+            let sign = if *allowed { '+' } else { '-' };
+            write!(f, " {sign}{name}")?;
+        }
+        Ok(())
     }
 }
 

@@ -165,7 +165,7 @@ impl Configured {
             if is_first_load {
                 rows.insert(name, Some(Text::of(rules)));
             } else if let Some(own) = own
-                && own.is_due(rules, others, |one| one.users.get(&name))
+                && own.is_due(rules, others, |record| record.users.get(&name))
             {
                 let implicit = (name.0 == DEFAULT).then(|| User::with_all_rights(self.password.as_deref()));
                 let rules = own.rules_to_store(&name, rules, table.stored(&name.0).or(implicit.as_ref()));
@@ -174,7 +174,11 @@ impl Configured {
         }
 
         // A node without a record cannot tell whether its settings are newer than the stored users.
-        let Some(own) = own.filter(|_| !is_first_load) else { return rows };
+        let Some(own) = own else { return rows };
+        if is_first_load {
+            return rows;
+        }
+
         for name in own.users.keys() {
             if name.0 != DEFAULT && self.is_removal_due(own, others, name) && table.stored(&name.0).is_some()
             {
@@ -213,7 +217,7 @@ impl Configured {
 
         let password = password.as_bytes();
         let has_lost_line = self.is_removal_due(own, others, &Text::of(DEFAULT));
-        if !has_lost_line && !own.is_due(password, others, |one| one.password.as_ref()) {
+        if !has_lost_line && !own.is_due(password, others, |record| record.password.as_ref()) {
             return None;
         }
 

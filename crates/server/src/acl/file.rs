@@ -25,7 +25,8 @@ pub(crate) fn read(file: &Path) -> Result<BTreeMap<Bytes, Vec<u8>>, String> {
 }
 
 pub(super) fn parse(text: &[u8], file: &str) -> Result<BTreeMap<Bytes, Vec<u8>>, String> {
-    let (mut users, mut errors) = (BTreeMap::new(), Vec::new());
+    let mut users = BTreeMap::new();
+    let mut errors = Vec::new();
     for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
         let mut words = words(line);
         match (words.next(), words.next()) {
@@ -45,6 +46,7 @@ pub(super) fn parse(text: &[u8], file: &str) -> Result<BTreeMap<Bytes, Vec<u8>>,
             )),
         }
     }
+
     if errors.is_empty() {
         return Ok(users);
     }
@@ -67,11 +69,13 @@ fn hint(line: &[u8]) -> &'static str {
     }
 }
 
+/// Builds a user from the words of a line that follow its name.
 fn rules<'w>(words: impl Iterator<Item = &'w [u8]>) -> Result<User, String> {
     // A longer word that starts with `#` is a password hash.
     let words = words.take_while(|word| *word != b"#");
     let rules =
         merge_selectors(words).map_err(|_| "Unmatched parenthesis in selector definition".to_owned())?;
+
     let mut user = User::default();
     for (number, rule) in (1..).zip(&rules) {
         user.apply(rule).map_err(|why| match why {

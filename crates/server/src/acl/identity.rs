@@ -26,8 +26,8 @@ impl Identity {
 
     /// Returns the identity that is recorded in a user's stored rules.
     pub(super) fn stored(name: &Bytes, rules: &[u8]) -> Identity {
-        let created =
-            memchr::memmem::rfind(rules, CREATED).and_then(|at| parse_u64(rules.get(at + CREATED.len()..)?));
+        let marker_start = memchr::memmem::rfind(rules, CREATED);
+        let created = marker_start.and_then(|start| parse_u64(rules.get(start + CREATED.len()..)?));
         Identity { name: name.clone(), created: created.unwrap_or(0) }
     }
 

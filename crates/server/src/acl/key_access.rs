@@ -10,7 +10,8 @@ pub(super) const WRITE: u8 = 2;
 pub(super) fn access(spec: &CommandSpec, args: Args<'_>, words: &[&str]) -> u8 {
     let words = spec.key_access.map_or(words, |access| access(args));
     let has = |names: &[&str]| words.iter().any(|word| names.contains(word));
-    let (reads, writes) = (has(&["access"]), has(&["insert", "update", "delete"]));
+    let reads = has(&["access"]);
+    let writes = has(&["insert", "update", "delete"]);
     (READ * u8::from(reads)) | (WRITE * u8::from(writes))
 }
 
@@ -27,12 +28,13 @@ impl OnlyKey {
     /// Precomputes the permissions that a command needs on its only key. Returns `None` if the command may
     /// have other keys, or none.
     pub(super) fn of(spec: &CommandSpec) -> Option<OnlyKey> {
-        let is_only = (spec.first_key, spec.last_key) == (1, 1) && spec.key_specs.is_empty();
+        let has_only_first_key = (spec.first_key, spec.last_key) == (1, 1) && spec.key_specs.is_empty();
         let is_plain =
             matches!(spec.run, Run::Data(_)) && !spec.runs_scripts() && !spec.flags.has(Flags::NO_AUTH);
-        if !is_only || !is_plain || spec.key_flags.contains(&"not_key") {
+        if !has_only_first_key || !is_plain || spec.key_flags.contains(&"not_key") {
             return None;
         }
+
         let words_max = spec.key_access.map_or(usize::MAX, |_| spec.arity.unsigned_abs() as usize);
         Some(OnlyKey { access: access(spec, Args::new(&[]), spec.key_flags), words_max })
     }

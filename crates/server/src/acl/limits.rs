@@ -24,8 +24,11 @@ impl Limits {
     pub(super) fn with(mut self, rule: &[u8]) -> Option<Limits> {
         let (name, value) = str::from_utf8(rule).ok()?.split_once('=')?;
         let index = RULES.iter().position(|known| known.eq_ignore_ascii_case(name))?;
-        *[&mut self.connections, &mut self.requests].into_iter().nth(index)? =
-            NonZeroU32::new(parse_u64(value.as_bytes())?.try_into().ok()?);
+        let limit = NonZeroU32::new(parse_u64(value.as_bytes())?.try_into().ok()?);
+
+        // The fields are in the order of `RULES`.
+        let field = [&mut self.connections, &mut self.requests].into_iter().nth(index)?;
+        *field = limit;
         Some(self)
     }
 
@@ -45,8 +48,11 @@ impl Limits {
 /// Puts `!` before the limits among a user's rules. Earlier releases then skip them, whereas an unknown rule would
 /// take all rights from the user.
 pub(super) fn stored_form(rules: &[u8]) -> Vec<u8> {
-    let stored =
-        |rule: &[u8]| [if Limits::default().with(rule).is_some() { &b"!"[..] } else { b"" }, rule].concat();
+    let stored = |rule: &[u8]| {
+        let is_limit = Limits::default().with(rule).is_some();
+        let marker: &[u8] = if is_limit { b"!" } else { b"" };
+        [marker, rule].concat()
+    };
     rules.split(|byte| *byte == b' ').map(stored).collect::<Vec<_>>().join(&b' ')
 }
 
@@ -80,6 +86,7 @@ impl Usages {
     /// Counts a connection. Returns no seat for a user without this limit.
     pub(crate) fn connect(&self, user: &Bytes, limits: Limits) -> Result<Option<Seat>, ErrorReply> {
         let Some(limit) = limits.connections else { return Ok(None) };
+
         let shared = self.of(user);
         let mut usage = shared.lock();
         if usage.connections >= limit.get() {
@@ -88,6 +95,7 @@ impl Usages {
                 "LIMIT this user may have only {limit} connections to a node (max-connections)"
             )));
         }
+
         usage.connections += 1;
         Ok(Some(Seat(Arc::clone(&shared))))
     }
@@ -95,13 +103,16 @@ impl Usages {
     /// Counts a request that arrives at the time `now`.
     pub(crate) fn request(&self, user: &Bytes, limits: Limits, now: Instant) -> Result<(), ErrorReply> {
         let Some(limit) = limits.requests else { return Ok(()) };
-        let (usage, second) = (self.of(user), Duration::from_secs(1));
+        let second = Duration::from_secs(1);
+
+        let usage = self.of(user);
         let mut usage = usage.lock();
         let paid_until = usage.paid_until.unwrap_or(now).max(now) + second / limit.get();
         if paid_until > now + second {
             drop(usage);
             return self.refuse_request(user, limits);
         }
+
         usage.paid_until = Some(paid_until);
         Ok(())
     }

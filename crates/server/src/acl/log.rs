@@ -63,30 +63,33 @@ impl AclLog {
                 *name = Bytes::copy_from_slice(name.get(..NAME_BYTES_MAX).expect_or_default());
             }
         }
-        let mut kept = self.0.lock();
-        *kept.totals.entry(event.reason).or_default() += 1;
+
+        let mut state = self.0.lock();
+        *state.totals.entry(event.reason).or_default() += 1;
+
         let is_alike = |entry: &Entry| {
             let Event { reason, context, object, user, .. } = &entry.event;
             (*reason, *context, object, user) == (event.reason, event.context, &event.object, &event.user)
                 && now.saturating_sub(entry.updated) <= GROUPED_WITHIN
         };
-        let known = kept.entries.iter().take(COMPARED).position(is_alike);
-        let entry = match known.and_then(|at| kept.entries.remove(at)) {
+        let known = state.entries.iter().take(COMPARED).position(is_alike);
+        let entry = match known.and_then(|index| state.entries.remove(index)) {
             Some(entry) => Entry { count: entry.count + 1, updated: now, event, ..entry },
             None => {
-                kept.next_id += 1;
-                Entry { id: kept.next_id - 1, count: 1, event, created: now, updated: now }
+                state.next_id += 1;
+                Entry { id: state.next_id - 1, count: 1, event, created: now, updated: now }
             }
         };
-        kept.entries.push_front(entry);
-        kept.entries.truncate(entries_max);
+
+        state.entries.push_front(entry);
+        state.entries.truncate(entries_max);
     }
 
     /// Returns the number of events for each reason, under the name that `INFO` uses for it.
     pub(crate) fn totals(&self) -> [(&'static str, u64); 5] {
-        let kept = self.0.lock();
+        let state = self.0.lock();
         [("auth", "auth"), ("cmd", "command"), ("key", "key"), ("channel", "channel"), ("db", "database")]
-            .map(|(name, reason)| (name, kept.totals.get(reason).copied().unwrap_or(0)))
+            .map(|(name, reason)| (name, state.totals.get(reason).copied().unwrap_or(0)))
     }
 
     pub(crate) fn reset_totals(&self) {
@@ -104,7 +107,9 @@ impl AclLog {
             [count] => parse_i64(count).ok_or_else(ErrorReply::not_an_integer)?,
             _ => return Err(ErrorReply::wrong_arity("acl|log")),
         };
-        let (now, count) = (crate::base::time::since_epoch(), usize::try_from(count).unwrap_or(0));
+
+        let now = crate::base::time::since_epoch();
+        let count = usize::try_from(count).unwrap_or(0);
         Ok(Reply::Array(self.0.lock().entries.iter().take(count).map(|entry| entry.reply(now)).collect()))
     }
 }

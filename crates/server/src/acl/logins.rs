@@ -26,9 +26,11 @@ impl FailedLogins {
         if last_logged.is_some_and(|(last, _)| now.duration_since(last) < LOG_INTERVAL) {
             return;
         }
+
         let since = failed - last_logged.map_or(0, |(_, before)| before);
         *last_logged = Some((now, failed));
         drop(last_logged);
+
         tracing::warn!(event = "login_failed", %client, failed = since, "a login failed");
     }
 

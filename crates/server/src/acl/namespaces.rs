@@ -28,25 +28,25 @@ impl Rights {
     /// Returns whether the output of `command`, such as `slowlog|get`, may include entries of a namespace.
     /// One selector must allow both.
     pub(crate) fn may_observe(&self, command: &str, namespace: &[u8]) -> bool {
-        self.is_all() || self.selectors_with(command).any(|one| one.may_use_namespace(namespace))
+        self.is_all() || self.selectors_with(command).any(|selector| selector.may_use_namespace(namespace))
     }
 
     /// Returns whether the user may run `command` without a restriction to some namespaces.
     pub(crate) fn may_observe_all(&self, command: &str) -> bool {
-        self.selectors_with(command).any(|one| one.databases.is_none())
+        self.selectors_with(command).any(|selector| selector.databases.is_none())
     }
 
     fn selectors_with(&self, command: &str) -> impl Iterator<Item = &CompiledSelector> {
         let spec = find(command.as_bytes());
         self.selectors
             .iter()
-            .filter(move |one| spec.is_some_and(|spec| one.commands.has(spec, Args::new(&[]))))
+            .filter(move |selector| spec.is_some_and(|spec| selector.commands.has(spec, Args::new(&[]))))
     }
 
     /// Returns whether the user may receive a keyspace notification that was published to `channel`.
     pub(crate) fn may_receive(&self, event: &KeyEvent<'_>, channel: &[u8]) -> bool {
-        let allows = |one: &CompiledSelector| {
-            one.may_use_namespace(event.namespace) && one.may_use_channel(channel, false)
+        let allows = |selector: &CompiledSelector| {
+            selector.may_use_namespace(event.namespace) && selector.may_use_channel(channel, false)
         };
         self.is_all()
             || self.selectors.iter().any(allows)
@@ -56,14 +56,16 @@ impl Rights {
     /// Returns whether the output of `command`, such as `monitor`, may show a command that ran in a namespace. A user
     /// with key patterns sees it only if it has keys and may use no others than those that the user may read.
     pub(crate) fn may_watch(&self, command: &str, namespace: &[u8], args: Args<'_>) -> bool {
-        let reads_all =
-            |one: &CompiledSelector| one.may_use_namespace(namespace) && one.may_access_all_keys(READ);
+        let reads_all = |selector: &CompiledSelector| {
+            selector.may_use_namespace(namespace) && selector.may_access_all_keys(READ)
+        };
         let has_readable_keys = |spec: &CommandSpec| {
             let mut keys = spec.keys_of(args).peekable();
             keys.peek().is_some()
                 && !spec.makes_keys(args)
                 && keys.all(|key| self.may_be_notified(Some(namespace), key))
         };
+
         self.may_observe(command, namespace)
             && (self.has_no_key_pattern()
                 || self.selectors.iter().any(reads_all)
@@ -73,6 +75,6 @@ impl Rights {
     /// Returns whether no rule mentions keys. Such a user exists only to observe, as a listener for expired keys or a
     /// metrics exporter does, and would see nothing if the output were restricted to readable keys.
     fn has_no_key_pattern(&self) -> bool {
-        self.selectors.iter().all(|one| one.keys.as_ref().is_some_and(Vec::is_empty))
+        self.selectors.iter().all(|selector| selector.keys.as_ref().is_some_and(Vec::is_empty))
     }
 }

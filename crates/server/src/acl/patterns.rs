@@ -15,11 +15,11 @@ pub(super) enum Pattern {
 
 impl Pattern {
     pub(super) fn new(pattern: &Bytes) -> Pattern {
-        let plain = |text: &[u8]| !text.iter().any(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'));
+        let is_literal = |text: &[u8]| !text.iter().any(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'));
         match pattern.split_last() {
             Some((b'*', [])) => Pattern::All,
-            Some((b'*', prefix)) if plain(prefix) => Pattern::Prefix(pattern.slice(..prefix.len())),
-            _ if plain(pattern) => Pattern::Exact(pattern.clone()),
+            Some((b'*', prefix)) if is_literal(prefix) => Pattern::Prefix(pattern.slice(..prefix.len())),
+            _ if is_literal(pattern) => Pattern::Exact(pattern.clone()),
             _ => Pattern::Glob(pattern.clone()),
         }
     }

@@ -19,10 +19,10 @@ impl Rights {
         namespace: Namespace<'_>,
     ) -> bool {
         let Some((command, access)) = with_only_key(spec, args) else { return false };
-        self.selectors.iter().any(|one| {
-            one.commands.has_number(command)
-                && one.databases.as_ref().is_none_or(|databases| databases.has(&namespace))
-                && one.may_access_key(args.at(1), access)
+        self.selectors.iter().any(|selector| {
+            selector.commands.has_number(command)
+                && selector.databases.as_ref().is_none_or(|databases| databases.has(&namespace))
+                && selector.may_access_key(args.at(1), access)
         })
     }
 }

@@ -87,10 +87,12 @@ impl Databases {
         if let Some(number) = namespace.id.number().filter(|number| *number < STRONG_NAMESPACES) {
             return self.numbers >> number & 1 == 1;
         }
+
         let id = u32::from(namespace.id.id()) + 1;
         if self.known.load(Relaxed) == id {
             return true;
         }
+
         let is_named = self.names.iter().any(|name| *name == (namespace.name)());
         if is_named {
             self.known.store(id, Relaxed);
@@ -163,24 +165,27 @@ fn named_databases<'r>(spec: &CommandSpec, args: Args<'r>) -> Option<&'r [u8]> {
         ) => args.get(2),
         _ if cross_database_spec(spec, args).is_some() => {
             let options = args.from(3);
-            let at = options.iter().rposition(|word| word.eq_ignore_ascii_case(b"DB"))?;
-            options.get(at + 1).copied()
+            let db_index = options.iter().rposition(|word| word.eq_ignore_ascii_case(b"DB"))?;
+            options.get(db_index + 1).copied()
         }
         _ => None,
     }
 }
 
+/// Returns whether the command is a `CONFIG SET` of `requirepass`.
 fn sets_default_password(spec: &CommandSpec, args: Args<'_>) -> bool {
     matches!(spec.run, Run::Session(SessionCommand::ConfigSet))
         && args.from(2).iter().step_by(2).any(|name| name.eq_ignore_ascii_case(b"requirepass"))
 }
 
 impl CompiledSelector {
+    /// Compiles a selector. Returns `None` if it grants nothing because of a rule of a later release.
     fn of(selector: &Selector) -> Option<CompiledSelector> {
         let keys = selector.keys.iter().map(|(access, pattern)| (*access, Pattern::new(pattern)));
         let mut keys: Vec<_> = keys.collect();
         // Try glob patterns last, because they are the slowest to match.
         keys.sort_by_key(|(_, pattern)| matches!(pattern, Pattern::Glob(_)));
+
         let channels = selector.channels.iter().map(|pattern| (pattern.clone(), Pattern::new(pattern)));
         Some(CompiledSelector {
             commands: selector.commands.compile().filter(|_| !selector.is_unknown)?,
@@ -191,14 +196,14 @@ impl CompiledSelector {
     }
 
     pub(super) fn may_access_key(&self, key: &[u8], access: u8) -> bool {
-        let fits = |(allowed, pattern): &(u8, Pattern)| allowed & access == access && pattern.matches(key);
-        self.keys.as_ref().is_none_or(|keys| keys.iter().any(fits))
+        let matches = |(allowed, pattern): &(u8, Pattern)| allowed & access == access && pattern.matches(key);
+        self.keys.as_ref().is_none_or(|keys| keys.iter().any(matches))
     }
 
     pub(super) fn may_access_all_keys(&self, access: u8) -> bool {
-        let fits =
+        let matches =
             |(allowed, pattern): &(u8, Pattern)| allowed & access == access && *pattern == Pattern::All;
-        self.keys.as_ref().is_none_or(|keys| keys.iter().any(fits))
+        self.keys.as_ref().is_none_or(|keys| keys.iter().any(matches))
     }
 
     pub(super) fn may_use_namespace(&self, database: &[u8]) -> bool {
@@ -206,10 +211,10 @@ impl CompiledSelector {
     }
 
     pub(super) fn may_use_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
-        let fits = |(text, pattern): &(Bytes, Pattern)| {
+        let matches = |(text, pattern): &(Bytes, Pattern)| {
             if is_pattern { text == channel } else { pattern.matches(channel) }
         };
-        self.channels.as_ref().is_none_or(|channels| channels.iter().any(fits))
+        self.channels.as_ref().is_none_or(|channels| channels.iter().any(matches))
     }
 
     /// Whether the selector is confined to a part of the data. One without any key pattern is meant for an operator's tool.
@@ -234,10 +239,12 @@ impl CompiledSelector {
         if !spec.flags.has(Flags::NO_AUTH) && !self.commands.has(spec, args) {
             return Err(Denied::Command);
         }
+
         // The node logs in at this address with its own credentials.
         if linked_address(spec, args).is_some_and(is_remote) && !self.is_administrator() {
             return Err(Denied::Command);
         }
+
         // The link of a cluster replaces its users.
         if matches!(spec.run, Run::Session(SessionCommand::Standby))
             && args.at(1).eq_ignore_ascii_case(b"CLUSTER")
@@ -245,23 +252,26 @@ impl CompiledSelector {
         {
             return Err(Denied::Command);
         }
+
         // The user could log in with that password.
         if sets_default_password(spec, args) && self.is_tenant() {
             return Err(Denied::Command);
         }
+
         if let Some(databases) = &self.databases {
             let is_for_all = matches!(spec.run, Run::Keyspace(Keyspace::FlushAll));
             let all_numbered = u64::MAX >> (64 - u32::from(STRONG_NAMESPACES));
-            let fits = if is_for_all {
+            let is_allowed = if is_for_all {
                 databases.numbers == all_numbered
             } else {
                 !spec.uses_selected_namespace(args) || databases.has(&namespace)
             };
             let names_other = named_databases(spec, args).is_some_and(|name| !self.may_use_namespace(name));
-            if !fits || names_other || affects_all_namespaces(spec, args) {
+            if !is_allowed || names_other || affects_all_namespaces(spec, args) {
                 return Err(Denied::Database);
             }
         }
+
         if self.keys.is_some() {
             self.check_keys(spec, args)?;
         }
@@ -275,10 +285,11 @@ impl CompiledSelector {
         if access_to_all(spec).is_some_and(|access| !self.may_access_all_keys(access)) {
             return Err(Denied::Key(0, Bytes::from_static(b"*")));
         }
-        for (at, (words, key)) in spec.keys_with_access(args).enumerate() {
-            let is_key = !words.contains(&"not_key");
-            if is_key && !self.may_access_key(key, access(spec, args, words)) {
-                return Err(Denied::Key(at, Bytes::copy_from_slice(key)));
+
+        for (index, (flags, key)) in spec.keys_with_access(args).enumerate() {
+            let is_key = !flags.contains(&"not_key");
+            if is_key && !self.may_access_key(key, access(spec, args, flags)) {
+                return Err(Denied::Key(index, Bytes::copy_from_slice(key)));
             }
         }
         Ok(())
@@ -293,8 +304,9 @@ impl CompiledSelector {
             PSubscribe => (args.from(1), true),
             _ => return Ok(()),
         };
+
         match names.iter().enumerate().find(|(_, name)| !self.may_use_channel(name, is_pattern)) {
-            Some((at, name)) => Err(Denied::Channel(at, Bytes::copy_from_slice(name))),
+            Some((index, name)) => Err(Denied::Channel(index, Bytes::copy_from_slice(name))),
             None => Ok(()),
         }
     }
@@ -318,14 +330,16 @@ impl Rights {
     /// Compiles the rights of a script's caller in `namespace`. `rules` is the result of
     /// [`Rights::script_rules`].
     pub(super) fn of_script(rules: &[u8], namespace: &str) -> Rights {
-        let (name, rules) =
-            rules.split_at(rules.iter().position(|byte| *byte == b' ').unwrap_or(rules.len()));
+        let name_end = rules.iter().position(|byte| *byte == b' ').unwrap_or(rules.len());
+        let (name, rules) = rules.split_at(name_end);
         let user = User::stored(rules);
+
         let allows = |selector: &&Selector| {
             let names = selector.databases.as_ref();
             names.is_none_or(|names| names.iter().any(|name| name == namespace.as_bytes()))
         };
         let selectors = std::iter::once(&user.root).chain(&user.others).filter(allows);
+
         let compiled = |selector: &Selector| {
             // The script's namespace, whose id is not known here, is checked as database 0. Namespaces in
             // arguments are still checked by name.
@@ -336,6 +350,7 @@ impl Rights {
             Some(compiled)
         };
         let selectors = selectors.filter_map(compiled).collect();
+
         Rights {
             is_all: false,
             user: Identity::named(name),
@@ -352,8 +367,8 @@ impl Rights {
 
     /// Whether the user may change users.
     pub(crate) fn may_change_users(&self) -> bool {
-        let may = |spec| self.selectors.iter().any(|one| one.commands.has(spec, Args::new(&[])));
-        self.is_all || find(b"acl|setuser").is_some_and(may)
+        let allows = |spec| self.selectors.iter().any(|selector| selector.commands.has(spec, Args::new(&[])));
+        self.is_all || find(b"acl|setuser").is_some_and(allows)
     }
 
     /// The name of the user.
@@ -386,6 +401,7 @@ impl Rights {
         if self.is_all {
             return Ok(());
         }
+
         let mut furthest = Denied::Command;
         for selector in &self.selectors {
             match selector.check(spec, args, namespace) {
@@ -406,13 +422,14 @@ impl Rights {
         namespace: Namespace<'_>,
     ) -> Result<(), Denied> {
         self.check(spec, args, namespace)?;
+
         let is_denied = |database: &NamespaceId| {
-            let may_flush = |one: &CompiledSelector, name: &str| {
-                one.commands.has(spec, args) && one.may_use_namespace(name.as_bytes())
+            let may_flush = |selector: &CompiledSelector, name: &str| {
+                selector.commands.has(spec, args) && selector.may_use_namespace(name.as_bytes())
             };
-            database
-                .number()
-                .is_some_and(|number| !self.selectors.iter().any(|one| may_flush(one, &number.to_string())))
+            database.number().is_some_and(|number| {
+                !self.selectors.iter().any(|selector| may_flush(selector, &number.to_string()))
+            })
         };
         let is_for_all = !self.is_all && matches!(spec.run, Run::Keyspace(Keyspace::FlushAll));
         if is_for_all && node.namespaces().databases().iter().any(is_denied) {
@@ -433,15 +450,18 @@ impl Rights {
         if self.is_all || spec.runs_scripts() || !spec.makes_keys(args) {
             return Ok(());
         }
-        let reads_all = |one: &CompiledSelector| {
-            one.may_access_all_keys(READ) && one.check(spec, args, namespace).is_ok()
+
+        let reads_all = |selector: &CompiledSelector| {
+            selector.may_access_all_keys(READ) && selector.check(spec, args, namespace).is_ok()
         };
         if self.selectors.iter().any(reads_all) {
             return Ok(());
         }
+
         let mut pairs = args.from(2).iter().zip(args.from(3));
-        let by = pairs.any(|(word, pattern)| word.eq_ignore_ascii_case(b"BY") && pattern.contains(&b'*'));
-        let option = if by { "BY" } else { "GET" };
+        let has_by_pattern =
+            pairs.any(|(word, pattern)| word.eq_ignore_ascii_case(b"BY") && pattern.contains(&b'*'));
+        let option = if has_by_pattern { "BY" } else { "GET" };
         Err(ErrorReply::new(format!(
             "ERR {option} option of SORT denied due to insufficient ACL permissions."
         )))
@@ -449,49 +469,51 @@ impl Rights {
 
     /// Returns whether the user may run this command and read all keys of all namespaces.
     pub(crate) fn may_read_everything(&self, spec: &'static CommandSpec) -> bool {
-        let may = |one: &CompiledSelector| {
-            one.databases.is_none() && one.may_access_all_keys(READ) && one.commands.has(spec, Args::new(&[]))
+        let allows = |selector: &CompiledSelector| {
+            selector.databases.is_none()
+                && selector.may_access_all_keys(READ)
+                && selector.commands.has(spec, Args::new(&[]))
         };
-        self.is_all || self.selectors.iter().any(may)
+        self.is_all || self.selectors.iter().any(allows)
     }
 
     /// Returns whether the user may read all keys of a namespace with this command.
     pub(crate) fn may_read_all(&self, spec: &'static CommandSpec, namespace: Namespace<'_>) -> bool {
-        let may = |one: &CompiledSelector| {
-            one.databases.as_ref().is_none_or(|databases| databases.has(&namespace))
-                && one.may_access_all_keys(READ)
-                && one.commands.has(spec, Args::new(&[]))
+        let allows = |selector: &CompiledSelector| {
+            selector.databases.as_ref().is_none_or(|databases| databases.has(&namespace))
+                && selector.may_access_all_keys(READ)
+                && selector.commands.has(spec, Args::new(&[]))
         };
-        self.is_all || self.selectors.iter().any(may)
+        self.is_all || self.selectors.iter().any(allows)
     }
 
     /// Returns whether the user may see the namespace with this name.
     pub(crate) fn may_use_namespace(&self, database: &[u8]) -> bool {
-        self.is_all || self.selectors.iter().any(|one| one.may_use_namespace(database))
+        self.is_all || self.selectors.iter().any(|selector| selector.may_use_namespace(database))
     }
 
     /// Whether the user may have a subscription.
     pub(crate) fn may_use_channel(&self, name: &[u8], is_pattern: bool) -> bool {
-        self.is_all || self.selectors.iter().any(|one| one.may_use_channel(name, is_pattern))
+        self.is_all || self.selectors.iter().any(|selector| selector.may_use_channel(name, is_pattern))
     }
 
     /// Returns whether the user may run this command and read `key` in the namespace.
     pub(crate) fn may_read(&self, spec: &'static CommandSpec, namespace: Namespace<'_>, key: &[u8]) -> bool {
-        let may = |one: &CompiledSelector| {
-            one.may_access_key(key, READ)
-                && one.commands.has(spec, Args::new(&[]))
-                && one.databases.as_ref().is_none_or(|databases| databases.has(&namespace))
+        let allows = |selector: &CompiledSelector| {
+            selector.may_access_key(key, READ)
+                && selector.commands.has(spec, Args::new(&[]))
+                && selector.databases.as_ref().is_none_or(|databases| databases.has(&namespace))
         };
-        self.is_all || self.selectors.iter().any(may)
+        self.is_all || self.selectors.iter().any(allows)
     }
 
     /// Whether the user may learn that a key was written. `database`: the namespace, if it is known.
     pub(crate) fn may_be_notified(&self, database: Option<&[u8]>, key: &[u8]) -> bool {
-        let may = |one: &CompiledSelector| {
-            let is_here = || database.is_some_and(|database| one.may_use_namespace(database));
-            one.may_access_key(key, READ) && (one.databases.is_none() || is_here())
+        let allows = |selector: &CompiledSelector| {
+            let allows_namespace = || database.is_some_and(|database| selector.may_use_namespace(database));
+            selector.may_access_key(key, READ) && (selector.databases.is_none() || allows_namespace())
         };
-        self.is_all || self.selectors.iter().any(may)
+        self.is_all || self.selectors.iter().any(allows)
     }
 
     /// The error for a command, in the words of Redis 7.2.

@@ -24,32 +24,36 @@ pub(crate) fn script_guard(shared: Weak<Shared>, rules: &[u8], namespace: &str) 
 
 /// Returns a placeholder namespace for the permission checks of a script. The rules were compiled for the
 /// script's namespace only, and allow it under this id.
-fn here() -> Namespace<'static> {
+fn script_namespace() -> Namespace<'static> {
     Namespace { id: NamespaceId::ZERO, name: &String::new }
 }
 
 impl ScriptGuard for Guard {
     fn check(&self, command: &'static CommandSpec, words: Args<'_>) -> Result<(), ErrorReply> {
-        if let Err(denied) = self.rights.check(command, words, here()) {
+        if let Err(denied) = self.rights.check(command, words, script_namespace()) {
             let user = self.rights.user();
             if let Some(shared) = self.shared.upgrade() {
                 let event = denied.event(command, user).with("protocol", "script");
                 shared.audit.add(event.with("namespace", &self.namespace));
+
                 // Another node may have sent the script: the connection is not known here.
                 let client = format!("cmd={} user={}", command.name, String::from_utf8_lossy(user));
-                let (reason, object) = (denied.reason(), denied.object(command));
+                let reason = denied.reason();
+                let object = denied.object(command);
                 let event = Event { reason, context: "lua", object, user: user.clone(), client };
                 shared.acl.log.add(event, shared.settings().acl_log_entries_max);
             }
+
             let text = self.rights.error(command, &denied);
             return Err(ErrorReply::new(format!("NOPERM ACL failure in script: {text}")));
         }
-        self.rights.check_computed_keys(command, words, here())
+
+        self.rights.check_computed_keys(command, words, script_namespace())
     }
 
     fn allows(&self, command: &'static CommandSpec, words: Args<'_>) -> bool {
-        self.rights.check(command, words, here()).is_ok()
-            && self.rights.check_computed_keys(command, words, here()).is_ok()
+        self.rights.check(command, words, script_namespace()).is_ok()
+            && self.rights.check_computed_keys(command, words, script_namespace()).is_ok()
     }
 
     fn may_see(&self, command: &'static CommandSpec, key: &[u8]) -> bool {

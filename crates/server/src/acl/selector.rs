@@ -79,18 +79,30 @@ pub(super) fn has_spaces(text: &[u8]) -> bool {
 impl Selector {
     /// Whether the selector allows all commands, keys, channels and namespaces.
     pub(super) fn is_all(&self) -> bool {
-        let all = self.all_keys && self.all_channels && self.databases.is_none();
-        all && self.commands.is_all() && !self.is_unknown
+        let covers_all_data = self.all_keys && self.all_channels && self.databases.is_none();
+        covers_all_data && self.commands.is_all() && !self.is_unknown
     }
 
     /// Applies one ACL rule, such as `allkeys` or `+get`, to this selector.
     pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), BadRule> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
         match rule {
-            _ if is("allkeys") || is("~*") => (self.all_keys, self.keys) = (true, Vec::new()),
-            _ if is("resetkeys") => (self.all_keys, self.keys) = (false, Vec::new()),
-            _ if is("allchannels") || is("&*") => (self.all_channels, self.channels) = (true, Vec::new()),
-            _ if is("resetchannels") => (self.all_channels, self.channels) = (false, Vec::new()),
+            _ if is("allkeys") || is("~*") => {
+                self.all_keys = true;
+                self.keys = Vec::new();
+            }
+            _ if is("resetkeys") => {
+                self.all_keys = false;
+                self.keys = Vec::new();
+            }
+            _ if is("allchannels") || is("&*") => {
+                self.all_channels = true;
+                self.channels = Vec::new();
+            }
+            _ if is("resetchannels") => {
+                self.all_channels = false;
+                self.channels = Vec::new();
+            }
             _ if is("allcommands") || is("+@all") => self.commands.set_all(true),
             _ if is("nocommands") || is("-@all") => self.commands.set_all(false),
             _ if is("alldbs") => self.databases = None,
@@ -136,6 +148,7 @@ impl Selector {
         if has_spaces(pattern) {
             return Err(BadRule::Syntax);
         }
+
         match self.keys.iter_mut().find(|(_, known)| known == pattern) {
             Some((known, _)) => *known |= access,
             None => self.keys.push((access, Bytes::copy_from_slice(pattern))),
@@ -150,6 +163,7 @@ impl Selector {
         if has_spaces(pattern) {
             return Err(BadRule::Syntax);
         }
+
         if !self.channels.iter().any(|known| known == pattern) {
             self.channels.push(Bytes::copy_from_slice(pattern));
         }
@@ -167,6 +181,7 @@ impl Selector {
                 all.push(Bytes::copy_from_slice(name));
             }
         }
+
         self.databases = Some(all);
         Ok(())
     }
@@ -176,6 +191,7 @@ impl Selector {
         if self.all_keys {
             return b"~*".to_vec();
         }
+
         let pattern = |(access, pattern): &(u8, Bytes)| {
             let sign: &[u8] = match *access {
                 READ => b"%R~",
@@ -215,11 +231,13 @@ impl Selector {
         parts.extend(self.databases_text());
         parts.extend(self.unknown.iter().map(|rule| rule.to_vec()));
         parts.push(self.commands.to_string().into_bytes());
+
         parts.retain(|part| !part.is_empty());
         parts.join(&b' ')
     }
 }
 
+/// Parses the letters of a rule such as `%RW~pattern` into an access mask.
 fn access(letters: &[u8]) -> Result<u8, BadRule> {
     let mut access = 0;
     for letter in letters {
@@ -233,5 +251,6 @@ fn access(letters: &[u8]) -> Result<u8, BadRule> {
         }
         access |= bit;
     }
+
     if access == 0 { Err(BadRule::Syntax) } else { Ok(access) }
 }

@@ -72,10 +72,9 @@ impl UserTable {
 
     /// Returns the form in which the next version of the users stores these rules of a user.
     pub(crate) fn stored_rules(&self, name: &[u8], rules: &[u8]) -> Vec<u8> {
-        stored_rules(
-            &super::limits::stored_form(rules),
-            self.rights(name).map_or(self.version + 1, |rights| rights.identity().created),
-        )
+        let stored_form = super::limits::stored_form(rules);
+        let created = self.rights(name).map_or(self.version + 1, |rights| rights.identity().created);
+        stored_rules(&stored_form, created)
     }
 
     /// The rights of new connections.
@@ -98,7 +97,9 @@ impl UserTable {
 
     /// Returns a text that changes with a user's passwords and identity, or `None` if the user cannot log in.
     pub(crate) fn passwords(&self, settings: &ServerSettings, name: &[u8]) -> Option<String> {
-        Some(format!("{} {}", self.rights(name)?.identity().created, self.user(settings, name)?.passwords()?))
+        let created = self.rights(name)?.identity().created;
+        let passwords = self.user(settings, name)?.passwords()?;
+        Some(format!("{created} {passwords}"))
     }
 
     /// The names of all users.
@@ -132,14 +133,15 @@ impl UserTable {
         name: &[u8],
         password: &[u8],
     ) -> Option<Arc<Rights>> {
-        let fits = match self.users.get(name) {
+        let is_accepted = match self.users.get(name) {
             Some(known) => known.user.accepts(password),
             None => {
-                let fits = |secret: &str| constant_time_eq(secret.as_bytes(), password);
-                name == DEFAULT && settings.requirepass.as_deref().is_none_or(fits)
+                let matches = |secret: &str| constant_time_eq(secret.as_bytes(), password);
+                name == DEFAULT && settings.requirepass.as_deref().is_none_or(matches)
             }
         };
-        self.rights(name).filter(|_| fits)
+
+        if is_accepted { self.rights(name) } else { None }
     }
 }
 

@@ -76,9 +76,11 @@ impl Tokens {
             // Writing to a `String` cannot fail.
             let _ = write!(token, "{byte:02x}");
         }
+
         let ends = now.0 + TOKEN_LIFETIME;
         let ends_ms = u64::try_from((now.1 + TOKEN_LIFETIME).as_millis()).unwrap_or(u64::MAX);
         let login = Login { user, reads_only, ends_ms };
+
         let mut all = self.0.lock();
         all.retain(|_, known| known.ends > now.0);
         if all.len() >= TOKENS_MAX
@@ -104,6 +106,7 @@ impl Tokens {
         if known.ends > now && passwords(&known.login.user).as_ref() == Some(&known.passwords) {
             return Some(known.login.clone());
         }
+
         all.remove(&hash);
         None
     }

@@ -54,7 +54,10 @@ impl User {
     /// the settings.
     pub(crate) fn with_all_rights(password: Option<&str>) -> User {
         let mut user = User { on: true, nopass: password.is_none(), ..User::default() };
-        user.passwords.extend(password.map(|password| hash(password.as_bytes())));
+        if let Some(password) = password {
+            user.passwords.push(hash(password.as_bytes()));
+        }
+
         for rule in [&b"allkeys"[..], b"allchannels", b"allcommands"] {
             // Applying these constant rules cannot fail.
             let _ = user.root.apply(rule);
@@ -71,20 +74,29 @@ impl User {
             _ if is("off") => self.on = false,
             // These Redis rules are accepted and ignored, because payloads of `RESTORE` are always checked.
             _ if is("sanitize-payload") || is("skip-sanitize-payload") => {}
-            _ if is("nopass") => (self.nopass, self.passwords) = (true, Vec::new()),
-            _ if is("resetpass") => (self.nopass, self.passwords) = (false, Vec::new()),
+            _ if is("nopass") => {
+                self.nopass = true;
+                self.passwords = Vec::new();
+            }
+            _ if is("resetpass") => {
+                self.nopass = false;
+                self.passwords = Vec::new();
+            }
             _ if is("clearselectors") => self.others.clear(),
             _ if is("reset") => *self = User::default(),
             [b'>', password @ ..] => self.add_password(hash(password)),
-            [b'#', hash @ ..] => self.add_password(checked(hash)?),
+            [b'#', hash @ ..] => self.add_password(parse_hash(hash)?),
             [b'<', password @ ..] => self.remove_password(&hash(password))?,
-            [b'!', hash @ ..] => self.remove_password(&checked(hash)?)?,
+            [b'!', hash @ ..] => self.remove_password(&parse_hash(hash)?)?,
             [b'(', rules @ .., b')'] => {
                 if words(rules).any(ends_selector) {
                     return Err(BadRule::Syntax);
                 }
+
                 let mut selector = Selector::default();
-                words(rules).try_for_each(|rule| selector.apply(rule))?;
+                for rule in words(rules) {
+                    selector.apply(rule)?;
+                }
                 self.others.push(selector);
             }
             _ => match self.limits.with(rule) {
@@ -127,8 +139,8 @@ impl User {
     }
 
     pub(super) fn remove_password(&mut self, hash: &str) -> Result<(), BadRule> {
-        let at = self.passwords.iter().position(|known| known == hash).ok_or(BadRule::NoSuchPassword)?;
-        self.passwords.remove(at);
+        let index = self.passwords.iter().position(|known| known == hash).ok_or(BadRule::NoSuchPassword)?;
+        self.passwords.remove(index);
         Ok(())
     }
 
@@ -151,10 +163,12 @@ impl User {
         if !self.on || self.nopass {
             return self.on;
         }
+
+        // `|` does not short-circuit, so the duration does not reveal which password matched.
         let given = hash(password);
         self.passwords
             .iter()
-            .fold(false, |fits, known| fits | constant_time_eq(known.as_bytes(), given.as_bytes()))
+            .fold(false, |matched, known| matched | constant_time_eq(known.as_bytes(), given.as_bytes()))
     }
 
     /// Rebuilds a user from its stored ACL rules. Rules that only a later Kvorum release understands grant
@@ -166,7 +180,9 @@ impl User {
                 let mut selector = Selector::default();
                 // Leave a malformed ACL selector empty, so that it grants nothing.
                 if !words(inner).any(ends_selector) {
-                    words(inner).for_each(|rule| selector.apply_stored(rule));
+                    for rule in words(inner) {
+                        selector.apply_stored(rule);
+                    }
                 }
                 user.others.push(selector);
             } else if let Some(limits) = rule.strip_prefix(b"!").and_then(|rule| user.limits.with(rule)) {
@@ -185,7 +201,9 @@ impl User {
     /// Nodes record a hash of this text, so another spelling would make all lines of a users file count as changed.
     pub(crate) fn text(&self) -> Vec<u8> {
         let mut parts = vec![if self.on { b"on".to_vec() } else { b"off".to_vec() }];
-        parts.extend(self.nopass.then(|| b"nopass".to_vec()));
+        if self.nopass {
+            parts.push(b"nopass".to_vec());
+        }
         parts.extend(self.passwords.iter().map(|hash| format!("#{hash}").into_bytes()));
         parts.extend(self.limits.named().map(|(name, limit)| format!("{name}={limit}").into_bytes()));
         parts.push(self.rules_text());
@@ -206,8 +224,10 @@ impl User {
             (Reply::text("flags"), Reply::Set(flags.collect())),
             (Reply::text("passwords"), Reply::Array(self.passwords.iter().map(Reply::bulk).collect())),
         ];
-        fields.extend(described(&self.root));
-        let others = self.others.iter().map(|selector| Reply::Map(described(selector)));
+
+        fields.extend(selector_fields(&self.root));
+
+        let others = self.others.iter().map(|selector| Reply::Map(selector_fields(selector)));
         fields.push((Reply::text("selectors"), Reply::Array(others.collect())));
         fields.extend(
             self.limits.named().map(|(name, limit)| (Reply::text(name), Reply::Integer(limit.get().into()))),
@@ -216,20 +236,26 @@ impl User {
     }
 }
 
-fn described(selector: &Selector) -> Vec<(Reply, Reply)> {
+/// Returns the fields of a selector in the reply to `ACL GETUSER`.
+fn selector_fields(selector: &Selector) -> Vec<(Reply, Reply)> {
     let mut fields = vec![
         (Reply::text("commands"), Reply::bulk(selector.commands.to_string())),
         (Reply::text("keys"), Reply::bulk(selector.keys_text())),
         (Reply::text("channels"), Reply::bulk(selector.channels_text())),
     ];
-    fields.extend(selector.databases_text().map(|text| (Reply::text("databases"), Reply::bulk(text))));
+    if let Some(text) = selector.databases_text() {
+        fields.push((Reply::text("databases"), Reply::bulk(text)));
+    }
     fields
 }
 
-fn checked(hash: &[u8]) -> Result<String, BadRule> {
+/// Checks that a password hash consists of 64 lower-case hexadecimal digits.
+fn parse_hash(hash: &[u8]) -> Result<String, BadRule> {
     let is_hex = |byte: &u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(byte);
-    let text = std::str::from_utf8(hash).ok().filter(|_| hash.len() == 64 && hash.iter().all(is_hex));
-    text.map(str::to_owned).ok_or(BadRule::BadHash)
+    if hash.len() != 64 || !hash.iter().all(is_hex) {
+        return Err(BadRule::BadHash);
+    }
+    std::str::from_utf8(hash).map(str::to_owned).map_err(|_| BadRule::BadHash)
 }
 
 /// Formats a rule for an error message. Passwords are redacted, because errors end up in client logs.
@@ -266,6 +292,7 @@ pub(crate) fn merge_selectors<'w>(words: impl Iterator<Item = &'w [u8]>) -> Resu
     let mut all = Vec::new();
     // The word that opened a selector, and the selector so far.
     let mut open: Option<(&[u8], Vec<u8>)> = None;
+
     for word in words {
         match &mut open {
             Some((_, selector)) => {
@@ -279,6 +306,7 @@ pub(crate) fn merge_selectors<'w>(words: impl Iterator<Item = &'w [u8]>) -> Resu
             None => all.push(word.to_vec()),
         }
     }
+
     match open {
         Some((word, _)) => Err(word),
         None => Ok(all),

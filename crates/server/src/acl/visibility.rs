@@ -23,7 +23,8 @@ impl PatternStarts {
     /// Returns the prefix that all of the patterns share. The user cannot extend it to test for a hidden key.
     pub(crate) fn common(&self) -> Bytes {
         let shorten = |common: Bytes, start: Bytes| {
-            common.slice(..common.iter().zip(&start).take_while(|(one, other)| one == other).count())
+            let length = common.iter().zip(&start).take_while(|(left, right)| left == right).count();
+            common.slice(..length)
         };
         self.0.iter().cloned().reduce(shorten).unwrap_or_default()
     }
@@ -34,6 +35,7 @@ impl PatternStarts {
             if start.len() < prefix.len() { Bytes::copy_from_slice(prefix) } else { start.clone() }
         };
         let mut ranges: Vec<Bytes> = self.0.iter().map(longer).collect();
+
         ranges.sort_unstable();
         ranges.dedup_by(|later, earlier| later.starts_with(earlier));
         ranges
@@ -53,9 +55,13 @@ impl Rights {
         spec: &'static CommandSpec,
         namespace: Option<Namespace<'r>>,
     ) -> impl Iterator<Item = &'r CompiledSelector> {
-        self.selectors.iter().filter(move |one| {
-            one.commands.has(spec, Args::new(&[]))
-                && one.databases.as_ref().zip(namespace.as_ref()).is_none_or(|(all, one)| all.has(one))
+        self.selectors.iter().filter(move |selector| {
+            selector.commands.has(spec, Args::new(&[]))
+                && selector
+                    .databases
+                    .as_ref()
+                    .zip(namespace.as_ref())
+                    .is_none_or(|(databases, namespace)| databases.has(namespace))
         })
     }
 
@@ -66,7 +72,7 @@ impl Rights {
         namespace: Option<Namespace<'_>>,
         key: &[u8],
     ) -> bool {
-        self.is_all() || self.selectors_for(spec, namespace).any(|one| one.may_access_key(key, 0))
+        self.is_all() || self.selectors_for(spec, namespace).any(|selector| selector.may_access_key(key, 0))
     }
 
     /// Returns which of the keys that start with `prefix` the user may see in the reply to this command. A listing of
@@ -77,9 +83,11 @@ impl Rights {
         namespace: Namespace<'_>,
         prefix: &[u8],
     ) -> KeyVisibility {
-        let (access, mut starts) = (if matches!(spec.run, Run::Keyspace(_)) { 0 } else { READ }, Vec::new());
-        for one in self.selectors_for(spec, Some(namespace)) {
-            let Some(keys) = &one.keys else { return KeyVisibility::All };
+        let access = if matches!(spec.run, Run::Keyspace(_)) { 0 } else { READ };
+
+        let mut starts = Vec::new();
+        for selector in self.selectors_for(spec, Some(namespace)) {
+            let Some(keys) = &selector.keys else { return KeyVisibility::All };
             for (_, pattern) in keys.iter().filter(|(allowed, _)| allowed & access == access) {
                 let start = pattern.start();
                 match pattern {
@@ -92,6 +100,7 @@ impl Rights {
                 }
             }
         }
+
         KeyVisibility::Some(PatternStarts(starts))
     }
 
@@ -118,6 +127,7 @@ impl Rights {
         if self.is_all() {
             return;
         }
+
         let keys = match (kind, items.as_mut_slice()) {
             (Keyspace::Scan, [_, Reply::Array(keys)]) => keys,
             (Keyspace::Scan, _) => return,
