@@ -36,7 +36,8 @@ impl Directory {
         let subcommand = args.get(1).ok_or_else(|| ErrorReply::wrong_arity("sentinel"))?;
         let subcommand =
             String::from_utf8_lossy(subcommand.get(..64).unwrap_or(subcommand)).to_ascii_lowercase();
-        let words = match subcommand.as_str() {
+
+        let arity = match subcommand.as_str() {
             "help" | "myid" | "masters" => 2,
             "master" | "get-master-addr-by-name" | "sentinels" | "replicas" | "slaves" | "ckquorum" => 3,
             "failover" | "monitor" | "remove" | "reset" | "set" | "config" => {
@@ -48,9 +49,10 @@ impl Directory {
                 return Err(ErrorReply::new(format!("ERR unknown subcommand '{name}'. Try SENTINEL HELP.")));
             }
         };
-        if args.len() != words {
+        if args.len() != arity {
             return Err(ErrorReply::wrong_arity(&format!("sentinel|{subcommand}")));
         }
+
         match subcommand.as_str() {
             "help" => Ok(Reply::Array(HELP.map(|line| Reply::Simple(line.into())).into())),
             "myid" => Ok(Reply::bulk(self.own_id())),
@@ -62,6 +64,7 @@ impl Directory {
         }
     }
 
+    /// Executes a subcommand whose argument is the name of a service.
     fn about_service(&self, subcommand: &str, name: &[u8]) -> Result<Reply, ErrorReply> {
         let service = self.services.iter().find(|service| service.name.as_bytes() == name);
         Ok(match (subcommand, service) {
@@ -100,8 +103,9 @@ impl Directory {
             "# Server\r\nredis_version:{REDIS_VERSION}\r\nkvorum_version:{version}\r\nredis_mode:sentinel\r\nrun_id:{id}\r\n\
              tcp_port:{port}\r\n\r\n# Sentinel\r\nsentinel_masters:{count}\r\nsentinel_tilt:0\r\n"
         );
-        let (status, sentinels) =
-            (if self.state.is_current { "ok" } else { "odown" }, self.other_sentinels().count() + 1);
+
+        let status = if self.state.is_current { "ok" } else { "odown" };
+        let sentinels = self.other_sentinels().count() + 1;
         for (number, service) in self.listed().enumerate() {
             let Service { name, address: Address { host, port }, .. } = service;
             let replicas = service.replicas(&self.state).count();
@@ -129,9 +133,11 @@ impl Directory {
     }
 
     fn master(&self, service: &Service) -> Reply {
-        let (epoch, others) = (service.epoch.to_string(), self.other_sentinels().count().to_string());
+        let epoch = service.epoch.to_string();
+        let others = self.other_sentinels().count().to_string();
         let replicas = service.replicas(&self.state).count().to_string();
         let quorum = (self.state.nodes.len() / 2 + 1).to_string();
+
         let details = [
             ("info-refresh", "0"),
             ("role-reported", "master"),
@@ -148,7 +154,9 @@ impl Directory {
 }
 
 fn replica(service: &Service, node: &SentinelNode, address: &Address) -> Reply {
-    let (flags, link) = if is_usable(node) { ("slave", "ok") } else { ("s_down,slave,disconnected", "err") };
+    let flags = if is_usable(node) { "slave" } else { "s_down,slave,disconnected" };
+    let link = if is_usable(node) { "ok" } else { "err" };
+
     let details = [
         ("info-refresh", "0"),
         ("role-reported", "slave"),
@@ -186,6 +194,7 @@ fn instance(name: &str, address: &Address, id: &str, flags: &str, details: &[(&'
         ("last-ping-reply", "0"),
         ("down-after-milliseconds", DOWN_AFTER_MS),
     ];
+
     let field = |(name, value): &(&'static str, &str)| (Reply::text(name), Reply::bulk(value));
     Reply::Map(common.iter().chain(details).map(field).collect())
 }

@@ -57,10 +57,13 @@ pub(crate) async fn serve(
         subscriptions: Subscriptions::default(),
         output: Vec::new(),
     };
-    let (mut input, mut parser) = (Vec::new(), Parser::default());
+
+    let mut input = Vec::new();
+    let mut parser = Parser::default();
     while !connection.session.closing {
         input.reserve(READ_BYTES);
         reservation.set(input.capacity());
+
         let handled = tokio::select! {
             read = connection.stream.read_buf(&mut input) => match read {
                 Ok(1..) => connection.execute_input(&mut input, &mut parser).await,
@@ -84,6 +87,7 @@ impl Connection {
     async fn execute_input(&mut self, input: &mut Vec<u8>, parser: &mut Parser) -> io::Result<()> {
         self.session.client.begin(time::now());
         let limits = Limits { bulk_bytes_max: COMMAND_BYTES_MAX as u64, authenticated: true };
+
         loop {
             let mut batch = Batch::default();
             let parsed = parser.parse(input, limits, &mut batch);
@@ -92,6 +96,7 @@ impl Connection {
                 .iter()
                 .map(|span| input.get(span.start..span.end).expect_or_default())
                 .collect();
+
             for args in batch.commands(&words) {
                 self.execute(args).await?;
                 if self.session.closing {
@@ -99,14 +104,19 @@ impl Connection {
                 }
             }
             input.drain(..parsed.consumed);
-            let too_long = "ERR Protocol error: the command is too long for the Sentinel listener";
-            let error = parsed.error.map(|error| error.to_string());
-            if let Some(error) = error
-                .or_else(|| (!parsed.more && input.len() > COMMAND_BYTES_MAX).then(|| too_long.to_owned()))
-            {
+
+            let error = match parsed.error {
+                Some(error) => Some(error.to_string()),
+                None if !parsed.more && input.len() > COMMAND_BYTES_MAX => {
+                    Some("ERR Protocol error: the command is too long for the Sentinel listener".to_owned())
+                }
+                None => None,
+            };
+            if let Some(error) = error {
                 self.reply(&Reply::Error(ErrorReply::new(error)));
                 self.session.closing = true;
             }
+
             if !parsed.more {
                 self.session.client.end();
                 return Ok(());
@@ -119,14 +129,17 @@ impl Connection {
             self.session.closing = true;
             return Ok(());
         }
+
         if self.session.needs_users() {
             self.session.wait_for_users(&[args]).await;
         }
         self.session.settings();
+
         if let Err(error) = self.dispatch(args).await {
             if error.code() == Code::WrongPass {
                 tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
             }
+
             // Many clients fail at an error reply, but all ask the next sentinel if the connection breaks.
             let asks_for_quorum = args.get(1).is_some_and(|word| word.eq_ignore_ascii_case(b"ckquorum"));
             if matches!(error.code(), Code::NoQuorum | Code::Loading) && !asks_for_quorum {
@@ -135,32 +148,43 @@ impl Connection {
             }
             self.reply(&Reply::Error(error));
         }
+
         self.send_if_long().await
     }
 
+    /// Executes a command and queues its reply. The caller queues the reply for an error.
     async fn dispatch(&mut self, args: Args<'_>) -> Result<(), ErrorReply> {
         use SessionCommand as C;
         let is = |name: &str| args.name().eq_ignore_ascii_case(name.as_bytes());
+
         if is("sentinel") || is("role") || is("info") {
             self.session.permit_sentinel()?;
             let shared = &self.session.shared;
             let state = shared.sentinel_failover.reachable_primaries(&shared.node).await;
             let directory = self.directory(state);
-            let reply = match (is("role"), is("info")) {
-                (true, _) => directory.role(),
-                (_, true) => directory.info(self.local_address.port()),
-                _ => directory.sentinel(args)?,
+
+            let reply = if is("role") {
+                directory.role()
+            } else if is("info") {
+                directory.info(self.local_address.port())
+            } else {
+                directory.sentinel(args)?
             };
             self.reply(&reply);
             return Ok(());
         }
+
         let spec = resolve(args)?;
         if !matches!(spec.run, Run::Session(C::Auth | C::Hello | C::Quit)) {
             self.session.permit_sentinel()?;
         }
+
         match spec.run {
             Run::Session(command @ (C::Subscribe | C::PSubscribe | C::Unsubscribe | C::PUnsubscribe)) => {
-                self.subscriptions.change(command, args.from(1))?.iter().for_each(|push| self.push(push));
+                let confirmations = self.subscriptions.change(command, args.from(1))?;
+                for push in &confirmations {
+                    self.push(push);
+                }
             }
             Run::Answer(_)
                 if is("ping") && self.subscriptions.len() > 0 && self.session.protocol == Protocol::Two =>
@@ -200,11 +224,14 @@ impl Connection {
         Directory { state, services, only_listed }
     }
 
+    /// Sends the client the events that it has subscribed to and may see.
     async fn deliver(&mut self, events: &[Event]) -> io::Result<()> {
         self.session.settings();
         for event in events {
             if self.session.may_discover(&event.namespace) {
-                self.subscriptions.messages(event).iter().for_each(|push| self.push(push));
+                for push in self.subscriptions.messages(event) {
+                    self.push(&push);
+                }
                 self.send_if_long().await?;
             }
         }
@@ -217,7 +244,9 @@ impl Connection {
 
     fn push(&mut self, push: &Push) {
         writer::push_length(&mut self.output, push.len(), self.session.protocol);
-        push.iter().for_each(|part| self.reply(part));
+        for part in push {
+            self.reply(part);
+        }
     }
 
     async fn send_if_long(&mut self) -> io::Result<()> {

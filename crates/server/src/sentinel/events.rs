@@ -64,20 +64,22 @@ impl Announced {
         state: &Primaries,
         stood_in_for: &BTreeSet<String>,
     ) -> Vec<Event> {
-        let (mut events, before) = (Vec::new(), std::mem::take(&mut self.primaries));
+        let mut events = Vec::new();
+        let before = std::mem::take(&mut self.primaries);
         for service in services {
             let announced = before.get(&service.name).cloned();
-            let stand_in = stood_in_for.contains(&service.namespace).then(|| with_own_node(&service, state));
-            for old in
-                announced.into_iter().chain(stand_in.flatten()).filter(|old| old.address != service.address)
-            {
+            let stand_in =
+                if stood_in_for.contains(&service.namespace) { with_own_node(&service, state) } else { None };
+            let old_primaries = announced.into_iter().chain(stand_in);
+            for old in old_primaries.filter(|old| old.address != service.address) {
                 let Address { host, port } = &service.address;
                 let text = format!("{} {} {} {host} {port}", old.name, old.address.host, old.address.port);
                 // Some clients react only to `+sdown`, so it is sent even if the old primary still runs.
-                events.push(about("+sdown", &old));
+                events.push(about_primary("+sdown", &old));
                 events.push(Event { channel: "+switch-master", namespace: old.namespace.clone(), text });
                 self.down.insert((old.name.clone(), old.primary.id.clone()), old);
             }
+
             let has_changed = |node: &SentinelNode| is_usable(node) != self.usable.contains(&node.id);
             let changed = service.replicas(state).filter(|(node, _)| has_changed(node));
             events.extend(changed.map(|(node, address)| about_replica(&service, node, &address)));
@@ -96,7 +98,9 @@ impl Announced {
         self.usable = state.nodes.iter().filter(|node| is_usable(node)).map(|node| node.id.clone()).collect();
         self.down.retain(|(name, id), old| {
             let is_back = self.usable.contains(id);
-            events.extend(is_back.then(|| about("-sdown", old)));
+            if is_back {
+                events.push(about_primary("-sdown", old));
+            }
             !is_back && state.nodes.iter().any(|node| node.id == *id) && self.primaries.contains_key(name)
         });
         events
@@ -105,17 +109,23 @@ impl Announced {
 
 /// Returns `service` with this node as its primary.
 fn with_own_node(service: &Service, state: &Primaries) -> Option<Service> {
-    let own = state.nodes.first()?;
-    Some(Service { primary: own.clone(), address: Address::parse(own.resp.as_ref()?), ..service.clone() })
+    let own_node = state.nodes.first()?;
+    Some(Service {
+        primary: own_node.clone(),
+        address: Address::parse(own_node.resp.as_ref()?),
+        ..service.clone()
+    })
 }
 
-fn about(channel: &'static str, service: &Service) -> Event {
+/// Returns an event about the primary of `service`.
+fn about_primary(channel: &'static str, service: &Service) -> Event {
     let text = format!("master {} {} {}", service.name, service.address.host, service.address.port);
     Event { channel, namespace: service.namespace.clone(), text }
 }
 
 fn about_replica(service: &Service, node: &SentinelNode, Address { host, port }: &Address) -> Event {
-    let (name, primary) = (&service.name, &service.address);
+    let name = &service.name;
+    let primary = &service.address;
     Event {
         channel: if is_usable(node) { "-sdown" } else { "+sdown" },
         namespace: service.namespace.clone(),
@@ -138,11 +148,13 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
         let state = shared.node.primaries();
         let was_lost = shared.sentinel_failover.has_lost_primary();
         shared.sentinel_failover.observe(&state);
+
         if state.is_current {
             current_at = Some(time::now());
             let services = services::list(&site, &state, &shared.settings(), Ipv4Addr::LOCALHOST.into());
             let events =
                 announced.update(services, &state, &shared.sentinel_failover.end_standing_in(&state));
+
             if !events.is_empty() {
                 if was_lost {
                     tokio::time::sleep(AFTER_REPLIES).await;
@@ -153,6 +165,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
         } else if current_at.take_if(|at| at.elapsed() >= ISOLATED_MAX).is_some() {
             disconnect_clients(&shared);
         }
+
         tokio::time::sleep(CHECK_EVERY).await;
     }
 }
@@ -166,7 +179,10 @@ fn disconnect_clients(shared: &Shared) {
         // A subscriber of this sentinel would miss the changes that the other nodes make.
         client.endpoint == Endpoint::Sentinel || client.endpoint.is_plain_resp() && is_strong()
     });
-    clients.iter().for_each(|client| client.kill());
+
+    for client in &clients {
+        client.kill();
+    }
     tracing::warn!(
         event = "client_closed",
         "closed {} connections so that their clients ask a sentinel again: this node cannot reach a majority",

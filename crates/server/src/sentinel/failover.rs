@@ -35,6 +35,7 @@ impl Failover {
         if is_lost {
             *self.last_lost_at.lock() = Some(time::now());
         }
+
         let mut since = self.lost_since.lock();
         *since = (is_lost && state.is_current).then(|| since.unwrap_or_else(time::now));
         since.is_some_and(|since| since.elapsed() < SUCCESSOR_WITHIN)
@@ -42,7 +43,7 @@ impl Failover {
 
     /// Returns whether a primary was disconnected a moment ago, so that clients may be looking for its successor.
     pub(super) fn has_lost_primary(&self) -> bool {
-        self.last_lost_at.lock().is_some_and(|at| at.elapsed() < SUCCESSOR_WITHIN)
+        self.last_lost_at.lock().is_some_and(|lost_at| lost_at.elapsed() < SUCCESSOR_WITHIN)
     }
 
     /// Returns the primaries to report to a client. If one is disconnected and gets no successor in time,
@@ -53,6 +54,7 @@ impl Failover {
             tokio::time::sleep(CHECK_EVERY).await;
             state = node.primaries();
         }
+
         for primary in state.primaries.iter_mut().filter(|primary| !is_connected(&state.nodes, primary.node))
         {
             // The list of nodes begins with this one.

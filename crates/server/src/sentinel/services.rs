@@ -65,7 +65,8 @@ pub(super) fn list(
         let (host, port) = settings.advertised(SocketAddr::new(ip, settings.resp.port()));
         Address::parse(&format!("{host}:{port}"))
     };
-    let all = state.primaries.iter().filter_map(|primary| {
+
+    let by_namespace = state.primaries.iter().filter_map(|primary| {
         let node = state.nodes.get(primary.node)?;
         let mut service = Service {
             name: primary.namespace.clone(),
@@ -88,7 +89,7 @@ pub(super) fn list(
         Some(service)
     });
 
-    let mut services: Vec<Service> = all.collect();
+    let mut services: Vec<Service> = by_namespace.collect();
     // Add the configured Sentinel master name as an alias of the namespace `0`, unless a namespace has that
     // name itself.
     if services.iter().all(|service| service.name != settings.sentinel_name)

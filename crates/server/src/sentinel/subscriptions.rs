@@ -35,23 +35,27 @@ impl Subscriptions {
             SessionCommand::Unsubscribe => ("unsubscribe", false, false),
             _ => ("punsubscribe", true, false),
         };
+
         let is_too_long = names.iter().any(|name| name.len() > NAME_BYTES_MAX);
         if adds && (is_too_long || self.len() + names.len() > SUBSCRIPTIONS_MAX) {
             return Err(ErrorReply::new(format!(
                 "ERR a Sentinel connection can have {SUBSCRIPTIONS_MAX} subscriptions of up to {NAME_BYTES_MAX} bytes"
             )));
         }
+
         let mut count = self.len();
         let set = if is_pattern { &mut self.patterns } else { &mut self.channels };
         let names: Vec<Bytes> = match names {
             [] => set.iter().cloned().collect(),
             names => names.iter().map(|name| Bytes::copy_from_slice(name)).collect(),
         };
+
         let confirm =
             |name, count| vec![Reply::text(kind), name, Reply::Integer(i64::try_from(count).unwrap_or(0))];
         if names.is_empty() {
             return Ok(vec![confirm(Reply::Nil, count)]);
         }
+
         let change = |name: Bytes| {
             if adds {
                 count += usize::from(set.insert(name.clone()));
@@ -67,6 +71,7 @@ impl Subscriptions {
     pub(super) fn messages(&self, event: &Event) -> Vec<Push> {
         let content = || [Reply::text(event.channel), Reply::bulk(&event.text)];
         let channel = event.channel.as_bytes();
+
         let direct = self.channels.contains(channel).then(|| vec![Reply::text("message")]);
         let patterns = self.patterns.iter().filter(|pattern| pattern_matches(pattern, channel));
         let heads = patterns.map(|pattern| vec![Reply::text("pmessage"), Reply::Bulk(pattern.clone())]);
