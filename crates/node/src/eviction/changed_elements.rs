@@ -36,11 +36,15 @@ impl ChangedElements {
             && let Some(markers) = changed(PURGE_KEYS.marker)?
             && let Some(mut keys) = changed(KeyKind::Element as u8)?
         {
-            markers.iter().filter_map(|marker| owner(marker)).for_each(|trimmed| sizes.remove(trimmed));
+            for trimmed in markers.iter().filter_map(|marker| owner(marker)) {
+                sizes.remove(trimmed);
+            }
+
             keys.retain(|key| owner(key).is_some_and(|owner| sizes.get(owner).is_some()));
             keys.reverse();
             return Ok(ChangedElements { keys });
         }
+
         *sizes = ElementSizes::default();
         Ok(ChangedElements { keys: Vec::new() })
     }
@@ -63,12 +67,14 @@ impl ChangedElements {
                         tree.get_with_size(&key, view)?.filter(|(found, _)| !purged.has(&key, found.version));
                     Ok(live.map_or(0, |(_, bytes)| bytes))
                 };
+
                 sizes.replace_element(collection, size_in(former)?, size_in(current)?);
                 if budget.is_used_up() {
                     return Ok(false);
                 }
             }
         }
+
         Ok(true)
     }
 }

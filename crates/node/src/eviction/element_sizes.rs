@@ -27,6 +27,7 @@ impl ElementSizes {
         if bytes >= BYTES_MIN {
             self.0.insert(collection, bytes);
         }
+
         if self.0.len() > COLLECTIONS_MAX
             && let Some((&smallest, _)) = self.0.iter().min_by_key(|(_, bytes)| **bytes)
         {

@@ -76,17 +76,21 @@ impl Evictor {
         let local = &*self.local;
         let Some(namespace) = local.namespaces.get(self.namespace.id()) else { return Ok(EvictionStep::End) };
         let Some(scope) = Scope::of(local, namespace) else { return Ok(EvictionStep::End) };
+
         if self.scope.as_ref() != Some(&scope) {
             let rules = |scope: &Scope| (scope.namespace, scope.policy, scope.bytes_max);
             if self.scope.as_ref().map(rules) != Some(rules(&scope)) {
                 self.counts = Counts::default();
             }
-            (self.scope, self.state) = (Some(scope.clone()), State::default());
+            self.scope = Some(scope.clone());
+            self.state = State::default();
         }
+
         let step = self.state.step(&mut self.counts, local, namespace, &scope).inspect_err(|_| {
             self.counts = Counts::default();
             self.state.forget_plan();
         })?;
+
         // A key that was written after a change of the settings must not be evicted under the old ones.
         let is_current = active_eviction(&namespace.settings()) == Some((scope.policy, scope.bytes_max));
         Ok(if is_current { step } else { EvictionStep::Continue })
@@ -98,10 +102,12 @@ impl Evictor {
             // The keys may or may not have been deleted, so the size is unknown.
             return self.state.forget_plan();
         };
+
         let (keys, bytes) = victims.deleted(reply);
         namespace.eviction.evicted.fetch_add(keys, Relaxed);
         self.local.namespaces.evicted.fetch_add(keys, Relaxed);
         namespace.release_space(bytes);
+
         let state = &mut self.state;
         if victims.is_excess {
             state.plan.excess = state.plan.excess.saturating_sub(bytes);
@@ -121,7 +127,9 @@ impl Evictor {
 
 impl State {
     fn forget_plan(&mut self) {
-        (self.balance_at_start, self.measured_at, self.plan.excess) = (None, None, 0);
+        self.balance_at_start = None;
+        self.measured_at = None;
+        self.plan.excess = 0;
     }
 
     fn step(
@@ -134,6 +142,7 @@ impl State {
         if let Some(victims) = self.oversized.pop() {
             return Ok(EvictionStep::Evict(victims));
         }
+
         if self.plan.excess > 0 {
             if !self.search.is_exhausted() {
                 let victims = self.search.advance(local, namespace, scope, self.plan.excess)?;
@@ -142,15 +151,19 @@ impl State {
             self.forget_plan();
             return Ok(if self.fruitless_rounds > 0 { EvictionStep::Pause } else { EvictionStep::Continue });
         }
+
         if self.balance_at_start.is_none() {
-            let (now, balance) = (local.clock.monotonic(), namespace.balance());
+            let now = local.clock.monotonic();
+            let balance = namespace.balance();
             let is_due = self.measured_at.is_none_or(|last| now >= last + interval(namespace));
             if !is_due && !namespace.eviction.is_needed_at(balance) {
                 return Ok(EvictionStep::Idle);
             }
+
             self.balance_at_start = Some(balance);
             counts.begin_measurement(local, scope);
         }
+
         if !counts.advance(local, scope)? {
             return Ok(EvictionStep::Continue);
         }
@@ -164,17 +177,22 @@ impl State {
         self.measured_at = Some(local.clock.monotonic());
         self.plan = Plan::of(scope, sizes);
         self.oversized = counts.oversized(scope);
+
         if self.plan.excess > 0 {
-            let idle_min =
-                || (counts.idle_ms_of(local, scope, self.plan.candidates_fraction), local.time.now());
-            self.search.renew(scope, (self.fruitless_rounds < FRUITLESS_ROUNDS_MAX).then(idle_min));
+            let uses_idle_times = self.fruitless_rounds < FRUITLESS_ROUNDS_MAX;
+            let idle_min = uses_idle_times
+                .then(|| (counts.idle_ms_of(local, scope, self.plan.candidates_fraction), local.time.now()));
+            self.search.renew(scope, idle_min);
         }
+
         self.fruitless_rounds =
             if self.plan.excess > 0 { self.fruitless_rounds.saturating_add(1) } else { 0 };
+
         // With space to spare, the next measurement can credit the writes that have only replaced other data.
         let has_space = self.plan.total < scope.target_bytes();
         namespace.eviction.note_progress(has_space || sizes.evictable + sizes.led_oversized > 0);
         namespace.eviction.set_wake_below(self.plan.measure_below);
+
         let balance = self.balance_at_start.take().unwrap_or_else(|| namespace.balance());
         namespace.set_measured(self.plan.total, self.plan.balance.saturating_sub(balance));
     }

@@ -39,6 +39,7 @@ impl Counts {
     pub(super) fn begin_measurement(&mut self, local: &LocalStore, scope: &Scope) {
         self.outdated = scope.shards.iter().map(|shard| shard.id).collect();
         self.of_shards.retain(|id, count| self.outdated.contains(id) && !count.has_work());
+
         let now = local.clock.monotonic();
         if let Some((&id, _)) = self.of_shards.iter().find(|(_, count)| count.wants_recount(now)) {
             self.of_shards.remove(&id);
@@ -51,23 +52,27 @@ impl Counts {
     /// Fails if the store cannot be read. The counts are invalid then.
     pub(super) fn advance(&mut self, local: &LocalStore, scope: &Scope) -> Result<bool> {
         let is_counted = self.count_new_shards(local, scope)?;
-        let (mut budget, now) = (Budget::of_step(), local.clock.monotonic());
+
+        let mut budget = Budget::of_step();
+        let now = local.clock.monotonic();
         let mut counted: Vec<_> =
             self.of_shards.iter().filter(|(_, count)| !count.is_reading_all()).collect();
         counted.sort_by_key(|(_, count)| (!count.has_work(), count.taken_at));
+
         let is_due = |(id, count): &(&ShardId, &ShardCount)| {
-            count.has_work()
-                || if is_counted {
-                    self.outdated.contains(id)
-                } else {
-                    count.taken_at + UPDATE_INTERVAL <= now
-                }
+            if count.has_work() {
+                return true;
+            }
+            if is_counted { self.outdated.contains(id) } else { count.taken_at + UPDATE_INTERVAL <= now }
         };
-        for id in counted.into_iter().filter(is_due).map(|(id, _)| *id).collect::<Vec<_>>() {
+        let due: Vec<_> = counted.into_iter().filter(is_due).map(|(id, _)| *id).collect();
+
+        for id in due {
             if !budget.is_used_up() {
                 self.update(local, scope, id, is_counted, &mut budget)?;
             }
         }
+
         Ok(self.outdated.is_empty() && self.of_shards.values().all(|count| !count.has_work()))
     }
 
@@ -80,6 +85,7 @@ impl Counts {
                 self.outdated.remove(&shard.id);
                 continue;
             };
+
             let count = self.of_shards.entry(shard.id).or_insert_with(|| ShardCount::new(local, scope, tree));
             if count.is_reading_all() {
                 count.advance(local, scope, tree, &mut budget)?;
@@ -88,6 +94,7 @@ impl Counts {
                 }
             }
         }
+
         Ok(true)
     }
 
@@ -101,6 +108,7 @@ impl Counts {
         budget: &mut Budget,
     ) -> Result<()> {
         let (Some(count), Some(tree)) = (self.of_shards.get_mut(&id), local.tree(id)) else { return Ok(()) };
+
         if !count.has_work() {
             // A shard that changes faster than it can be updated is read only once more for this measurement.
             if !count.begin_update(local, tree)? {
@@ -110,6 +118,7 @@ impl Counts {
                 self.outdated.remove(&id);
             }
         }
+
         count.advance(local, scope, tree, budget)
     }
 
@@ -132,6 +141,7 @@ impl Counts {
                 sizes.led_oversized += count.tally.oversized().map(|(_, info)| info.bytes).sum::<u64>();
             }
         }
+
         sizes
     }
 
@@ -144,15 +154,17 @@ impl Counts {
 
     /// Returns the idle time in milliseconds that the given fraction of the evictable keys of led shards has reached.
     pub(super) fn idle_ms_of(&self, local: &LocalStore, scope: &Scope, fraction: f64) -> u32 {
-        let (last_uses, now_ms) = (&local.namespaces.last_uses, local.time.now());
+        let last_uses = &local.namespaces.last_uses;
+        let now_ms = local.time.now();
         let sample =
             self.of_scope(scope).filter(|(_, is_led)| *is_led).flat_map(|(count, _)| count.tally.sample());
         let mut sample: Vec<_> = sample.map(|(hash, keys)| (last_uses.idle_ms(hash, now_ms), keys)).collect();
         sample.sort_unstable_by(|one, other| other.cmp(one));
-        let mut left = sample.iter().map(|(_, keys)| *keys as f64).sum::<f64>() * fraction;
+
+        let mut keys_left = sample.iter().map(|(_, keys)| *keys as f64).sum::<f64>() * fraction;
         let reached = sample.iter().find(|(_, keys)| {
-            left -= *keys as f64;
-            left < 0.0
+            keys_left -= *keys as f64;
+            keys_left < 0.0
         });
         reached.or(sample.last()).map_or(0, |(idle_ms, _)| *idle_ms)
     }

@@ -29,18 +29,23 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) fn of(scope: &Scope, sizes: Sizes) -> Plan {
         let ratio = |part: f64, whole: f64| if whole > 0.0 { part / whole } else { 0.0 };
+
         // The shards that this node does not store are assumed to be like those that it does.
         let stored_part = ratio(scope.shards.len() as f64, f64::from(scope.all_shards));
-        let (total, limit) = (ratio(sizes.all as f64, stored_part), scope.bytes_max as f64);
+        let total = ratio(sizes.all as f64, stored_part);
+        let limit = scope.bytes_max as f64;
+
         let evicted_part = ratio(sizes.led_evictable as f64, sizes.evictable as f64) * stored_part;
         let written_part = match scope.led_shards() {
             // This node only coordinates transactions across groups, whose leaders charge them again.
             0 => 1.0,
             led => ratio(led as f64, f64::from(scope.all_shards)).max(evicted_part),
         };
+
         let is_own_debt = total > limit && sizes.evictable > 0;
         let balance = (limit - total) * if is_own_debt { evicted_part } else { written_part };
         let excess = (total - scope.target_bytes() as f64).max(0.0) * evicted_part;
+
         Plan {
             total: total as u64 + sizes.led_oversized,
             balance: (balance - sizes.led_oversized as f64) as i64,

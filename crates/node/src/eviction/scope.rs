@@ -30,8 +30,11 @@ pub(super) struct LocalShard {
 impl Scope {
     /// Returns the current scope, or `None` if the namespace does not evict. Takes latches.
     pub(super) fn of(local: &LocalStore, namespace: &Namespace) -> Option<Scope> {
-        let (policy, bytes_max) =
-            active_eviction(&namespace.settings()).filter(|_| !namespace.is_dropped())?;
+        let (policy, bytes_max) = active_eviction(&namespace.settings())?;
+        if namespace.is_dropped() {
+            return None;
+        }
+
         let is_standalone = local.standalone().is_some();
         let shards = namespace.shards().filter_map(|(id, _)| {
             if is_standalone {
@@ -42,6 +45,7 @@ impl Scope {
                 led_group: replica.leads().then(|| replica.group().shards.first.index),
             })
         });
+
         Some(Scope {
             namespace: namespace.id(),
             policy,

@@ -99,8 +99,9 @@ impl ShardCount {
     /// Returns whether it is time to read all keys again.
     pub(super) fn wants_recount(&self, now: Duration) -> bool {
         let age = now.saturating_sub(self.counted_at);
-        age >= self.count_took * RECOUNT_INTERVAL_FACTOR
-            && (self.tally.is_outdated() || self.has_changed && age >= RECOUNT_INTERVAL_MIN)
+        let is_allowed = age >= self.count_took * RECOUNT_INTERVAL_FACTOR;
+        let may_have_drifted = self.has_changed && age >= RECOUNT_INTERVAL_MIN;
+        is_allowed && (self.tally.is_outdated() || may_have_drifted)
     }
 
     /// Begins to catch up with the current state. Returns `false` if all keys must be read instead. Blocks.
@@ -112,9 +113,11 @@ impl ShardCount {
         let Some(mut keys) = tree.changed_keys(&user_key(b""), &former, &snapshot, CHANGED_KEYS_MAX)? else {
             return Ok(false);
         };
+
         keys.reverse();
         self.has_changed |= !keys.is_empty();
         self.tally.pass_time(local.time.now());
+
         let former_sizes = self.sizes.clone();
         let elements = ChangedElements::between(tree, &former, &snapshot, &mut self.sizes)?;
         let changes =
@@ -131,7 +134,8 @@ impl ShardCount {
         tree: &Tree,
         budget: &mut Budget,
     ) -> Result<()> {
-        let (view, tally) = (View::newest().of(self.baseline.snapshot()), &mut self.tally);
+        let view = View::newest().of(self.baseline.snapshot());
+        let tally = &mut self.tally;
         let is_done = match &mut self.work {
             None => true,
             Some(Work::Changes(changes)) => {
@@ -145,7 +149,10 @@ impl ShardCount {
                 is_done
             }
         };
-        self.work.take_if(|_| is_done);
+
+        if is_done {
+            self.work = None;
+        }
         Ok(())
     }
 }
@@ -165,13 +172,21 @@ impl Changes {
         if !self.elements.advance(tree, &former, current, sizes, budget)? {
             return Ok(false);
         }
+
         while let Some(tree_key) = self.keys.last() {
             let (view, sizes) =
                 if self.is_removed { (current, &mut *sizes) } else { (&former, &mut self.former_sizes) };
             let found = self.lookup.advance(tree, view, sizes, tree_key, tally.counted_from_ms(), budget)?;
             let ControlFlow::Break(info) = found else { return Ok(false) };
-            let change = if self.is_removed { Tally::add } else { Tally::remove };
-            info.into_iter().for_each(|info| change(tally, scope, &tree_key[1..], info));
+
+            if let Some(info) = info {
+                if self.is_removed {
+                    tally.add(scope, &tree_key[1..], info);
+                } else {
+                    tally.remove(scope, &tree_key[1..], info);
+                }
+            }
+
             if self.is_removed {
                 self.keys.pop();
             }

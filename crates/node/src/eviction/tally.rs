@@ -106,10 +106,12 @@ impl Tally {
         if from_ms <= self.counted_from_ms {
             return;
         }
+
         self.counted_from_ms = from_ms;
         while let Some(period) = self.expiring.first_entry().filter(|period| *period.key() < from_ms) {
             self.size -= period.remove();
         }
+
         let counts = |expires_at: Option<u64>| expires_at.is_none_or(|time| time >= from_ms);
         self.oversized.retain(|_, info| counts(info.expires_at));
         self.sample.retain(|_, expires_at| counts(*expires_at));
@@ -121,12 +123,14 @@ impl Tally {
             return;
         };
         self.size += size;
+
         if let Some(time) = info.expires_at.filter(|time| *time < self.known_until_ms) {
             *self.expiring.entry(period_of(time)).or_default() += size;
             if self.expiring.len() > EXPIRY_PERIODS_MAX {
                 self.known_until_ms = self.expiring.pop_last().map_or(u64::MAX, |(period, _)| period);
             }
         }
+
         let hash = KeyHash::of(scope.namespace.id(), key);
         if size.evictable > 0 && hash.leading_zeros() >= self.sample_bits {
             self.sample.insert(hash, info.expires_at);
@@ -144,6 +148,7 @@ impl Tally {
             return;
         };
         self.size -= size;
+
         if let Some(period) = info.expires_at.map(period_of)
             && let Some(of_period) = self.expiring.get_mut(&period)
         {
@@ -152,6 +157,7 @@ impl Tally {
                 self.expiring.remove(&period);
             }
         }
+
         let hash = KeyHash::of(scope.namespace.id(), key);
         if hash.leading_zeros() >= self.sample_bits {
             self.sample.remove(&hash);

@@ -81,7 +81,8 @@ pub(super) struct Search {
 impl Search {
     /// Allows another cycle, which starts at the current position.
     pub(super) fn renew(&mut self, scope: &Scope, idle_min: Option<(u32, u64)>) {
-        (self.shards_left, self.idle_min) = (scope.shards.len() + 1, idle_min);
+        self.shards_left = scope.shards.len() + 1;
+        self.idle_min = idle_min;
     }
 
     /// Returns whether the cycle is complete.
@@ -97,11 +98,14 @@ impl Search {
         scope: &Scope,
         wanted_bytes: u64,
     ) -> Result<Option<Victims>> {
-        let (mut budget, now_ms) = (Budget::of_step(), local.time.now());
+        let mut budget = Budget::of_step();
+        let now_ms = local.time.now();
+
         // The candidates grow older, so a key that was used after the measurement never becomes one.
         let idle_ms_min = self.idle_min.map_or(0, |(idle_ms, at_ms)| {
             idle_ms.saturating_add(u32::try_from(now_ms.saturating_sub(at_ms)).unwrap_or(u32::MAX))
         });
+
         let holds = &local.long_commands.holds;
         let is_victim = |key: &[u8], has_expiry: bool| {
             scope.may_evict(has_expiry)
@@ -110,21 +114,28 @@ impl Search {
                 && !holds.names(namespace.id(), key)
         };
         let mut picker = Picker { is_victim: &is_victim, keys: Vec::new(), key_bytes: 0, wanted_bytes };
+
         while !self.is_exhausted() {
             let shard = scope.shards.get(self.shard);
             let group = shard.and_then(|shard| shard.led_group);
-            if let Some(tree) = shard.filter(|_| group.is_some()).and_then(|shard| local.tree(shard.id))
+            if group.is_some()
+                && let Some(shard) = shard
+                && let Some(tree) = local.tree(shard.id)
                 && !self.walk.advance(tree, &View::newest(), now_ms, &mut budget, &mut picker)?
             {
                 break;
             }
-            (self.shard, self.walk) = ((self.shard + 1) % scope.shards.len().max(1), Walk::default());
+
+            self.shard = (self.shard + 1) % scope.shards.len().max(1);
+            self.walk = Walk::default();
             self.shards_left -= 1;
+
             let next_group = scope.shards.get(self.shard).and_then(|shard| shard.led_group);
             if !picker.keys.is_empty() && next_group != group {
                 break;
             }
         }
+
         Ok((!picker.keys.is_empty()).then(|| Victims::new(scope, picker.keys)))
     }
 }
@@ -146,6 +157,7 @@ impl Visitor for Picker<'_> {
         self.keys.push(Victim::new(key, info));
         self.key_bytes += key.len();
         self.wanted_bytes = self.wanted_bytes.saturating_sub(info.bytes);
+
         if self.wanted_bytes == 0 || self.keys.len() >= KEYS_MAX || self.key_bytes >= KEY_BYTES_MAX {
             return ControlFlow::Break(());
         }

@@ -59,12 +59,8 @@ impl KeyInfo {
     fn of(found: &Found, bytes: u64, now_ms: u64) -> Option<KeyInfo> {
         let Found { version, expires_at, tag, .. } = *found;
         let has_expiry = key_expiry(ValueType::from_tag(tag), &found.value, expires_at).is_some();
-        expired_since(expires_at, now_ms).is_none().then_some(KeyInfo {
-            version,
-            has_expiry,
-            expires_at,
-            bytes,
-        })
+        let is_live = expired_since(expires_at, now_ms).is_none();
+        is_live.then_some(KeyInfo { version, has_expiry, expires_at, bytes })
     }
 }
 
@@ -114,6 +110,7 @@ impl Walk {
                 }
                 continue;
             };
+
             if collection.add_elements(tree, view, budget)? {
                 let info = collection.total();
                 self.collection = None;
@@ -122,6 +119,7 @@ impl Walk {
                 }
             }
         }
+
         Ok(false)
     }
 
@@ -139,12 +137,14 @@ impl Walk {
             if self.last.is_empty() { Bound::Included(&first[..]) } else { Bound::Excluded(&self.last[..]) };
         let keys = (low, Bound::Excluded(USER_KEYS_END));
         let scan = tree.scan(keys, view, Direction::Forward, ScanLimit::NONE)?;
+
         let visited = scan.visit_sizes(&mut |tree_key, found, bytes| {
             self.last.clear();
             self.last.extend_from_slice(tree_key);
+
             let key = tree_key.get(1..).expect_or_default();
-            if let Some(info) =
-                KeyInfo::of(found, bytes, now_ms).filter(|info| visitor.wants(key, info.has_expiry))
+            if let Some(info) = KeyInfo::of(found, bytes, now_ms)
+                && visitor.wants(key, info.has_expiry)
             {
                 self.collection = Collection::of(found, info);
                 if self.collection.is_some() {
@@ -154,6 +154,7 @@ impl Walk {
             }
             budget.spend(found)
         })?;
+
         Ok(visited == Visited::End)
     }
 }
@@ -187,16 +188,19 @@ impl KeyLookup {
                 }
                 return Ok(ControlFlow::Break(self.collection.take().map(|collection| collection.total())));
             }
+
             budget.spend_lookup();
             let Some((found, bytes)) = tree.get_with_size(tree_key, view)? else {
                 return Ok(ControlFlow::Break(None));
             };
+
             let info = KeyInfo::of(&found, bytes, now_ms);
             self.collection = info.and_then(|info| Collection::of(&found, info));
             if self.collection.is_none() {
                 return Ok(ControlFlow::Break(info));
             }
         }
+
         Ok(ControlFlow::Continue(()))
     }
 }
@@ -204,8 +208,11 @@ impl KeyLookup {
 impl Collection {
     /// Returns the collection of a key, if it stores its elements as separate entries.
     fn of(found: &Found, info: KeyInfo) -> Option<Collection> {
-        let incarnation =
-            (ValueType::from_tag(found.tag) != ValueType::String).then(|| incarnation_in(&found.value))??;
+        if ValueType::from_tag(found.tag) == ValueType::String {
+            return None;
+        }
+
+        let incarnation = incarnation_in(&found.value)?;
         Some(Collection { incarnation, info, element_bytes: 0, last: None })
     }
 
@@ -218,10 +225,12 @@ impl Collection {
     fn add_elements(&mut self, tree: &Tree, view: &View<'_>, budget: &mut Budget) -> Result<bool> {
         // Trimmed parts of lists and streams stay readable until they are compacted.
         let mut purged = PurgeFilter::of_collection(tree, view, self.incarnation.as_bytes())?;
+
         let first = [&[KeyKind::Element as u8], self.incarnation.as_bytes()].concat();
         let end = end_of_prefix(&first).unwrap_or_default();
         let low = self.last.as_deref().map_or(Bound::Included(&first[..]), Bound::Excluded);
         let scan = tree.scan((low, Bound::Excluded(&end[..])), view, Direction::Forward, ScanLimit::NONE)?;
+
         let visited = scan.visit_sizes(&mut |key, found, bytes| {
             if !purged.has(key, found.version) {
                 self.element_bytes += bytes;
@@ -232,6 +241,7 @@ impl Collection {
             }
             flow
         })?;
+
         Ok(visited == Visited::End)
     }
 }

@@ -93,6 +93,7 @@ impl OrphanSweep {
         if !local.supports_elements() && collections(local).next().is_some() {
             local.enable_elements()?;
         }
+
         let now = local.clock.monotonic();
         let mut round = self.round.lock();
         if round.next.is_none() {
@@ -103,6 +104,7 @@ impl OrphanSweep {
             }
             round.began = Some(now);
         }
+
         let records: u64 = collections(local).map(|(_, tree)| tree.entries_with(OWNER)).sum();
         self.sweep(&mut round, (records / STEPS).max(STEP_RECORDS_MIN), local, cluster)
     }
@@ -115,27 +117,32 @@ impl OrphanSweep {
         local: &LocalStore,
         cluster: Option<&Arc<Cluster>>,
     ) -> Result<()> {
-        let (from, after) = round.next.take().unzip();
+        let (resume_shard, after) = round.next.take().unzip();
         let mut after = after.flatten();
+
         for (shard, tree) in collections(local) {
-            if from.is_some_and(|from| shard < from) {
+            if resume_shard.is_some_and(|resume_shard| shard < resume_shard) {
                 continue;
             }
-            if from != Some(shard) {
+            if resume_shard != Some(shard) {
                 after = None;
             }
+
             while is_responsible(local, cluster, shard) {
                 if records == 0 {
                     round.next = Some((shard, after));
                     return Ok(());
                 }
+
                 let page = orphan::page(tree, after.as_deref(), PAGE_RECORDS.min(records))?;
                 let Some(last) = page.last() else { break };
                 records -= page.len() as u64;
                 after = Some(last.record.to_vec());
+
                 let expiry = orphan::Expiry::new(local, shard.namespace, local.time.now());
                 let (orphans, with_due_fields) =
                     orphan::find_orphans(tree, &local.store.snapshot(), page, expiry)?;
+
                 if let Some(namespace) = local.namespaces.get(shard.namespace)
                     && !with_due_fields.is_empty()
                 {
@@ -143,12 +150,14 @@ impl OrphanSweep {
                     let room = NOTED_MAX.saturating_sub(noted.len());
                     noted.extend(with_due_fields.into_iter().take(room).map(|key| (namespace.id(), key)));
                 }
+
                 if !orphans.is_empty() {
                     let purged = write::purge(local, cluster, shard, &orphans)?;
                     self.purged.fetch_add(purged, Relaxed);
                 }
             }
         }
+
         Ok(())
     }
 }

@@ -89,13 +89,12 @@ impl OwnerRecord {
 
     /// Determines whether the collection is live or orphaned, from the metadata entry under its user key.
     /// Returns `None` if that is not possible now.
-    fn fate(&self, expiry: Expiry, look: &Lookups<'_>) -> Result<Option<CollectionState>> {
+    fn fate(&self, expiry: Expiry, lookups: &Lookups<'_>) -> Result<Option<CollectionState>> {
         let metadata = user_key(&self.owner);
+
         // Read only the version first, because the value may be a long string.
-        let version = match (look.version)(&metadata)? {
-            None => return Ok(None),
-            Some(version) => version,
-        };
+        let Some(version) = (lookups.version)(&metadata)? else { return Ok(None) };
+
         let is_gone = |found: &FoundVersion| {
             let expired = expired_since(found.expires_at, expiry.keys.unix_ms()).is_some();
             found.kind == FoundKind::Tombstone || expired || !may_be_expanded(found.tag)
@@ -103,12 +102,15 @@ impl OwnerRecord {
         if version.as_ref().is_none_or(is_gone) {
             return Ok(Some(CollectionState::IsOrphan));
         }
-        let Some(found) = (look.value)(&metadata)? else { return Ok(None) };
+
+        let Some(found) = (lookups.value)(&metadata)? else { return Ok(None) };
         let Some(found) = found.filter(|found| names(&found.value, self.incarnation())) else {
             return Ok(Some(CollectionState::IsOrphan));
         };
+
         let is_hash = version.is_some_and(|version| ValueType::from_tag(version.tag) == ValueType::Hash);
-        let has_due = is_hash && earliest_field_expiry(&found.value).is_some_and(|at| at < expiry.fields_ms);
+        let has_due =
+            is_hash && earliest_field_expiry(&found.value).is_some_and(|time_ms| time_ms < expiry.fields_ms);
         Ok(Some(if has_due { CollectionState::HasDueFields } else { CollectionState::Live }))
     }
 }
@@ -127,7 +129,8 @@ pub(super) fn page(tree: &Tree, after: Option<&[u8]>, records: u64) -> Result<Ve
     let first = [OWNER];
     let low = after.map_or(Bound::Included(&first[..]), Bound::Excluded);
     let range = tree.range((low, Bound::Excluded(&[OWNER + 1][..])), &View::newest(), Direction::Forward)?;
-    let owned = |entry: kvorum_engine::Result<(Bytes, Found)>| {
+
+    let to_owner_record = |entry: kvorum_engine::Result<(Bytes, Found)>| {
         let (record, found) = entry?;
         Ok(OwnerRecord {
             record,
@@ -136,7 +139,7 @@ pub(super) fn page(tree: &Tree, after: Option<&[u8]>, records: u64) -> Result<Ve
             is_staged: found.tag == STAGED_TAG,
         })
     };
-    range.take(usize::try_from(records).unwrap_or(usize::MAX)).map(owned).collect()
+    range.take(usize::try_from(records).unwrap_or(usize::MAX)).map(to_owner_record).collect()
 }
 
 /// Checks the collections in `page`. Returns the orphans, to whose elements no key refers any more, and the
@@ -149,13 +152,15 @@ pub(super) fn find_orphans(
 ) -> Result<(Vec<Orphan>, Vec<Bytes>)> {
     let tree = &with_expired_keys(tree);
     let view = View::newest().of(snapshot);
-    let look = Lookups {
+    let lookups = Lookups {
         version: &|key| Ok(Some(tree.version_of(key, &view)?)),
         value: &|key| Ok(Some(tree.get(key, &view)?)),
     };
-    let (mut orphans, mut with_due_fields) = (Vec::new(), Vec::new());
+
+    let mut orphans = Vec::new();
+    let mut with_due_fields = Vec::new();
     for owned in page {
-        match owned.fate(expiry, &look)? {
+        match owned.fate(expiry, &lookups)? {
             Some(CollectionState::IsOrphan) => orphans.extend(confirm(tree, &view, owned)?),
             Some(CollectionState::HasDueFields) => with_due_fields.push(owned.owner),
             Some(CollectionState::Live) | None => {}
@@ -176,13 +181,16 @@ fn with_expired_keys(tree: &Tree) -> Tree {
 fn confirm(tree: &Tree, view: &View<'_>, owned: OwnerRecord) -> Result<Option<Orphan>> {
     let metadata = user_key(&owned.owner);
     let looked_up = tree.version_of(&metadata, view)?;
+
     let mut scan =
         tree.scan(&metadata[..]..=&metadata[..], view, Direction::Forward, ScanLimit::NONE)?.keys_only();
     let scanned = match scan.step()? {
         Scanned::Entry(_, found) => Some(found.version),
         _ => None,
     };
-    if !reads_agree(looked_up, scanned, if owned.is_staged { 0 } else { owned.version }) {
+
+    let owner_version = if owned.is_staged { 0 } else { owned.version };
+    if !reads_agree(looked_up, scanned, owner_version) {
         // Compaction may have turned an expired entry into a tombstone between the two reads.
         if tree.version_of(&metadata, view)? == looked_up {
             tracing::error!(
@@ -194,6 +202,7 @@ fn confirm(tree: &Tree, view: &View<'_>, owned: OwnerRecord) -> Result<Option<Or
         }
         return Ok(None);
     }
+
     let entries = elements(tree, owned.incarnation())?;
     Ok(Some(Orphan { owned, entries }))
 }
@@ -217,9 +226,10 @@ pub(super) fn is_still_orphan(
 ) -> Result<bool> {
     let tree = with_expired_keys(tree);
     let view = View::newest();
-    let look = Lookups {
+    let lookups = Lookups {
         version: &|key| match tree.version_of_cached(key, &view)? {
-            Cached::Ready(found) => Ok(Some(found).filter(|f| f.is_none_or(|f| is_final(f.version)))),
+            Cached::Ready(Some(found)) if !is_final(found.version) => Ok(None),
+            Cached::Ready(found) => Ok(Some(found)),
             Cached::WouldRead => Ok(None),
         },
         value: &|key| match tree.get_cached(key, &view)? {
@@ -227,11 +237,12 @@ pub(super) fn is_still_orphan(
             Cached::WouldRead => Ok(None),
         },
     };
-    let Some(Some(record)) = (look.value)(&orphan.owned.record)? else { return Ok(false) };
+
+    let Some(Some(record)) = (lookups.value)(&orphan.owned.record)? else { return Ok(false) };
     // `RENAME` may have moved the collection to another key since it was found. Its elements are then live
     // although the old key is gone, so check that the record still maps the collection's id to the same key.
     let is_same = record.is_value() && record.value == orphan.owned.owner && is_final(record.version);
-    Ok(is_same && orphan.owned.fate(expiry, &look)? == Some(CollectionState::IsOrphan))
+    Ok(is_same && orphan.owned.fate(expiry, &lookups)? == Some(CollectionState::IsOrphan))
 }
 
 /// Returns the approximate number of elements stored under the collection id `incarnation`, or `UNCOUNTED` if
@@ -241,6 +252,7 @@ fn elements(tree: &Tree, incarnation: &[u8]) -> Result<u64> {
     let end = end_of_prefix(&first).unwrap_or_default();
     let limit = ScanLimit { entries: COUNTED_MAX, ..ScanLimit::NONE };
     let mut scan = tree.scan(&first[..]..&end[..], &View::newest(), Direction::Forward, limit)?.keys_only();
+
     let mut count = 0;
     loop {
         match scan.step()? {

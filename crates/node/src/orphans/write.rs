@@ -39,18 +39,22 @@ fn purge_standalone(local: &LocalStore, shard: ShardId, orphans: &[Orphan]) -> R
         // Skip the purge; the next command starts a new epoch, which resets them.
         return Ok(0);
     }
+
     let now_ms = local.time.now();
-    let still = still(local, shard, tree, orphans, now_ms, writer.window, &|_| true)?;
-    if still.is_empty() {
+    let confirmed = still_orphans(local, shard, tree, orphans, now_ms, writer.window, &|_| true)?;
+    if confirmed.is_empty() {
         return Ok(0);
     }
+
     writer.close();
-    let (version, mut batch) = (writer.write(), Batch::new());
-    for orphan in &still {
+    let version = writer.write();
+    let mut batch = Batch::new();
+    for orphan in &confirmed {
         let (marker, value) = marker(orphan);
         batch.put(tree, &marker, version, &value, Attributes::default());
         batch.delete(tree, &orphan.owned.record, version, Attributes::default());
     }
+
     // Persist the time, so that expired keys stay expired after a restart even if the clock goes back.
     local.system.put_time(&mut batch, now_ms);
     match local.store.write(&batch, local.durability()) {
@@ -58,7 +62,7 @@ fn purge_standalone(local: &LocalStore, shard: ShardId, orphans: &[Orphan]) -> R
             writer.taken(commit.sequence());
             writer.close();
             local.time.note(now_ms, commit.sequence());
-            Ok(still.len() as u64)
+            Ok(confirmed.len() as u64)
         }
         Err(error) => {
             writer.refused();
@@ -78,6 +82,7 @@ fn purge_as_leader(
         Ok(_) => {}
         Err(error) => return refused(error),
     }
+
     let purged = cluster.with_replica(shard, |replica, now, out| {
         // Purge nothing while a clear of the shard is uncommitted: it makes keys look deleted, but they
         // reappear if it is cancelled.
@@ -87,32 +92,38 @@ fn purge_as_leader(
         let (Some(tree), Some(offset)) = (replica.tree(shard), replica.group().shards.offset(shard)) else {
             return Ok(0);
         };
+
         let wall_ms = local.time.now();
         let now_ms = replica.time_ms(wall_ms);
         let window = replica.history().and_then(|history| *history.windows().get(usize::from(offset))?);
-        let mut still =
-            still(local, shard, tree, orphans, now_ms, window, &|version| !replica.is_pending(version))?;
+        let mut confirmed = still_orphans(local, shard, tree, orphans, now_ms, window, &|version| {
+            !replica.is_pending(version)
+        })?;
+
         // A transaction across groups may be about to publish the collection, or to remove its key's expiry.
         let is_free =
             |key| replica.transactions().is_some_and(|all| all.locks.contact(Some(key)) == Contact::Free);
-        still.retain(|orphan| is_free(user_lock(&orphan.owned.owner)));
-        if still.is_empty() {
+        confirmed.retain(|orphan| is_free(user_lock(&orphan.owned.owner)));
+        if confirmed.is_empty() {
             return Ok(0);
         }
+
         let mut writes = WriteSet::new();
         writes.in_shard(offset);
-        for orphan in &still {
+        for orphan in &confirmed {
             let (marker, value) = marker(orphan);
             writes.put(&marker, &value, Attributes::default());
             writes.delete(&orphan.owned.record, Attributes::default());
         }
+
         let proposed = replica.propose_and_store(now, Draft { wall_ms, writes, ..Draft::default() }, out);
-        Ok(proposed.map_or(0, |_| still.len() as u64))
+        Ok(proposed.map_or(0, |_| confirmed.len() as u64))
     });
     purged.unwrap_or(Ok(0))
 }
 
-fn still<'o>(
+/// Returns those of `orphans` that are still garbage. The caller holds the shard's latch.
+fn still_orphans<'o>(
     local: &LocalStore,
     shard: ShardId,
     tree: &Tree,
@@ -124,16 +135,18 @@ fn still<'o>(
     // An expired collection stays readable for as long as the history includes a moment at which it existed.
     let now_ms = window.map_or(now_ms, |window| now_ms.min(window.horizon.time_ms()));
     let expiry = Expiry::new(local, shard.namespace, now_ms);
-    let mut still = Vec::new();
+
+    let mut confirmed = Vec::new();
     for orphan in orphans {
         let may_be_published = local.long_commands.holds.may_publish(shard, &orphan.owned.owner);
         if !may_be_published && is_still_orphan(tree, orphan, expiry, is_final)? {
-            still.push(orphan);
+            confirmed.push(orphan);
         }
     }
-    Ok(still)
+    Ok(confirmed)
 }
 
+/// Returns the key and the value of the purge marker for an orphan.
 fn marker(orphan: &Orphan) -> (Vec<u8>, Vec<u8>) {
     (key(KeyKind::Purge, orphan.owned.incarnation()), PurgeKeys::value(orphan.entries, None))
 }

@@ -16,6 +16,7 @@ pub(crate) fn request(local: &LocalStore, claim: &Claim) -> Result<()> {
     reach!("repair/rejoin-requested");
     let dir = &local.settings.data_dir;
     known_peers::write_to(&*local.fs, &dir.join(REQUEST), &claim.addresses)?;
+
     tracing::warn!(
         event = "cluster_rejoined",
         "this node has founded a cluster in an empty directory, but {:?} expects it in its own. The node restarts and joins that cluster; what it has written since its start is moved to {}",
@@ -27,10 +28,12 @@ pub(crate) fn request(local: &LocalStore, claim: &Claim) -> Result<()> {
 
 /// Sets the store aside if the last run has requested that. Blocks.
 pub(crate) fn resume(fs: &dyn Fs, settings: &NodeSettings) -> Result<()> {
-    let (dir, directory) = (&settings.data_dir, StoreDirectory { fs, settings });
+    let dir = &settings.data_dir;
+    let directory = StoreDirectory { fs, settings };
     if settings.cluster.is_none() {
         return Ok(());
     }
+
     if !directory.is_moving_to(&SECOND_CLUSTER)? {
         let Some(addresses) = known_peers::read_from(fs, &dir.join(REQUEST)) else { return Ok(()) };
         // A new store that finds known peers joins them, and never founds a cluster.

@@ -42,10 +42,12 @@ impl<'a> Replacement<'a> {
         if self.directory().is_moving_to(&DAMAGED)? {
             return self.set_aside();
         }
+
         let request = dir.join(REQUEST);
         if !self.directory().exists(&request)? {
             return Ok(());
         }
+
         let why = "a file with the node's own state is damaged";
         if self.wait_for_permission(why, REQUEST_TRIES)? {
             return self.set_aside();
@@ -59,9 +61,11 @@ impl<'a> Replacement<'a> {
         self.set_aside()
     }
 
+    /// Asks the other nodes up to `tries` times whether they can do without this store. Returns whether they can.
     fn wait_for_permission(&self, why: &str, tries: usize) -> Result<bool> {
         let inquirer = Inquirer::start(self.cluster)?;
-        let mut logged = String::new();
+        let mut logged_obstacle = String::new();
+
         for _ in 0..tries {
             let Err(obstacle) = inquirer.may_be_replaced(&self.peers) else {
                 let kept = self.settings.data_dir.join(DAMAGED.kept);
@@ -72,15 +76,17 @@ impl<'a> Replacement<'a> {
                 );
                 return Ok(true);
             };
-            if obstacle != logged {
+
+            if obstacle != logged_obstacle {
                 tracing::error!(
                     event = "store_damaged",
                     "{why}. This node replaces its store as soon as the cluster no longer depends on it ({obstacle}): start the other nodes, or see `kvorum cluster status` there"
                 );
-                logged = obstacle;
+                logged_obstacle = obstacle;
             }
             inquirer.pause(ASK_EVERY);
         }
+
         Ok(false)
     }
 
@@ -101,11 +107,14 @@ pub(crate) fn request_if_needed(local: &LocalStore, cluster: &Cluster) -> Result
         let namespaces = local.namespaces.all().filter(|namespace| namespace.id().mode() == Mode::Available);
         namespaces.flat_map(|namespace| local.trees(namespace.id())).any(|(_, tree)| &*tree.name() == name)
     };
-    let is_own = |name: &str| [SYSTEM_TREE, CONTROL_TREE, HINTS_TREE].contains(&name) || is_available(name);
-    let Some((_, error)) = damage.iter().find(|(tree, _)| is_own(tree)) else { return Ok(false) };
+    let is_irreparable =
+        |name: &str| [SYSTEM_TREE, CONTROL_TREE, HINTS_TREE].contains(&name) || is_available(name);
+    let Some((_, error)) = damage.iter().find(|(tree, _)| is_irreparable(tree)) else { return Ok(false) };
+
     if !cluster.control.obstacles_to_replacing(cluster.me).is_empty() {
         return Ok(false);
     }
+
     write_whole(&*local.fs, &local.settings.data_dir.join(REQUEST), format!("{error}\n").as_bytes())?;
     Ok(true)
 }

@@ -13,34 +13,41 @@ const HISTORY_KEPT_MICROS: u64 = 60_000_000;
 pub(crate) fn replica_digest(
     local: &LocalStore,
     shard: ShardId,
-    at: Option<u64>,
+    version: Option<u64>,
     expired_ms: u64,
 ) -> Result<(u64, Option<u64>)> {
     let gone = || Error::Storage("this node has no readable replica of the shard".into());
     if let Some((_, first)) = local.namespaces.first_of_group(shard) {
         let until = kvorum_catalog::boot_time::now().after_micros(HISTORY_KEPT_MICROS);
-        first.latch().replica.iter_mut().for_each(|replica| replica.keep_history_until(until));
+        if let Some(replica) = &mut first.latch().replica {
+            replica.keep_history_until(until);
+        }
     }
-    let seen = local.namespaces.read_replica(shard, |replica| {
+
+    let readable = local.namespaces.read_replica(shard, |replica| {
         let tree = replica.tree(shard).filter(|_| replica.is_readable())?;
         Some((replica.applied().op.version(), tree.clone()))
     });
-    let (checkpoint, tree) = seen.flatten().ok_or_else(gone)?;
-    let Some(at) = at.filter(|at| *at <= checkpoint) else { return Ok((checkpoint, None)) };
+    let (checkpoint, tree) = readable.flatten().ok_or_else(gone)?;
+
+    let Some(version) = version.filter(|version| *version <= checkpoint) else {
+        return Ok((checkpoint, None));
+    };
     let salt = local.epoch ^ u64::from(local.store_id[0]);
-    Ok((checkpoint, tree_digest(&tree, at, expired_ms, salt)?))
+    Ok((checkpoint, tree_digest(&tree, version, expired_ms, salt)?))
 }
 
-/// Returns the digest of a tree's data at version `at`, or `None` if the history does not reach back that
+/// Returns the digest of a tree's data at `version`, or `None` if the history does not reach back that
 /// far. An entry on which a lookup and the scan disagree is hashed again with `salt`, so that two replicas
 /// with the same defect still differ.
-fn tree_digest(tree: &Tree, at: u64, expired_ms: u64, salt: u64) -> Result<Option<u64>> {
-    let view = View::at(at);
+fn tree_digest(tree: &Tree, version: u64, expired_ms: u64, salt: u64) -> Result<Option<u64>> {
+    let view = View::at(version);
     let range = match tree.range(.., &view, Direction::Forward) {
         Ok(range) => range,
         Err(kvorum_engine::Error::HistoryGone { .. }) => return Ok(None),
         Err(error) => return Err(error.into()),
     };
+
     let mut purged = PurgeFilter::read(tree, &view)?;
     let mut digest = 0;
     for found in range {
@@ -59,6 +66,7 @@ fn tree_digest(tree: &Tree, at: u64, expired_ms: u64, salt: u64) -> Result<Optio
             digest ^= entry_digest(&key, (found.version, &found.value), looked_up, salt);
         }
     }
+
     Ok(Some(digest))
 }
 

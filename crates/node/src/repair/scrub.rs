@@ -36,15 +36,18 @@ impl Scrubber {
         if self.operations.rates().scrub == 0 || !is_requested && self.clock.monotonic() < self.due {
             return;
         }
-        let (operation, stats) = (self.operations.begin(OperationKind::Scrub, "all files"), store.stats());
-        let mut done = 0;
+
+        let operation = self.operations.begin(OperationKind::Scrub, "all files");
+        let stats = store.stats();
+        let mut done_bytes = 0;
         store.scrub(&mut |bytes| {
-            done += bytes;
-            operation.show(done, stats.table_bytes + stats.blob_bytes);
+            done_bytes += bytes;
+            operation.show(done_bytes, stats.table_bytes + stats.blob_bytes);
             let rate = self.operations.rates().scrub;
-            let goes_on = rate > 0 && !operation.is_cancelled() && pause.wait(pause_after(bytes, rate));
-            if goes_on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            let continues = rate > 0 && !operation.is_cancelled() && pause.wait(pause_after(bytes, rate));
+            if continues { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
+
         self.due = self.clock.monotonic() + self.every;
     }
 }

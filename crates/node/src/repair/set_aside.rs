@@ -52,20 +52,27 @@ impl StoreDirectory<'_> {
         let dir = &self.settings.data_dir;
         let lock = dir.join("LOCK");
         let _lock = self.fs.lock(&lock).map_err(|error| failed("lock", &lock, error))?;
+
         self.begin_move(dir, to)?;
-        if let Some(wal_dir) = self.settings.wal_dir.as_deref().filter(|wal_dir| !wal_dir.starts_with(dir)) {
+        if let Some(wal_dir) = self.settings.wal_dir.as_deref()
+            && !wal_dir.starts_with(dir)
+        {
             let has_log = list(self.fs, wal_dir)?.iter().any(|entry| !self.stays(wal_dir, &entry.name));
             if has_log || self.exists(&wal_dir.join(to.moving))? {
                 self.begin_move(wal_dir, to)?;
                 self.finish_move(wal_dir, to)?;
             }
         }
+
         self.finish_move(dir, to)
     }
 
     /// Returns whether an entry of a directory is not a part of the store.
     fn stays(&self, dir: &Path, name: &str) -> bool {
-        let is_within = |file: &PathBuf| matches!((absolute(file), absolute(dir.join(name))), (Ok(file), Ok(entry)) if file.starts_with(&entry));
+        let is_within = |file: &PathBuf| match (absolute(file), absolute(dir.join(name))) {
+            (Ok(file), Ok(entry)) => file.starts_with(&entry),
+            _ => false,
+        };
         STAYING.contains(&name) || self.settings.configuration_files.iter().any(is_within)
     }
 
@@ -78,16 +85,20 @@ impl StoreDirectory<'_> {
 
     fn finish_move(&self, dir: &Path, to: &Destination) -> Result<()> {
         reach!("repair/store-set-aside");
-        let (moving, kept) = (dir.join(to.moving), dir.join(to.kept));
+        let moving = dir.join(to.moving);
+        let kept = dir.join(to.kept);
+
         for entry in list(self.fs, dir)?.iter().filter(|entry| !self.stays(dir, &entry.name)) {
             let from = dir.join(&entry.name);
             self.fs.rename(&from, &moving.join(&entry.name)).map_err(|error| failed("move", &from, error))?;
         }
         self.sync(&moving)?;
+
         if self.exists(&kept)? {
             self.remove_all(&kept)?;
         }
         self.sync(dir)?;
+
         self.fs.rename(&moving, &kept).map_err(|error| failed("rename", &moving, error))?;
         self.sync(dir)
     }
@@ -95,9 +106,10 @@ impl StoreDirectory<'_> {
     fn remove_all(&self, dir: &Path) -> Result<()> {
         for entry in list(self.fs, dir)? {
             let path = dir.join(&entry.name);
-            match entry.is_dir {
-                true => self.remove_all(&path)?,
-                false => self.fs.remove(&path).map_err(|error| failed("remove", &path, error))?,
+            if entry.is_dir {
+                self.remove_all(&path)?;
+            } else {
+                self.fs.remove(&path).map_err(|error| failed("remove", &path, error))?;
             }
         }
         self.fs.remove_dir(dir).map_err(|error| failed("remove", dir, error))
