@@ -14,28 +14,32 @@ pub(super) fn checkpoint(local: &LocalStore, dir: &Path, trees: Option<&[TreeId]
     let fs = &*local.fs;
     let root = dir.join(FILES);
     fs.create_dir_all(dir).map_err(|error| files::failed("create", dir, error))?;
+
     // A restore to a moment relies on the backup having every write up to this time.
     let taken_ms = local.time.now();
-    let made = match trees {
+    let created = match trees {
         Some(trees) => local.store.checkpoint_of(&root, trees)?,
         None => local.store.checkpoint_without(&root, INDEX_TREES)?,
     };
-    let mut entries = Vec::with_capacity(made.files.len() + 3);
-    for (path, bytes, hash) in made.files {
+
+    let mut entries = Vec::with_capacity(created.files.len() + 3);
+    for (path, bytes, hash) in created.files {
         let relative = path.strip_prefix(&root).unwrap_or(&path);
         let parts: Vec<_> = relative.components().map(|part| part.as_os_str().to_string_lossy()).collect();
         entries.push(BackupFile { name: parts.join("/"), bytes, hash, held: false });
     }
+
     // Add the files that the checkpoint does not list: its manifest and format files, which are small.
     for entry in list(fs, &root)?.into_iter().filter(|entry| !entry.is_dir) {
         let (bytes, hash) = hash_file(fs, &join(&root, &entry.name))?;
         entries.push(BackupFile { name: entry.name, bytes, hash, held: false });
     }
     entries.sort_by(|a, b| a.name.cmp(&b.name));
+
     Ok(Page {
         store_id: local.store_id.iter().map(|byte| format!("{byte:02x}")).collect(),
         epoch: local.system.epoch(),
-        sequence: made.sequence,
+        sequence: created.sequence,
         taken_ms,
         program: env!("CARGO_PKG_VERSION").to_owned(),
         parts: None,

@@ -72,6 +72,7 @@ impl Filling {
         let is_copied = |key: &[u8]| {
             key != Window::KEY && !omitted.iter().any(|kind| key.first() == Some(&(*kind as u8)))
         };
+
         // Only the newest window says what compaction has kept. It must belong to the history in the view.
         let window = Window::read(from, &View::newest())?.filter(|window| window.since <= view.at);
         let base = Retention::of(from, &source.snapshot(), Version::MAX)?.version.min(view.at);
@@ -81,9 +82,12 @@ impl Filling {
                 self.add(to, &key, &found)?;
             }
         }
+
         if base < view.at {
             let delta = from.delta(base, view)?.with_cleared();
-            delta.clears().iter().for_each(|version| self.batch.clear_below(to, *version));
+            for version in delta.clears() {
+                self.batch.clear_below(to, *version);
+            }
             for entry in delta {
                 let entry = entry?;
                 let attributes = Attributes { expires_at: entry.expires_at, tag: entry.tag };
@@ -93,11 +97,13 @@ impl Filling {
                 }
             }
         }
+
         if let Some(window) = window {
             // A tree that is itself a copy has only the newest version of its window.
             let version = from.version_of(Window::KEY, view)?.map_or(view.at, |found| found.version);
             self.batch.put(to, Window::KEY, version, &window.encode(), Attributes::default());
         }
+
         self.write()
     }
 
@@ -127,7 +133,8 @@ impl Filling {
         if batch.is_empty() {
             return Ok(());
         }
-        let _later = self.store.write_waiting(&batch, Durability::Buffered)?;
+
+        let _commit = self.store.write_waiting(&batch, Durability::Buffered)?;
         self.unflushed += batch.bytes();
         if self.unflushed >= FLUSH_BYTES {
             self.store.flush()?;

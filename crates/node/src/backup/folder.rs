@@ -37,8 +37,9 @@ impl Progress {
 /// Fails if `data` belongs to a backup. Serving it would modify the backup and reuse the id of the original
 /// store.
 pub(crate) fn refuse_backup(fs: &dyn Fs, data: &Path) -> Result<()> {
-    let inside = data.file_name().is_some_and(|name| name.to_string_lossy().starts_with(FILES));
-    let beside = data.parent().filter(|_| inside).map(|parent| parent.join(PAGE));
+    let is_files_dir = data.file_name().is_some_and(|name| name.to_string_lossy().starts_with(FILES));
+    let beside = if is_files_dir { data.parent().map(|parent| parent.join(PAGE)) } else { None };
+
     for page in [Some(data.join(PAGE)), beside].into_iter().flatten() {
         if fs.exists(&page).map_err(|error| files::failed("look for", &page, error))? {
             return Err(Error::Invalid(format!(
@@ -53,9 +54,9 @@ pub(crate) fn refuse_backup(fs: &dyn Fs, data: &Path) -> Result<()> {
 
 /// Returns the directory with the files of the backup in `dir`.
 pub(super) fn files_dir(fs: &dyn Fs, dir: &Path, page: &Page) -> Result<PathBuf> {
-    let own = dir.join(page.files_name());
-    let has_own = fs.exists(&own).map_err(|error| files::failed("look for", &own, error))?;
-    Ok(if has_own { own } else { dir.join(FILES) })
+    let hashed = dir.join(page.files_name());
+    let has_hashed = fs.exists(&hashed).map_err(|error| files::failed("look for", &hashed, error))?;
+    Ok(if has_hashed { hashed } else { dir.join(FILES) })
 }
 
 /// Writes the backup manifest (`page`) into a backup directory that already contains the data files.
@@ -64,20 +65,21 @@ pub(super) fn write_page(fs: &dyn Fs, dir: &Path, page: &Page) -> Result<()> {
     fs.sync_dir(dir).map_err(|error| files::failed("sync", dir, error))
 }
 
-/// Reads a file of a backup, passes its contents to `each`, and verifies the length and hash that the
+/// Reads a file of a backup, passes its contents to `on_piece`, and verifies the length and hash that the
 /// manifest lists. `files` is the directory with the backup's files.
 pub(super) fn verify_file(
     fs: &dyn Fs,
     files: &Path,
     file: &BackupFile,
-    each: &mut dyn FnMut(&[u8]) -> Result<()>,
+    on_piece: &mut dyn FnMut(&[u8]) -> Result<()>,
 ) -> Result<()> {
     let path = join(files, &file.name);
     let mut hasher = Hasher::new();
     let bytes = read_pieces(fs, &path, &mut |piece| {
         hasher.update(piece);
-        each(piece)
+        on_piece(piece)
     })?;
+
     if bytes != file.bytes {
         return Err(damaged(
             &path,
@@ -86,6 +88,7 @@ pub(super) fn verify_file(
             format!("{bytes} bytes"),
         ));
     }
+
     let found = hasher.finish();
     if found != file.hash {
         return Err(damaged(&path, 0, format!("the hash {:032x}", file.hash), format!("{found:032x}")));

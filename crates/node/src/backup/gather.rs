@@ -66,7 +66,8 @@ pub(super) struct ClusterBackup {
     stores: BTreeSet<StoreId>,
     /// The nodes that contribute files, in the order in which the backup manifest numbers them.
     contributors: Vec<StoreId>,
-    told: Instant,
+    /// When the nodes were last asked to keep their checkpoints.
+    keep_alive_at: Instant,
     heartbeats: Option<Heartbeats>,
     /// The runtime of all reads. A new one for each would cost more than reading a small file.
     reading: Option<Runtime>,
@@ -104,10 +105,12 @@ async fn gather_with_retries(
     cluster: &Arc<Cluster>,
     allow_partial: bool,
 ) -> Result<Option<(Page, ClusterBackup)>> {
-    let (begun, tried_for) = (Instant::now(), Duration::from_millis(node.inner.settings.backup_retry_ms));
+    let begun = Instant::now();
+    let retry_for = Duration::from_millis(node.inner.settings.backup_retry_ms);
     loop {
         let backup = node.inner.fs.random();
-        let (node, cluster) = (node.clone(), Arc::clone(cluster));
+        let node = node.clone();
+        let cluster = Arc::clone(cluster);
         let gathered = ClusterBackup {
             node,
             cluster,
@@ -115,24 +118,26 @@ async fn gather_with_retries(
             asked: Vec::new(),
             stores: BTreeSet::new(),
             contributors: Vec::new(),
-            told: Instant::now(),
+            keep_alive_at: Instant::now(),
             heartbeats: None,
             reading: None,
         };
+
         // A shard that is only electing a leader should not be left out, so the first attempts need all data.
-        let is_partial = allow_partial && begun.elapsed() >= tried_for / 4;
+        let is_partial = allow_partial && begun.elapsed() >= retry_for / 4;
         match gathered.fill(is_partial).await {
             Ok(done) => return Ok(Some(done)),
             Err(AttemptFailure::InFlight) if begun.elapsed() >= CONFLICT_RETRY_FOR => return Ok(None),
             Err(AttemptFailure::InFlight) => {}
             Err(AttemptFailure::Refused(error)) => return Err(error),
             Err(AttemptFailure::Transient(why))
-                if begun.elapsed() >= tried_for && is_partial == allow_partial =>
+                if begun.elapsed() >= retry_for && is_partial == allow_partial =>
             {
                 return Err(Error::NotNow(format!("the backup would be incomplete: {why}")));
             }
             Err(AttemptFailure::Transient(why)) => tracing::debug!("retrying the backup: {why}"),
         }
+
         tokio::time::sleep(AGAIN_AFTER.mul_f64(1.0 + (backup % 256) as f64 / 256.0)).await;
     }
 }
@@ -148,12 +153,14 @@ fn new_runtime() -> Result<Runtime> {
 }
 
 impl ClusterBackup {
+    /// Runs one attempt at the backup. With `is_partial`, data that cannot be reached is left out.
     async fn fill(mut self, is_partial: bool) -> AttemptResult<(Page, ClusterBackup)> {
         let map = self.cluster.control.map();
         let (absent, namespaces) = self.begin(&map).await?;
         // A restore to a moment relies on the cut having every write up to this time.
         let taken_ms = self.node.inner.time.now();
         let marked = self.mark().await?;
+
         // Reload the map, so that the backup includes namespaces that were created while it was starting.
         let map = self.cluster.control.map();
         let mut by_store: BTreeMap<StoreId, Vec<ShardId>> = BTreeMap::new();
@@ -165,13 +172,15 @@ impl ClusterBackup {
                 Some((_, store)) => by_store.entry(store).or_default().push(*shard),
                 None if is_partial => without_leader.entry(shard.namespace).or_default().push(shard.index),
                 None => {
-                    let (index, name) = (shard.index, namespace_name(&map, shard.namespace));
+                    let index = shard.index;
+                    let name = namespace_name(&map, shard.namespace);
                     return Err(AttemptFailure::Transient(format!(
                         "shard {index} of namespace {name} has no leader, or is damaged"
                     )));
                 }
             }
         }
+
         let mut missing = describe_shards(&map, &without_leader);
         let taken = self.take(&map, &by_store, &namespaces).await?;
         for namespace in namespaces {
@@ -180,6 +189,7 @@ impl ClusterBackup {
                 checked => checked?,
             }
         }
+
         let page = self.merge(&map, taken, absent, missing, taken_ms).await?;
         Ok((page, self))
     }
@@ -191,13 +201,16 @@ impl ClusterBackup {
             (row.state != NodeState::Left).then_some(*store)
         };
         let all: Vec<StoreId> = map.nodes.iter().filter_map(stays).collect();
-        let (mut absent, mut namespaces) = (Vec::new(), BTreeSet::new());
+        let mut absent = Vec::new();
+        let mut namespaces = BTreeSet::new();
+
         self.asked.clone_from(&all);
         let heartbeats = Heartbeats::start(&self.cluster, self.backup, all.clone());
         self.heartbeats = Some(heartbeats.map_err(AttemptFailure::Refused)?);
+
         let asked = all.into_iter().map(|store| (store, BackupRequest::Begin)).collect();
-        for (store, heard) in self.ask_all(asked, BEGUN_WITHIN).await {
-            match heard {
+        for (store, result) in self.ask_all(asked, BEGUN_WITHIN).await {
+            match result {
                 CallResult::Answer(bytes) => {
                     self.stores.insert(store);
                     let begun: BeginResponse = read(&bytes)?;
@@ -216,6 +229,7 @@ impl ClusterBackup {
                 CallResult::Refused(_) | CallResult::Silent => absent.push(name(map, store)),
             }
         }
+
         Ok((absent, namespaces.into_iter().collect()))
     }
 
@@ -224,16 +238,18 @@ impl ClusterBackup {
     async fn mark(&self) -> AttemptResult<BTreeMap<ShardId, Option<(u64, StoreId)>>> {
         reach!("backup/marked");
         self.of_all(&BackupRequest::Pause, PAUSED_WITHIN).await?;
+
         let mut marked: BTreeMap<ShardId, Option<(u64, StoreId)>> = BTreeMap::new();
         for (store, bytes) in self.of_all(&BackupRequest::Mark, MARKED_WITHIN).await? {
             for (shard, op) in read::<Vec<(ShardId, Option<u64>)>>(&bytes)? {
-                let known = marked.entry(shard).or_default();
-                *known = (*known).max(op.map(|op| (op, store)));
+                let newest = marked.entry(shard).or_default();
+                *newest = (*newest).max(op.map(|op| (op, store)));
             }
         }
         Ok(marked)
     }
 
+    /// Asks the nodes for their checkpoints: of the shards in `by_store`, and of the available `namespaces`.
     async fn take(
         &self,
         map: &Map,
@@ -246,9 +262,10 @@ impl ClusterBackup {
             is_wanted.then(|| (*store, BackupRequest::Take { shards, namespaces: namespaces.to_vec() }))
         };
         let asked = self.stores.iter().filter_map(wanted).collect();
+
         let mut taken = Vec::new();
-        for (store, heard) in self.ask_all(asked, TAKEN_WITHIN).await {
-            match heard {
+        for (store, result) in self.ask_all(asked, TAKEN_WITHIN).await {
+            match result {
                 CallResult::Answer(bytes) => taken.push((store, read(&bytes)?)),
                 CallResult::Refused(why) => {
                     return Err(AttemptFailure::Transient(format!("{}: {why}", name(map, store))));
@@ -266,6 +283,7 @@ impl ClusterBackup {
         let is_whole = |store: &StoreId| {
             taken.iter().any(|(other, taken)| other == store && taken.whole.contains(&namespace))
         };
+
         let lacking: Vec<String> = map
             .eligible()
             .map(|(store, _)| store)
@@ -278,6 +296,7 @@ impl ClusterBackup {
                 lacking.join(", ")
             )));
         }
+
         for shard in
             taken.iter().flat_map(|(_, taken)| &taken.damaged).filter(|shard| shard.namespace == namespace)
         {
@@ -290,6 +309,7 @@ impl ClusterBackup {
                 )));
             }
         }
+
         Ok(())
     }
 
@@ -303,11 +323,12 @@ impl ClusterBackup {
         taken_ms: u64,
     ) -> AttemptResult<Page> {
         reach!("backup/merged");
-        let kept = map.namespaces.iter().filter(|(_, row)| !row.dropped);
-        let namespaces = kept.map(|(id, row)| (*id, Row::kept(row.name.clone(), row.settings.clone())));
+        let existing = map.namespaces.iter().filter(|(_, row)| !row.dropped);
+        let namespaces = existing.map(|(id, row)| (*id, Row::kept(row.name.clone(), row.settings.clone())));
         let libraries = &map.functions;
         let functions = if libraries.is_untouched() { Vec::new() } else { libraries.encode() };
         let users = if map.users.is_untouched() { Vec::new() } else { map.users.encode() };
+
         let mut parts = Parts {
             version: map.cluster_version(),
             namespaces: namespaces.collect(),
@@ -317,7 +338,9 @@ impl ClusterBackup {
             absent,
             missing,
         };
-        let (mut files, mut epoch) = (Vec::new(), self.node.inner.epoch);
+
+        let mut files = Vec::new();
+        let mut epoch = self.node.inner.epoch;
         for (number, (store, taken)) in taken.into_iter().enumerate() {
             let page = self.page_of(map, store, taken.page_bytes).await?;
             epoch = epoch.max(page.epoch);
@@ -328,6 +351,7 @@ impl ClusterBackup {
             self.contributors.push(store);
             parts.nodes.push(NodePart { name: name(map, store), trees: taken.trees });
         }
+
         files.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(Page {
             store_id: map.cluster.to_string(),
@@ -340,6 +364,7 @@ impl ClusterBackup {
         })
     }
 
+    /// Reads the manifest of a node's checkpoint, which is `bytes` long.
     async fn page_of(&self, map: &Map, store: StoreId, bytes: u64) -> AttemptResult<Page> {
         let mut text = Vec::new();
         while (text.len() as u64) < bytes {
@@ -353,6 +378,7 @@ impl ClusterBackup {
                 _ => return Err(silent(&name(map, store))),
             }
         }
+
         Page::read(&mut &text[..]).map_err(|error| {
             AttemptFailure::Transient(format!("the file list of {}: {error}", name(map, store)))
         })
@@ -361,29 +387,31 @@ impl ClusterBackup {
     /// Sends a request to all participants. Fails unless all of them respond.
     async fn of_all(&self, ask: &BackupRequest, within: Duration) -> AttemptResult<Vec<(StoreId, Bytes)>> {
         let asked = self.stores.iter().map(|store| (*store, ask.clone())).collect();
-        let heard = self.ask_all(asked, within).await;
-        let answer = |(store, heard): (StoreId, CallResult)| match heard {
+        let results = self.ask_all(asked, within).await;
+        let answer = |(store, result): (StoreId, CallResult)| match result {
             CallResult::Answer(bytes) => Ok((store, bytes)),
             CallResult::Refused(_) | CallResult::Silent => {
                 Err(silent(&name(&self.cluster.control.map(), store)))
             }
         };
-        heard.into_iter().map(answer).collect()
+        results.into_iter().map(answer).collect()
     }
 
+    /// Sends the requests concurrently, and returns the results in the order of the nodes' ids.
     async fn ask_all(
         &self,
         asked: Vec<(StoreId, BackupRequest)>,
         within: Duration,
     ) -> Vec<(StoreId, CallResult)> {
-        let mut all = JoinSet::new();
+        let mut calls = JoinSet::new();
         for (store, ask) in asked {
             let asking = self.ask(store, ask, within);
-            all.spawn(async move { (store, asking.await) });
+            calls.spawn(async move { (store, asking.await) });
         }
-        let mut heard = all.join_all().await;
-        heard.sort_by_key(|(store, _)| *store);
-        heard
+
+        let mut results = calls.join_all().await;
+        results.sort_by_key(|(store, _)| *store);
+        results
     }
 
     /// Sends a request to a node, which may be this one.
@@ -398,6 +426,7 @@ impl ClusterBackup {
         let call = node.is_none().then(|| {
             self.cluster.transport.call(store, Lane::Data(0), Channel::Shard, asked.encode(), within)
         });
+
         async move {
             match (node, call) {
                 (Some(node), _) => match handle_request(node, store, asked).await {
@@ -427,10 +456,10 @@ impl ClusterBackup {
 
     /// Returns the node that holds one of the backup's files, and the file's name there.
     fn locate<'n>(&self, name: &'n str) -> Result<(StoreId, &'n str)> {
-        let of_giver = name.split_once('/').and_then(|(number, name)| Some((number.parse().ok()?, name)));
-        let giver =
-            of_giver.and_then(|(number, name): (usize, _)| Some((*self.contributors.get(number)?, name)));
-        giver.ok_or_else(|| Error::Invalid(format!("{name:?} belongs to no node")))
+        let numbered = name.split_once('/').and_then(|(number, name)| Some((number.parse().ok()?, name)));
+        let contributor =
+            numbered.and_then(|(number, name): (usize, _)| Some((*self.contributors.get(number)?, name)));
+        contributor.ok_or_else(|| Error::Invalid(format!("{name:?} belongs to no node")))
     }
 
     /// Tells the node that holds a damaged file to look for damage now. Blocks.
@@ -447,11 +476,12 @@ impl ClusterBackup {
 
         let runtime = self.reading.take().map_or_else(new_runtime, Ok)?;
         let piece = runtime.block_on(async {
-            if self.told.elapsed() >= KEEP_ALIVE_EVERY {
-                self.told = Instant::now();
+            if self.keep_alive_at.elapsed() >= KEEP_ALIVE_EVERY {
+                self.keep_alive_at = Instant::now();
                 let asked = self.stores.iter().map(|store| (*store, BackupRequest::Stay)).collect();
                 self.ask_all(asked, READ_WITHIN).await;
             }
+
             let ask = BackupRequest::Read { name: format!("{FILES}/{inside}"), offset, following };
             let node = || self::name(&self.cluster.control.map(), store);
             match self.ask_until_answered(store, ask).await {
@@ -478,6 +508,7 @@ impl Drop for ClusterBackup {
         }
 
         self.node.inner.end_part(self.backup);
+
         // Send the requests now, before another backup begins. A node that misses its request releases its
         // checkpoint after a timeout.
         let others = self.asked.iter().filter(|store| **store != self.cluster.me);
@@ -486,13 +517,15 @@ impl Drop for ClusterBackup {
         if replies.is_empty() {
             return;
         }
+
         let wait_for_all = move || {
             wait(async move {
-                for told in replies {
-                    told.await;
+                for reply in replies {
+                    reply.await;
                 }
             })
         };
+
         // A call is sent only while its future is alive, and the current thread may not be allowed to block.
         let spawned = std::thread::Builder::new().name("backup-end".to_owned()).spawn(wait_for_all);
         if let Err(error) = spawned {

@@ -29,24 +29,22 @@ impl Heartbeats {
     pub(super) fn start(cluster: &Arc<Cluster>, backup: u64, stores: Vec<StoreId>) -> Result<Heartbeats> {
         let failed = |error| Error::Storage(format!("cannot start a thread for the backup: {error}"));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(failed)?;
+
         let (running, mut ended) = oneshot::channel();
         let cluster = Arc::clone(cluster);
         let body = BackupCall::new(backup, BackupRequest::Alive).encode();
+
         let send = async move {
             while tokio::time::timeout(INTERVAL, &mut ended).await.is_err() {
                 let call = |store: &StoreId| {
                     cluster.transport.call(*store, Lane::Data(0), Channel::Shard, body.clone(), INTERVAL)
                 };
                 // A node that misses too many of these fails the backup's next request.
-                stores
-                    .iter()
-                    .filter(|store| **store != cluster.me)
-                    .map(call)
-                    .collect::<JoinSet<_>>()
-                    .join_all()
-                    .await;
+                let others = stores.iter().filter(|store| **store != cluster.me);
+                others.map(call).collect::<JoinSet<_>>().join_all().await;
             }
         };
+
         let thread = std::thread::Builder::new().name("backup-alive".to_owned());
         thread.spawn(move || runtime.block_on(send)).map_err(failed)?;
         Ok(Heartbeats { _running: running })

@@ -48,6 +48,7 @@ pub(super) fn merge(
     let MergeTarget { mut filling, newest_stamp } = target;
     let (system, _) = System::open(&filling.store)?;
     let bound = HybridClock::bound_above(newest_stamp);
+
     let functions = match &given.functions[..] {
         [] => Libraries::default(),
         encoded => Libraries::decode(encoded)
@@ -58,6 +59,7 @@ pub(super) fn merge(
         encoded => Users::decode(encoded)
             .map_err(|wrong| Error::Storage(format!("the users of the backup: {wrong}")))?,
     };
+
     system.put_version(&mut filling.batch, given.version);
     filling.write()?;
     system.describe(&filling.store, from.page.epoch, bound, &given.namespaces, &functions, &users)?;
@@ -86,18 +88,22 @@ impl MergeTarget {
             self.filling.store.trees(&names, tree_settings(namespace))?;
             namespaces.insert(id, namespace);
         }
+
         Ok(namespaces)
     }
 
+    /// Copies the trees of one node from the store `part`, and closes that store.
     fn read(&mut self, part: &Store, node: &NodePart, namespaces: &BTreeMap<u16, NamespaceId>) -> Result<()> {
         // The copied entries may be readable only by releases that support the source's format.
         self.filling.store.raise_format(part.format())?;
         for tree in &node.trees {
             let Some(namespace) = namespaces.get(&tree.shard.namespace) else { continue };
+
             let name = tree_name(tree.shard);
             let missing = |name: &str| Error::Storage(format!("the tree {name} of {} is missing", node.name));
             let from = part.find_tree(&tree.tree).ok_or_else(|| missing(&tree.tree))?;
             let to = self.filling.store.find_tree(&name).ok_or_else(|| missing(&name))?;
+
             match namespace.mode() {
                 Mode::Available => self.copy_available(&from, &to)?,
                 Mode::Strong => self.filling.copy_strong(
@@ -108,6 +114,7 @@ impl MergeTarget {
                 )?,
             }
         }
+
         Ok(part.close()?)
     }
 
@@ -117,13 +124,15 @@ impl MergeTarget {
         for entry in from.range(.., &View::newest(), Direction::Forward)?.with_tombstones() {
             let (key, found) = entry?;
             self.newest_stamp = self.newest_stamp.max(found.version);
+
             // A shadow entry has no value: it only records that other nodes store this version. It must
             // not replace the value, which may have been copied from those nodes already.
-            let has_it = |known: kvorum_engine::FoundVersion| known.version >= found.version;
-            if !is_shadow(found.tag) || !to.version_of(&key, &View::newest())?.is_some_and(has_it) {
+            let is_as_new = |known: kvorum_engine::FoundVersion| known.version >= found.version;
+            if !is_shadow(found.tag) || !to.version_of(&key, &View::newest())?.is_some_and(is_as_new) {
                 self.filling.add(to, &key, &found)?;
             }
         }
+
         self.filling.write()
     }
 }

@@ -27,23 +27,28 @@ pub(super) fn go_back(
     if time_ms > taken_ms {
         return Err(Error::Invalid(format!("the backup ends earlier, at {}", time_text(taken_ms))));
     }
+
     let mut filling = Filling::open(parts, dir)?;
     let stamp = Stamp::last_of(time_ms);
     let mut unchanged = Vec::new();
     let mut namespaces = trees_by_namespace(&filling, damaged)?;
     let holder = interrupt_cluster_link(&filling)?;
     namespaces.retain(|name, _| options.is_wanted(name) && Some(name) != holder.as_ref());
+
     let mut has_history = false;
     for (name, trees) in namespaces {
         let windows = trees
             .iter()
             .map(|tree| Window::read(tree, &View::newest()))
             .collect::<Result<Option<Vec<_>>>>()?;
+
         match windows.into_iter().flatten().map(|window| window.horizon).max() {
             None => unchanged.push(name),
             // The namespace was probably created later.
             Some(horizon) if horizon > stamp && was_empty(&filling, &trees, horizon)? => {
-                trees.iter().try_for_each(|tree| replace_with_past(&mut filling, tree, horizon))?;
+                for tree in &trees {
+                    replace_with_past(&mut filling, tree, horizon)?;
+                }
                 unchanged.push(name);
             }
             Some(horizon) if horizon > stamp => {
@@ -54,10 +59,13 @@ pub(super) fn go_back(
             }
             Some(_) => {
                 has_history = true;
-                trees.iter().try_for_each(|tree| replace_with_past(&mut filling, tree, stamp))?;
+                for tree in &trees {
+                    replace_with_past(&mut filling, tree, stamp)?;
+                }
             }
         }
     }
+
     filling.close()?;
     if !has_history {
         return Err(Error::Invalid(
@@ -96,18 +104,22 @@ fn trees_by_namespace(filling: &Filling, damaged: &BTreeSet<ShardId>) -> Result<
             "the checkpoint of one node of a cluster has no complete history".to_owned(),
         ));
     }
-    let (rows, mut all) = (found.namespaces, BTreeMap::<_, Vec<_>>::new());
+
+    let rows = found.namespaces;
+    let mut namespaces = BTreeMap::<_, Vec<_>>::new();
     for tree in filling.store.tree_names() {
         let Some(shard) = shard_of_tree(&tree) else { continue };
         let Some(name) = namespace_name(&rows, shard.namespace) else { continue };
         let Some(tree) = filling.store.find_tree(&tree) else { continue };
         if !damaged.contains(&shard) || Window::read(&tree, &View::newest())?.is_some() {
-            all.entry(name).or_default().push(tree);
+            namespaces.entry(name).or_default().push(tree);
         }
     }
-    Ok(all)
+
+    Ok(namespaces)
 }
 
+/// Returns whether the trees had no user keys at `stamp`.
 fn was_empty(filling: &Filling, trees: &[Tree], stamp: Stamp) -> Result<bool> {
     let snapshot = filling.store.snapshot();
     for tree in trees {
@@ -123,14 +135,19 @@ fn was_empty(filling: &Filling, trees: &[Tree], stamp: Stamp) -> Result<bool> {
     Ok(true)
 }
 
+/// Replaces a tree with a copy of its state at `stamp`, if it has a history.
 fn replace_with_past(filling: &mut Filling, tree: &Tree, stamp: Stamp) -> Result<()> {
-    let (store, name) = (filling.store.clone(), tree.name());
+    let store = filling.store.clone();
+    let name = tree.name();
     let snapshot = store.snapshot();
     let Some(history) = ShardHistory::open(tree, &snapshot)? else { return Ok(()) };
-    let (state, other_name) = (history.state_at(stamp)?, format!("{name}~past"));
+
+    let state = history.state_at(stamp)?;
+    let other_name = format!("{name}~past");
     // These records have no stamps, so they could describe commits that are undone.
     let selection =
         Selection { view: state.view(&snapshot), omitted: &[KeyKind::Request, KeyKind::Transaction] };
+
     filling.copy_strong(&store, tree, &store.tree(&other_name, tree.settings())?, &selection)?;
     store.swap_trees(&name, &other_name)?;
     Ok(store.drop_tree(&other_name).map(drop)?)

@@ -115,11 +115,15 @@ impl Page {
         let mut text = format!(
             "{first}\nstore {store_id}\nepoch {epoch}\nsequence {sequence}\ntaken {taken_ms}\nprogram {program}\n"
         );
-        parts.iter().for_each(|parts| parts.add_text(&mut text));
+        if let Some(parts) = parts {
+            parts.add_text(&mut text);
+        }
+
         for file in files {
             let word = if file.held { "held" } else { "file" };
             text.push_str(&format!("{word} {} {:032x} {}\n", file.bytes, file.hash, file.name));
         }
+
         let mut hasher = Hasher::new();
         hasher.update(text.as_bytes());
         text.push_str(&format!("end {} {} {:032x}\n", files.len(), self.bytes(), hasher.finish()));
@@ -141,10 +145,12 @@ impl Page {
                 )));
             }
         };
+
         let store_id = lines.field("store")?;
         if store_id.len() != 32 || !store_id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(wrong(format!("the store's id is {store_id:?}")));
         }
+
         let mut page = Page {
             store_id,
             epoch: number(&lines.field("epoch")?)?,
@@ -154,7 +160,8 @@ impl Page {
             parts,
             files: Vec::new(),
         };
-        let mut sum: u64 = 0;
+
+        let mut total_bytes: u64 = 0;
         loop {
             let hash = lines.hasher.finish();
             let line = lines.next()?;
@@ -162,11 +169,11 @@ impl Page {
                 Some((word @ ("file" | "held"), rest)) => {
                     let file = BackupFile { held: word == "held", ..parse_file(rest, page.parts.is_some())? };
                     let too_long = || wrong(format!("{:?} is too long", file.name));
-                    sum = sum.checked_add(file.bytes).ok_or_else(too_long)?;
+                    total_bytes = total_bytes.checked_add(file.bytes).ok_or_else(too_long)?;
                     page.add(file)?;
                 }
                 Some(("end", rest)) => {
-                    let wanted = format!("{} {sum} {hash:032x}", page.files.len());
+                    let wanted = format!("{} {total_bytes} {hash:032x}", page.files.len());
                     if rest != wanted {
                         return Err(wrong(format!("its last line is {rest:?}, but should be {wanted:?}")));
                     }
@@ -196,12 +203,15 @@ fn parse_file(rest: &str, of_cluster: bool) -> io::Result<BackupFile> {
     let (Some(bytes), Some(hash), Some(name)) = (words.next(), words.next(), words.next()) else {
         return Err(wrong(format!("invalid file line: {rest:?}")));
     };
-    let hash = u128::from_str_radix(hash, 16).ok().filter(|_| hash.len() == 32);
+
+    let has_all_digits = hash.len() == 32;
+    let hash = if has_all_digits { u128::from_str_radix(hash, 16).ok() } else { None };
     let hash = hash.ok_or_else(|| wrong(format!("invalid file hash: {rest:?}")))?;
-    let in_store = match name.split_once('/').filter(|_| of_cluster) {
-        Some((node, name)) if number(node).is_ok() => name,
-        Some(_) => "",
-        None => name,
+
+    let in_store = match name.split_once('/') {
+        Some((node, name)) if of_cluster && number(node).is_ok() => name,
+        Some(_) if of_cluster => "",
+        _ => name,
     };
     if !is_safe(in_store) {
         return Err(wrong(format!("invalid file name: {name:?}")));
@@ -217,8 +227,8 @@ pub(super) fn is_safe(name: &str) -> bool {
 }
 
 pub(super) fn number(text: &str) -> io::Result<u64> {
-    let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    let parsed = text.parse().ok().filter(|_| digits);
+    let is_digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    let parsed = if is_digits { text.parse().ok() } else { None };
     parsed.ok_or_else(|| wrong(format!("{text:?} is not a number")))
 }
 
@@ -239,14 +249,16 @@ impl Lines<'_> {
         (&mut *self.input).take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
         self.hasher.update(&line);
         self.bytes += line.len() as u64;
+
         if line.pop() != Some(b'\n') {
-            let long = line.len() as u64 >= LINE_BYTES_MAX - 1;
-            let kind = if long { io::ErrorKind::InvalidData } else { io::ErrorKind::UnexpectedEof };
+            let is_too_long = line.len() as u64 >= LINE_BYTES_MAX - 1;
+            let kind = if is_too_long { io::ErrorKind::InvalidData } else { io::ErrorKind::UnexpectedEof };
             return Err(io::Error::new(kind, "it is truncated"));
         }
         if self.bytes > PAGE_BYTES_MAX {
             return Err(wrong(format!("it is longer than {PAGE_BYTES_MAX} bytes")));
         }
+
         String::from_utf8(line).map_err(|_| wrong("it is not valid UTF-8".to_owned()))
     }
 

@@ -114,6 +114,7 @@ pub(super) async fn handle_request(
     let inner = &node.inner;
     let cluster =
         inner.cluster.get().ok_or_else(|| Error::Invalid("this node is not part of a cluster".into()))?;
+
     if !matches!(ask, BackupRequest::Begin | BackupRequest::End) {
         let now = inner.clock.monotonic();
         inner.part(backup, |part| {
@@ -123,12 +124,15 @@ pub(super) async fn handle_request(
             }
         })?;
     }
+
     match ask {
         BackupRequest::Begin => {
             inner.begin_part(cluster, backup, from, sends_heartbeats)?;
-            let is_used =
-                |kept: &&kvorum_execute::Namespace| kept.id().mode() == Mode::Available && kept.has_trees();
-            let namespaces = inner.namespaces.all().filter(is_used).map(|kept| kept.id().id()).collect();
+            let is_used = |namespace: &&kvorum_execute::Namespace| {
+                namespace.id().mode() == Mode::Available && namespace.has_trees()
+            };
+            let namespaces =
+                inner.namespaces.all().filter(is_used).map(|namespace| namespace.id().id()).collect();
             json(&BeginResponse { map: cluster.control.map().version, namespaces })
         }
         BackupRequest::Pause => {
@@ -147,8 +151,8 @@ pub(super) async fn handle_request(
             json(&blocking(move || take(&node, backup, &shards, &namespaces)).await?)
         }
         BackupRequest::Read { name, offset, following } => {
-            let index = inner.part(backup, |part| Arc::clone(&part.index))?;
-            blocking(move || index.read(&name, offset, &following)).await
+            let slot = inner.part(backup, |part| Arc::clone(&part.index))?;
+            blocking(move || slot.read(&name, offset, &following)).await
         }
         BackupRequest::Stay | BackupRequest::Alive => Ok(Bytes::new()),
         BackupRequest::Scrub => {
@@ -182,14 +186,16 @@ impl Inner {
         };
         // Abandon an earlier backup whose coordinator is unreachable or silent, instead of waiting for its end.
         drop(self.part.lock().take_if(is_gone));
-        let index = StreamSlot::take(&self.saves);
-        let index = index.ok_or_else(|| Error::NotNow(BACKUP_RUNS.to_owned()))?;
+
+        let slot = StreamSlot::take(&self.saves);
+        let slot = slot.ok_or_else(|| Error::NotNow(BACKUP_RUNS.to_owned()))?;
+
         let touched = self.clock.monotonic();
         let silent_rounds = (sends_heartbeats && taker != cluster.me).then_some(0);
         let part = Participation {
             backup,
             taker,
-            index: Arc::new(index),
+            index: Arc::new(slot),
             marks: BTreeMap::new(),
             touched,
             silent_rounds,
@@ -216,6 +222,7 @@ impl Inner {
     pub(crate) fn release_abandoned_backup(&self) {
         let now = self.clock.monotonic();
         let Some(cluster) = self.cluster.get() else { return };
+
         let is_abandoned = |part: &mut Participation| {
             // An unreachable coordinator may still be running. It gets as long as it would wait for this node.
             if cluster.transport.is_up(part.taker) || cluster.control.map().has_left(part.taker) {
@@ -224,10 +231,12 @@ impl Inner {
             } else if part.taker != cluster.me {
                 part.unreachable_rounds += 1;
             }
+
             now >= part.touched + FORGOTTEN_AFTER
                 || part.silent_rounds > Some(SILENT_ROUNDS_MAX)
                 || part.unreachable_rounds > 3 * SILENT_ROUNDS_MAX
         };
+
         let forgotten = self.part.lock().take_if(is_abandoned);
         if forgotten.is_some() {
             tracing::warn!(
@@ -244,7 +253,8 @@ fn take(node: &Node, backup: u64, shards: &[ShardId], namespaces: &[u16]) -> Res
     let inner = &*node.inner;
     let cluster =
         inner.cluster.get().ok_or_else(|| Error::Invalid("this node is not part of a cluster".into()))?;
-    let (index, marks) = inner.part(backup, |part| (Arc::clone(&part.index), part.marks.clone()))?;
+    let (slot, marks) = inner.part(backup, |part| (Arc::clone(&part.index), part.marks.clone()))?;
+
     let moved = |shard: &ShardId| {
         Error::NotNow(format!("shard {} of namespace {} has moved meanwhile", shard.index, shard.namespace))
     };
@@ -254,30 +264,34 @@ fn take(node: &Node, backup: u64, shards: &[ShardId], namespaces: &[u16]) -> Res
         let tree = cluster.with_replica(*shard, |replica, _, _| replica.tree(*shard).cloned()).flatten();
         trees.push(of_tree(*shard, mark.version(), tree.ok_or_else(|| moved(shard))?));
     }
+
     let whole = add_available(node, cluster, namespaces, &mut trees)?;
     // A coordinator of release 0.3.0 would not notice that shards are left out.
     let may_omit = inner.part(backup, |part| part.silent_rounds.is_some() || part.taker == cluster.me)?;
     let damaged = trees.extract_if(shards.len().., |(tree, _)| may_omit && tree.damage().is_some());
     let damaged = damaged.map(|(_, part)| part.shard).collect();
+
     let ids: Vec<_> = trees.iter().map(|(tree, _)| tree.id()).collect();
-    let mut page = checkpoint(inner, &index.dir, Some(&ids))?;
-    let is_kept = |shard: &&ShardId| {
+    let mut page = checkpoint(inner, &slot.dir, Some(&ids))?;
+
+    let release_history = |shard: &&ShardId| {
         let mark = marks.get(*shard).copied().unwrap_or_default();
         cluster.with_replica(**shard, |replica, _, _| replica.release_history(mark)) == Some(true)
     };
-    // Count instead of short-circuiting, because `is_kept` also releases the old versions that each shard
-    // retained for the backup.
-    let kept = shards.iter().filter(is_kept).count();
+    // Count instead of short-circuiting, because every shard must release the old versions that it retained for
+    // the backup.
+    let released = shards.iter().filter(release_history).count();
     let renamed = trees.iter().find(|(tree, part)| *tree.name() != *part.tree);
-    if let Some(shard) =
-        renamed.map(|(_, part)| part.shard).or(shards.first().copied().filter(|_| kept < shards.len()))
-    {
+    let unreleased = if released < shards.len() { shards.first().copied() } else { None };
+    if let Some(shard) = renamed.map(|(_, part)| part.shard).or(unreleased) {
         return Err(moved(&shard));
     }
+
     let epochs = shards.iter().filter_map(|shard| marks.get(shard)).map(|mark| mark.epoch().get().into());
     page.epoch = epochs.chain([page.epoch]).max().unwrap_or_default();
+
     let text = page.text();
-    write_whole(&*inner.fs, &index.dir.join(PAGE), text.as_bytes())?;
+    write_whole(&*inner.fs, &slot.dir.join(PAGE), text.as_bytes())?;
     let trees = trees.into_iter().map(|(_, part)| part).collect();
     Ok(TakeResponse { page_bytes: text.len() as u64, trees, whole, damaged })
 }
@@ -298,12 +312,16 @@ fn add_available(
     for namespace in namespaces {
         // Skip a stale replica, because it may still hold entries that the other replicas have deleted.
         let Some(is_whole) = cluster.available.is_complete(&node.inner.host, *namespace)? else { continue };
-        whole.extend(Some(*namespace).filter(|_| is_whole));
-        let Some(kept) = node.inner.namespaces.get(*namespace) else { continue };
-        trees.extend(node.inner.trees(kept.id()).map(|(shard, tree)| {
+        if is_whole {
+            whole.push(*namespace);
+        }
+
+        let Some(stored) = node.inner.namespaces.get(*namespace) else { continue };
+        trees.extend(node.inner.trees(stored.id()).map(|(shard, tree)| {
             debug_assert_eq!(*tree.name(), *tree_name(shard));
             of_tree(shard, u64::MAX, tree.clone())
         }));
     }
+
     Ok(whole)
 }

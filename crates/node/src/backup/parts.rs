@@ -68,6 +68,7 @@ impl Parts {
         if self.version > kvorum_catalog::version::OLDEST {
             text.push_str(&format!("version {}\n", self.version));
         }
+
         for (id, row) in &self.namespaces {
             text.push_str(&format!("namespace {id} {}\n", text_of(&row.encode())));
         }
@@ -76,13 +77,17 @@ impl Parts {
                 text.push_str(&format!("{word} {}\n", text_of(piece)));
             }
         }
+
         for node in &self.nodes {
             text.push_str(&format!("node {}\n", escape_controls(&node.name)));
             for TreePart { shard, upto, tree } in &node.trees {
                 text.push_str(&format!("tree {} {} {upto} {tree}\n", shard.namespace, shard.index));
             }
         }
-        self.absent.iter().for_each(|name| text.push_str(&format!("absent {}\n", escape_controls(name))));
+
+        for name in &self.absent {
+            text.push_str(&format!("absent {}\n", escape_controls(name)));
+        }
         for data in &self.missing {
             text.push_str(&format!("absent {MISSING_DATA}{}\n", escape_controls(data)));
         }
@@ -93,6 +98,7 @@ impl Parts {
     pub(super) fn take(&mut self, line: &str) -> io::Result<()> {
         let unknown = || wrong(format!("an unknown line: {line:?}"));
         let (word, rest) = line.split_once(' ').ok_or_else(unknown)?;
+
         match word {
             "namespace" => {
                 let (id, row) = rest.split_once(' ').ok_or_else(unknown)?;
@@ -111,7 +117,8 @@ impl Parts {
                 let mut words = rest.splitn(4, ' ');
                 let mut next = || words.next().ok_or_else(unknown);
                 let shard = ShardId { namespace: small(next()?)?, index: small(next()?)? };
-                let (upto, tree) = (number(next()?)?, next()?.to_owned());
+                let upto = number(next()?)?;
+                let tree = next()?.to_owned();
                 let node = self.nodes.last_mut().ok_or_else(unknown)?;
                 node.trees.push(TreePart { shard, upto, tree });
             }
@@ -142,6 +149,6 @@ fn text_of(bytes: &[u8]) -> String {
 }
 
 fn bytes_of(text: &str) -> Option<Vec<u8>> {
-    let pair = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
+    let pair = |offset: usize| u8::from_str_radix(text.get(offset..offset + 2)?, 16).ok();
     (0..text.len()).step_by(2).map(pair).collect()
 }

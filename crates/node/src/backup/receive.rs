@@ -59,7 +59,7 @@ impl Held {
     /// [`Error::Invalid`] with the first line that is not a hash.
     pub fn parse(text: &str) -> Result<HashSet<u128>> {
         let hash = |line: &str| {
-            let hash = u128::from_str_radix(line, 16).ok().filter(|_| line.len() == 32);
+            let hash = if line.len() == 32 { u128::from_str_radix(line, 16).ok() } else { None };
             hash.ok_or_else(|| Error::Invalid(format!("{:?} is not a file hash", line.escape_debug())))
         };
         text.lines().take(HELD_MAX).map(hash).collect()
@@ -72,6 +72,7 @@ pub fn held(fs: &dyn Fs, target: &Path) -> Result<Held> {
         ensure_empty(fs, target)?;
         return Ok(Held::default());
     }
+
     let page = read_page(fs, target)?;
     let dir = files_dir(fs, target, &page)?;
     let mut files = HashMap::with_capacity(page.files.len());
@@ -83,6 +84,7 @@ pub fn held(fs: &dyn Fs, target: &Path) -> Result<Held> {
             files.insert(file.hash, (path, file.bytes));
         }
     }
+
     Ok(Held { store_id: Some(page.store_id), files })
 }
 
@@ -111,6 +113,7 @@ pub fn receive(
         }
         Ok(page)
     });
+
     if received.is_err() {
         remove_quietly(fs, &unfinished);
     }
@@ -159,7 +162,9 @@ pub fn restore_fetched(
         let held = download(fs, page, source, &downloads, options, progress)?;
 
         let mut page = page.clone();
-        page.files.iter_mut().for_each(|file| file.held = true);
+        for file in &mut page.files {
+            file.held = true;
+        }
         receive_store(parts, &mut page.text().as_bytes(), &held, copy, options, progress)
     })
 }
@@ -247,13 +252,15 @@ fn receive_store(
 fn replace_earlier_backup(fs: &dyn Fs, from: &Path, target: &Path, page: &Page) -> Result<()> {
     let sync = |dir: &Path| fs.sync_dir(dir).map_err(|error| failed("sync", dir, error));
     let rename = |from: &Path, to: &Path| fs.rename(from, to).map_err(|error| failed("rename", from, error));
-    let own = page.files_name();
-    rename(&from.join(FILES), &target.join(&own))?;
+
+    let files_name = page.files_name();
+    rename(&from.join(FILES), &target.join(&files_name))?;
     sync(target)?;
     rename(&from.join(PAGE), &target.join(PAGE))?;
     sync(target)?;
+
     remove_quietly(fs, from);
-    for entry in list(fs, target)?.into_iter().filter(|entry| entry.is_dir && entry.name != own) {
+    for entry in list(fs, target)?.into_iter().filter(|entry| entry.is_dir && entry.name != files_name) {
         if entry.name.starts_with(FILES) {
             remove_quietly(fs, &target.join(entry.name));
         }
@@ -281,12 +288,15 @@ fn receive_into(
 ) -> Result<Page> {
     let mut stream = BufReader::with_capacity(PIECE_BYTES, stream);
     let mut page = Page::read(&mut stream).map_err(|error| broken("the backup's file list", &error))?;
-    if let Some(known) = held.store_id.as_ref().filter(|known| **known != page.store_id) {
+    if let Some(known) = &held.store_id
+        && *known != page.store_id
+    {
         return Err(Error::Invalid(format!(
             "the directory holds a backup of {known}, but this one is of {}: choose another directory",
             page.store_id
         )));
     }
+
     let root = dir.join(FILES);
     create_durably(fs, dir)?;
     fs.create_dir_all(&root).map_err(|error| failed("create", &root, error))?;
@@ -299,6 +309,7 @@ fn receive_into(
         }
         receive_file(fs, &mut stream, &join(&root, &file.name), file, &mut advance)?.or_else(on_defect)?;
     }
+
     match stream.fill_buf() {
         Ok([]) => {}
         Ok(_) => {
@@ -322,9 +333,11 @@ fn link_file(fs: &dyn Fs, held: &Held, root: &Path, file: &BackupFile) -> Result
             file.name
         ))
     })?;
+
     let to = join(root, &file.name);
     let parent = parent_of(&to);
     fs.create_dir_all(&parent).map_err(|error| failed("create", &parent, error))?;
+
     if fs.hard_link(from, &to).is_err() {
         // The file system does not support hard links.
         copy(fs, from, &to)?;
@@ -380,6 +393,6 @@ fn receive_file(
     ))))
 }
 
-fn broken(at: &str, error: &io::Error) -> Error {
-    Error::Storage(format!("the transfer failed in {at}, or the backup was cancelled: {error}"))
+fn broken(place: &str, error: &io::Error) -> Error {
+    Error::Storage(format!("the transfer failed in {place}, or the backup was cancelled: {error}"))
 }

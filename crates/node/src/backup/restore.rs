@@ -94,10 +94,11 @@ pub(super) fn restore_with(
     make_copy: impl FnOnce(&Path) -> Result<(Page, Damage)>,
 ) -> Result<Restored> {
     let fs = &*parts.storage.fs;
-    let was_there = fs.exists(data).map_err(|error| failed("look for", data, error))?;
+    let existed = fs.exists(data).map_err(|error| failed("look for", data, error))?;
     if is_unfinished(fs, data)? {
         remove_unfinished(fs, data)?;
     }
+
     // The root of a new volume has `lost+found`, and the log may have its mount point here.
     let is_harmless = |name: &str| {
         [WORK, "lost+found"].contains(&name)
@@ -125,11 +126,12 @@ pub(super) fn restore_with(
         let without_history = options.time_ms.map(turn_back).transpose()?;
         Ok(((page, damage.files, losses, without_history), damage.shards))
     });
+
     if restored.is_err() && is_unfinished(fs, data)? {
         if let Err(error) = remove_unfinished(fs, data) {
             tracing::warn!("{} is left over and may be deleted: {error}", data.display());
         }
-        if !was_there {
+        if !existed {
             // Fails, as intended, if the directory contains anything else.
             let _ = fs.remove_dir(data);
         }
@@ -238,15 +240,19 @@ fn remove_unfinished(fs: &dyn Fs, data: &Path) -> Result<()> {
             fs.remove(&path).map_err(|error| failed("remove", &path, error))?;
         }
     }
+
     if fs.exists(data).map_err(|error| failed("look for", data, error))? {
         fs.sync_dir(data).map_err(|error| failed("sync", data, error))?;
     }
+
     let work = data.join(WORK);
     if list(fs, &work.join(DOWNLOADS))?.is_empty() {
         return remove_all(fs, &work);
     }
-    let others = list(fs, &work)?.into_iter().filter(|entry| entry.name != DOWNLOADS);
-    others.into_iter().try_for_each(|entry| remove_all(fs, &work.join(entry.name)))
+    for entry in list(fs, &work)?.into_iter().filter(|entry| entry.name != DOWNLOADS) {
+        remove_all(fs, &work.join(entry.name))?;
+    }
+    Ok(())
 }
 
 /// Moves the store that `make_copy` creates into `data`. That function also returns the shards that lack some of their data.
@@ -258,13 +264,16 @@ fn fill<T>(
     let fs = &*parts.storage.fs;
     let work = data.join(WORK);
     create_durably(fs, &work)?;
-    let (copy, store) = (work.join("copy"), work.join("store"));
+
+    let copy = work.join("copy");
+    let store = work.join("store");
     let (made, incomplete) = make_copy(&copy)?;
-    let new = copy_with_new_identity(parts, &copy, &store, &incomplete)?;
+    let identity = copy_with_new_identity(parts, &copy, &store, &incomplete)?;
+
     sync_tree(fs, &work)?;
     move_up(fs, &store, data)?;
     remove_quietly(fs, &work);
-    Ok((made, new))
+    Ok((made, identity))
 }
 
 pub(super) fn id_text(id: &[u8; 16]) -> String {
@@ -289,6 +298,7 @@ fn copy_with_new_identity(
     let store = open_store(parts, copy)?;
     let (system, _) = System::open(&store)?;
     let was_member = system.is_replicated()?;
+
     let epoch = system.make_independent(&store, parts.seed.to_le_bytes(), promised_epoch)?;
     end_histories(&store, epoch, |shard| was_member || incomplete.contains(&shard))?;
     store.checkpoint(target)?;
@@ -301,6 +311,7 @@ fn copy_with_new_identity(
 pub fn assign_new_identity(parts: &NodeParts, dir: &Path) -> Result<String> {
     let store = open_store(parts, dir)?;
     let (system, _) = System::open(&store)?;
+
     let epoch = system.make_independent(&store, parts.seed.to_le_bytes(), promised_epoch)?;
     end_histories(&store, epoch, |_| true)?;
     store.flush()?;
@@ -310,13 +321,15 @@ pub fn assign_new_identity(parts: &NodeParts, dir: &Path) -> Result<String> {
 
 /// Ends the histories of the shards that may lack the versions that they describe. `epoch` is the new one of the store.
 fn end_histories(store: &Store, epoch: u64, may_be_incomplete: impl Fn(ShardId) -> bool) -> Result<()> {
-    let (names, mut batch) = (store.tree_names(), Batch::new());
+    let names = store.tree_names();
+    let mut batch = Batch::new();
     let shards = names.iter().filter(|name| shard_of_tree(name).is_some_and(&may_be_incomplete));
     for tree in shards.filter_map(|name| store.find_tree(name)) {
         if Window::read(&tree, &View::newest())?.is_some() {
             batch.delete(&tree, Window::KEY, op_id(epoch, 1), Attributes::default());
         }
     }
+
     if !batch.is_empty() {
         store.write_reserved(&batch, Durability::Synced)?.wait()?;
     }
@@ -346,20 +359,22 @@ pub fn is_backup(fs: &dyn Fs, dir: &Path) -> Result<bool> {
 /// Moves a finished store into its directory. `CURRENT` is moved first and `FORMAT` last, because a directory
 /// with `CURRENT` but no `FORMAT` cannot be opened.
 fn move_up(fs: &dyn Fs, from: &Path, to: &Path) -> Result<()> {
-    let index = |name: &str| match name {
+    let rank = |name: &str| match name {
         "CURRENT" => 0,
         FORMAT => 2,
         _ => 1,
     };
+
     let mut entries = list(fs, from)?;
-    entries.sort_by_key(|entry| index(&entry.name));
+    entries.sort_by_key(|entry| rank(&entry.name));
     for entry in entries {
-        let (old, new) = (from.join(&entry.name), to.join(&entry.name));
-        if index(&entry.name) == 2 {
+        let old = from.join(&entry.name);
+        let new = to.join(&entry.name);
+        if rank(&entry.name) == 2 {
             fs.sync_dir(to).map_err(|error| failed("sync", to, error))?;
         }
         fs.rename(&old, &new).map_err(|error| failed("rename", &old, error))?;
-        if index(&entry.name) == 0 {
+        if rank(&entry.name) == 0 {
             fs.sync_dir(to).map_err(|error| failed("sync", to, error))?;
         }
     }
@@ -372,10 +387,12 @@ pub(super) fn read_page(fs: &dyn Fs, dir: &Path) -> Result<Page> {
     if !is_backup(fs, dir)? {
         return Err(Error::Invalid(format!("{} is not a backup: it has no file {PAGE}", dir.display())));
     }
+
     let file = fs.open(&path, false).map_err(|error| failed("open", &path, error))?;
     let mut input = BufReader::new(Cursor { file, offset: 0 });
     let page = Page::read(&mut input)
         .map_err(|error| damaged(&path, 0, "the file list of a backup", error.to_string()))?;
+
     match input.bytes().next() {
         None => Ok(page),
         Some(_) => Err(damaged(&path, 0, "nothing after the last line", "more bytes")),
@@ -391,6 +408,7 @@ pub fn inspect(fs: &dyn Fs, source: &Path, progress: &mut dyn FnMut(Progress)) -
     let page = read_page(fs, source)?;
     let mut done = Progress { bytes: 0, of_bytes: page.bytes() };
     let files = files_dir(fs, source, &page)?;
+
     let mut damages = Vec::new();
     for file in &page.files {
         let checked = verify_file(fs, &files, file, &mut |piece| {

@@ -23,6 +23,7 @@ impl Node {
         if !self.inner.saves.begin() {
             return Ok(false);
         }
+
         let saved = save(&self.inner).and_then(|page| last_step(self).map(|()| page));
         self.inner.saves.end(&saved);
         saved.map(|_| true)
@@ -36,6 +37,7 @@ impl Node {
         if !self.inner.saves.begin() {
             return Ok(false);
         }
+
         let node = self.clone();
         let work = move || {
             let saved = save(&node.inner).and_then(|page| last_step(&node).map(|()| page));
@@ -44,6 +46,7 @@ impl Node {
             }
             node.inner.saves.end(&saved);
         };
+
         let spawned = std::thread::Builder::new().name("save".to_owned()).spawn(work);
         let started = spawned.map_err(|error| Error::Storage(format!("cannot start a thread: {error}")));
         if let Err(error) = &started {
@@ -56,27 +59,36 @@ impl Node {
 fn save(inner: &Inner) -> Result<Page> {
     // If periodic maintenance made this write afterwards, it would count as a change since the checkpoint.
     inner.persist_clock_history()?;
-    let (fs, all) = (&*inner.saves.fs, inner.saves.data.join(CHECKPOINTS));
+
+    let fs = &*inner.saves.fs;
+    let checkpoints = inner.saves.data.join(CHECKPOINTS);
     let mut time_ms = inner.time.now();
-    while fs.exists(&all.join(time_ms.to_string())).map_err(|error| failed("look for", &all, error))? {
+    while fs
+        .exists(&checkpoints.join(time_ms.to_string()))
+        .map_err(|error| failed("look for", &checkpoints, error))?
+    {
         time_ms += 1;
     }
-    let (dir, unfinished) = (all.join(time_ms.to_string()), all.join(format!("{time_ms}{UNFINISHED}")));
+
+    let dir = checkpoints.join(time_ms.to_string());
+    let unfinished = checkpoints.join(format!("{time_ms}{UNFINISHED}"));
     let made = checkpoint(inner, &unfinished, None).and_then(|page| {
         let page = Page { taken_ms: time_ms, ..page };
         write_page(fs, &unfinished, &page)?;
         fs.rename(&unfinished, &dir).map_err(|error| failed("rename", &unfinished, error))?;
-        for folder in [&all, &inner.saves.data] {
+        for folder in [&checkpoints, &inner.saves.data] {
             fs.sync_dir(folder).map_err(|error| failed("sync", folder, error))?;
         }
         Ok(page)
     });
+
     if made.is_err() {
         remove_quietly(fs, &unfinished);
         return made;
     }
-    for entry in list(fs, &all)? {
-        let old = all.join(&entry.name);
+
+    for entry in list(fs, &checkpoints)? {
+        let old = checkpoints.join(&entry.name);
         if time_of(&entry.name).is_some_and(|time| time != time_ms)
             && let Err(error) = remove_old(fs, &old)
         {

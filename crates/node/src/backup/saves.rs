@@ -88,6 +88,7 @@ impl CheckpointTracker {
         for unfinished in [STREAMS, WORK] {
             remove_all(&*fs, &data.join(unfinished))?;
         }
+
         let mut state = State {
             running_since: None,
             last_ms: clock.unix_ms(),
@@ -98,6 +99,7 @@ impl CheckpointTracker {
             last_checkpoint_ms: None,
             last_backup_ms: None,
         };
+
         let dir = data.join(CHECKPOINTS);
         let mut found = Vec::new();
         for entry in list(&*fs, &dir)? {
@@ -107,13 +109,18 @@ impl CheckpointTracker {
                 found.extend(time_of(&entry.name));
             }
         }
+
         if let Some(last) = found.iter().max() {
             state.last_ms = *last;
             state.last_sequence = read_sequence(&*fs, &dir.join(last.to_string()));
         }
+
         let sent = list(&*fs, &data.join(LAST_BACKUP))?.into_iter().filter_map(|entry| time_of(&entry.name));
-        (state.last_backup_ms, state.last_checkpoint_ms) = (sent.max(), found.into_iter().max());
-        let (streaming, streams) = (AtomicBool::new(false), AtomicU64::new(0));
+        state.last_backup_ms = sent.max();
+        state.last_checkpoint_ms = found.into_iter().max();
+        let streaming = AtomicBool::new(false);
+        let streams = AtomicU64::new(0);
+
         Ok(CheckpointTracker {
             fs,
             data: data.to_owned(),
@@ -135,6 +142,9 @@ impl CheckpointTracker {
     pub(crate) fn stats(&self, visible: u64) -> SaveStats {
         let verified_ms = self.verification.lock().as_ref().and_then(|verification| verification.oldest_ms);
         let state = self.state.lock();
+        let last_checkpoint_ms =
+            if self.is_scheduled.load(Relaxed) { None } else { state.last_checkpoint_ms };
+
         SaveStats {
             unverified_ms: verified_ms.map(|time_ms| self.clock.unix_ms().saturating_sub(time_ms)),
             running: state.running_since.map(|since| self.clock.monotonic().saturating_sub(since)),
@@ -142,9 +152,7 @@ impl CheckpointTracker {
             last_took: state.last_took,
             last_failed: state.last_failed,
             saves: state.saves,
-            last_success_ms: state
-                .last_backup_ms
-                .max(state.last_checkpoint_ms.filter(|_| !self.is_scheduled.load(Relaxed))),
+            last_success_ms: state.last_backup_ms.max(last_checkpoint_ms),
             changes: visible.saturating_sub(state.last_sequence),
             streaming: self.streaming.load(Relaxed),
         }
@@ -154,7 +162,9 @@ impl CheckpointTracker {
     pub(super) fn begin(&self) -> bool {
         let mut state = self.state.lock();
         let is_free = state.running_since.is_none();
-        state.running_since = state.running_since.or_else(|| Some(self.clock.monotonic()));
+        if is_free {
+            state.running_since = Some(self.clock.monotonic());
+        }
         is_free
     }
 
@@ -180,14 +190,17 @@ impl CheckpointTracker {
     }
 
     fn store_sent(&self, taken_ms: u64) -> Result<()> {
-        let (fs, dir) = (&*self.fs, self.data.join(LAST_BACKUP));
+        let fs = &*self.fs;
+        let dir = self.data.join(LAST_BACKUP);
         let path = dir.join(taken_ms.to_string());
+
         match list(fs, &dir)?.first() {
             Some(entry) => {
                 fs.rename(&dir.join(&entry.name), &path).map_err(|error| failed("rename", &path, error))?;
             }
             None => create_durably(fs, &dir).and_then(|()| write_whole(fs, &path, b""))?,
         }
+
         fs.sync_dir(&dir).map_err(|error| failed("sync", &dir, error))
     }
 }
@@ -200,12 +213,11 @@ pub(super) fn time_of(name: &str) -> Option<u64> {
 /// Returns the log sequence of a checkpoint, or 0 if its `BACKUP` manifest cannot be read. That only makes
 /// `INFO` report too many changes.
 fn read_sequence(fs: &dyn Fs, dir: &Path) -> u64 {
-    let read = read_page(fs, dir);
-    read.map_or_else(
-        |error| {
+    match read_page(fs, dir) {
+        Ok(page) => page.sequence,
+        Err(error) => {
             tracing::warn!("{error}");
             0
-        },
-        |page| page.sequence,
-    )
+        }
+    }
 }

@@ -102,20 +102,26 @@ impl Node {
                 (page, Source::Cluster(gathered))
             }
             Some((_, ReplicationMode::Standalone)) | None => {
-                let Some(index) = StreamSlot::take(&inner.saves) else { return Ok(None) };
-                (checkpoint(inner, &index.dir, None)?, Source::Own(index))
+                let Some(slot) = StreamSlot::take(&inner.saves) else { return Ok(None) };
+                (checkpoint(inner, &slot.dir, None)?, Source::Own(slot))
             }
         };
         page.require_data()?;
 
-        page.files.iter_mut().for_each(|file| file.held = held.contains(&file.hash));
+        for file in &mut page.files {
+            file.held = held.contains(&file.hash);
+        }
+
         let head = Some(Bytes::from(page.text()));
         let saves = Some(Arc::clone(&inner.saves));
-        let (source, node, hasher) =
-            (Arc::new(Mutex::new(Some(source))), Arc::downgrade(inner), Hasher::new());
-        let idle = Arc::downgrade(&source);
+        let source = Arc::new(Mutex::new(Some(source)));
+        let node = Arc::downgrade(inner);
+        let hasher = Hasher::new();
+
+        let weak_source = Arc::downgrade(&source);
         // A read that holds the lock notices the cancellation itself.
-        operation.on_cancel(move || drop(idle.upgrade().and_then(|source| source.try_lock()?.take())));
+        operation.on_cancel(move || drop(weak_source.upgrade().and_then(|source| source.try_lock()?.take())));
+
         let mut backup = Backup {
             page,
             head,
@@ -152,8 +158,10 @@ impl Backup {
         let Some(piece) = self.read()? else { return Ok(None) };
         self.left_bytes = self.left_bytes.saturating_sub(piece.len() as u64);
         self.operation.show(self.total_bytes - self.left_bytes, self.total_bytes);
+
         let rate = self.node.upgrade().map_or(0, |node| node.operations.rates().backup);
         self.operation.pause(pause_after(piece.len() as u64, rate))?;
+
         // Record the backup as sent now, because a caller that knows the length does not ask again after the
         // last piece. Skip a partial backup, which must not silence the alert about the age of the last
         // backup.

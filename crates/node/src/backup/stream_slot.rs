@@ -80,7 +80,8 @@ impl Drop for StreamSlot {
     fn drop(&mut self) {
         // Removing the checkpoint frees the files that the store has compacted away meanwhile. That is too
         // slow for a network thread, so use a separate one.
-        let (saves, dir) = (Arc::clone(&self.saves), self.dir.clone());
+        let saves = Arc::clone(&self.saves);
+        let dir = self.dir.clone();
         let remove = move || remove_stream(&saves, &dir);
         let spawned = std::thread::Builder::new().name("backup-end".to_owned()).spawn(remove);
         if spawned.is_err() {
@@ -93,5 +94,7 @@ impl Drop for StreamSlot {
 fn remove_stream(saves: &CheckpointTracker, dir: &Path) {
     remove_quietly(&*saves.fs, dir);
     // Fails harmlessly if the next backup has already created its directory there.
-    let _ = dir.parent().map(|parent| saves.fs.remove_dir(parent));
+    if let Some(parent) = dir.parent() {
+        let _ = saves.fs.remove_dir(parent);
+    }
 }
