@@ -78,6 +78,7 @@ impl Censuses {
         let is_first = self.known.lock().is_none();
         let turn = if is_first { Some(self.good_until.lock()) } else { self.good_until.try_lock_for(QUICK) };
         let Some(mut good_until) = turn else { return Ok(()) };
+
         let begun = local.clock.monotonic();
         if begun < *good_until {
             return Ok(());
@@ -161,16 +162,21 @@ fn count_namespace(local: &LocalStore, namespace: NamespaceId, snapshot: &Snapsh
     let now_ms = expiry_time(local, namespace);
     let trees: Vec<&Tree> = local.trees(namespace).map(|(_, tree)| tree).collect();
 
-    let mut all = KeyCounts::default();
+    let mut totals = KeyCounts::default();
     let mut factor = 1.0;
     for tree in &trees {
-        all.count(tree, &user_key(b""), USER_KEYS_END, snapshot, now_ms)?;
-        if all.keys > COUNTED_MAX {
-            (all, factor) = sampled(&trees, snapshot, now_ms, local.cursors.lock().draw())?;
+        totals.count(tree, &user_key(b""), USER_KEYS_END, snapshot, now_ms)?;
+        if totals.keys > COUNTED_MAX {
+            (totals, factor) = sampled(&trees, snapshot, now_ms, local.cursors.lock().draw())?;
             break;
         }
     }
-    Ok(Counted { census: all.times(factor), marks, at_ms: now_ms, first_expiry_ms: all.first_expiry_ms })
+    Ok(Counted {
+        census: totals.times(factor),
+        marks,
+        at_ms: now_ms,
+        first_expiry_ms: totals.first_expiry_ms,
+    })
 }
 
 impl KeyCounts {
@@ -186,13 +192,16 @@ impl KeyCounts {
         if from >= end {
             return Ok(());
         }
+
         for entry in tree.range(from..end, &View::newest().of(snapshot), Direction::Forward)?.keys_only() {
             let (_, found) = entry?;
             if expired_since(found.expires_at, now_ms).is_some() {
                 continue;
             }
+
             let ttl_ms = key_expiry(ValueType::from_tag(found.tag), &found.value, found.expires_at)
-                .map(|at| at.saturating_sub(now_ms));
+                .map(|expires_at| expires_at.saturating_sub(now_ms));
+
             self.note_expiry(found.expires_at);
             self.keys += 1;
             self.expires += u64::from(ttl_ms.is_some());
@@ -201,6 +210,7 @@ impl KeyCounts {
                 break;
             }
         }
+
         Ok(())
     }
 
@@ -223,41 +233,48 @@ impl KeyCounts {
 /// and the factor by which the trees are larger.
 fn sampled(trees: &[&Tree], snapshot: &Snapshot, now_ms: u64, seed: u64) -> Result<(KeyCounts, f64)> {
     let entries: u64 = trees.iter().map(|tree| tree.stats().entries).sum();
-    let each = (entries / PARTS_MAX).max(PART_ENTRIES_MIN);
+    let entries_per_part = (entries / PARTS_MAX).max(PART_ENTRIES_MIN);
     let mut parts: Vec<(usize, Bytes, Bytes)> = Vec::new();
     for (index, tree) in trees.iter().enumerate() {
         let mut from = Bytes::from(user_key(b""));
         let is_between = |key: &Bytes| *key > from && **key < *USER_KEYS_END;
-        let marks: Vec<Bytes> = tree.landmarks(each)?.into_iter().filter(is_between).collect();
+        let marks: Vec<Bytes> = tree.landmarks(entries_per_part)?.into_iter().filter(is_between).collect();
         for end in marks.into_iter().chain([Bytes::from_static(USER_KEYS_END)]) {
             parts.push((index, std::mem::replace(&mut from, end.clone()), end));
         }
     }
     fastrand::Rng::with_seed(seed).shuffle(&mut parts);
-    let (mut all, mut counted, mut squares) = (KeyCounts::default(), 0, 0.0);
+
+    let mut totals = KeyCounts::default();
+    let mut counted = 0;
+    let mut squares = 0.0;
     for (index, from, end) in &parts {
         let mut part = KeyCounts::default();
         if let Some(tree) = trees.get(*index) {
             part.count(tree, from, end, snapshot, now_ms)?;
         }
-        all.note_expiry(part.first_expiry_ms);
-        all.keys += part.keys;
-        all.expires += part.expires;
-        all.ttl_ms = all.ttl_ms.saturating_add(part.ttl_ms);
+
+        totals.note_expiry(part.first_expiry_ms);
+        totals.keys += part.keys;
+        totals.expires += part.expires;
+        totals.ttl_ms = totals.ttl_ms.saturating_add(part.ttl_ms);
         squares += (part.keys as f64).powi(2);
         counted += 1;
+
         if counted >= COUNTED_PARTS_MAX
-            || (counted >= COUNTED_PARTS_MIN && error(counted, all.keys, squares) <= ERROR_ENOUGH)
+            || (counted >= COUNTED_PARTS_MIN && relative_error(counted, totals.keys, squares) <= ERROR_ENOUGH)
         {
             break;
         }
     }
-    Ok((all, parts.len() as f64 / counted.max(1) as f64))
+
+    Ok((totals, parts.len() as f64 / counted.max(1) as f64))
 }
 
 /// Returns the relative standard error of the mean.
-fn error(parts: u64, keys: u64, squares: f64) -> f64 {
-    let (parts, keys) = (parts as f64, keys as f64);
+fn relative_error(parts: u64, keys: u64, squares: f64) -> f64 {
+    let parts = parts as f64;
+    let keys = keys as f64;
     let variance = (squares / parts - (keys / parts).powi(2)).max(0.0);
     (variance / parts).sqrt() / (keys / parts).max(f64::MIN_POSITIVE)
 }

@@ -30,13 +30,13 @@ impl Inner {
         if !Feature::History.is_in(self.cluster_version()) {
             return 0;
         }
+
         // A node can begin to lead before it has stored the settings of the map that nominated it. It must not then
         // discard a history because of an older setting.
-        let map = self
-            .cluster
-            .get()
-            .filter(|_| !is_mutated!("history-by-stored-setting"))
-            .map(|cluster| cluster.control.map());
+        let map = match self.cluster.get() {
+            Some(cluster) if !is_mutated!("history-by-stored-setting") => Some(cluster.control.map()),
+            _ => None,
+        };
         let mapped = map.and_then(|map| Some(map.namespaces.get(&namespace)?.settings.history_ms));
         mapped.or_else(|| Some(self.namespaces.get(namespace)?.settings().history_ms)).unwrap_or(0)
     }
@@ -52,25 +52,26 @@ impl Inner {
         let Some((trees, applied)) = self.namespaces.read_replica(first, state).flatten() else {
             return Ok(());
         };
+
         // Limit retention to the applied index even without a history, because an unapplied item may start one.
-        let (snapshot, version) = (self.store.snapshot(), applied.op.version());
+        let snapshot = self.store.snapshot();
+        let version = applied.op.version();
         let mut retention = Retention { version, time_ms: applied.time };
         for tree in trees.as_slice() {
             retention = retention.and(Retention::of(tree, &snapshot, version)?);
         }
+
         let history_ms = self.wanted_history_ms(first.namespace);
         let fits_from_ms =
             self.namespaces.get(first.namespace).and_then(|known| known.history_fits_from_ms());
+
         cluster.with_replica(first, |replica, now, out| {
-            if replica
-                .trees()
-                .as_slice()
-                .iter()
-                .map(|tree| tree.id())
-                .eq(trees.as_slice().iter().map(|tree| tree.id()))
-            {
+            let current_ids = replica.trees().as_slice().iter().map(|tree| tree.id());
+            let has_same_trees = current_ids.eq(trees.as_slice().iter().map(|tree| tree.id()));
+            if has_same_trees {
                 replica.retain_history(retention);
             }
+
             let window = replica.history().and_then(|history| {
                 WindowChange::due(history.windows(), history_ms, fits_from_ms, passed.without_margin_ms())
             });

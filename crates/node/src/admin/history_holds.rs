@@ -32,7 +32,7 @@ impl<'n> HistoryHolds<'n> {
     pub(super) fn trim_time(&self, namespace: &Namespace, passed: TrustedTime) -> TrustedTime {
         let settings = namespace.settings();
         let own = (namespace, OWN_MARGIN_MS);
-        let cluster = self.cluster_link.filter(|_| settings.is_replicated_with_cluster());
+        let cluster = if settings.is_replicated_with_cluster() { self.cluster_link } else { None };
 
         // A history is shortened by the reading of the clock, which is ahead of the trusted time by this much.
         let ahead_ms = passed.without_margin_ms() - passed.unix_ms();

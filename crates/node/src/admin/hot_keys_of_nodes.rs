@@ -69,8 +69,10 @@ impl Node {
     /// Returns this node's most accessed keys, most accessed first.
     pub fn hot_keys(&self, keys_max: usize) -> Vec<HotKeyRow> {
         let inner = &*self.inner;
-        let (accesses, now_ms): (&AccessSampler, _) = (&inner.accesses, inner.time.now());
+        let accesses: &AccessSampler = &inner.accesses;
+        let now_ms = inner.time.now();
         let span_ms = accesses.span_ms(now_ms);
+
         let name = |namespace: NamespaceId| inner.namespaces.get(namespace.id()).map(|known| known.name());
         let node = inner.settings.cluster.as_ref().map(|cluster| cluster.name.clone());
         let row = |(namespace, key, counts): (_, _, Counts)| {
@@ -88,6 +90,7 @@ impl Node {
                 node: node.clone(),
             })
         };
+
         accesses.most(now_ms, keys_max).into_iter().filter_map(row).collect()
     }
 
@@ -112,6 +115,7 @@ impl Node {
                 }
             }
         }
+
         found.keys.sort_by_key(|row| std::cmp::Reverse(row.per_second));
         found.keys.truncate(keys_max);
         found

@@ -52,19 +52,26 @@ impl Inner {
         ];
         for (name, worker, round) in rounds {
             let node = std::sync::Arc::downgrade(self);
-            worker.start(name, move |_| node.upgrade().map(|inner| round(&inner)).is_some())?;
+            worker.start(name, move |_| {
+                let Some(inner) = node.upgrade() else { return false };
+                round(&inner);
+                true
+            })?;
         }
+
         self.start_indexer()?;
-        let (node, mut scrubber) = (
-            std::sync::Arc::downgrade(self),
-            Scrubber::new(&self.clock, &self.settings, self.operations.clone()),
-        );
+
+        let node = std::sync::Arc::downgrade(self);
+        let mut scrubber = Scrubber::new(&self.clock, &self.settings, self.operations.clone());
         self.scrubber.start("scrub", move |pause| {
             // Hold only the store during a scrub, not the node, so that dropping the node still ends the
             // scrub.
             let store =
                 node.upgrade().map(|inner| (inner.store.clone(), inner.wants_scrub.swap(false, Relaxed)));
-            store.map(|(store, is_requested)| scrubber.run_if_due(&store, pause, is_requested)).is_some()
+            let Some((store, is_requested)) = store else { return false };
+
+            scrubber.run_if_due(&store, pause, is_requested);
+            true
         })
     }
 
@@ -96,11 +103,16 @@ impl Inner {
     /// Logs the problems that began or ended, and asks for a restart if the store has to be replaced.
     fn watch(&self) {
         self.problems();
-        let Some(cluster) = self.cluster.get().filter(|_| !*self.wants_restart.borrow()) else { return };
+        let Some(cluster) = self.cluster.get() else { return };
+        if *self.wants_restart.borrow() {
+            return;
+        }
+
         let requested = match cluster.control.cluster_to_rejoin() {
             Some(claim) => repair::rejoin::request(self, &claim).map(|()| true),
             None => repair::request_if_needed(self, cluster),
         };
+
         match requested {
             Ok(false) => {}
             Ok(true) => drop(self.wants_restart.send_replace(true)),
@@ -140,6 +152,7 @@ impl Inner {
         self.other_files.update(&*self.fs, &self.settings.data_dir, self.clock.monotonic());
         self.open_reads.forget(self.clock.monotonic());
         self.key_counts.forget_unused();
+
         if matches!(self.store.admission(), Err(kvorum_engine::Error::DiskFull { .. })) {
             self.key_counts.forget_all();
         }
@@ -154,6 +167,7 @@ impl Inner {
         for namespace in self.due_namespaces() {
             self.upkeep_of(namespace, synced, passed, holds.trim_time(namespace, passed))?;
         }
+
         self.measure_namespaces()?;
         self.persist_clock_history()?;
         self.namespaces.drop_retired(&self.store)?;
@@ -194,9 +208,10 @@ impl Inner {
     fn remove_dropped_transfers(&self) {
         let Some(map) = self.cluster.get().map(|cluster| cluster.control.map()) else { return };
         let is_dropped = |id| map.namespaces.get(&id).is_some_and(|row| row.dropped);
-        if map.namespaces.values().any(|row| row.dropped) {
-            kvorum_replica::clean_up_dropped(&*self.fs, self.store.path(), is_dropped)
-                .unwrap_or_else(|error| tracing::debug!("cannot remove the files of a transfer: {error}"));
+        if map.namespaces.values().any(|row| row.dropped)
+            && let Err(error) = kvorum_replica::clean_up_dropped(&*self.fs, self.store.path(), is_dropped)
+        {
+            tracing::debug!("cannot remove the files of a transfer: {error}");
         }
     }
 
@@ -208,35 +223,41 @@ impl Inner {
         passed: TrustedTime,
         trims_by: TrustedTime,
     ) -> Result<()> {
-        let (settings, version) = (namespace.settings(), self.cluster_version());
+        let settings = namespace.settings();
+        let version = self.cluster_version();
         let history_ms = settings.unrecorded_history_ms(version);
         let passed = passed.at_most(self.namespaces.discard_time(namespace.id().id(), u64::MAX));
-        let strong = settings.mode == Mode::Strong;
-        if strong && Feature::History.is_in(version) {
-            self.measure_history(namespace)
-                .unwrap_or_else(|error| tracing::debug!("cannot measure the history: {error}"));
+        let is_strong = settings.mode == Mode::Strong;
+
+        if is_strong && Feature::History.is_in(version) {
+            if let Err(error) = self.measure_history(namespace) {
+                tracing::debug!("cannot measure the history: {error}");
+            }
             // A failure leaves the history as long as it is, and must not keep other namespaces from their upkeep.
-            let adjusted = adjust_windows(self, namespace, trims_by);
-            adjusted.unwrap_or_else(|error| tracing::warn!("cannot adjust the history: {error}"));
+            if let Err(error) = adjust_windows(self, namespace, trims_by) {
+                tracing::warn!("cannot adjust the history: {error}");
+            }
         }
+
         // The grace period bounds how long a replica can be absent and still receive the tombstones it
         // missed.
         let grace = passed.earlier_by(settings.grace_ms);
-        let by_itself = self.standalone().is_some_and(|guard| guard.covers(namespace));
+        let is_standalone = self.standalone().is_some_and(|guard| guard.covers(namespace));
         for (id, shard) in namespace.shards() {
             let Some(tree) = shard.tree.get() else { continue };
-            if !strong {
+            if !is_strong {
                 grace.free_expired(tree)?;
                 // In a cluster, a suspended node may not have seen the tombstones of this leaderless
                 // namespace yet. The cluster runtime therefore decides when they may be purged.
-                if by_itself {
+                if is_standalone {
                     tree.set_tombstone_floor(self.hybrid.floor(grace.unix_ms()))?;
                 }
-            } else if by_itself {
+            } else if is_standalone {
                 self.upkeep_of_standalone(shard, tree, synced, history_ms, passed)?;
             } else if self.namespaces.first_of_group(id).is_some_and(|(first, _)| first == id) {
-                let kept = self.upkeep_of_group_history(id, trims_by);
-                kept.unwrap_or_else(|error| tracing::debug!(?id, "cannot read the history: {error}"));
+                if let Err(error) = self.upkeep_of_group_history(id, trims_by) {
+                    tracing::debug!(?id, "cannot read the history: {error}");
+                }
                 self.upkeep_of_replica(id, history_ms, passed);
             }
         }
@@ -257,6 +278,7 @@ impl Inner {
         let floor = shard.latch().next_floor(synced, uptime_ms, uptime_ms.saturating_sub(history_ms));
         // An unreadable history is kept whole.
         let retention = Retention::of(tree, &self.store.snapshot(), Version::MAX).unwrap_or_default();
+
         let Some(_guard) = self.standalone() else { return Ok(()) };
         passed.free_expired_keeping(tree, retention.time_ms)?;
         if let Some(floor) = floor {
@@ -270,12 +292,14 @@ impl Inner {
     /// Delegates upkeep to the shard's replica, which knows what the other replicas still need.
     fn upkeep_of_replica(&self, shard: ShardId, history_ms: u64, passed: TrustedTime) {
         let Some(cluster) = self.cluster.get() else { return };
-        let micros = history_ms.max(MEMBER_HISTORY_MS).saturating_mul(1000);
-        let kept = cluster.with_replica(shard, |replica, now, out| {
+        let history_micros = history_ms.max(MEMBER_HISTORY_MS).saturating_mul(1000);
+
+        let result = cluster.with_replica(shard, |replica, now, out| {
             // One call covers all shards of the replica's group.
             if replica.shard() != shard {
                 return Ok(());
             }
+
             if replica.needs_time_for_expiry(passed) && !is_mutated!("idle-group-keeps-expired") {
                 // A refused item is still due in the next round.
                 _ = replica.propose_and_store(
@@ -284,13 +308,15 @@ impl Inner {
                     out,
                 );
             }
+
             // Checked under the latch, so that no backup can mark the replica in between.
             if self.part.try_lock().is_some_and(|part| part.is_none()) {
                 replica.forget_backup();
             }
-            replica.upkeep(now, micros, passed, out)
+            replica.upkeep(now, history_micros, passed, out)
         });
-        if let Some(Err(error)) = kept {
+
+        if let Some(Err(error)) = result {
             // The most likely cause is that the replica's tree was dropped concurrently.
             tracing::debug!(?shard, "upkeep: {error}");
         }

@@ -93,21 +93,23 @@ impl Inner {
     pub(crate) fn note_lags(&self) {
         let Some(cluster) = self.cluster.get() else { return };
         let map = cluster.control.map();
+
         let mut members = Vec::new();
         for shard in cluster.open_shards() {
             let Some(row) = map.groups.get(&shard) else { continue };
             let others = row.acting().as_slice().iter().copied().filter(|store| *store != cluster.me);
-            let seen = cluster.with_replica(shard, |replica, _, _| {
-                let seen = |store| LagSample {
+            let samples = cluster.with_replica(shard, |replica, _, _| {
+                let sample = |store| LagSample {
                     shard,
                     store,
                     is_caught_up: replica.is_caught_up(store),
                     lacks: replica.lacks(store),
                 };
-                if replica.leads() { others.map(seen).collect() } else { Vec::new() }
+                if replica.leads() { others.map(sample).collect() } else { Vec::new() }
             });
-            members.extend(seen.unwrap_or_default());
+            members.extend(samples.unwrap_or_default());
         }
+
         self.timings.lags.look(self.clock.monotonic(), &members);
     }
 
@@ -117,14 +119,15 @@ impl Inner {
         let map = cluster.control.map();
         let led: BTreeSet<u16> = map.groups.keys().map(|shard| shard.namespace).collect();
         let known = led.into_iter().filter_map(|id| Some((id, self.namespaces.get(id)?.name())));
-        let of = |(id, namespace): (u16, String)| {
+
+        let changes_of = |(id, namespace): (u16, String)| {
             LeaderChange::ALL.map(|why| LeaderChanges {
                 namespace: namespace.clone(),
                 reason: why.word(),
                 count: map.leader_changes.get(&(id, why)).copied().unwrap_or(0),
             })
         };
-        known.flat_map(of).collect()
+        known.flat_map(changes_of).collect()
     }
 }
 
@@ -132,7 +135,8 @@ impl Node {
     /// Returns the metrics for `/metrics`.
     pub fn measures(&self) -> NodeMetrics {
         let inner = &*self.inner;
-        let (mut peers, mut lags) = (Vec::new(), Vec::new());
+        let mut peers = Vec::new();
+        let mut lags = Vec::new();
         if let Some(cluster) = inner.cluster.get() {
             let name = |store| cluster.control.name(store);
             peers = cluster
@@ -149,12 +153,14 @@ impl Node {
                     rejected_messages: peer.refused_full,
                 })
                 .collect();
+
             let lag = |((namespace, store), (time, entries)): (&(u16, StoreId), &(Duration, u64))| {
                 let namespace = inner.namespaces.get(*namespace)?.name();
                 Some(Lag { namespace, node: name(*store), time: *time, entries: *entries })
             };
             lags = inner.timings.lags.worst().iter().filter_map(lag).collect();
         }
+
         let halt = Halt::of(&inner.store);
         NodeMetrics {
             store: inner.store.stats(),

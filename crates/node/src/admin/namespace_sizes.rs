@@ -34,14 +34,17 @@ impl Inner {
     /// Returns the fraction of a namespace that this node stores. The size of the whole namespace is
     /// extrapolated from it.
     fn share_of(&self, namespace: &Namespace) -> LocalShare {
-        let Some(cluster) = self.cluster.get().filter(|_| self.standalone().is_none()) else {
+        let Some(cluster) = self.cluster.get() else { return LocalShare::default() };
+        if self.standalone().is_some() {
             return LocalShare::default();
-        };
+        }
+
         if namespace.id().mode() == Mode::Available {
             let nodes = u64::from(cluster.available.nodes()).max(1);
             let copies = namespace.settings().replication.map_or(COPIES, u64::from).min(nodes);
             return LocalShare { absent_shards: Vec::new(), part: copies, whole: nodes };
         }
+
         let absent = namespace.shards().filter(|(id, _)| self.namespaces.read_replica(*id, |_| ()).is_none());
         let absent_shards: Vec<u16> = absent.map(|(id, _)| id.index).collect();
         let whole = u64::from(namespace.id().shards());

@@ -14,6 +14,7 @@ impl Node {
     pub fn running_operations(&self, cluster: Option<&ClusterStatus>) -> Vec<OperationStatus> {
         let mut all = self.operations().list();
         let Some(cluster) = cluster else { return all };
+
         let sent = cluster.transfers.iter().filter(|transfer| Some(&*transfer.from) == self.name());
         all.extend(sent.map(|transfer| OperationStatus {
             kind: OperationKind::Transfer,
@@ -22,14 +23,17 @@ impl Node {
             total: transfer.sent_bytes + transfer.left_bytes,
             unit: "bytes",
         }));
+
         let me = cluster.nodes.iter().find(|node| node.id == cluster.me);
-        all.extend(me.and_then(|me| me.leaving.as_ref()).map(|leaving| OperationStatus {
-            kind: OperationKind::Removal,
-            subject: "this node".to_owned(),
-            done: cluster.count_shards(|_| true).saturating_sub(leaving.shards) as u64,
-            total: cluster.count_shards(|_| true) as u64,
-            unit: "shards",
-        }));
+        if let Some(leaving) = me.and_then(|me| me.leaving.as_ref()) {
+            all.push(OperationStatus {
+                kind: OperationKind::Removal,
+                subject: "this node".to_owned(),
+                done: cluster.count_shards(|_| true).saturating_sub(leaving.shards) as u64,
+                total: cluster.count_shards(|_| true) as u64,
+                unit: "shards",
+            });
+        }
         all
     }
 

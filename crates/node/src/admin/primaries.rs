@@ -74,9 +74,12 @@ impl Node {
                 is_current: true,
             };
         };
-        let (map, running) = (cluster.control.map(), cluster.control.running_nodes());
+
+        let map = cluster.control.map();
+        let running = cluster.control.running_nodes();
         let others = map.nodes.keys().copied().filter(|store| *store != cluster.me && !map.has_left(*store));
         let stores: Vec<StoreId> = std::iter::once(cluster.me).chain(others).collect();
+
         let is_up = |store: &&StoreId| map.nodes.get(store).is_some_and(|row| row.state == NodeState::Up);
         let fallback = running.iter().find(is_up).map(|store| (*store, 0));
         let primary = |info: kvorum_execute::NamespaceInfo| {
@@ -85,11 +88,14 @@ impl Node {
             let node = stores.iter().position(|known| *known == store).unwrap_or_default();
             Primary { namespace: info.name, node, epoch }
         };
+
         let mut nodes: Vec<_> =
             stores.iter().map(|store| describe(cluster, &map, *store, running.contains(store))).collect();
-        if let (Some(own), Some(settings)) = (nodes.first_mut(), &self.settings().cluster) {
-            own.resp_replica = Some(settings.resp_replica.clone()).filter(|address| !address.is_empty());
+        if let (Some(this_node), Some(settings)) = (nodes.first_mut(), &self.settings().cluster) {
+            this_node.resp_replica =
+                Some(settings.resp_replica.clone()).filter(|address| !address.is_empty());
         }
+
         Primaries {
             nodes,
             primaries: namespaces.map(primary).collect(),

@@ -61,6 +61,7 @@ impl Node {
         let body = body(question);
         let asked = stores.iter().map(|store| -> Boxed<'_, _> { Box::pin(ask(cluster, *store, &body)) });
         let answers = join(asked.collect()).await;
+
         let named =
             |(store, answer): (&StoreId, _)| NodeAnswer { node: cluster.control.name(*store), answer };
         stores.iter().zip(answers).map(named).collect()

@@ -89,7 +89,9 @@ impl Node {
     pub fn reset_stats(&self) {
         self.inner.timings.expired.reset();
         self.inner.namespaces.evicted.store(0, Relaxed);
-        self.inner.namespaces.all().for_each(|namespace| namespace.eviction.evicted.store(0, Relaxed));
+        for namespace in self.inner.namespaces.all() {
+            namespace.eviction.evicted.store(0, Relaxed);
+        }
     }
 
     /// Returns the statistics for `INFO` and `/metrics`.
@@ -113,6 +115,7 @@ impl Node {
                 (bytes, Duration::from_millis(self.now_ms().saturating_sub(oldest_ms)))
             }),
         });
+
         let store = inner.store.stats();
         NodeStats {
             uptime: inner.clock.monotonic().saturating_sub(inner.opened_at),
@@ -152,6 +155,7 @@ fn engine(stats: &StoreStats) -> Vec<(&'static str, u64)> {
         ("read_sources_max", stats.sources_max),
         ("cache_misses", stats.cache_misses),
     ];
+
     figures.extend(memory(stats));
     figures.extend(disk(stats));
     figures.extend(levels(stats));

@@ -55,13 +55,13 @@ impl Node {
         Nodes { cluster: self.inner.cluster.get().cloned() }
     }
 
-    /// Returns the mapping of hash slots to nodes. `own` is the address of this node's listener for cluster
+    /// Returns the mapping of hash slots to nodes. `own_address` is the address of this node's listener for cluster
     /// clients.
-    pub fn topology(&self, own: &str) -> Topology {
+    pub fn topology(&self, own_address: &str) -> Topology {
         match self.inner.cluster.get() {
-            Some(cluster) => of_cluster(cluster, self.current(NamespaceId::ZERO), own),
+            Some(cluster) => of_cluster(cluster, self.current(NamespaceId::ZERO), own_address),
             None => {
-                let node = node(store_id(self.inner.store_id), own, true);
+                let node = node(store_id(self.inner.store_id), own_address, true);
                 let slots = SlotRange { first: 0, last: SLOTS - 1, leader: Some(0), is_served: true };
                 Topology { nodes: vec![node], slots: vec![slots], version: 1 }
             }
@@ -79,6 +79,7 @@ impl Node {
         let row =
             map.group_of(ShardId::of_slot(zero, slot)).map(|(_, row)| row).filter(|row| row.is_led())?;
         let (_, leader) = row.manager().filter(|(_, leader)| *leader != cluster.me)?;
+
         let address = &map.nodes.get(&leader)?.info.resp_cluster;
         (!address.is_empty()).then(|| address.clone())
     }
@@ -115,35 +116,42 @@ fn primary(map: &Map, shard: ShardId) -> Option<StoreId> {
     row.manager().map(|(_, nominee)| nominee).or_else(|| row.acting().as_slice().first().copied())
 }
 
-fn of_cluster(cluster: &Cluster, zero: NamespaceId, own: &str) -> Topology {
+fn of_cluster(cluster: &Cluster, zero: NamespaceId, own_address: &str) -> Topology {
     let map = cluster.control.map();
     let others =
         map.nodes.iter().filter(|(store, row)| **store != cluster.me && row.state != NodeState::Left);
+
     let mut stores = vec![cluster.me];
-    let mut nodes = vec![node(cluster.me, own, true)];
+    let mut nodes = vec![node(cluster.me, own_address, true)];
     for (store, row) in others {
         stores.push(*store);
         // Without a majority the map cannot record that a node is down, so the connection counts too.
         let is_up = row.state != NodeState::Down && cluster.transport.is_up(*store);
         nodes.push(node(*store, &row.info.resp_cluster, is_up));
     }
+
     let mut slots: Vec<SlotRange> = Vec::new();
     for shard in ShardId::all_of(zero) {
         let led = map.group_of(shard).map(|(_, row)| row).filter(|row| row.is_led());
         let leader = primary(&map, shard).and_then(|leader| stores.iter().position(|store| *store == leader));
         let (first, last) = slots_of(zero, shard);
-        let is_up = |at: usize| nodes.get(at).is_some_and(|node| node.is_up);
+
+        let is_up = |index: usize| nodes.get(index).is_some_and(|node| node.is_up);
         let is_reached =
             |store: &&StoreId| stores.iter().position(|known| known == *store).is_some_and(is_up);
         let has_majority = |row: &GroupRow| {
             row.acting().as_slice().iter().filter(is_reached).count() >= row.acting().majority()
         };
         let is_served = leader.is_some_and(is_up) && led.is_some_and(has_majority);
+
         match slots.last_mut() {
-            Some(before) if (before.leader, before.is_served) == (leader, is_served) => before.last = last,
+            Some(previous) if (previous.leader, previous.is_served) == (leader, is_served) => {
+                previous.last = last;
+            }
             _ => slots.push(SlotRange { first, last, leader, is_served }),
         }
     }
+
     Topology { nodes, slots, version: map.version }
 }
 

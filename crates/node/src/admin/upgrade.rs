@@ -35,10 +35,12 @@ impl Node {
             blocking(move || node.inner.store_version(NEWEST)).await?;
             return Ok(self.upgrade());
         };
+
         cluster.control.finalize().await.map_err(|error| match error {
             ControlError::Refused(text) => Error::NotNow(text),
             ControlError::Unknown(text) => Error::Unknown(text),
         })?;
+
         let mut maps = cluster.control.changes();
         let _ = tokio::time::timeout(RECORDED_WITHIN, maps.wait_for(|map| map.finalized >= NEWEST)).await;
         Ok(self.upgrade())

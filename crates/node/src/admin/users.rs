@@ -85,10 +85,12 @@ impl Node {
             if let Some(maps) = &mut maps {
                 maps.borrow_and_update();
             }
+
             let users = self.users();
             if users.version != version {
                 return users;
             }
+
             let ended = match &mut maps {
                 Some(maps) => maps.changed().await.is_err(),
                 None => local_changes.changed().await.is_err(),
@@ -106,8 +108,9 @@ impl Node {
             let node = self.clone();
             return blocking(move || node.inner.local.change_users(&change)).await;
         };
+
         let seen = change.seen;
-        let (is_made, version) = match control.change_users(change).await {
+        let (is_applied, version) = match control.change_users(change).await {
             Ok(Some(version)) => (true, version),
             // The change was based on outdated users. The caller retries, which helps only once this node has
             // a newer version.
@@ -115,10 +118,11 @@ impl Node {
             Err(ControlError::Refused(text)) => return Err(Error::Invalid(text)),
             Err(ControlError::Unknown(text)) => return Err(Error::Unknown(text)),
         };
+
         let mut maps = control.changes();
         let follow = maps.wait_for(|map| map.users.version >= version);
         // Ignore a timeout: the control plane has decided, whether or not this node's map shows it in time.
         let _ = tokio::time::timeout(FOLLOW_WITHIN, follow).await;
-        Ok(is_made)
+        Ok(is_applied)
     }
 }

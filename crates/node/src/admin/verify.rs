@@ -76,21 +76,25 @@ impl Node {
             let cluster =
                 cluster.ok_or_else(|| Error::Invalid("this node is not part of a cluster".into()))?;
             self.namespaces().refresh().await?;
-            let verifying = Verifier { node: self, cluster, map: cluster.control.map() };
+            let verifier = Verifier { node: self, cluster, map: cluster.control.map() };
+
             let mut available = Vec::new();
             for namespace in self.namespaces().list().iter().filter(|info| info.id.mode() == Mode::Available)
             {
                 // This node's own trees prove nothing, because it may have an empty disk.
-                let statuses = verifying.statuses(namespace.id.id()).await;
+                let statuses = verifier.statuses(namespace.id.id()).await;
                 if statuses.iter().any(|(_, status)| !status.is_unused) {
                     available.extend(ShardId::all_of(namespace.id));
                 }
             }
-            let strong = verifying.map.shards().map(|(shard, _)| (shard, Mode::Strong));
+
+            let strong = verifier.map.shards().map(|(shard, _)| (shard, Mode::Strong));
             let all = strong.chain(available.into_iter().map(|shard| (shard, Mode::Available)));
             let mut checks: Vec<ShardCheck> = all.map(|(shard, mode)| ShardCheck::at(shard, mode)).collect();
+
             let operation = self.operations().begin(OperationKind::Verify, "all replicas");
-            let (mut done, total) = (0, checks.len() as u64);
+            let mut done = 0;
+            let total = checks.len() as u64;
             for round in 0..ROUNDS {
                 if checks.iter().all(|check| check.is_over) {
                     break;
@@ -98,15 +102,17 @@ impl Node {
                 if round > 0 {
                     tokio::time::sleep(PAUSE).await;
                 }
+
                 for check in &mut checks {
                     if !check.is_over {
                         operation.show(done, total);
-                        verifying.pace(check.shard, &operation).await?;
-                        check.latest = Some(verifying.compare(check, &operation).await?);
+                        verifier.pace(check.shard, &operation).await?;
+                        check.latest = Some(verifier.compare(check, &operation).await?);
                         done += u64::from(check.is_over);
                     }
                 }
             }
+
             Ok(Verified { shards: checks.into_iter().filter_map(|check| check.latest).collect() })
         })
     }
@@ -135,11 +141,11 @@ impl ShardCheck {
 }
 
 /// Adds a round, and returns what every round has seen.
-fn seen_in_every_round<T: Ord>(earlier: &mut Option<BTreeSet<T>>, mut now: BTreeSet<T>) -> &BTreeSet<T> {
+fn seen_in_every_round<T: Ord>(earlier: &mut Option<BTreeSet<T>>, mut current: BTreeSet<T>) -> &BTreeSet<T> {
     if let Some(earlier) = earlier {
-        now.retain(|seen| earlier.contains(seen));
+        current.retain(|seen| earlier.contains(seen));
     }
-    earlier.insert(now)
+    earlier.insert(current)
 }
 
 struct Verifier<'n> {
@@ -162,6 +168,7 @@ impl Verifier<'_> {
             .map(|stats| stats.memtable_bytes + stats.table_bytes + stats.blob_bytes);
         let (count, bytes) =
             sizes.filter(|bytes| *bytes > 0).fold((0, 0), |(count, sum), bytes| (count + 1, sum + bytes));
+
         let begun = tokio::time::Instant::now();
         loop {
             operation.pause(Duration::ZERO)?;
@@ -219,18 +226,20 @@ impl Verifier<'_> {
     }
 
     /// Splits `stores` into the unreachable nodes, which are not waited for, and the rest.
-    fn apart(&self, stores: &[StoreId]) -> (Vec<StoreId>, Vec<StoreId>) {
-        let is_here = |store: &StoreId| *store == self.cluster.me || self.cluster.transport.is_up(*store);
-        stores.iter().copied().partition(|store| !is_here(store))
+    fn split_by_reach(&self, stores: &[StoreId]) -> (Vec<StoreId>, Vec<StoreId>) {
+        let is_reachable =
+            |store: &StoreId| *store == self.cluster.me || self.cluster.transport.is_up(*store);
+        stores.iter().copied().partition(|store| !is_reachable(store))
     }
 
     /// Returns the result for a shard whose reachable replicas are all equal. Equality is reported as unknown
-    /// if `away` lists any unreachable replica.
-    fn same(&self, shard: ShardId, stores: &[StoreId], away: &[StoreId]) -> VerifiedShard {
-        if away.is_empty() {
+    /// if `unreachable` lists any replica.
+    fn same(&self, shard: ShardId, stores: &[StoreId], unreachable: &[StoreId]) -> VerifiedShard {
+        if unreachable.is_empty() {
             return self.verified(shard, stores, Some(true), String::new());
         }
-        let detail = format!("{} cannot be reached; the other replicas are equal", self.names(away.iter()));
+        let detail =
+            format!("{} cannot be reached; the other replicas are equal", self.names(unreachable.iter()));
         self.verified(shard, stores, None, detail)
     }
 
@@ -244,9 +253,11 @@ impl Verifier<'_> {
             // A standalone node has no other replica to compare with.
             return self.verified(shard, &members, Some(true), String::new());
         }
-        let (away, here) = self.apart(&members);
-        let (mut newest, mut silent) = (0, BTreeSet::new());
-        for replica in &here {
+
+        let (unreachable, reachable) = self.split_by_reach(&members);
+        let mut newest = 0;
+        let mut silent = BTreeSet::new();
+        for replica in &reachable {
             match self.applied_at(shard, *replica).await {
                 Some(checkpoint) => newest = newest.max(checkpoint),
                 None => drop(silent.insert(*replica)),
@@ -254,22 +265,26 @@ impl Verifier<'_> {
         }
 
         // Reading a shard takes long, so it begins only if all replicas can take part.
-        let is_readable = silent.is_empty() && self.await_version(shard, &here, newest).await;
-        let digests = if is_readable { self.digests_at(shard, &here, newest).await } else { BTreeMap::new() };
-        if digests.len() < here.len() {
+        let is_readable = silent.is_empty() && self.await_version(shard, &reachable, newest).await;
+        let digests =
+            if is_readable { self.digests_at(shard, &reachable, newest).await } else { BTreeMap::new() };
+        if digests.len() < reachable.len() {
             check.is_over = false;
-            let detail = match silent.is_empty() {
-                true => "its replicas could not be read at the same version".to_owned(),
-                false => format!(
+            let detail = if silent.is_empty() {
+                "its replicas could not be read at the same version".to_owned()
+            } else {
+                format!(
                     "no answer from {} (down, slow, or unable to read a damaged file)",
                     self.names(silent.iter())
-                ),
+                )
             };
             return self.verified(shard, &members, None, detail);
         }
+
         if digests.values().collect::<BTreeSet<_>>().len() <= 1 {
-            return self.same(shard, &members, &away);
+            return self.same(shard, &members, &unreachable);
         }
+
         let describe = |(store, digest): (&StoreId, &u64)| format!("{} {digest:016x}", self.name(*store));
         let all: Vec<String> = digests.iter().map(describe).collect();
         self.verified(shard, &members, Some(false), format!("at {newest}: {}", all.join(", ")))
@@ -335,41 +350,42 @@ impl Verifier<'_> {
                 }
             })
         };
-        let (_, here) = self.apart(&placement.stores().collect::<Vec<_>>());
-        join(here.into_iter().map(ask).collect()).await.into_iter().flatten().collect()
+        let (_, reachable) = self.split_by_reach(&placement.stores().collect::<Vec<_>>());
+        join(reachable.into_iter().map(ask).collect()).await.into_iter().flatten().collect()
     }
 
     /// Compares each pair of nodes on the data that both should store.
     async fn available(&self, check: &mut ShardCheck) -> VerifiedShard {
         let shard = check.shard;
-        let order = self.service().placement();
-        let stores: Vec<StoreId> = order.stores().collect();
-        let context = RequestContext::internal(shard.namespace, &order);
-        let mut now = BTreeSet::new();
-        let (away, here) = self.apart(&stores);
+        let placement = self.service().placement();
+        let stores: Vec<StoreId> = placement.stores().collect();
+        let context = RequestContext::internal(shard.namespace, &placement);
+
+        let mut mismatches = BTreeSet::new();
+        let (unreachable, reachable) = self.split_by_reach(&stores);
         check.is_over = true;
-        for (at, one) in here.iter().enumerate() {
-            for other in here.iter().skip(at + 1) {
+        for (index, one) in reachable.iter().enumerate() {
+            for other in reachable.iter().skip(index + 1) {
                 let (Some(ones), Some(others)) = (
                     self.digests(&context, shard.index, *one, *other).await,
                     self.digests(&context, shard.index, *other, *one).await,
                 ) else {
-                    let pair = format!("no answer from {} or {}", self.name(*one), self.name(*other));
-                    return self.verified(shard, &stores, None, pair);
+                    let detail = format!("no answer from {} or {}", self.name(*one), self.name(*other));
+                    return self.verified(shard, &stores, None, detail);
                 };
-                now.extend(
+                mismatches.extend(
                     ones.symmetric_difference(&others).map(|(slot, digest)| ((*one, *other, *slot), *digest)),
                 );
             }
         }
 
-        let differences = now.iter().map(|(difference, _)| *difference).collect();
+        let differences = mismatches.iter().map(|(difference, _)| *difference).collect();
         if seen_in_every_round(&mut check.differ, differences).is_empty() {
             // Replicas are also equal if they all lack what a leaving node holds, or share no slots.
             let mut fetching = self.statuses(shard.namespace).await;
             fetching.retain(|(_, status)| !status.is_complete && !status.is_unused);
-            if fetching.is_empty() || !away.is_empty() {
-                return self.same(shard, &stores, &away);
+            if fetching.is_empty() || !unreachable.is_empty() {
+                return self.same(shard, &stores, &unreachable);
             }
             // What is being fetched must be compared again.
             *check = ShardCheck::at(shard, Mode::Available);
@@ -380,7 +396,7 @@ impl Verifier<'_> {
         check.is_over = false;
 
         // The digests are read one after the other, so those of a slot that is being written to can differ in every round.
-        let unchanged = seen_in_every_round(&mut check.unchanged, now);
+        let unchanged = seen_in_every_round(&mut check.unchanged, mismatches);
         let lasting: BTreeSet<Difference> = unchanged.iter().map(|(difference, _)| *difference).collect();
         if lasting.is_empty() {
             return self.verified(

@@ -15,6 +15,7 @@ pub(super) fn fetching(status: &ClusterStatus) -> impl Iterator<Item = Finding> 
             down if down.is_empty() => "wait, and do not stop or replace another node meanwhile".to_owned(),
             down => format!("start {down}; a node that is permanently lost must be replaced or removed"),
         };
+
         let text = format!("the node {} {}", fetching.node, describe(fetching));
         let finding = Finding::new("entries_missing", Severity::Warning, text, remedy);
         finding.about(&fetching.node).log_after(Duration::from_secs(300))

@@ -40,10 +40,13 @@ pub(super) fn look(node: &Inner) -> Vec<Finding> {
     let status = node.cluster.get().and_then(|cluster| cluster.transport.certificates());
     let now = i64::try_from(node.clock.unix_ms() / 1000).unwrap_or(i64::MAX);
     let all = [(&PEERS, status), (&CLIENTS, node.client_certificates.lock().clone())];
-    all.into_iter().filter_map(|(audience, status)| Some(of(audience, &status?, now))).flatten().collect()
+    all.into_iter()
+        .filter_map(|(audience, status)| Some(findings_for(audience, &status?, now)))
+        .flatten()
+        .collect()
 }
 
-fn of(audience: &Audience, status: &CertificateStatus, now: i64) -> Vec<Finding> {
+fn findings_for(audience: &Audience, status: &CertificateStatus, now: i64) -> Vec<Finding> {
     let refused = status.refused.as_ref().map(|why| {
         let text =
             format!("the changed certificates cannot be used, so the previous ones remain in use: {why}");
@@ -52,17 +55,21 @@ fn of(audience: &Audience, status: &CertificateStatus, now: i64) -> Vec<Finding>
     refused.into_iter().chain(ends(audience, status.ends_unix_seconds - now)).collect()
 }
 
-/// Returns the finding for a certificate that expires in `left` seconds, if one is due.
-fn ends(audience: &Audience, left: i64) -> Option<Finding> {
+/// Returns the finding for a certificate that expires in `left_seconds`, if one is due.
+fn ends(audience: &Audience, left_seconds: i64) -> Option<Finding> {
     let name = audience.name;
-    let stage = WARN_DAYS.iter().filter(|days| left <= **days * DAY_SECONDS).count();
-    let (severity, text) = match left {
+    let stage = WARN_DAYS.iter().filter(|days| left_seconds <= **days * DAY_SECONDS).count();
+    let (severity, text) = match left_seconds {
         _ if stage == 0 => return None,
         ..=0 => (Severity::Error, format!("a certificate for {name} has expired: new connections fail")),
-        _ => (Severity::Warning, format!("a certificate for {name} expires in {} h", (left / 3600).max(1))),
+        _ => (
+            Severity::Warning,
+            format!("a certificate for {name} expires in {} h", (left_seconds / 3600).max(1)),
+        ),
     };
+
     let remedy = "renew it in its file, which is reloaded automatically";
-    let stage = stage + usize::from(left <= 0);
+    let stage = stage + usize::from(left_seconds <= 0);
     Some(Finding::new(audience.expires_code, severity, text, remedy).at_stage(stage))
 }
 

@@ -64,6 +64,7 @@ pub(super) fn not_finalized(upgrade: Option<&Upgrade>, stored: u16, uptime: Dura
     let version = upgrade.map_or(stored, |upgrade| upgrade.version);
     let is_due =
         version < NEWEST && uptime >= FINALIZED_WITHIN && upgrade.and_then(Upgrade::obstacle).is_none();
+
     is_due.then(|| {
         let text = format!("all nodes can run cluster version {NEWEST}, but the version is still {version}");
         let remedy = "once you no longer need to go back to the release that you upgraded from, run kvorum cluster upgrade --finalize";
@@ -79,6 +80,7 @@ fn no_cluster(status: &ClusterStatus) -> Option<Finding> {
         None if founded => return None,
         None => "its nodes are still discovering each other".to_owned(),
     };
+
     let text = format!("this node is not part of a running cluster: {why}");
     let finding = Finding::new(
         "no_cluster",
@@ -95,10 +97,12 @@ pub(super) fn second_cluster(status: &ClusterStatus) -> Option<Finding> {
     let text = format!(
         "the node {caller:?} of another cluster expects one of its own at this node's name and address"
     );
+
     if !status.displaced {
         let remedy = "if that node is left over from a former cluster, stop it";
         return Some(Finding::new("second_cluster", Severity::Warning, text, remedy));
     }
+
     let remedy = "if this node's original data directory is only missing, restart the node with it. To join that cluster, move the present directory aside and restart with --join. To keep this cluster, stop the nodes of the other one and restart this node";
     Some(Finding::new(
         "second_cluster",
@@ -113,13 +117,19 @@ pub(super) fn second_cluster(status: &ClusterStatus) -> Option<Finding> {
 fn catching_up(status: &ClusterStatus) -> Option<Finding> {
     let me = status.nodes.iter().find(|node| node.id == status.me);
     let fetching = status.fetching.iter().find(|fetching| me.is_some_and(|me| me.name == fetching.node));
-    let text = match (status.catching_up.filter(|_| !status.diverged)?, fetching) {
+    let missing_shards = status.catching_up?;
+    if status.diverged {
+        return None;
+    }
+
+    let text = match (missing_shards, fetching) {
         (0, Some(fetching)) => format!("this node has started and {}", available::describe(fetching)),
         (0, None) => "this node has started and is catching up with the others".to_owned(),
         (missing, _) => {
             format!("this node has started and still has to receive replicas of {missing} shards")
         }
     };
+
     let finding = Finding::new(
         "catching_up",
         Severity::Critical,
@@ -145,9 +155,10 @@ fn names_of_down(status: &ClusterStatus, separator: &str) -> String {
 /// Returns whether the control plane and every replicated shard have a majority that this node reaches.
 fn has_majorities(status: &ClusterStatus) -> bool {
     let voters = status.nodes.iter().filter(|node| node.votes);
-    voters.clone().filter(|node| node.reachable).count() > voters.count() / 2
-        && first_shards(status)
-            .all(|shard| shard.members.len() == 1 || shard.replicas > shard.members.len() / 2)
+    let has_voter_majority = voters.clone().filter(|node| node.reachable).count() > voters.count() / 2;
+    let has_replica_majority =
+        |shard: &ShardStatus| shard.members.len() == 1 || shard.replicas > shard.members.len() / 2;
+    has_voter_majority && first_shards(status).all(has_replica_majority)
 }
 
 /// Returns whether a leader can be expected without help from an operator.
@@ -180,11 +191,10 @@ fn unreachable(status: &ClusterStatus) -> impl Iterator<Item = Finding> {
     let is_removable = has_majorities(status);
     down(status).map(move |node| {
         let text = format!("the node {} cannot be reached at {}", node.name, node.peer);
-        let remedy = match is_removable {
-            true => {
-                format!("start it; if it is permanently lost: kvorum cluster remove --force {}", node.name)
-            }
-            false => regain_majority(status),
+        let remedy = if is_removable {
+            format!("start it; if it is permanently lost: kvorum cluster remove --force {}", node.name)
+        } else {
+            regain_majority(status)
         };
         let finding = Finding::new("node_unreachable", Severity::Warning, text, remedy).about(&node.name);
         finding.log_after(FAILOVER_WITHIN)
@@ -211,6 +221,7 @@ pub(super) fn empty_leader_zone(node: &Inner, status: &ClusterStatus) -> Option<
     node.namespaces.all().find_map(|namespace| {
         let zone = String::from(namespace.settings().leader_zone?);
         let name = namespace.name();
+
         let text = format!("no node is known to be in {zone}, the leader-zone of the namespace {name}");
         let remedy =
             format!("start a node with --zone {zone}, or run kvorum namespace set {name} leader-zone=any");
@@ -234,6 +245,7 @@ fn zones_at_risk(status: &ClusterStatus) -> Option<Finding> {
 fn no_control(status: &ClusterStatus) -> Option<Finding> {
     let text = "the control plane has no leader: no shard can fail over to another node";
     let finding = || Finding::new("no_control_plane", Severity::Error, text, regain_majority(status));
+
     // A node that has lost only its link to the control plane's leader still gets the cluster map through
     // another node, so do not report a missing leader in that case.
     let is_relayed = status.nodes.iter().any(|node| node.id == status.me && has_broken_link(status, node))
@@ -259,6 +271,7 @@ fn unserved(status: &ClusterStatus, electing: &BTreeSet<&str>) -> Option<Finding
             ),
         ),
     };
+
     let finding = Finding::new("shard_without_leader", severity, text, regain_majority(status));
     Some(finding.log_after(FAILOVER_WITHIN))
 }
@@ -267,21 +280,16 @@ fn under_replicated(status: &ClusterStatus) -> Option<Finding> {
     let lacks = |shard: &ShardStatus| shard.replicas < shard.wanted;
     let count = status.count_shards(|group| lacks(&group.first_shard));
     let worst = first_shards(status).filter(|shard| lacks(shard)).min_by_key(|shard| shard.replicas)?;
+
     let text = format!(
         "{count} shards have fewer replicas than they should: down to {} of {}",
         worst.replicas, worst.wanted
     );
-    let finding = Finding::new(
-        "under_replicated",
-        Severity::Warning,
-        text,
-        match names_of_down(status, ", ") {
-            down if !down.is_empty() => format!("start {down}, or add a node"),
-            _ => {
-                "all nodes run: wait for the transfers, or fix the other problems that are listed".to_owned()
-            }
-        },
-    );
+    let remedy = match names_of_down(status, ", ") {
+        down if !down.is_empty() => format!("start {down}, or add a node"),
+        _ => "all nodes run: wait for the transfers, or fix the other problems that are listed".to_owned(),
+    };
+    let finding = Finding::new("under_replicated", Severity::Warning, text, remedy);
     Some(finding.log_after(Duration::from_secs(300)))
 }
 

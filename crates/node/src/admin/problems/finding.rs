@@ -31,7 +31,8 @@ impl Finding {
         text: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Finding {
-        let (text, remedy) = (text.into(), remedy.into());
+        let text = text.into();
+        let remedy = remedy.into();
         Finding {
             code,
             severity,

@@ -41,7 +41,9 @@ impl ProblemTracker {
     pub(super) fn note(&self, found: Vec<Finding>, now: Duration, unix_ms: u64) -> Vec<Problem> {
         let mut lines = Vec::new();
         let problems = compare(&mut self.0.lock(), found, now, unix_ms, &mut lines);
-        lines.into_iter().for_each(Line::log);
+        for line in lines {
+            line.log();
+        }
         problems
     }
 }
@@ -57,6 +59,7 @@ impl Line {
     }
 }
 
+/// Replaces `known` with the problems that were `found`, and adds the log lines that are due to `lines`.
 fn compare(
     known: &mut BTreeMap<Key, TrackedProblem>,
     found: Vec<Finding>,
@@ -75,13 +78,15 @@ fn compare(
             stage,
             text: String::new(),
         };
+
         let mut entry = before.remove(&key).unwrap_or_else(new);
         let has_lasted = now.saturating_sub(entry.began) >= timeout;
         let severity =
             if is_expected_to_pass && !has_lasted { severity.min(Severity::Error) } else { severity };
         let is_new = !entry.is_logged || stage > entry.stage;
         if is_new && has_lasted {
-            (entry.is_logged, entry.stage) = (true, stage);
+            entry.is_logged = true;
+            entry.stage = stage;
             lines.push(Line {
                 event: code.to_owned(),
                 peer: node.clone(),
@@ -89,16 +94,19 @@ fn compare(
                 text: format!("{text}: {remedy}"),
             });
         }
+
         entry.text.clone_from(&text);
         let since = entry.since_unix_ms;
         known.insert(key, entry);
         problems.push(Problem { code: code.into(), severity, node, text, remedy, since });
     }
-    for ((code, peer), over) in before.into_iter().filter(|(_, over)| over.is_logged) {
-        let seconds = now.saturating_sub(over.began).as_secs();
-        let text = format!("resolved after {seconds} s: {}", over.text);
+
+    for ((code, peer), ended) in before.into_iter().filter(|(_, ended)| ended.is_logged) {
+        let seconds = now.saturating_sub(ended.began).as_secs();
+        let text = format!("resolved after {seconds} s: {}", ended.text);
         lines.push(Line { event: format!("{code}_over"), peer, severity: None, text });
     }
+
     problems
 }
 

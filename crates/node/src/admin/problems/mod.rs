@@ -155,17 +155,18 @@ impl Node {
         let is_obstacle = |problem: &Problem| {
             certificates::prevents_restart(problem, problem.node.as_deref().or(self.name()) == Some(name))
         };
-        self.problems().into_iter().find(is_obstacle).map_or(Ok(()), |Problem { text, .. }| {
-            Err(Error::NotNow(format!("{name} may not stop now, because it could not come back: {text}")))
-        })
+        match self.problems().into_iter().find(is_obstacle) {
+            Some(Problem { text, .. }) => {
+                Err(Error::NotNow(format!("{name} may not stop now, because it could not come back: {text}")))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Returns the problem that keeps this node from serving reads or writes, if there is one.
     pub fn unready(&self) -> Option<Problem> {
-        self.problems()
-            .into_iter()
-            .find(Problem::is_unready)
-            .filter(|_| !kvorum_catalog::is_mutated!("always-ready"))
+        let problem = self.problems().into_iter().find(Problem::is_unready)?;
+        if kvorum_catalog::is_mutated!("always-ready") { None } else { Some(problem) }
     }
 }
 
@@ -177,7 +178,8 @@ impl Inner {
         let cluster = self.cluster.get().map(|cluster| (cluster, cluster.summary()));
         found.extend(cluster.as_ref().and_then(|(_, status)| divergence::look(status)));
         found.extend(cluster.as_ref().and_then(|(_, status)| cluster::second_cluster(status)));
-        let own = found.len();
+
+        let own_count = found.len();
         found.extend(standbys::look(&self.links.lock()));
         if let Some((_, status)) = &cluster {
             let has_served = self.has_served.fetch_or(status.groups.iter().any(|group| group.led), Relaxed);
@@ -185,21 +187,25 @@ impl Inner {
             found.extend(cluster::look(status, has_served, &electing));
             found.extend(cluster::empty_leader_zone(self, status));
         }
+
         let now = self.clock.monotonic();
         let upgrade = cluster.as_ref().map(|(_, status)| &status.upgrade);
         found.extend(cluster::not_finalized(upgrade, self.version(), now.saturating_sub(self.opened_at)));
         if now.saturating_sub(self.opened_at) < cluster::FOUND_WITHIN {
             // Many transient problems are normal while a cluster starts, and should not make a healthy start
             // look like a fault.
-            let passing = found.iter_mut().filter(|finding| !finding.timeout.is_zero());
-            passing.for_each(|finding| finding.timeout = finding.timeout.max(cluster::FOUND_WITHIN));
+            for finding in found.iter_mut().filter(|finding| !finding.timeout.is_zero()) {
+                finding.timeout = finding.timeout.max(cluster::FOUND_WITHIN);
+            }
         }
+
         let mut problems = self.ledger.note(found, now, self.time.now());
         if let Some((cluster, _)) = &cluster {
-            let reported = problems.iter().take(own.min(REPORTED_MAX)).cloned().collect();
+            let reported = problems.iter().take(own_count.min(REPORTED_MAX)).cloned().collect();
             cluster.control.report(&Report::Problems(reported));
             problems.extend(cluster.problems_of_others());
         }
+
         problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
         (problems, cluster.map(|(_, status)| status))
     }

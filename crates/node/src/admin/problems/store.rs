@@ -15,6 +15,7 @@ pub(super) fn read_only(node: &Inner) -> Option<Finding> {
         let takes_writes = |store: &_| *store != cluster.me && cluster.control.takes_writes(*store);
         cluster.control.map().nodes.keys().any(takes_writes) && cluster.control.full_groups().is_empty()
     });
+
     let free_space = "free some space on that device, or delete keys of a namespace without a history; writes then resume automatically";
     let free_space = match node.other_files.latest().checkpoint_bytes >> 20 {
         0 => free_space.to_owned(),
@@ -35,8 +36,12 @@ pub(super) fn read_only(node: &Inner) -> Option<Finding> {
 
 /// Reports the replica groups that refuse writes because too many of their members are full.
 pub(super) fn full_groups(node: &Inner) -> Option<Finding> {
+    let control = &node.cluster.get()?.control;
     // For a node that is alone, `read_only` says the same.
-    let control = &node.cluster.get().filter(|_| node.standalone().is_none())?.control;
+    if node.standalone().is_some() {
+        return None;
+    }
+
     let groups = control.full_groups();
     let first = control.map().group_name(*groups.first()?);
 
@@ -71,6 +76,7 @@ pub(super) fn stalled(node: &Inner) -> Option<Finding> {
     ];
     let (time, what, device) =
         waits.into_iter().find(|(time, ..)| time.as_secs() >= STALLED_AFTER_SECONDS)?;
+
     let text = format!("{what} for {} s, so this node stores no writes", time.as_secs());
     Some(Finding::new("disk_stalled", Severity::Critical, text, format!("check the device of the {device}")))
 }
@@ -82,10 +88,15 @@ pub(super) fn damaged(node: &Inner) -> Option<Finding> {
     damage.retain(|(tree, _)| !tree.starts_with(kvorum_catalog::keys::INDEX_TREES));
     let (_, first) = damage.first()?;
     let more = if damage.len() > 1 { " (and more files)" } else { "" };
-    let is_repaired = node.cluster.get().filter(|_| node.standalone().is_none()).is_some_and(|cluster| {
+
+    let is_repaired = node.cluster.get().is_some_and(|cluster| {
+        if node.standalone().is_some() {
+            return false;
+        }
         let damaged = cluster.damaged_shards(&cluster.control.map());
         damaged.into_iter().all(|shard| cluster.control.has_sound_copy(shard))
     });
+
     let (severity, remedy) = if is_repaired {
         (
             Severity::Warning,
@@ -97,8 +108,6 @@ pub(super) fn damaged(node: &Inner) -> Option<Finding> {
             "no running node has an undamaged copy of that shard: start the other replicas, restore a backup, or stop this node and run kvorum check DIR --salvage TARGET",
         )
     };
-    Some(
-        Finding::new("file_damaged", severity, format!("{first}{more}"), remedy)
-            .at_stage(usize::from(!is_repaired)),
-    )
+    let finding = Finding::new("file_damaged", severity, format!("{first}{more}"), remedy);
+    Some(finding.at_stage(usize::from(!is_repaired)))
 }

@@ -35,6 +35,7 @@ impl Timeouts {
         let Series { group, .. } = series
             .as_ref()
             .filter(|series| now <= series.last + GAP_MAX && series.last >= series.first + SPAN_MIN)?;
+
         let text = format!("commands keep failing with TRYAGAIN, most recently for the group {group}");
         let remedy = "fix the other problems that are listed. If there are none, look for a long script or an overloaded leader in kvorum cluster status";
         Some(Finding::new("commands_time_out", Severity::Error, text, remedy).log_after(2 * GAP_MAX))

@@ -23,6 +23,7 @@ fn describe(map: &Map, waits: &[(ShardId, ShardId)]) -> Option<Finding> {
     let pairs: BTreeSet<String> = waits.iter().map(name).collect();
     let more = if pairs.len() > NAMED_MAX { " (and more groups)" } else { "" };
     let named = pairs.into_iter().take(NAMED_MAX).reduce(|all, next| format!("{all}, {next}"))?;
+
     let text = format!("the outcome of a transaction is unknown, so its keys stay locked: {named}{more}");
     let remedy =
         "start or reconnect a majority of the awaited group's nodes; the transaction then ends automatically";
