@@ -7,21 +7,21 @@ use std::time::Duration;
 #[derive(Debug)]
 pub(super) struct Backoff {
     first: Duration,
-    most: Duration,
+    max: Duration,
     next: Duration,
-    dice: fastrand::Rng,
+    rng: fastrand::Rng,
 }
 
 impl Backoff {
-    pub(super) fn new(first: Duration, most: Duration, seed: u64) -> Backoff {
-        Backoff { first, most, next: first, dice: fastrand::Rng::with_seed(seed) }
+    pub(super) fn new(first: Duration, max: Duration, seed: u64) -> Backoff {
+        Backoff { first, max, next: first, rng: fastrand::Rng::with_seed(seed) }
     }
 
     /// Returns the delay before the next attempt.
     pub(super) fn wait(&mut self) -> Duration {
         let whole = self.next;
-        self.next = (whole * 2).min(self.most);
-        whole.mul_f64(0.5 + self.dice.f64() / 2.0)
+        self.next = (whole * 2).min(self.max);
+        whole.mul_f64(0.5 + self.rng.f64() / 2.0)
     }
 
     /// Resets the delay after a successful attempt.

@@ -21,6 +21,7 @@ pub fn names(certificate: &CertificateDer<'_>, field: NameField) -> Vec<String> 
         let names = certificate.subject().iter_common_name();
         return names.filter_map(|name| name.as_str().ok().map(str::to_owned)).collect();
     }
+
     let Ok(Some(extension)) = certificate.subject_alternative_name() else { return Vec::new() };
     let name = |name: &GeneralName<'_>| match name {
         GeneralName::URI(name) if field == NameField::Uri => Some((*name).to_owned()),

@@ -89,6 +89,7 @@ impl<T: FromFiles> Certificates<T> {
         (*self.settings.write(), *self.in_use.write()) = (by.settings, by.loaded);
         *tried = by.tried;
         *self.refused.lock() = None;
+
         tracing::info!(
             event = "certificates_renewed",
             "the certificates for {} are now loaded from different files",
@@ -121,15 +122,15 @@ impl<T: FromFiles> Certificates<T> {
     /// Reloads the files if any has changed since the last attempt. May block on disk I/O.
     pub fn look(&self) {
         let mut tried = self.tried.lock();
-        let now = stamps::<T>(&self.settings());
-        if std::mem::replace(&mut *tried, now.clone()) != now {
+        let current = stamps::<T>(&self.settings());
+        if std::mem::replace(&mut *tried, current.clone()) != current {
             self.reload_locked();
         }
     }
 
     /// Reloads the files unconditionally. May block on disk I/O.
     pub fn reload(&self) {
-        let _one = self.tried.lock();
+        let _guard = self.tried.lock();
         self.reload_locked();
     }
 
@@ -157,6 +158,7 @@ impl<T: FromFiles> Certificates<T> {
                 Some(why)
             }
         };
+
         *self.refused.lock() = refused;
     }
 }

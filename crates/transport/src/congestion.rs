@@ -45,10 +45,13 @@ impl DelayMeter {
     }
 
     pub(super) fn is_congested(&self, now: Instant) -> bool {
-        let ([earlier, later], elapsed) = (self.samples, now - self.since);
+        let [earlier, later] = self.samples;
+        let elapsed = now - self.since;
         let waited = if self.is_waiting { elapsed } else { Duration::ZERO };
         let is_current = self.is_waiting || elapsed <= VALID_FOR;
-        waited >= SINGLE_DELAY || is_current && later.min(earlier.max(waited)) >= REPEATED_DELAY
+
+        let is_delayed_twice = later.min(earlier.max(waited)) >= REPEATED_DELAY;
+        waited >= SINGLE_DELAY || is_current && is_delayed_twice
     }
 }
 

@@ -92,31 +92,38 @@ async fn dial_once(
 ) -> Result<Established, String> {
     let mut stream = TcpStream::connect(address).await.map_err(|error| format!("{UNREACHABLE}{error}"))?;
     stream.set_nodelay(true).map_err(ended)?;
+
     let greeting = Greeting::new(request.purpose, rules.tls.is_some());
     let greeting_bytes = greeting.encode();
     stream.write_all(&greeting_bytes).await.map_err(ended)?;
+
     let mut answer_bytes = [0; GREETING_BYTES];
     stream.read_exact(&mut answer_bytes).await.map_err(ended)?;
     let answer = Answer::decode(&answer_bytes)?;
     answer.reason(answer.versions)?;
+
     let mut io: Box<dyn Io> = match &rules.tls {
         Some(tls) => tls.connect(address, stream).await?,
         None => Box::new(stream),
     };
-    let mine = Record::Hello(rules.hello(request.purpose, request.session)?).encode();
-    io.write_all(&mine).await.map_err(ended)?;
+
+    let own_hello = Record::Hello(rules.hello(request.purpose, request.session)?).encode();
+    io.write_all(&own_hello).await.map_err(ended)?;
     io.flush().await.map_err(ended)?;
-    let (hello, theirs) = read_hello(&mut *io).await?;
+
+    let (hello, peer_hello) = read_hello(&mut *io).await?;
     if let Err(reason) = rules.judge(&hello, request.expected) {
         refuse(&mut *io, &reason).await;
         return Err(reason);
     }
-    let said: [&[u8]; 4] = [&greeting_bytes, &answer_bytes, &mine, &theirs];
-    let proof = prove(rules.secret, Side::Dialer, &said);
+
+    let transcript: [&[u8]; 4] = [&greeting_bytes, &answer_bytes, &own_hello, &peer_hello];
+    let proof = prove(rules.secret, Side::Dialer, &transcript);
     io.write_all(&Record::Proof(proof).encode()).await.map_err(ended)?;
     io.flush().await.map_err(ended)?;
+
     let (Record::Proof(proof), _) = read_record(&mut *io).await? else { return Err(out_of_order()) };
-    if !is_proven(rules.secret, Side::Acceptor, &said, &proof) {
+    if !is_proven(rules.secret, Side::Acceptor, &transcript, &proof) {
         return Err("it does not know the cluster secret".into());
     }
     Ok(Established { io, hello })
@@ -139,20 +146,25 @@ pub(super) async fn accept(
 ) -> Result<IncomingConnection, String> {
     stream.set_nodelay(true).map_err(ended)?;
     let mut rules = rules.clone();
-    let is_plain = rules.is_tls_optional && !greeting.tls;
-    rules.tls.take_if(|_| is_plain);
+    if rules.is_tls_optional && !greeting.tls {
+        rules.tls = None;
+    }
+
     let answer = Answer::to(&greeting, rules.tls.is_some());
     let answer_bytes = answer.encode();
     stream.write_all(&answer_bytes).await.map_err(ended)?;
     answer.reason(greeting.versions)?;
+
     let mut io: Box<dyn Io> = match &rules.tls {
         Some(tls) => tls.accept(stream).await?,
         None => Box::new(stream),
     };
-    let (hello, theirs) = read_hello(&mut *io).await?;
+
+    let (hello, peer_hello) = read_hello(&mut *io).await?;
     let secrets = std::iter::once(rules.secret).chain(rules.previous_secret);
     let mut secrets = secrets.filter(|secret| secret.is_some() == hello.secret);
     rules.secret = secrets.clone().next().unwrap_or(rules.secret);
+
     let judged = rules.judge(&hello, None);
     let judged =
         judged.and_then(|()| if hello.purpose == greeting.purpose { Ok(()) } else { Err(out_of_order()) });
@@ -160,16 +172,18 @@ pub(super) async fn accept(
         refuse(&mut *io, &reason).await;
         return Err(reason);
     }
-    let mine = Record::Hello(rules.hello(hello.purpose, hello.session)?).encode();
-    io.write_all(&mine).await.map_err(ended)?;
+
+    let own_hello = Record::Hello(rules.hello(hello.purpose, hello.session)?).encode();
+    io.write_all(&own_hello).await.map_err(ended)?;
     io.flush().await.map_err(ended)?;
+
     let (Record::Proof(proof), _) = read_record(&mut *io).await? else { return Err(out_of_order()) };
-    let said: [&[u8]; 4] = [&greeting_bytes, &answer_bytes, &theirs, &mine];
-    let Some(secret) = secrets.find(|secret| is_proven(*secret, Side::Dialer, &said, &proof)) else {
+    let transcript: [&[u8]; 4] = [&greeting_bytes, &answer_bytes, &peer_hello, &own_hello];
+    let Some(secret) = secrets.find(|secret| is_proven(*secret, Side::Dialer, &transcript, &proof)) else {
         refuse(&mut *io, SECRETS_DIFFER).await;
         return Err(SECRETS_DIFFER.into());
     };
-    Ok(IncomingConnection { io, hello, proof: prove(secret, Side::Acceptor, &said) })
+    Ok(IncomingConnection { io, hello, proof: prove(secret, Side::Acceptor, &transcript) })
 }
 
 impl SessionRules<'_> {
@@ -177,7 +191,10 @@ impl SessionRules<'_> {
         let mut nonce = [0; 32];
         getrandom::fill(&mut nonce)
             .map_err(|error| format!("cannot get random bytes from the system: {error}"))?;
-        let (identity, lanes, secret) = (self.identity.clone(), self.lanes, self.secret.is_some());
+
+        let identity = self.identity.clone();
+        let lanes = self.lanes;
+        let secret = self.secret.is_some();
         Ok(Hello { identity, purpose, session, lanes, secret, nonce })
     }
 
@@ -185,6 +202,7 @@ impl SessionRules<'_> {
         let judge = if hello.purpose == Purpose::Ask { check_same_cluster } else { judge };
         judge(&self.identity, &hello.identity)?;
         check_secret_presence(self.secret.is_some(), hello.secret)?;
+
         match expected {
             Some(StoreId(expected)) if expected != hello.identity.store.0 => {
                 let Identity { store: StoreId(store), name, .. } = &hello.identity;
@@ -206,9 +224,11 @@ async fn read_hello(io: &mut dyn Io) -> Result<(Hello, Bytes), String> {
 async fn read_record(io: &mut dyn Io) -> Result<(Record, Bytes), String> {
     let mut bytes = vec![0; 4];
     io.read_exact(&mut bytes).await.map_err(ended)?;
+
     let length = Record::length(&bytes)?.ok_or_else(out_of_order)?;
     bytes.resize(length, 0);
     io.read_exact(bytes.get_mut(4..).unwrap_or_default()).await.map_err(ended)?;
+
     match Record::decode(&bytes)? {
         Record::Refusal(reason) => Err(reason),
         record => Ok((record, bytes.into())),
@@ -217,8 +237,8 @@ async fn read_record(io: &mut dyn Io) -> Result<(Record, Bytes), String> {
 
 /// Sends the reason for a refusal. Errors are ignored, since the other side may already be gone.
 async fn refuse(io: &mut dyn Io, reason: &str) {
-    let told = io.write_all(&Record::Refusal(reason.to_owned()).encode()).await;
-    if told.is_ok() && io.flush().await.is_ok() {
+    let written = io.write_all(&Record::Refusal(reason.to_owned()).encode()).await;
+    if written.is_ok() && io.flush().await.is_ok() {
         let _ = io.shutdown().await;
     }
 }

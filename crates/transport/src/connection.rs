@@ -85,45 +85,48 @@ impl Connection {
         handler: Arc<dyn Handler>,
         on_identity: OnIdentity,
     ) -> Connection {
-        let (last_heard, pinged) = (AtomicBool::new(true), Mutex::default());
+        let last_heard = AtomicBool::new(true);
+        let pinged = Mutex::default();
         Connection { peer, link, handler, on_identity, calls: Arc::default(), last_heard, pinged }
     }
 
     /// Transfers frames in both directions until the connection ends or its link is closed. Returns the
     /// reason.
-    pub(super) async fn run(&self, io: Box<dyn Io>, life: Option<PingSettings>) -> String {
+    pub(super) async fn run(&self, io: Box<dyn Io>, pings: Option<PingSettings>) -> String {
         self.with_meter(|meter, now| *meter = DelayMeter::new(now));
         let (reader, writer) = tokio::io::split(io);
         tokio::select! {
             reason = self.read(reader) => reason,
             reason = self.write(writer) => reason,
-            reason = self.live(life) => reason,
+            reason = self.live(pings) => reason,
             () = self.link.closed() => self.link.end().unwrap_or_default(),
         }
     }
 
     /// Sends pings, and returns when nothing has been received for too long. Silence is counted in ticks
     /// rather than elapsed time, so that a process that was paused first reads what arrived meanwhile.
-    async fn live(&self, life: Option<PingSettings>) -> String {
-        let Some(life) = life else { return std::future::pending().await };
+    async fn live(&self, pings: Option<PingSettings>) -> String {
+        let Some(pings) = pings else { return std::future::pending().await };
         // Align the ticks with those of the other sessions, so that the thread wakes up once for all of them.
-        let every = life.ping_every.as_micros().max(1);
-        let since = life.begun.elapsed().as_micros() % every;
-        let first = Instant::now() + Duration::from_micros((every - since) as u64);
-        let mut ticks = tokio::time::interval_at(first, life.ping_every);
+        let every_micros = pings.ping_every.as_micros().max(1);
+        let since_tick_micros = pings.begun.elapsed().as_micros() % every_micros;
+        let first = Instant::now() + Duration::from_micros((every_micros - since_tick_micros) as u64);
+        let mut ticks = tokio::time::interval_at(first, pings.ping_every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut pulse = PingState { silent: Duration::ZERO, spared: PINGS_SKIPPED_MAX };
+
+        let mut state = PingState { silent: Duration::ZERO, spared: PINGS_SKIPPED_MAX };
         loop {
-            if pulse.needs_ping(self.last_heard.swap(false, Relaxed), life.ping_every) {
+            let is_heard = self.last_heard.swap(false, Relaxed);
+            if state.needs_ping(is_heard, pings.ping_every) {
                 self.pinged.lock().get_or_insert_with(Instant::now);
                 self.link.send_own(Kind::Ping, Bytes::new());
             }
-            if pulse.silent >= life.silence_max {
+            if state.silent >= pings.silence_max {
                 break;
             }
             ticks.tick().await;
         }
-        format!("nothing received for {} ms", pulse.silent.as_millis())
+        format!("nothing received for {} ms", state.silent.as_millis())
     }
 
     /// Runs `work` with the current time if this is a data connection.
@@ -134,14 +137,18 @@ impl Connection {
     }
 
     async fn write(&self, mut to: impl AsyncWrite + Unpin) -> String {
-        let (mut frames, mut buffer) = (Vec::new(), BytesMut::new());
+        let mut frames = Vec::new();
+        let mut buffer = BytesMut::new();
         loop {
             self.link.take(&mut frames).await;
+
             let has_data = frames.iter().any(|frame| !matches!(frame.kind, Kind::Ping | Kind::Pong));
             if has_data && self.with_meter(DelayMeter::begin_ping) == Some(true) {
                 self.link.send_own(Kind::Ping, Bytes::new());
             }
-            let (count, bytes) = (frames.len(), frames.iter().map(Frame::bytes).sum());
+
+            let count = frames.len();
+            let bytes = frames.iter().map(Frame::bytes).sum();
             if let Err(error) = write_frames(&mut to, &mut frames, &mut buffer).await {
                 return format!("write failed: {error}");
             }
@@ -154,7 +161,7 @@ impl Connection {
         let mut buffer = ReadBuffer::new();
         let is_data = self.link.lane != Lane::Control;
         loop {
-            let wants = loop {
+            let missing_bytes = loop {
                 match decoder.next(buffer.bytes()) {
                     Ok(Next::Frame(frame)) => {
                         add(&self.link.counts.frames_in, 1);
@@ -166,13 +173,15 @@ impl Connection {
                     Err(bad) => return bad.to_string(),
                 }
             };
+
             if is_data && let Some(pause) = self.handler.pause() {
                 // Before pausing for backpressure, let the handler flush the messages already received, so
                 // that they do not wait for the pause to end.
                 self.handler.quiet();
                 pause.await;
             }
-            buffer.make_space(wants);
+
+            buffer.make_space(missing_bytes);
             let read = tokio::select! {
                 biased;
                 read = from.read_buf(buffer.bytes()) => read,
@@ -181,6 +190,7 @@ impl Connection {
                     from.read_buf(buffer.bytes()).await
                 }
             };
+
             match read {
                 Ok(0) => return "the other side closed the connection".into(),
                 Ok(bytes) => add(&self.link.counts.bytes_in, bytes),
@@ -212,19 +222,24 @@ impl Connection {
         Ok(())
     }
 
+    /// Starts a task that handles a call and sends its reply.
     fn handle_frame(&self, frame: Frame) {
-        let (link, call, running) = (Arc::clone(&self.link), frame.call, Arc::clone(&self.calls));
-        let before = running.fetch_add(1, Relaxed);
-        if before >= 2 * CALLS_MAX {
+        let link = Arc::clone(&self.link);
+        let call = frame.call;
+        let running = Arc::clone(&self.calls);
+        let running_before = running.fetch_add(1, Relaxed);
+        if running_before >= 2 * CALLS_MAX {
             // Calls beyond `CALLS_MAX` are refused, but each refusal needs a task that waits for room in the
             // send queue. To bound those tasks too, calls beyond twice `CALLS_MAX` are dropped without a
             // reply.
             running.fetch_sub(1, Relaxed);
             return;
         }
-        let answer = (before < CALLS_MAX).then(|| self.handler.call(self.peer, frame.channel, frame.body));
+
+        let answer =
+            (running_before < CALLS_MAX).then(|| self.handler.call(self.peer, frame.channel, frame.body));
         tokio::spawn(async move {
-            let handle_frame = async {
+            let reply = async {
                 let result = match answer {
                     Some(answer) => answer.await,
                     None => Err(format!("{CALLS_MAX} calls are already in progress")),
@@ -232,7 +247,7 @@ impl Connection {
                 link.answer(call, result).await;
             };
             tokio::select! {
-                () = handle_frame => {}
+                () = reply => {}
                 () = link.closed() => {}
             }
             running.fetch_sub(1, Relaxed);
@@ -254,12 +269,14 @@ pub(super) async fn write_frames(
                 continue;
             }
         }
+
         to.write_all(buffer).await?;
         buffer.clear();
         if frame.body.len() > COPIED_BYTES_MAX {
             to.write_all(&frame.body).await?;
         }
     }
+
     to.write_all(buffer).await?;
     buffer.clear();
     to.flush().await

@@ -79,6 +79,7 @@ impl Frame {
         rest.put_u8(self.channel.number());
         rest.put_u16_le(0);
         rest.put_u64_le(self.call);
+
         to.put_slice(&summed);
         to.put_u64_le(checksum(&summed, &self.body));
     }
@@ -107,33 +108,41 @@ impl Decoder {
         let Some((summed, mut rest)) = from.split_at_checked(SUMMED_BYTES) else {
             return Ok(Next::Wants(HEADER_BYTES - from.len()));
         };
+
         let mut fields = summed;
         let length = fields.get_u32_le() as usize;
-        let (kind, channel) = (fields.get_u8(), fields.get_u8());
-        let (zero, call) = (fields.get_u16_le(), fields.get_u64_le());
+        let kind = fields.get_u8();
+        let channel = fields.get_u8();
+        let reserved = fields.get_u16_le();
+        let call = fields.get_u64_le();
+
         // Check the length before reading the body or allocating memory for it.
         if length > self.body_bytes_max {
-            let most = self.body_bytes_max;
-            return Err(self.bad(format!("its body length of {length} bytes exceeds the limit of {most}")));
+            let limit = self.body_bytes_max;
+            return Err(self.bad(format!("its body length of {length} bytes exceeds the limit of {limit}")));
         }
+
         let kind = KINDS.get(usize::from(kind)).copied();
         let kind = kind.ok_or_else(|| self.bad("its kind is unknown".into()))?;
         let channel = Channel::of(channel).ok_or_else(|| self.bad("its channel is unknown".into()))?;
-        if zero != 0 {
+        if reserved != 0 {
             return Err(self.bad("its reserved bytes are not zero".into()));
         }
-        let whole = HEADER_BYTES + length;
-        if from.len() < whole {
-            return Ok(Next::Wants(whole - from.len()));
+
+        let frame_bytes = HEADER_BYTES + length;
+        if from.len() < frame_bytes {
+            return Ok(Next::Wants(frame_bytes - from.len()));
         }
+
         let expected = rest.get_u64_le();
         let found = checksum(summed, rest.get(..length).unwrap_or_default());
         if expected != found {
             return Err(self.bad(format!("checksum mismatch: expected {expected:016x}, found {found:016x}")));
         }
-        let mut frame = from.split_to(whole);
+
+        let mut frame = from.split_to(frame_bytes);
         frame.advance(HEADER_BYTES);
-        self.offset += whole as u64;
+        self.offset += frame_bytes as u64;
         Ok(Next::Frame(Frame { kind, channel, call, body: frame.freeze() }))
     }
 
@@ -154,7 +163,8 @@ pub(super) enum Next {
 /// Decodes all frames in `bytes` and returns their number.
 #[cfg(any(test, feature = "fuzzing"))]
 pub fn decode_all(bytes: &[u8]) -> Result<usize, String> {
-    let (mut decoder, mut rest) = (Decoder::new(1 << 16), BytesMut::from(bytes));
+    let mut decoder = Decoder::new(1 << 16);
+    let mut rest = BytesMut::from(bytes);
     let mut frames = 0;
     while let Next::Frame(_) = decoder.next(&mut rest).map_err(|bad| bad.to_string())? {
         frames += 1;

@@ -13,7 +13,8 @@ const GATHER_WITHIN: Duration = Duration::from_micros(500);
 /// Yields to the thread's I/O and other tasks for as long as that changes the value of `gathered`. It never
 /// waits for data to arrive: on an idle thread it returns after one turn.
 pub async fn gather<T: PartialEq>(gathered: impl Fn() -> T) {
-    let (begun, mut before) = (Instant::now(), gathered());
+    let begun = Instant::now();
+    let mut before = gathered();
     for _ in 0..TURNS_MAX {
         tokio::task::yield_now().await;
         let after = gathered();

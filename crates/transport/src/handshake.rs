@@ -152,8 +152,8 @@ impl Answer {
 
 /// Returns the highest protocol version that both nodes support.
 fn version((least, most): (u16, u16)) -> Option<u16> {
-    let both = most.min(VERSION_MAX);
-    (both >= least.max(VERSION_MIN)).then_some(both)
+    let common = most.min(VERSION_MAX);
+    (common >= least.max(VERSION_MIN)).then_some(common)
 }
 
 fn greeting_bytes((least, most): (u16, u16), last: [u8; 4]) -> [u8; GREETING_BYTES] {
@@ -216,6 +216,7 @@ impl Record {
                 2
             }
         };
+
         let mut bytes = BytesMut::with_capacity(RECORD_HEADER_BYTES + body.len() + CHECKSUM_BYTES);
         bytes.put_u32_le(u32::try_from(body.len()).unwrap_or(u32::MAX));
         bytes.put_u8(kind);
@@ -240,17 +241,19 @@ impl Record {
 
     /// Decodes a complete record.
     pub(super) fn decode(bytes: &[u8]) -> Result<Record, String> {
-        let torn = || "truncated handshake record".to_owned();
+        let truncated = || "truncated handshake record".to_owned();
         if Record::length(bytes)? != Some(bytes.len()) {
-            return Err(torn());
+            return Err(truncated());
         }
-        let (summed, mut sum) = bytes.split_at_checked(bytes.len() - CHECKSUM_BYTES).ok_or_else(torn)?;
+
+        let (summed, mut sum) = bytes.split_at_checked(bytes.len() - CHECKSUM_BYTES).ok_or_else(truncated)?;
         if sum.get_u64_le() != xxh3_64(summed) {
             return Err("checksum mismatch in a handshake record".into());
         }
-        let (header, body) = summed.split_at_checked(RECORD_HEADER_BYTES).ok_or_else(torn)?;
+
+        let (header, body) = summed.split_at_checked(RECORD_HEADER_BYTES).ok_or_else(truncated)?;
         match header.last() {
-            Some(0) => Hello::read(body).ok_or_else(torn)?.map(Record::Hello),
+            Some(0) => Hello::read(body).ok_or_else(truncated)?.map(Record::Hello),
             Some(1) => Ok(Record::Proof(Bytes::copy_from_slice(body))),
             Some(2) => Ok(Record::Refusal(printable(body))),
             _ => Err("unknown handshake record".into()),
@@ -274,12 +277,15 @@ impl Hello {
     fn read(mut body: &[u8]) -> Option<Result<Hello, String>> {
         let mut nonce = [0; NONCE_BYTES];
         body.try_copy_to_slice(&mut nonce).ok()?;
-        let (purpose, lane) = (body.try_get_u8().ok()?, body.try_get_u8().ok()?);
-        let (lanes, secret) = (body.try_get_u8().ok()?, body.try_get_u8().ok()? == 1);
+        let purpose = body.try_get_u8().ok()?;
+        let lane = body.try_get_u8().ok()?;
+        let lanes = body.try_get_u8().ok()?;
+        let secret = body.try_get_u8().ok()? == 1;
         let session = body.try_get_u64_le().ok()?;
+
         let identity = read_identity(body)?;
-        let whole = |purpose| Hello { identity, purpose, session, lanes, secret, nonce };
-        Some(Purpose::of(purpose, lane).map(whole))
+        let to_hello = |purpose| Hello { identity, purpose, session, lanes, secret, nonce };
+        Some(Purpose::of(purpose, lane).map(to_hello))
     }
 }
 
@@ -298,13 +304,15 @@ pub(super) fn put_identity(identity: &Identity, to: &mut BytesMut) {
 
 pub(super) fn read_identity(mut body: &[u8]) -> Option<Identity> {
     let store = StoreId(body.try_get_u64_le().ok()?);
-    let (has, cluster) = (body.try_get_u8().ok()? == 1, body.try_get_u128_le().ok()?);
+    let has_cluster = body.try_get_u8().ok()? == 1;
+    let cluster = body.try_get_u128_le().ok()?;
     let empty = body.try_get_u8().ok()? == 1;
     let map_version = body.try_get_u64_le().ok()?;
     let name_bytes = body.try_get_u16_le().ok()?;
     let (name, mut rest) = body.split_at_checked(usize::from(name_bytes))?;
-    let (name, life) = (printable(name), rest.try_get_u64_le().unwrap_or_default());
-    Some(Identity { store, name, cluster: has.then_some(cluster), empty, map_version, life })
+    let name = printable(name);
+    let life = rest.try_get_u64_le().unwrap_or_default();
+    Some(Identity { store, name, cluster: has_cluster.then_some(cluster), empty, map_version, life })
 }
 
 /// Checks that two nodes may have a session, and returns the reason if not.
@@ -323,7 +331,8 @@ pub(super) fn judge(me: &Identity, other: &Identity) -> Result<(), String> {
 pub(super) fn check_same_cluster(me: &Identity, other: &Identity) -> Result<(), String> {
     match (me.cluster, other.cluster) {
         (Some(mine), Some(theirs)) if mine != theirs => {
-            let (one, other) = (&me.name, &other.name);
+            let one = &me.name;
+            let other = &other.name;
             Err(format!("{one} belongs to cluster {mine:032x}, {other} to cluster {theirs:032x}"))
         }
         _ => Ok(()),
@@ -346,26 +355,27 @@ pub(super) enum Side {
     Acceptor,
 }
 
-/// Computes one side's proof over the handshake transcript `said`.
-pub(super) fn prove(secret: Option<&Secret>, side: Side, said: &[&[u8]]) -> Bytes {
+/// Computes one side's proof over the handshake transcript.
+pub(super) fn prove(secret: Option<&Secret>, side: Side, transcript: &[&[u8]]) -> Bytes {
     secret.map_or_else(Bytes::new, |secret| {
-        Bytes::copy_from_slice(&proof(secret, side, said).finalize().into_bytes())
+        Bytes::copy_from_slice(&proof(secret, side, transcript).finalize().into_bytes())
     })
 }
 
 /// Verifies the other side's proof, in constant time.
-pub(super) fn is_proven(secret: Option<&Secret>, side: Side, said: &[&[u8]], found: &[u8]) -> bool {
-    secret.map_or(found.is_empty(), |secret| proof(secret, side, said).verify_slice(found).is_ok())
+pub(super) fn is_proven(secret: Option<&Secret>, side: Side, transcript: &[&[u8]], found: &[u8]) -> bool {
+    secret.map_or(found.is_empty(), |secret| proof(secret, side, transcript).verify_slice(found).is_ok())
 }
 
-fn proof(secret: &Secret, side: Side, said: &[&[u8]]) -> Hmac<Sha256> {
+fn proof(secret: &Secret, side: Side, transcript: &[&[u8]]) -> Hmac<Sha256> {
     #[expect(clippy::expect_used, reason = "a key of this function may have any length")]
     let mut mac = Hmac::<Sha256>::new_from_slice(secret.bytes()).expect("a key of any length");
     mac.update(match side {
         Side::Dialer => b"kvorum peer 1 dialer",
         Side::Acceptor => b"kvorum peer 1 acceptor",
     });
-    for part in said {
+
+    for part in transcript {
         mac.update(&(part.len() as u64).to_le_bytes());
         mac.update(part);
     }
@@ -389,6 +399,7 @@ pub fn decode_handshake(bytes: &[u8]) -> Result<(), String> {
         let _ = (Greeting::decode(greeting), Answer::decode(greeting));
     }
     let _ = read_identity(bytes);
+
     let mut rest = bytes;
     while let Some(length) = Record::length(rest)? {
         let (record, behind) = rest.split_at_checked(length).ok_or("torn")?;

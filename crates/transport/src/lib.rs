@@ -79,10 +79,12 @@ impl Transport {
     ) -> Result<Transport, StartError> {
         let certificates = settings.tls.as_ref().map(Certificates::<Tls>::load).transpose();
         let certificates = certificates.map_err(StartError)?;
+
         let io = |error: io::Error| StartError(format!("cannot listen on the peer port: {error}"));
         listener.set_nonblocking(true).map_err(io)?;
         let runtimes = Runtimes::new(settings.shared_threads).map_err(io)?;
         let control = runtimes.control().clone();
+
         let sessions = Sessions::new(
             settings,
             certificates.clone(),
@@ -91,15 +93,18 @@ impl Transport {
             control.clone(),
             runtimes.data(),
         );
+
         let listener = {
-            let _on = control.enter();
+            let _entered = control.enter();
             tokio::net::TcpListener::from_std(listener).map_err(io)?
         };
+
         control.spawn(Arc::clone(&sessions).watch());
         if let Some(certificates) = certificates {
             control.spawn(certificates.follow());
         }
         control.spawn(Arc::clone(&sessions).listen(listener));
+
         let threads = runtimes.start(&sessions).map_err(io)?;
         Ok(Transport { sessions, threads: Arc::new(threads) })
     }

@@ -47,6 +47,7 @@ pub(super) async fn ask(
     if body.len() > sessions.settings.frame_bytes_max {
         return Err(NotSent::TooLarge.into());
     }
+
     let progress = Arc::new(Mutex::new(Progress::Waiting));
     let frame = Frame { kind: Kind::Call, channel, call: 1, body };
     let mut task = sessions.control.spawn(ask_now(
@@ -56,12 +57,13 @@ pub(super) async fn ask(
         frame,
         Arc::clone(&progress),
     ));
+
     match tokio::time::timeout(deadline, &mut task).await {
         Ok(Ok(answer)) => answer,
-        over => {
+        failed => {
             task.abort();
             let sent = std::mem::replace(&mut *progress.lock(), Progress::GivenUp) == Progress::Sent;
-            let reason = if over.is_err() { "timed out" } else { "this node is shutting down" };
+            let reason = if failed.is_err() { "timed out" } else { "this node is shutting down" };
             Err(if sent { CallError::Lost(reason.into()) } else { CallError::NotSent(reason.into()) })
         }
     }
@@ -76,10 +78,13 @@ async fn ask_now(
 ) -> Result<(Identity, Bytes), CallError> {
     let mut rules = sessions.rules();
     // The handshake fails only if both sides name a cluster.
-    rules.identity.cluster.take_if(|_| audience == Audience::AnyCluster);
+    if audience == Audience::AnyCluster {
+        rules.identity.cluster = None;
+    }
+
     let request = DialRequest { purpose: Purpose::Ask, session: 0, expected: None };
-    let shaken = sessions.with_connect_timeout(dial(&rules, &address, request)).await;
-    let Established { mut io, hello } = shaken.map_err(|reason| {
+    let dialled = sessions.with_connect_timeout(dial(&rules, &address, request)).await;
+    let Established { mut io, hello } = dialled.map_err(|reason| {
         // Calls for any cluster go to peers without a session, whose absence is logged already.
         if audience == Audience::OwnCluster {
             sessions.log_warning(&address, &reason);
@@ -89,6 +94,7 @@ async fn ask_now(
     if audience == Audience::OwnCluster {
         sessions.clear_warning(&address);
     }
+
     {
         let mut progress = progress.lock();
         if *progress == Progress::GivenUp {
@@ -96,9 +102,11 @@ async fn ask_now(
         }
         *progress = Progress::Sent;
     }
+
     let lost = |reason: String| CallError::Lost(format!("{address}: {reason}"));
     write(&mut *io, frame).await.map_err(lost)?;
     let answer = read(&mut *io, sessions.settings.frame_bytes_max).await.map_err(lost)?;
+
     match answer.kind {
         Kind::Answer => Ok((hello.identity, answer.body)),
         Kind::Refusal => Err(CallError::Refused(String::from_utf8_lossy(&answer.body).into_owned())),
@@ -114,11 +122,13 @@ pub(super) async fn serve(
 ) -> Result<(), String> {
     let identity = guest.hello.identity.clone();
     let mut io = sessions.with_connect_timeout(guest.welcome()).await?;
+
     let bytes_max = sessions.settings.frame_bytes_max;
     let call = sessions.with_connect_timeout(read(&mut *io, bytes_max)).await?;
     if call.kind != Kind::Call {
         return Err("it sent no call".into());
     }
+
     let answer = sessions.handler.non_peer_call(&identity, call.channel, call.body);
     let answer = tokio::time::timeout(ANSWER_TIME_MAX, answer).await;
     let (kind, body) = match answer.unwrap_or_else(|_| Err("timed out while handling the call".into())) {
@@ -126,6 +136,7 @@ pub(super) async fn serve(
         Ok(_) => (Kind::Refusal, NotSent::TooLarge.to_string().into()),
         Err(text) => (Kind::Refusal, text.into()),
     };
+
     let frame = Frame { kind, channel: call.channel, call: call.call, body };
     sessions.with_connect_timeout(write(&mut *io, frame)).await?;
     drop(permit);
@@ -139,12 +150,14 @@ async fn write(io: &mut dyn Io, frame: Frame) -> Result<(), String> {
 }
 
 async fn read(io: &mut dyn Io, bytes_max: usize) -> Result<Frame, String> {
-    let (mut decoder, mut buffer) = (Decoder::new(bytes_max), BytesMut::new());
+    let mut decoder = Decoder::new(bytes_max);
+    let mut buffer = BytesMut::new();
     loop {
         match decoder.next(&mut buffer).map_err(|bad| bad.to_string())? {
             Next::Frame(frame) => return Ok(frame),
             Next::Wants(_) => buffer.reserve(READ_BYTES),
         }
+
         match io.read_buf(&mut buffer).await {
             Ok(0) => return Err("the connection ended".into()),
             Ok(_) => {}

@@ -171,24 +171,26 @@ impl Peers {
     /// task that maintains the session with a new peer.
     pub(super) fn set(&self, wanted: &[(StoreId, String)], keep: impl Fn(StoreId) -> AbortHandle) {
         let mut peers = self.peers.write();
-        let mut gone = Vec::new();
+        let mut ended = Vec::new();
         for (store, peer) in peers.iter_mut() {
             if peer.address.is_some() && !wanted.iter().any(|(wanted, _)| wanted == store) {
                 peer.address = None;
-                gone.extend(peer.session.take());
+                ended.extend(peer.session.take());
                 peer.losses += 1;
                 if let Some(keeper) = peer.keeper.take() {
                     keeper.abort();
                 }
             }
         }
+
         for (store, address) in wanted {
             let peer = peers.entry(*store).or_default();
             peer.address = Some(address.clone());
             peer.keeper.get_or_insert_with(|| keep(*store));
         }
         drop(peers);
-        for session in gone {
+
+        for session in ended {
             session.close("the node is no longer a peer");
         }
         self.changed.notify_one();
@@ -196,11 +198,11 @@ impl Peers {
 
     /// Refuses sessions with these removed nodes from now on, and closes existing ones.
     pub(super) fn set_left(&self, stores: BTreeSet<StoreId>) {
-        let gone: Vec<StoreId> = stores.iter().copied().collect();
+        let removed: Vec<StoreId> = stores.iter().copied().collect();
         // Update the set of removed nodes before closing their sessions, so that no new session can begin
         // afterwards.
         *self.left.write() = stores;
-        let ended: Vec<_> = gone.into_iter().filter_map(|store| self.session(store)).collect();
+        let ended: Vec<_> = removed.into_iter().filter_map(|store| self.session(store)).collect();
         for session in ended {
             self.end(&session, STORE_REMOVED);
         }
@@ -213,24 +215,27 @@ impl Peers {
         if self.left.read().contains(&session.peer) {
             return Err(STORE_REMOVED.into());
         }
+
         let peer = peers.entry(session.peer).or_default();
-        let lives = peer.session.as_ref().filter(|before| !before.control.is_closed());
-        if let Some(before) = lives
-            && is_duplicate_store(&before.identity.lock(), &session.identity.lock())
+        let open_session = peer.session.as_ref().filter(|before| !before.control.is_closed());
+        if let Some(previous) = open_session
+            && is_duplicate_store(&previous.identity.lock(), &session.identity.lock())
         {
             return Err(DUPLICATE_STORE.into());
         }
-        if let Some(before) = lives
-            && before.dialler < session.dialler
+        if let Some(previous) = open_session
+            && previous.dialler < session.dialler
         {
             return Err("there is already a session, which the other side opened".into());
         }
-        let before = peer.session.replace(Arc::clone(session));
-        peer.losses += u64::from(before.is_some());
+
+        let previous = peer.session.replace(Arc::clone(session));
+        peer.losses += u64::from(previous.is_some());
         add(&peer.counts.sessions, 1);
         drop(peers);
-        if let Some(before) = before {
-            before.close("replaced by a newer session");
+
+        if let Some(previous) = previous {
+            previous.close("replaced by a newer session");
         }
         self.changed.notify_one();
         Ok(())
@@ -241,17 +246,20 @@ impl Peers {
         let current = self.session(peer).filter(|current| current.number == session);
         let current = current.ok_or("there is no such session")?;
         let Lane::Data(lane) = link.lane else { return Err("it is not a data lane".into()) };
+
         let mut data = current.data.lock();
-        let index = data.get_mut(usize::from(lane)).ok_or("the session has no such lane")?;
-        let before = index.replace(Arc::clone(link));
+        let slot = data.get_mut(usize::from(lane)).ok_or("the session has no such lane")?;
+        let previous = slot.replace(Arc::clone(link));
         drop(data);
-        if let Some(before) = before {
-            before.close("replaced by a newer connection");
+
+        if let Some(previous) = previous {
+            previous.close("replaced by a newer connection");
             self.count_loss(peer);
         }
         if current.control.is_closed() {
             link.close("the session ended");
         }
+
         self.changed.notify_one();
         Ok(())
     }
@@ -266,6 +274,7 @@ impl Peers {
             peer.losses += 1;
         }
         drop(peers);
+
         session.close(reason);
         self.changed.notify_one();
     }
@@ -274,12 +283,13 @@ impl Peers {
     pub(super) fn detach(&self, peer: StoreId, link: &Arc<Link>, reason: &str) {
         link.close(reason);
         let Some(session) = self.session(peer) else { return };
+
         let mut data = session.data.lock();
-        let index =
-            data.iter_mut().find(|index| index.as_ref().is_some_and(|other| Arc::ptr_eq(other, link)));
-        let was_there = index.map(Option::take).is_some();
+        let slot = data.iter_mut().find(|slot| slot.as_ref().is_some_and(|other| Arc::ptr_eq(other, link)));
+        let was_attached = slot.map(Option::take).is_some();
         drop(data);
-        if was_there {
+
+        if was_attached {
             self.count_loss(peer);
             self.changed.notify_one();
         }
@@ -309,6 +319,7 @@ impl Peers {
                 PeerStats::of(*store, up, queued_bytes, &peer.counts)
             })
             .collect();
+
         stats.sort_unstable_by_key(|peer| peer.store);
         stats
     }

@@ -42,6 +42,7 @@ pub fn read_pem(path: &Path, what: &str) -> Result<Vec<u8>, String> {
     if matches!(bytes[..], [0x30, 0x80..=0x84, ..]) {
         return Err(unreadable(path, what, BINARY_FILE));
     }
+
     Ok(text_file::decode(&bytes).unwrap_or(bytes))
 }
 
@@ -52,11 +53,13 @@ pub fn pair_with_key(
     key: &PrivateKeyDer<'_>,
 ) -> Result<Arc<SingleCertAndKey>, String> {
     let key = any_supported_type(key).map_err(|error| error.to_string())?;
+
     let leaf = chain.first().and_then(|der| x509_parser::parse_x509_certificate(der).ok());
     let (_, leaf) = leaf.ok_or("the certificate cannot be parsed")?;
     if key.public_key().is_some_and(|public| public.as_ref() != leaf.public_key().raw) {
         return Err("the key does not belong to the first certificate in the file".to_owned());
     }
+
     Ok(Arc::new(CertifiedKey::new(chain.to_vec(), key).into()))
 }
 
@@ -72,12 +75,13 @@ pub(crate) fn check_leaf(chain: &[CertificateDer<'static>]) -> Result<(), &'stat
 /// Reads the CA certificates in a file. Also returns their latest expiry, in Unix seconds.
 pub fn read_authorities(path: &Path) -> Result<(RootCertStore, Option<i64>), String> {
     let authorities = read_certificates(path)?;
-    let last = ends(&authorities).max();
+    let latest_expiry = ends(&authorities).max();
+
     let mut roots = RootCertStore::empty();
     for root in authorities {
         roots.add(root).map_err(|error| unreadable(path, "a CA certificate", error))?;
     }
-    Ok((roots, last))
+    Ok((roots, latest_expiry))
 }
 
 /// Returns the expiry times of certificates, in Unix seconds. A certificate that cannot be parsed is skipped,

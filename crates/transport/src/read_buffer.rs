@@ -34,13 +34,14 @@ impl ReadBuffer {
     /// Reserves space for some of the `wanted_bytes` that the next frame is missing. Releases the memory of a
     /// large frame that has been split off.
     pub(super) fn make_space(&mut self, wanted_bytes: usize) {
-        let is_taken = self.bytes.capacity() < self.allocated_bytes;
-        if is_taken && self.allocated_bytes > KEPT_BYTES_MAX {
-            let left = std::mem::take(&mut self.bytes);
-            self.bytes = BytesMut::with_capacity(READ_BYTES_MIN.max(left.len()));
-            self.bytes.extend_from_slice(&left);
+        let is_split = self.bytes.capacity() < self.allocated_bytes;
+        if is_split && self.allocated_bytes > KEPT_BYTES_MAX {
+            let unread = std::mem::take(&mut self.bytes);
+            self.bytes = BytesMut::with_capacity(READ_BYTES_MIN.max(unread.len()));
+            self.bytes.extend_from_slice(&unread);
             self.allocated_bytes = self.bytes.capacity();
         }
+
         if self.bytes.capacity() - self.bytes.len() < wanted_bytes.max(READ_BYTES_LEFT) {
             self.bytes.reserve(wanted_bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX));
             self.allocated_bytes = self.bytes.capacity();

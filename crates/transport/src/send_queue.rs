@@ -82,6 +82,7 @@ impl Link {
     pub(super) fn send(&self, channel: Channel, body: Bytes) -> Result<(), NotSent> {
         let frame = Frame { kind: Kind::Message, channel, call: 0, body };
         self.check(&frame)?;
+
         let mut state = self.state.lock();
         state.push(frame, &self.bounds).map_err(|(reason, _)| self.refused(reason))?;
         drop(state);
@@ -93,6 +94,7 @@ impl Link {
     pub(super) fn call(self: &Arc<Self>, channel: Channel, body: Bytes) -> Result<Call, NotSent> {
         let mut frame = Frame { kind: Kind::Call, channel, call: 0, body };
         self.check(&frame)?;
+
         let (sender, answer) = oneshot::channel();
         let mut state = self.state.lock();
         let number = state.calls_begun + 1;
@@ -101,6 +103,7 @@ impl Link {
         state.calls_begun = number;
         state.calls.insert(number, PendingCall { sent: false, answer: sender });
         drop(state);
+
         self.wake.notify_one();
         add(&self.counts.calls, 1);
         Ok(Call { link: Arc::clone(self), number, answer })
@@ -116,15 +119,17 @@ impl Link {
             Ok(body) => Frame { kind: Kind::Answer, channel: Channel::Control, call, body },
             Err(text) => refusal(call, &text),
         };
+
         loop {
             let capacity = self.capacity.notified();
             match self.state.lock().push(frame, &self.bounds) {
-                Err((NotSent::Full, back)) => frame = back,
+                Err((NotSent::Full, returned)) => frame = returned,
                 Err(_) => return,
                 Ok(()) => break,
             }
             capacity.await;
         }
+
         self.wake.notify_one();
     }
 
@@ -133,14 +138,15 @@ impl Link {
         let mut state = self.state.lock();
         let frame = Frame { kind, channel: Channel::Control, call: 0, body };
         // Replace a queued frame of the same kind, because only the newest one matters.
-        if let Some(waits) = state.queue.iter_mut().find(|waits| waits.kind == kind) {
+        if let Some(queued) = state.queue.iter_mut().find(|queued| queued.kind == kind) {
             let added = frame.bytes();
-            let removed = std::mem::replace(waits, frame).bytes();
+            let removed = std::mem::replace(queued, frame).bytes();
             state.bytes = state.bytes + added - removed;
         } else if state.end.is_none() {
             state.bytes += frame.bytes();
             state.queue.push_back(frame);
         }
+
         drop(state);
         self.wake.notify_one();
     }
@@ -161,22 +167,26 @@ impl Link {
     /// Takes frames for one write. From here on their calls count as sent.
     fn take_ready(&self, into: &mut Vec<Frame>) -> usize {
         let mut state = self.state.lock();
-        let (mut bytes, mut forgotten) = (0, 0);
+        let mut bytes = 0;
+        let mut cancelled_bytes = 0;
+
         while bytes < WRITE_BYTES
             && let Some(frame) = state.queue.pop_front()
         {
             if frame.kind == Kind::Call {
                 let Some(waiting) = state.calls.get_mut(&frame.call) else {
                     // The caller has given up and was told that the call was not sent, so it must be skipped.
-                    forgotten += frame.bytes();
+                    cancelled_bytes += frame.bytes();
                     continue;
                 };
                 waiting.sent = true;
             }
+
             bytes += frame.bytes();
             into.push(frame);
         }
-        state.bytes -= forgotten;
+
+        state.bytes -= cancelled_bytes;
         bytes
     }
 
@@ -204,10 +214,12 @@ impl Link {
         if state.end.is_some() {
             return;
         }
+
         state.end = Some(reason.to_owned());
         let calls = std::mem::take(&mut state.calls);
         state.queue.clear();
         drop(state);
+
         for waiting in calls.into_values() {
             let _ = waiting.answer.send(Err(self.unanswered(waiting.sent, reason.to_owned())));
         }
@@ -270,9 +282,12 @@ impl State {
         if self.end.is_some() {
             return Err((NotSent::Down, frame));
         }
-        if self.bytes + frame.bytes() > bounds.queue_bytes_max.max(bounds.frame_bytes_max + HEADER_BYTES) {
+
+        let bytes_max = bounds.queue_bytes_max.max(bounds.frame_bytes_max + HEADER_BYTES);
+        if self.bytes + frame.bytes() > bytes_max {
             return Err((NotSent::Full, frame));
         }
+
         self.bytes += frame.bytes();
         self.queue.push_back(frame);
         Ok(())

@@ -107,12 +107,12 @@ impl Sessions {
     /// Runs a future with the connect timeout.
     pub(super) async fn with_connect_timeout<T>(
         &self,
-        what: impl Future<Output = Result<T, String>>,
+        future: impl Future<Output = Result<T, String>>,
     ) -> Result<T, String> {
-        let most = self.settings.connect_time_max;
-        tokio::time::timeout(most, what)
+        let timeout = self.settings.connect_time_max;
+        tokio::time::timeout(timeout, future)
             .await
-            .unwrap_or_else(|_| Err(format!("{UNREACHABLE}timed out after {} ms", most.as_millis())))
+            .unwrap_or_else(|_| Err(format!("{UNREACHABLE}timed out after {} ms", timeout.as_millis())))
     }
 
     /// Logs why a connection failed, once until the reason changes or a connection succeeds. An unreachable
@@ -126,6 +126,7 @@ impl Sessions {
         if warnings.insert(about.to_owned(), reason.to_owned()).as_deref() == Some(reason) {
             return;
         }
+
         if reason.starts_with(UNREACHABLE) {
             tracing::info!(event = "peer_unreachable", peer = about, "no session with {about} yet: {reason}");
         } else {
@@ -142,6 +143,7 @@ impl Sessions {
         let mut body = BytesMut::new();
         put_identity(&identity, &mut body);
         let body = body.freeze();
+
         *self.identity.write() = identity;
         for session in self.peers.sessions() {
             session.control.send_own(crate::frame::Kind::Identity, body.clone());
@@ -150,16 +152,16 @@ impl Sessions {
 
     /// Notifies the handler when peers become reachable or unreachable.
     pub(super) async fn watch(self: Arc<Self>) {
-        let mut told: HashMap<StoreId, Reachability> = HashMap::new();
+        let mut reported: HashMap<StoreId, Reachability> = HashMap::new();
         loop {
             self.peers.changed.notified().await;
-            for (store, now) in self.peers.reach() {
-                let before = told.insert(store, now).unwrap_or_default();
-                let lost = before.up && (!now.up || before.losses != now.losses);
-                if lost {
+            for (store, current) in self.peers.reach() {
+                let before = reported.insert(store, current).unwrap_or_default();
+                let is_lost = before.up && (!current.up || before.losses != current.losses);
+                if is_lost {
                     self.handler.reachable(store, false);
                 }
-                if now.up && (lost || !before.up) {
+                if current.up && (is_lost || !before.up) {
                     self.handler.reachable(store, true);
                 }
             }
@@ -170,15 +172,18 @@ impl Sessions {
     /// the other dials only if it has waited without being called.
     pub(super) async fn keep(self: Arc<Self>, peer: StoreId) {
         let settings = &self.settings;
-        let (me, mut backoff) = (self.me(), self.backoff(peer, 0));
+        let me = self.me();
+        let mut backoff = self.backoff(peer, 0);
         loop {
             if me > peer {
                 tokio::time::sleep(settings.silence_max).await;
             }
+
             if let Some(session) = self.peers.session(peer) {
                 session.control.closed().await;
                 continue;
             }
+
             let Some(address) = self.peers.address(peer) else { return };
             let about = format!("{} at {address}", self.peers.name(peer));
             match self.dial_session(peer, &address).await {
@@ -189,6 +194,7 @@ impl Sessions {
                 }
                 Err(reason) => self.log_warning(&about, &reason),
             }
+
             tokio::time::sleep(backoff.wait()).await;
         }
     }
@@ -203,8 +209,10 @@ impl Sessions {
         let request = DialRequest { purpose: Purpose::Control, session: number, expected: Some(peer) };
         let rules = self.rules();
         let Established { io, hello } = self.with_connect_timeout(dial(&rules, address, request)).await?;
+
         let session = self.session(hello.identity, number, self.me(), hello.lanes);
         self.peers.begin(&session)?;
+
         for lane in 0..session.lanes() {
             let keep = Arc::clone(self).keep_lane(Arc::clone(&session), lane, address.to_owned());
             self.thread_of(lane).spawn(keep);
@@ -230,16 +238,17 @@ impl Sessions {
                 };
                 let rules = self.rules();
                 match self.with_connect_timeout(dial(&rules, &address, request)).await {
-                    Ok(shaken) => {
+                    Ok(established) => {
                         self.clear_warning(&about);
                         backoff.succeeded();
-                        self.run_lane(session.peer, session.number, lane, shaken.io).await;
+                        self.run_lane(session.peer, session.number, lane, established.io).await;
                     }
                     Err(reason) => self.log_warning(&about, &reason),
                 }
                 tokio::time::sleep(backoff.wait()).await;
             }
         };
+
         tokio::select! {
             () = keep => {}
             () = session.control.closed() => {}
@@ -248,19 +257,22 @@ impl Sessions {
 
     /// Runs a session's control connection until it ends.
     async fn run_session(self: &Arc<Self>, session: &Arc<Session>, io: Box<dyn Io>) {
-        let ends = |reason: &str| self.peers.end(session, reason);
-        let mut at_end = ConnectionEndGuard(ends, "closed by this node".to_owned());
-        let (sessions, of) = (Arc::clone(self), Arc::clone(session));
-        let on_identity = move |body: &[u8]| sessions.receive_identity(&of, body);
+        let on_end = |reason: &str| self.peers.end(session, reason);
+        let mut end_guard = ConnectionEndGuard(on_end, "closed by this node".to_owned());
+
+        let sessions = Arc::clone(self);
+        let this_session = Arc::clone(session);
+        let on_identity = move |body: &[u8]| sessions.receive_identity(&this_session, body);
         let TransportSettings { ping_every, silence_max, .. } = self.settings;
-        let life = PingSettings { ping_every, silence_max, begun: self.begun };
+        let pings = PingSettings { ping_every, silence_max, begun: self.begun };
         let link = Arc::clone(&session.control);
         let connection =
             Connection::new(session.peer, link, Arc::clone(&self.handler), Arc::new(on_identity));
+
         let name = session.identity.lock().name.clone();
         tracing::info!(event = "peer_connected", peer = name, "session with {name} is up");
-        at_end.1 = connection.run(io, Some(life)).await;
-        tracing::info!(event = "peer_lost", peer = name, "session with {name} ended: {}", at_end.1);
+        end_guard.1 = connection.run(io, Some(pings)).await;
+        tracing::info!(event = "peer_lost", peer = name, "session with {name} ended: {}", end_guard.1);
     }
 
     /// Runs one data connection (lane) of a session with `peer` until it ends.
@@ -269,18 +281,21 @@ impl Sessions {
         if let Err(reason) = self.peers.attach(peer, session, &link) {
             return self.log_warning(&format!("{}, lane {lane}", self.peers.name(peer)), &reason);
         }
-        let ends = |reason: &str| self.peers.detach(peer, &link, reason);
-        let mut at_end = ConnectionEndGuard(ends, "closed by this node".to_owned());
+
+        let on_end = |reason: &str| self.peers.detach(peer, &link, reason);
+        let mut end_guard = ConnectionEndGuard(on_end, "closed by this node".to_owned());
         let no_identity = Arc::new(|_: &[u8]| Err("received an identity on a data lane".to_owned()));
         let connection = Connection::new(peer, Arc::clone(&link), Arc::clone(&self.handler), no_identity);
-        at_end.1 = connection.run(io, None).await;
+        end_guard.1 = connection.run(io, None).await;
     }
 
     fn receive_identity(&self, session: &Session, body: &[u8]) -> Result<(), String> {
         let identity = read_identity(body).ok_or("it sent a malformed identity")?;
+
         if identity.store != session.peer {
             return Err("it sent an identity with a different store id".into());
         }
+
         judge(&self.identity.read(), &identity)?;
         *session.identity.lock() = identity;
         Ok(())
@@ -297,6 +312,7 @@ impl Sessions {
                         self.log_warning(&from.ip().to_string(), "too many concurrent handshakes");
                         continue;
                     };
+
                     let sessions = Arc::clone(&self);
                     tokio::spawn(async move {
                         let about = from.ip().to_string();
@@ -324,29 +340,34 @@ impl Sessions {
         about: &str,
     ) -> Result<(), String> {
         let greeting = self.with_connect_timeout(read_greeting(&mut stream)).await?;
+
         let rules = self.rules();
         let (Greeting { purpose, .. }, _) = greeting;
         if let Purpose::Data(lane) = purpose {
             let stream = stream.into_std().map_err(|error| error.to_string())?;
-            let (sessions, about) = (Arc::clone(&self), about.to_owned());
+            let sessions = Arc::clone(&self);
+            let about = about.to_owned();
             self.thread_of(lane).spawn(async move {
-                let took_in = sessions.accept_lane(stream, greeting, lane, permit).await;
-                if let Err(reason) = took_in {
+                let accepted = sessions.accept_lane(stream, greeting, lane, permit).await;
+                if let Err(reason) = accepted {
                     sessions.log_warning(&about, &reason);
                 }
             });
             return Ok(());
         }
+
         let guest = self.with_connect_timeout(accept(&rules, stream, greeting)).await?;
         if purpose == Purpose::Ask {
             return one_shot::serve(&self, guest, permit).await;
         }
+
         let hello = &guest.hello;
         let dialler = hello.identity.store;
         let session = self.session(hello.identity.clone(), hello.session, dialler, hello.lanes);
         if let Err(reason) = self.peers.begin(&session) {
             return Err(guest.refuse(reason).await);
         }
+
         drop(permit);
         self.clear_warning(about);
         match self.with_connect_timeout(guest.welcome()).await {
@@ -366,10 +387,13 @@ impl Sessions {
         let stream = TcpStream::from_std(stream).map_err(|error| error.to_string())?;
         let rules = self.rules();
         let guest: IncomingConnection = self.with_connect_timeout(accept(&rules, stream, greeting)).await?;
-        let (peer, session) = (guest.hello.identity.store, guest.hello.session);
+
+        let peer = guest.hello.identity.store;
+        let session = guest.hello.session;
         if self.peers.session(peer).is_none_or(|current| current.number != session) {
             return Err(guest.refuse("there is no such session".into()).await);
         }
+
         drop(permit);
         let io = self.with_connect_timeout(guest.welcome()).await?;
         self.run_lane(peer, session, lane, io).await;

@@ -16,9 +16,11 @@ pub const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 /// than 4 MiB or contains a zero byte.
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut text = decode(&read_bytes(path)?).filter(|text| !text.contains(&0)).ok_or_else(not_text)?;
+
     let mut previous = 0;
     text.retain_mut(|byte| {
-        let ends_crlf = (std::mem::replace(&mut previous, *byte), *byte) == (b'\r', b'\n');
+        let ends_crlf = previous == b'\r' && *byte == b'\n';
+        previous = *byte;
         if *byte == b'\r' {
             *byte = b'\n';
         }
@@ -40,7 +42,8 @@ pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
 /// Reads `input` to its end. Fails if it has more than `bytes_max` bytes.
 pub fn read_at_most(input: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    if input.take(bytes_max + 1).read_to_end(&mut bytes)? as u64 > bytes_max {
+    let length = input.take(bytes_max + 1).read_to_end(&mut bytes)?;
+    if length as u64 > bytes_max {
         return Err(io::Error::other(format!("it has more than {bytes_max} bytes")));
     }
     Ok(bytes)
@@ -54,6 +57,7 @@ pub fn decode(bytes: &[u8]) -> Option<Vec<u8>> {
         [0xfe, 0xff, rest @ ..] => (u16::from_be_bytes, rest),
         _ => return Some(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes).to_vec()),
     };
+
     let (pairs, []) = rest.as_chunks::<2>() else { return None };
     let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
     text.ok().map(String::into_bytes)

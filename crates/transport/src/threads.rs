@@ -92,11 +92,13 @@ impl Runtimes {
             running: Mutex::default(),
             sessions: Arc::clone(sessions),
         };
+
         threads.spawn("peer-control".to_owned(), self.control, None)?;
         for (number, runtime) in self.data.into_iter().enumerate() {
-            let (name, lane) = match self.is_shared {
-                true => (format!("net-{number}"), Some((number % usize::from(u8::MAX)) as u8)),
-                false => ("peer-data".to_owned(), None),
+            let (name, lane) = if self.is_shared {
+                (format!("net-{number}"), Some((number % usize::from(u8::MAX)) as u8))
+            } else {
+                ("peer-data".to_owned(), None)
             };
             threads.spawn(name, runtime, lane)?;
         }
@@ -108,8 +110,9 @@ impl Threads {
     fn spawn(&self, name: String, runtime: Runtime, lane: Option<u8>) -> io::Result<()> {
         let mut stop = self.stop.subscribe();
         if let Some(tidy) = self.sessions.settings.tidy {
-            runtime.spawn(tidied(tidy, Arc::clone(&self.sessions)));
+            runtime.spawn(release_memory(tidy, Arc::clone(&self.sessions)));
         }
+
         let thread = std::thread::Builder::new().name(name).spawn(move || {
             OWN_LANE.set(lane);
             let _ = runtime.block_on(stop.wait_for(|stop| *stop));
@@ -124,10 +127,11 @@ impl Threads {
     pub(super) fn stop(&self) {
         self.stop.send_replace(true);
         self.sessions.peers.close();
-        let own = std::thread::current().id();
+
+        let current_thread = std::thread::current().id();
         // Join without holding the lock, because one of those threads may be calling `stop` too.
         let running = std::mem::take(&mut *self.running.lock());
-        for thread in running.into_iter().filter(|thread| thread.thread().id() != own) {
+        for thread in running.into_iter().filter(|thread| thread.thread().id() != current_thread) {
             let _ = thread.join();
         }
     }
@@ -139,14 +143,17 @@ impl Drop for Threads {
     }
 }
 
-async fn tidied(tidy: fn(), sessions: Arc<Sessions>) {
-    let (mut pause, mut before) = (TIDY_EVERY, 0);
+/// Calls the hook `tidy` periodically, and less often while there is little traffic.
+async fn release_memory(tidy: fn(), sessions: Arc<Sessions>) {
+    let mut pause = TIDY_EVERY;
+    let mut traffic_before = 0;
     loop {
         tokio::time::sleep(pause).await;
         tidy();
-        let moved: u64 = sessions.peers.stats().iter().map(|peer| peer.bytes_in + peer.bytes_out).sum();
-        let is_quiet = moved.saturating_sub(before) <= QUIET_BYTES;
+
+        let traffic: u64 = sessions.peers.stats().iter().map(|peer| peer.bytes_in + peer.bytes_out).sum();
+        let is_quiet = traffic.saturating_sub(traffic_before) <= QUIET_BYTES;
         pause = if is_quiet { (pause * 2).min(TIDY_EVERY_MAX) } else { TIDY_EVERY };
-        before = moved;
+        traffic_before = traffic;
     }
 }

@@ -42,28 +42,35 @@ impl FromFiles for Tls {
         let certificates = read_certificates(&settings.certificate_file)?;
         let key = read_key(&settings.key_file)?;
         let (roots, authority_ends) = read_authorities(&settings.authority_file)?;
-        let first = ends(&certificates).min().into_iter().chain(authority_ends).min();
-        let ends_unix_seconds = first.unwrap_or(i64::MAX);
-        let (roots, provider) = (Arc::new(roots), Arc::new(default_provider()));
+
+        let earliest_expiry = ends(&certificates).min().into_iter().chain(authority_ends).min();
+        let ends_unix_seconds = earliest_expiry.unwrap_or(i64::MAX);
+
+        let roots = Arc::new(roots);
+        let provider = Arc::new(default_provider());
         let unusable = |error: &dyn std::fmt::Display| {
             format!("{} and its key cannot be used: {error}", settings.certificate_file.display())
         };
         check_leaf(&certificates).map_err(|error| unusable(&error))?;
+
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
             .build()
             .map_err(|error| unusable(&error))?;
+
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| unusable(&error))?
             .with_client_cert_verifier(verifier)
             .with_single_cert(certificates.clone(), key.clone_key())
             .map_err(|error| unusable(&error))?;
+
         let client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| unusable(&error))?
             .with_root_certificates(roots)
             .with_client_auth_cert(certificates, key)
             .map_err(|error| unusable(&error))?;
+
         Ok(Tls {
             connector: TlsConnector::from(Arc::new(client)),
             acceptor: TlsAcceptor::from(Arc::new(server)),
@@ -84,6 +91,7 @@ impl Tls {
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let name =
             ServerName::try_from(host).map_err(|error| format!("{address} has no host for TLS: {error}"))?;
+
         let stream = self.connector.connect(name, stream).await.map_err(|error| failed(&error))?;
         Ok(Box::new(stream))
     }
@@ -92,7 +100,8 @@ impl Tls {
         match self.acceptor.accept(stream).into_fallible().await {
             Ok(stream) => Ok(Box::new(stream)),
             Err((error, stream)) => {
-                let _told = tokio::time::timeout(REJECTION_LINGER_MAX, linger_after_rejection(stream)).await;
+                let _lingered =
+                    tokio::time::timeout(REJECTION_LINGER_MAX, linger_after_rejection(stream)).await;
                 Err(failed(&error))
             }
         }
