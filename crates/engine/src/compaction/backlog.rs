@@ -155,6 +155,7 @@ impl Backlog {
         if pressure == 0.0 {
             return None;
         }
+
         let room = 1.0 - pressure;
         let factor = (room * room / pressure).max(RATE_MIN);
         Some((self.scale_bytes_per_second() * factor) as u64)
@@ -193,8 +194,8 @@ impl Backlog {
         let is_large = self.is_large();
         let totals = self.totals.lock();
         let mut urgent = Vec::new();
-        let mut add = |trees: &BTreeSet<(u64, TreeId)>, least: u64, aim: Aim| {
-            urgent.extend(trees.range((least, 0)..).rev().take(count).map(|(_, tree)| (*tree, aim)));
+        let mut add = |trees: &BTreeSet<(u64, TreeId)>, minimum: u64, aim: Aim| {
+            urgent.extend(trees.range((minimum, 0)..).rev().take(count).map(|(_, tree)| (*tree, aim)));
         };
 
         if is_large && is_last_thread {

@@ -24,10 +24,12 @@ pub(super) fn clean(
     }
 
     let seeks_overwrites = sizes.is_short() || sizes.idle;
-    let for_space = seeks_overwrites.then(|| most_overwriting(shape, gc_limits, sizes.garbage_min)).flatten();
-    let for_space = for_space
+    let overwriting =
+        if seeks_overwrites { most_overwriting(shape, gc_limits, sizes.garbage_min) } else { None };
+    let for_space = overwriting
         .or_else(|| points_into(shape, &demands.victims))
-        .or_else(|| (sizes.garbage_min == 0).then(|| gc_limits.any_expired(shape))?);
+        .or_else(|| if sizes.garbage_min == 0 { gc_limits.any_expired(shape) } else { None });
+
     match for_space {
         Some((level, table)) => Some(rewrite(shape, level, table, base)),
         None => for_scans(shape, gc_limits, demands, base),
@@ -116,9 +118,10 @@ fn rewrite(shape: &Shape<'_>, level: usize, table: &TableMeta, base: usize) -> C
     if level == 0 {
         // Include all older tables, because the garbage shadows their entries or is shadowed by them.
         let inputs = with_older_of_level_0(shape, table);
-        let met = overlapping(&shape.levels[base], &inputs);
-        return Choice::Merge { inputs: ids(inputs.into_iter().chain(met)), to: base };
+        let overlapped = overlapping(&shape.levels[base], &inputs);
+        return Choice::Merge { inputs: ids(inputs.into_iter().chain(overlapped)), to: base };
     }
+
     let next = (level + 1..LEVELS).find(|&below| !overlapping(&shape.levels[below], &[table]).is_empty());
     match next {
         Some(below) if below == level + 1 => down(shape, level, table),

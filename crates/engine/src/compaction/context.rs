@@ -64,9 +64,11 @@ impl CompactionContext {
         // they rose is in the memtables that are read afterwards.
         let floor = (!tree.settings.newest_only).then(|| tree.floor(FloorKind::History));
         let tombstone_floor = tree.floor(FloorKind::Tombstone);
-        let (expiry_floor, notes_floor) = (tree.floor(FloorKind::Expiry), tree.floor(FloorKind::Notes));
-        let collected = tree.floor(FloorKind::Gc);
+        let expiry_floor = tree.floor(FloorKind::Expiry);
+        let notes_floor = tree.floor(FloorKind::Notes);
+        let gc_floor = tree.floor(FloorKind::Gc);
         let present = present_of(shared, tree, floor);
+
         drop(crate::schedule::lock(&shared.writer));
         let sources = tree.sources.load_full();
         if shared.is_replaying() {
@@ -88,7 +90,7 @@ impl CompactionContext {
             floor,
             present,
             // Only the GC floor keeps a tree without history from accepting what a dropped tombstone would hide.
-            drop_upto: if floor.is_some() { tombstone_floor } else { tombstone_floor.min(collected) },
+            drop_upto: if floor.is_some() { tombstone_floor } else { tombstone_floor.min(gc_floor) },
             expiry_floor,
             notes_floor,
             clears: sources.clears.clone().unwrap_or_default(),
@@ -99,15 +101,16 @@ impl CompactionContext {
             past: sources.past.runs().iter().map(|run| Span::of_run(run)).collect(),
             memory: memory_of(others),
         };
+
         if let Some(keys) = shared.settings.purge.filter(|keys| tree.name.read().starts_with(keys.trees)) {
             match gather(keys, &sources, flushed, &rules) {
                 Ok((purges, known_upto)) => {
                     // Record purge markers (range deletions) as applied only up to the floor, the version at
                     // or below which writes are rejected. Above it, further markers can still be written.
-                    rules.purged_upto = known_upto.min(floor.unwrap_or(collected));
+                    rules.purged_upto = known_upto.min(floor.unwrap_or(gc_floor));
                     let all = [spans(sources.levels.tables()), rules.past.clone()].concat();
-                    let to_come = Rules { drop_upto: tombstone_floor, ..rules.clone() };
-                    rules.purges = Arc::new(purges.judged(&to_come, &all));
+                    let future_rules = Rules { drop_upto: tombstone_floor, ..rules.clone() };
+                    rules.purges = Arc::new(purges.judged(&future_rules, &all));
                 }
                 // Unreadable purge markers must not fail a flush. A compaction of the damaged tables fails
                 // anyway.
@@ -116,6 +119,7 @@ impl CompactionContext {
                 }
             }
         }
+
         Ok(CompactionContext { sources, rules, tombstone_floor })
     }
 
@@ -151,18 +155,22 @@ impl CompactionContext {
             }
             _ => return 0,
         };
+
         let GcLimits { settled_clear, expiry_floor, .. } =
             self.rules.gc_limits(self.tombstone_floor, baseline);
-        let to_come = Rules { drop_upto: self.tombstone_floor, ..self.rules.clone() };
-        let purges = purges_for(&self.sources, &to_come, &inputs.iter().copied().collect());
+        let future_rules = Rules { drop_upto: self.tombstone_floor, ..self.rules.clone() };
+        let purges = purges_for(&self.sources, &future_rules, &inputs.iter().copied().collect());
         let tables = self.sources.levels.tables().filter(|file| inputs.contains(&file.id()));
+
         let highest = tables.map(|file| {
-            let p = &file.meta.properties;
-            let marker = purges.highest_in(p);
-            let expired =
-                p.expiry.filter(|(earliest, _)| *earliest <= expiry_floor).map(|_| p.largest_version);
-            let cleared = settled_clear.filter(|&clear| p.smallest_version <= clear);
-            p.largest_tombstone.max(expired).max(cleared).max(marker).unwrap_or(0)
+            let properties = &file.meta.properties;
+            let marker = purges.highest_in(properties);
+            let expired = properties
+                .expiry
+                .filter(|(earliest, _)| *earliest <= expiry_floor)
+                .map(|_| properties.largest_version);
+            let cleared = settled_clear.filter(|&clear| properties.smallest_version <= clear);
+            properties.largest_tombstone.max(expired).max(cleared).max(marker).unwrap_or(0)
         });
         highest.max().unwrap_or(0).min(self.tombstone_floor)
     }
@@ -189,24 +197,28 @@ fn gather(
         let memtable = Arc::clone(memtable);
         cursors.push(Box::new(MemoryCursor::new(memtable, Space::Data, &bounds, false, Access::Wait)?));
     }
+
     for table in sources.levels.tables() {
-        let p = &table.meta.properties;
-        if p.first_bytes.of(keys.marker) != Some(0) && bounds.overlaps(&p.smallest_key, &p.largest_key) {
+        let properties = &table.meta.properties;
+        if properties.first_bytes.of(keys.marker) != Some(0)
+            && bounds.overlaps(&properties.smallest_key, &properties.largest_key)
+        {
             cursors.push(Box::new(TableCursor::new(table, Space::Data, &bounds, false, Reading::Cache)?));
         }
     }
+
     let mut merge = Merge::new(cursors, Space::Data, false);
-    let mut gathering = PurgeCollector::new(keys, rules);
+    let mut collector = PurgeCollector::new(keys, rules);
     while let Some(head) = merge.head().copied() {
         let key = merge.key_bytes();
         let value = || match head.kind {
             Kind::BlobPointer => sources.blobs.read_waiting(&merge.payload()?, &key, head.version),
             _ => merge.payload(),
         };
-        gathering.offer(&key, &head, value)?;
+        collector.offer(&key, &head, value)?;
         merge.advance()?;
     }
-    Ok(gathering.finish())
+    Ok(collector.finish())
 }
 
 /// Returns the purge markers for a compaction of `inputs`, or for a flush. Whether a marker may be dropped
@@ -235,25 +247,28 @@ pub(super) fn memory_of<'a>(memtables: impl Iterator<Item = &'a Arc<dyn Memtable
 pub(super) fn rules_for(context: &CompactionContext, inputs: &[u64], to: usize) -> Rules {
     let inputs: HashSet<u64> = inputs.iter().copied().collect();
     let levels = &context.sources.levels;
-    let other = |file: &&Arc<TableFile>| !inputs.contains(&file.id());
-    let (mut older, mut newer) = (Vec::new(), Vec::new());
+    let is_other = |file: &&Arc<TableFile>| !inputs.contains(&file.id());
+
+    let mut older = Vec::new();
+    let mut newer = Vec::new();
     for level in 0..LEVELS {
         let tables = levels.level(level);
         if level < to {
-            newer.extend(spans(tables.iter().filter(other)));
+            newer.extend(spans(tables.iter().filter(is_other)));
         } else if level > to {
             older.extend(spans(tables.iter()));
         } else if level == 0 {
             let first = tables.iter().position(|file| inputs.contains(&file.id())).unwrap_or(0);
             newer.extend(spans(tables[..first].iter()));
-            older.extend(spans(tables[first..].iter().filter(other)));
+            older.extend(spans(tables[first..].iter().filter(is_other)));
         } else {
             // The other tables of the output level share no keys with the inputs, but still count as older,
             // because a tombstone for the whole tree (a "clear") applies to all keys.
-            let apart = spans(tables.iter().filter(other));
-            older.extend(apart.into_iter().map(|span| Span { has_data: false, ..span }));
+            let disjoint = spans(tables.iter().filter(is_other));
+            older.extend(disjoint.into_iter().map(|span| Span { has_data: false, ..span }));
         }
     }
+
     let purges = Arc::new(purges_for(&context.sources, &context.rules, &inputs));
     Rules { older, newer, purges, ..context.rules.clone() }
 }

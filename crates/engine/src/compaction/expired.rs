@@ -15,7 +15,9 @@ impl Shared {
     /// Reports the expired entries that a flush or compaction has found to the expiry listener, and empties
     /// `found`.
     pub(crate) fn report_expired(&self, tree: &TreeState, found: &mut Vec<(Bytes, Version)>) {
-        if let Some(listener) = self.parts.expiry_listener.as_ref().filter(|_| !found.is_empty()) {
+        if let Some(listener) = &self.parts.expiry_listener
+            && !found.is_empty()
+        {
             let name = Arc::clone(&tree.name.read());
             listener.expired(&name, found.len() as u64, found);
         }
@@ -33,15 +35,18 @@ impl Shared {
         let Some(listener) = &self.parts.expiry_listener else { return Ok(()) };
         let name = Arc::clone(&tree.name.read());
         for file in tables {
-            let p = &file.meta.properties;
-            if p.expiring < p.entries || p.expiry.is_none_or(|(_, latest)| latest > expiry_floor) {
+            let properties = &file.meta.properties;
+            if properties.expiring < properties.entries
+                || properties.expiry.is_none_or(|(_, latest)| latest > expiry_floor)
+            {
                 continue;
             }
+
             // Start the sample with the table's smallest key, which is known from its properties.
-            let mut keys = vec![p.smallest_key.clone()];
+            let mut keys = vec![properties.smallest_key.clone()];
             file.table()?.sample(REPORTED_KEYS_PER_TABLE, &mut keys)?;
-            let some: Vec<_> = keys.into_iter().map(|key| (key, p.largest_version)).collect();
-            listener.expired(&name, p.entries.saturating_sub(p.shadowed), &some);
+            let sample: Vec<_> = keys.into_iter().map(|key| (key, properties.largest_version)).collect();
+            listener.expired(&name, properties.entries.saturating_sub(properties.shadowed), &sample);
         }
         Ok(())
     }

@@ -152,15 +152,18 @@ impl GcLimits<'_> {
         if p.entries == 0 && p.clears == 0 {
             return Some(0);
         }
+
         if let Some(clear) = self.settled_clear.filter(|&clear| p.largest_version < clear) {
             return Some(clear);
         }
+
         if p.clears == 0 && self.purges.cover_all(p) {
             // A purge marker (a range deletion) covers the whole table. Dropping it need not raise the
             // watermark of dropped tombstones: a replica that lacks a deletion in this table also lacks that
             // marker, or has no data below it.
             return Some(0);
         }
+
         self.is_fully_expired(shape, index, table).then_some(p.largest_version)
     }
 
@@ -176,10 +179,10 @@ impl GcLimits<'_> {
             && self.memory.smallest_version.min(self.smallest_in_past) > p.largest_version
             && !self.memory.has_retracts
             && shape.levels.iter().enumerate().all(|(level, tables)| {
-                tables.iter().enumerate().all(|(at, other)| {
+                tables.iter().enumerate().all(|(position, other)| {
                     other.id == table.id
                         || !overlap(other, table)
-                        || apart(&other.properties, p, (level, at) > index)
+                        || is_independent(&other.properties, p, (level, position) > index)
                 })
             })
     }
@@ -194,10 +197,12 @@ impl GcLimits<'_> {
             // Checking whether any deeper table overlaps this one costs more than estimating garbage from its
             // properties. So compute the best-case estimate first, and check only if that would justify a
             // rewrite.
-            let most = self.estimate(p, true);
-            let is_deep =
-                level > 0 && most > 0 && share_of(most) >= garbage_min && shape.is_bottom(level, table);
-            let found = if is_deep { most } else { self.estimate(p, false) };
+            let best_case = self.estimate(p, true);
+            let is_deep = level > 0
+                && best_case > 0
+                && share_of(best_case) >= garbage_min
+                && shape.is_bottom(level, table);
+            let found = if is_deep { best_case } else { self.estimate(p, false) };
             let found = (found + self.purged(p)).saturating_sub(self.excused(table));
 
             // A clear takes no space, so a shortage does not make it more urgent.
@@ -235,11 +240,13 @@ impl GcLimits<'_> {
     /// they no longer cover any data.
     fn idle_clears(&self, shape: &Shape<'_>, table: &TableMeta) -> u64 {
         let p = &table.properties;
+
         let Some(highest) =
             p.largest_tombstone.filter(|&highest| p.clears > 0 && highest <= self.forget_upto())
         else {
             return 0;
         };
+
         let above = |other: &&TableMeta| other.id == table.id || other.properties.smallest_version > highest;
         let idle = p.largest_sequence <= self.oldest_view
             && self.memory.smallest_version.min(self.smallest_in_past) > highest
@@ -319,7 +326,7 @@ fn expired_entries(p: &Properties, time: u64) -> u64 {
 
 /// Returns whether the entries of table `other` can neither reappear when a tombstone in table `this` is
 /// dropped, nor undo that tombstone. `older` means that `other` is the older table.
-fn apart(other: &Properties, this: &Properties, older: bool) -> bool {
+fn is_independent(other: &Properties, this: &Properties, older: bool) -> bool {
     if older {
         other.smallest_version > this.largest_version
     } else {

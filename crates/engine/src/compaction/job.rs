@@ -111,11 +111,12 @@ impl Shared {
         job: Job,
     ) -> Result<Outcome> {
         let sizes = self.sizes(tree, job);
-        let stand = ChoiceInputs::of(self, tree, &sizes);
-        let is_empty = stand.tables + stand.runs == 0;
-        if is_empty || tree.dropped.load(Acquire) || state.in_order.as_deref() == Some(&stand) {
+        let choice_inputs = ChoiceInputs::of(self, tree, &sizes);
+        let is_empty = choice_inputs.tables + choice_inputs.runs == 0;
+        if is_empty || tree.dropped.load(Acquire) || state.in_order.as_deref() == Some(&choice_inputs) {
             return Ok(Outcome::NotNeeded);
         }
+
         let of_past = self.compact_past(tree, job)?;
         if of_past != Outcome::NotNeeded {
             return Ok(of_past);
@@ -123,9 +124,10 @@ impl Shared {
 
         let mut context = CompactionContext::of(self, tree, &[])?;
         let Some(choice) = context.choose(&sizes, context.tombstone_floor, &state.baseline) else {
-            state.in_order = Some(Box::new(stand));
+            state.in_order = Some(Box::new(choice_inputs));
             return Ok(Outcome::NotNeeded);
         };
+
         check_order(&context.sources.levels, &choice)?;
         let space = self.take_space(&files(&context.sources.levels, choice.rewritten()), job);
         let Some(_space) = space else { return Ok(Outcome::Postponed) };
@@ -145,6 +147,7 @@ impl Shared {
             victims =
                 small_files(&context.sources, choice.rewritten(), sizes.table_bytes, sizes.step_bytes / 2);
         }
+
         let layout = |level| Layout {
             level,
             table_bytes: sizes.table_bytes,
@@ -154,6 +157,7 @@ impl Shared {
             largest_sequence: 0,
             purged_upto: context.rules.purged_upto,
         };
+
         match &choice {
             Choice::Drop { .. } => return self.drop_unread(state, tree, &context, &sizes),
             Choice::Move { table, to } => self.shift(tree, *table, *to)?,
@@ -177,6 +181,7 @@ impl Shared {
         if value <= tree.floor(FloorKind::Gc) {
             return Ok(());
         }
+
         self.raise_floor(tree, FloorKind::Gc, value);
         self.edit(vec![Change::Floor { tree: tree.id, floor: FloorKind::Gc, value }], || ())
     }
@@ -200,6 +205,7 @@ impl Shared {
         Ok(Outcome::Compacted)
     }
 
+    /// Moves a table to the level `to` without rewriting it.
     fn shift(&self, tree: &TreeState, table: u64, to: usize) -> Result<()> {
         let edit = vec![Change::TableMoved { tree: tree.id, table, level: to as u8 }];
         self.edit(edit, || {
@@ -211,6 +217,7 @@ impl Shared {
                 Sources { levels: Arc::new(levels), ..Sources::clone(sources) }
             });
         })?;
+
         self.compactions.counters.moves.fetch_add(1, Relaxed);
         Ok(())
     }
@@ -255,7 +262,10 @@ fn check_order(levels: &Levels, choice: &Choice) -> Result<()> {
         }
     };
     debug_assert!(keeps_order, "{choice:?} would reorder level 0");
-    keeps_order.then_some(()).ok_or_else(|| Error::Invalid(format!("{choice:?} would reorder level 0")))
+    if !keeps_order {
+        return Err(Error::Invalid(format!("{choice:?} would reorder level 0")));
+    }
+    Ok(())
 }
 
 fn files(levels: &Levels, ids: &[u64]) -> Vec<Arc<TableFile>> {
@@ -277,6 +287,7 @@ fn cursors(levels: &Levels, inputs: &[u64], space: Space) -> Result<Vec<Box<dyn 
             )?));
             continue;
         }
+
         for file in chosen.iter().filter(|file| file.meta.properties.entries_of(space) > 0) {
             cursors.push(Box::new(TableCursor::new(file, space, &Bounds::all(), false, Reading::Bulk)?));
         }
@@ -287,8 +298,8 @@ fn cursors(levels: &Levels, inputs: &[u64], space: Space) -> Result<Vec<Box<dyn 
 /// Records the estimated garbage in a compaction's output tables as their baseline. The compaction could not
 /// drop this garbage, so it must not trigger another compaction.
 fn remember(state: &mut TreeCompactions, context: &CompactionContext, tables: &[TableMeta], level: usize) {
-    let none = HashMap::new();
-    let gc_limits = context.rules.gc_limits(context.tombstone_floor, &none);
+    let no_baselines = HashMap::new();
+    let gc_limits = context.rules.gc_limits(context.tombstone_floor, &no_baselines);
     for table in tables {
         let baseline = gc_limits.baseline_of(&table.properties, level);
         if baseline.entries > 0 || level == 0 {

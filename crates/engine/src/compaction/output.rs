@@ -30,7 +30,7 @@ pub(crate) struct Outputs<'f, 'a> {
     files: &'f Files,
     versions: &'f VersionSet,
     options: TableOptions,
-    apart: BlobOptions<'a>,
+    blob_options: BlobOptions<'a>,
     table_bytes: u64,
     /// The keys that must begin a table, or at least not continue one, in ascending order.
     cuts: &'a [Bytes],
@@ -50,24 +50,23 @@ impl<'f, 'a> Outputs<'f, 'a> {
         files: &'f Files,
         versions: &'f VersionSet,
         options: TableOptions,
-        apart: BlobOptions<'a>,
+        blob_options: BlobOptions<'a>,
         table_bytes: u64,
         largest_sequence: Sequence,
     ) -> Outputs<'f, 'a> {
         let done = OutputFiles::none(files);
-        let (writer, values, last_key) = (None, None, Bytes::new());
         Outputs {
             files,
             versions,
             options,
-            apart,
+            blob_options,
             table_bytes,
             cuts: &[],
             raw_bytes: 0,
             largest_sequence,
-            writer,
-            values,
-            last_key,
+            writer: None,
+            values: None,
+            last_key: Bytes::new(),
             done,
         }
     }
@@ -106,6 +105,7 @@ impl<'f, 'a> Outputs<'f, 'a> {
         {
             self.close()?;
         }
+
         if self.writer.is_none() {
             let id = self.versions.new_file_id()?;
             let path = self.files.table_path(id);
@@ -115,6 +115,7 @@ impl<'f, 'a> Outputs<'f, 'a> {
         if let Some(writer) = &mut self.writer {
             writer.add(space, &entry, keep_sequence)?;
         }
+
         if space == Space::Data && entry.key != self.last_key {
             self.last_key = entry.key;
         }
@@ -125,20 +126,24 @@ impl<'f, 'a> Outputs<'f, 'a> {
     /// blob file is being emptied.
     fn separate_value(&mut self, entry: &mut InternalEntry) -> Result<()> {
         let value = match entry.kind {
-            Kind::Value if entry.payload.len() as u64 >= self.apart.threshold_bytes => entry.payload.clone(),
+            Kind::Value if entry.payload.len() as u64 >= self.blob_options.threshold_bytes => {
+                entry.payload.clone()
+            }
             Kind::BlobPointer if self.in_victim(&entry.payload) => {
-                self.apart.blobs.read_waiting(&entry.payload, &entry.key, entry.version)?
+                self.blob_options.blobs.read_waiting(&entry.payload, &entry.key, entry.version)?
             }
             _ => return Ok(()),
         };
-        if self.values.as_ref().is_some_and(|values| values.bytes() >= self.apart.file_bytes) {
+
+        if self.values.as_ref().is_some_and(|values| values.bytes() >= self.blob_options.file_bytes) {
             self.close_values()?;
         }
         if self.values.is_none() {
             let id = self.versions.new_file_id()?;
             let path = self.files.blob_path(id);
-            self.values = Some(BlobWriter::new(&self.files.fs, &path, id, self.apart.compress)?);
+            self.values = Some(BlobWriter::new(&self.files.fs, &path, id, self.blob_options.compress)?);
         }
+
         if let Some(values) = &mut self.values {
             entry.payload = values.add(&entry.key, entry.version, &value)?.encode();
             entry.kind = Kind::BlobPointer;
@@ -148,8 +153,9 @@ impl<'f, 'a> Outputs<'f, 'a> {
     }
 
     fn in_victim(&self, payload: &[u8]) -> bool {
-        !self.apart.victims.is_empty()
-            && BlobPointer::decode(payload).is_some_and(|pointer| self.apart.victims.contains(&pointer.file))
+        !self.blob_options.victims.is_empty()
+            && BlobPointer::decode(payload)
+                .is_some_and(|pointer| self.blob_options.victims.contains(&pointer.file))
     }
 
     fn close(&mut self) -> Result<()> {
@@ -178,14 +184,18 @@ impl<'f, 'a> Outputs<'f, 'a> {
 
 /// Syncs the directories that contain new files.
 pub(crate) fn sync_dirs<'a>(files: &Files, written: impl Iterator<Item = &'a OutputFiles<'a>>) -> Result<()> {
-    let (tables, blobs) = written.fold((false, false), |(tables, blobs), written| {
-        (tables || !written.tables.is_empty(), blobs || !written.blobs.is_empty())
-    });
+    let mut has_tables = false;
+    let mut has_blobs = false;
+    for output in written {
+        has_tables |= !output.tables.is_empty();
+        has_blobs |= !output.blobs.is_empty();
+    }
+
     let sync = |dir: &Path| files.fs.sync_dir(dir).map_err(|e| Error::io("sync", dir, e));
-    if blobs {
+    if has_blobs {
         sync(&files.blobs_dir)?;
     }
-    if tables { sync(&files.tables_dir) } else { Ok(()) }
+    if has_tables { sync(&files.tables_dir) } else { Ok(()) }
 }
 
 /// Complete and durable files. They are removed on drop unless they were installed.
@@ -219,6 +229,7 @@ impl Drop for OutputFiles<'_> {
         if self.installed {
             return;
         }
+
         let tables = self.tables.iter().map(|table| self.files.table_path(table.id));
         let paths: Vec<PathBuf> =
             tables.chain(self.blobs.iter().map(|blob| self.files.blob_path(blob.id))).collect();

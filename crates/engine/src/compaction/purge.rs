@@ -44,6 +44,7 @@ impl PurgeKeys {
         let mut reader = Reader::new(value);
         let entries = reader.varint()?;
         let end = value.get(reader.position()..).filter(|end| !end.is_empty());
+
         let covered = |rest: &[u8]| Bytes::from([&[self.covered], rest].concat());
         let start = covered(rest);
         let end = match end {
@@ -53,6 +54,7 @@ impl PurgeKeys {
                 _ => None,
             },
         };
+
         let is_empty = end.as_ref().is_some_and(|end| *end <= start);
         (!is_empty).then_some(PurgeRange { start, end, below: version, entries })
     }
@@ -94,8 +96,7 @@ pub(crate) struct Purge {
 impl Purge {
     fn of(keys: PurgeKeys, key: &Bytes, version: Version, value: &[u8]) -> Option<Purge> {
         let PurgeRange { start, end, entries, .. } = keys.range(key, version, value)?;
-        let (marker, reach) = (key.clone(), end.clone());
-        Some(Purge { marker, version, start, end, reach, entries, may_go: false })
+        Some(Purge { marker: key.clone(), version, start, reach: end.clone(), end, entries, may_go: false })
     }
 
     fn covers(&self, key: &[u8]) -> bool {
@@ -149,15 +150,17 @@ impl<'r> PurgeCollector<'r> {
         head: &Head,
         value: impl FnOnce() -> Result<Bytes>,
     ) -> Result<()> {
-        let decided =
+        let is_decided =
             self.last.as_ref().is_some_and(|(last, version)| last == key && *version == head.version);
-        if decided && !is_mutated(Mutation::PurgeTakenBack) {
+        if is_decided && !is_mutated(Mutation::PurgeTakenBack) {
             return Ok(());
         }
+
         self.last = Some((key.clone(), head.version));
         if !matches!(head.kind, Kind::Value | Kind::BlobPointer) {
             return Ok(());
         }
+
         let rules = self.rules;
         // A purge marker is applied only when it can no longer be undone: the history at its version must be
         // gone, and the memtables must hold no retractions.
@@ -165,6 +168,7 @@ impl<'r> PurgeCollector<'r> {
         let is_seen = rules.stripe(head.sequence) == 0;
         let acts = (is_settled || is_mutated(Mutation::PurgeAboveFloor))
             && (is_seen || is_mutated(Mutation::PurgeUnseen));
+
         if !acts || self.found.acting.len() >= ACTIVE_MARKERS_MAX {
             self.complete_upto = self.complete_upto.min(head.version.saturating_sub(1));
             return Ok(());
@@ -185,6 +189,7 @@ impl<'r> PurgeCollector<'r> {
             purge.reach.clone_from(&end);
             reach = Some(end);
         }
+
         let known_upto = self.complete_upto.min(self.rules.memory.smallest_version.saturating_sub(1));
         let known_upto = if is_mutated(Mutation::PurgeOverstated) { Version::MAX } else { known_upto };
         (self.found, known_upto)
@@ -218,9 +223,11 @@ impl Purges {
             purge.may_go =
                 known_elsewhere && (!in_memory || is_mutated(Mutation::PurgeMarkerBeforeMemtables));
         }
+
         if is_mutated(Mutation::PurgeMarkerBeforeTables) {
             return self;
         }
+
         for other in others.iter().filter(|other| other.has_data) {
             let end = all.partition_point(|purge| *purge.start <= *other.largest_key);
             for purge in all.get_mut(..end).expect_or_default().iter_mut().rev() {
@@ -237,8 +244,8 @@ impl Purges {
     /// Returns whether the purge marker (range deletion) with this key and version may itself be dropped.
     pub(crate) fn marker_may_go(&self, key: &[u8], version: Version) -> bool {
         let before = |purge: &Purge| (&purge.marker[..], !purge.version) < (key, !version);
-        let at = self.acting.partition_point(before);
-        self.acting.get(at).is_some_and(|p| *p.marker == *key && p.version == version && p.may_go)
+        let index = self.acting.partition_point(before);
+        self.acting.get(index).is_some_and(|p| *p.marker == *key && p.version == version && p.may_go)
     }
 
     /// Returns the highest version of a purge marker (range deletion) that is no longer needed and may be
@@ -296,6 +303,7 @@ impl<'r> Sweep<'r> {
             self.active.push(purge);
             self.next += 1;
         }
+
         self.active.retain(|purge| is_before(key, purge.end.as_ref()));
         let below = self.active.iter().map(|purge| purge.version).max().unwrap_or(0);
         if is_mutated(Mutation::PurgeAtItsVersion) { below.saturating_add(1) } else { below }

@@ -61,15 +61,19 @@ impl Shared {
         sync_dirs(&self.files, written.files().into_iter())?;
         let inputs = removed.files();
         if is_mutated(Mutation::InputsRemovedEarly) {
-            inputs.iter().for_each(|file| drop(self.parts.fs.remove(&file.path())));
+            for file in &inputs {
+                drop(self.parts.fs.remove(&file.path()));
+            }
         }
 
         // Open the tables here, so that non-blocking readers find them open, and so that an unreadable table
         // never replaces its inputs. The past is rarely read, so its tables do not stay open.
         let added = written.added(&self.files);
         let past = written.added(&self.files).run;
-        let mut outputs = added.tables.iter().chain(past.iter().flat_map(|run| run.tables.iter()));
-        outputs.try_for_each(|file| file.table().map(drop))?;
+        let outputs = added.tables.iter().chain(past.iter().flat_map(|run| run.tables.iter()));
+        for file in outputs {
+            file.table()?;
+        }
 
         let unreferenced = unreferenced_blobs(&tree.sources.load(), &inputs, &written);
         let edited = self.commit_replacement(tree, removed, &written, &added, &unreferenced, to);
@@ -79,8 +83,12 @@ impl Shared {
         edited?;
 
         debug_assert!(self.manifest_agrees(tree), "the order of level 0 differs from the manifest");
-        inputs.iter().for_each(|file| file.remove_when_unused());
-        unreferenced.iter().for_each(|blob| blob.remove_when_unused());
+        for file in &inputs {
+            file.remove_when_unused();
+        }
+        for blob in &unreferenced {
+            blob.remove_when_unused();
+        }
         Ok(())
     }
 

@@ -101,6 +101,7 @@ impl<'f> Rewritten<'f> {
         let run = self.run().map(|run| Change::RunAdded { tree, number: self.run_number, run });
         let blobs = self.files().into_iter().flat_map(|files| &files.blobs);
         let floor = self.dropped.tombstone.map(|value| Change::Floor { tree, floor: FloorKind::Gc, value });
+
         tables
             .chain(run)
             .chain(blobs.map(|blob| Change::BlobAdded { tree, blob: *blob }))
@@ -110,13 +111,13 @@ impl<'f> Rewritten<'f> {
 
     /// Returns the clears of a tree without those that the job has dropped.
     pub(crate) fn remaining_clears(&self, clears: Option<&Arc<Clears>>) -> Option<Arc<Clears>> {
-        let gone = &self.dropped.clears;
-        if gone.is_empty() {
+        let dropped_clears = &self.dropped.clears;
+        if dropped_clears.is_empty() {
             return clears.cloned();
         }
 
         let mut marks = clears?.marks.clone();
-        marks.retain(|mark| !gone.contains(&(mark.cleared.version, mark.cleared.sequence)));
+        marks.retain(|mark| !dropped_clears.contains(&(mark.cleared.version, mark.cleared.sequence)));
         (!marks.is_empty()).then(|| Arc::new(Clears { marks }))
     }
 
@@ -161,7 +162,7 @@ impl<'f, 'a> Sink<'f, 'a> {
         loan: &'a mut Loan<'f>,
         progress: Progress<'a>,
     ) -> Self {
-        let apart = BlobOptions {
+        let blob_options = BlobOptions {
             threshold_bytes: shared.settings.blob_threshold_bytes,
             file_bytes: shared.file_bytes_max(),
             compress: shared.settings.compression,
@@ -175,7 +176,7 @@ impl<'f, 'a> Sink<'f, 'a> {
                 &shared.files,
                 &shared.versions,
                 options,
-                apart,
+                blob_options,
                 table_bytes,
                 layout.largest_sequence,
             )
@@ -216,7 +217,8 @@ impl<'f, 'a> Sink<'f, 'a> {
 
     fn report(&mut self) -> Result<()> {
         let bytes = self.reported_bytes.max(self.present.bytes() + self.past.bytes());
-        self.loan.add(bytes - std::mem::replace(&mut self.reported_bytes, bytes))?;
+        let reported_before = std::mem::replace(&mut self.reported_bytes, bytes);
+        self.loan.add(bytes - reported_before)?;
         (self.progress)(std::mem::take(&mut self.unreported), bytes)
     }
 
@@ -236,7 +238,8 @@ pub(super) fn current_entry(merge: &Merge) -> Result<Option<InternalEntry>> {
     let Some(&Head { version, sequence, kind, late, expires_at, tag }) = merge.head() else {
         return Ok(None);
     };
-    let (key, payload) = (merge.key_bytes(), merge.payload()?);
+    let key = merge.key_bytes();
+    let payload = merge.payload()?;
     Ok(Some(InternalEntry { key, version, sequence, kind, late, expires_at, tag, payload }))
 }
 
@@ -251,7 +254,9 @@ impl Shared {
     ) -> Result<Rewritten<'f>> {
         let mut dropped = DropSummary::default();
         for space in ALL_SPACES {
-            dropped.add(self.filter(tree, Stream::new(rules, space), space, inputs(space)?, &mut sink)?);
+            let dropped_in_space =
+                self.filter(tree, Stream::new(rules, space), space, inputs(space)?, &mut sink)?;
+            dropped.add(dropped_in_space);
         }
 
         let version = rules.present.map_or(0, |present| present.floor);
@@ -266,19 +271,24 @@ impl Shared {
         mut merge: Merge,
         sink: &mut Sink<'_, '_>,
     ) -> Result<DropSummary> {
-        let mut kept = Vec::new();
+        let mut retained = Vec::new();
         while let Some(entry) = current_entry(&merge)? {
-            stream.offer(entry, &mut kept);
-            kept.drain(..).try_for_each(|entry| sink.add(space, entry))?;
+            stream.offer(entry, &mut retained);
+            for entry in retained.drain(..) {
+                sink.add(space, entry)?;
+            }
+
             merge.advance()?;
             if sink.count_entry()? {
                 self.report_expired(tree, stream.expired());
             }
         }
 
-        let mut dropped = stream.finish(&mut kept);
+        let mut dropped = stream.finish(&mut retained);
         self.report_expired(tree, &mut dropped.expired);
-        kept.into_iter().try_for_each(|entry| sink.add(space, entry))?;
+        for entry in retained {
+            sink.add(space, entry)?;
+        }
         Ok(dropped)
     }
 }

@@ -25,6 +25,7 @@ impl Shared {
         if !self.may_compact_now()? {
             return Ok(false);
         }
+
         let mut rotation = self.compactions.rotation.lock();
         let idle = rotation.is_quiet(self.published.load(Acquire), self.parts.clock.monotonic());
         let is_turn_of_others = rotation.urgent_turns >= URGENT_TURNS_MAX;
@@ -95,7 +96,7 @@ impl Shared {
         jobs: impl Iterator<Item = (Arc<TreeState>, Job)>,
         had_turn: impl FnOnce(TreeId),
     ) -> Result<bool> {
-        let mut full = None;
+        let mut disk_full = None;
         for (tree, job) in jobs {
             match self.compact_unless_busy(&tree, job) {
                 Ok(Outcome::NotNeeded | Outcome::Postponed) => {}
@@ -103,7 +104,7 @@ impl Shared {
                 // space and free some.
                 Err(error) if error.is_full() => {
                     self.ballast.want_after(&error);
-                    full = Some(error);
+                    disk_full = Some(error);
                 }
                 outcome => {
                     had_turn(tree.id);
@@ -111,7 +112,10 @@ impl Shared {
                 }
             }
         }
-        full.map_or(Ok(false), Err)
+        match disk_full {
+            Some(error) => Err(error),
+            None => Ok(false),
+        }
     }
 
     fn compact_unless_busy(&self, tree: &TreeState, job: Job) -> Result<Outcome> {

@@ -28,8 +28,11 @@ pub(super) fn within_step(shape: &Shape<'_>, choice: Choice, step_bytes: u64, ba
         // The older tables of level 0 must leave it first in any case.
         [(0, _), ..] if *to == 0 => first_step(shape, 0, &shape.levels[0], base, step_bytes),
         [(level, _), ..] => {
-            let upper: Vec<_> =
-                tables.iter().filter(|(at, _)| *at == level).map(|(_, table)| *table).collect();
+            let upper: Vec<_> = tables
+                .iter()
+                .filter(|(table_level, _)| *table_level == level)
+                .map(|(_, table)| *table)
+                .collect();
             first_step(shape, level, &upper, *to, step_bytes)
         }
     }
@@ -37,25 +40,25 @@ pub(super) fn within_step(shape: &Shape<'_>, choice: Choice, step_bytes: u64, ba
 
 /// Returns the first step of merging the tables `upper` of `level`, given newest first, into the level `to`.
 fn first_step(shape: &Shape<'_>, level: usize, upper: &[&TableMeta], to: usize, step_bytes: u64) -> Choice {
-    let met_by = |tables: &[&TableMeta]| overlapping(&shape.levels[to], tables);
+    let overlapped_by = |tables: &[&TableMeta]| overlapping(&shape.levels[to], tables);
     let merge = |tables: &[&TableMeta]| Choice::Merge {
-        inputs: ids(tables.iter().copied().chain(met_by(tables))),
+        inputs: ids(tables.iter().copied().chain(overlapped_by(tables))),
         to,
     };
     // All sets of the oldest tables, the largest first.
     let oldest_sets = || (0..upper.len()).map(|first| &upper[first..]);
 
     if let Some(tables) =
-        oldest_sets().find(|tables| bytes_of(tables) + bytes_of(&met_by(tables)) <= step_bytes)
+        oldest_sets().find(|tables| bytes_of(tables) + bytes_of(&overlapped_by(tables)) <= step_bytes)
     {
         return merge(tables);
     }
 
     let oldest = &upper[upper.len() - 1..];
-    let p = &oldest[0].properties;
+    let properties = &oldest[0].properties;
     let table_bytes = (step_bytes / PIECE_PART).max(PIECE_BYTES_MIN);
-    let is_large = oldest[0].file_bytes > 2 * table_bytes && p.smallest_key < p.largest_key;
-    match met_by(oldest).len() {
+    let is_large = oldest[0].file_bytes > 2 * table_bytes && properties.smallest_key < properties.largest_key;
+    match overlapped_by(oldest).len() {
         0 => return Choice::Move { table: oldest[0].id, to },
         1 if !is_large => return merge(oldest),
         _ => {}
@@ -64,13 +67,13 @@ fn first_step(shape: &Shape<'_>, level: usize, upper: &[&TableMeta], to: usize, 
     // Splitting several tables together saves merging each of them with the same lower tables. They must not meet
     // more tables than the oldest does, or the pieces of a split could be split again at the same keys without end.
     let is_split_together = |tables: &&[&TableMeta]| {
-        bytes_of(tables) <= step_bytes && met_by(tables).len() == met_by(oldest).len()
+        bytes_of(tables) <= step_bytes && overlapped_by(tables).len() == overlapped_by(oldest).len()
     };
     let tables = oldest_sets().find(is_split_together).unwrap_or(oldest);
     Choice::Split {
         inputs: ids(tables.iter().copied()),
         level,
-        cuts: cuts(tables, &met_by(tables)),
+        cuts: cuts(tables, &overlapped_by(tables)),
         table_bytes,
     }
 }

@@ -190,6 +190,7 @@ impl Targets {
             bytes[base - 1] = bytes[base] / LEVEL_FACTOR;
             base -= 1;
         }
+
         // If the tree has shrunk, levels above the base may still hold data. Level 0 must not skip them.
         let filled = (1..LEVELS).find(|&level| actual[level] > 0).unwrap_or(base);
         bytes[0] = level_0_bytes;
@@ -205,6 +206,7 @@ impl Targets {
             let by_count = if level == 0 { tables.len() * 1000 / LEVEL_0_TABLES_MAX } else { 0 };
             by_bytes.max(by_count as u64)
         };
+
         let last = LEVELS - 1;
         let most =
             (0..last).map(|level| (score(level), level)).max_by_key(|&(score, level)| (score, last - level));
@@ -224,46 +226,49 @@ fn from_level_0(shape: &Shape<'_>, sizes: &Sizes, base: usize) -> Choice {
         }
         inputs.push(table);
     }
+
     if let Some(oldest) = tables.last()
         && overlapping(&shape.levels[base], &[oldest]).is_empty()
         && tables[..tables.len() - 1].iter().all(|newer| !overlap(newer, oldest))
     {
         return Choice::Move { table: oldest.id, to: base };
     }
-    let met = overlapping(&shape.levels[base], &inputs);
-    let level_0 = bytes_of(&inputs);
+
+    let overlapped = overlapping(&shape.levels[base], &inputs);
+    let input_bytes = bytes_of(&inputs);
     // Merging within the level would join the pieces into which a step has split its oldest tables.
-    let oldest_meets = overlapping(&shape.levels[base], &inputs[..inputs.len().min(1)]).len();
-    let has_pieces = level_0 + bytes_of(&met) > sizes.step_bytes && oldest_meets < met.len();
+    let oldest_overlaps = overlapping(&shape.levels[base], &inputs[..inputs.len().min(1)]).len();
+    let has_pieces =
+        input_bytes + bytes_of(&overlapped) > sizes.step_bytes && oldest_overlaps < overlapped.len();
 
     let youngest = youngest_runs(tables, sizes.table_bytes);
     let is_cheaper_within = match sizes.aim {
         Aim::Any | Aim::Garbage => {
-            bytes_of(&met) > level_0 * MEETS_FACTOR_MAX && bytes_of(tables) < sizes.level_0_bytes
+            bytes_of(&overlapped) > input_bytes * MEETS_FACTOR_MAX && bytes_of(tables) < sizes.level_0_bytes
         }
-        Aim::Depth => 2 * bytes_of(youngest) < level_0 + bytes_of(&met),
+        Aim::Depth => 2 * bytes_of(youngest) < input_bytes + bytes_of(&overlapped),
         Aim::Bytes => false,
     };
     if is_cheaper_within && !has_pieces && !youngest.is_empty() {
         return Choice::Merge { inputs: ids(youngest.iter().copied()), to: 0 };
     }
-    Choice::Merge { inputs: ids(inputs.iter().rev().copied().chain(met)), to: base }
+    Choice::Merge { inputs: ids(inputs.iter().rev().copied().chain(overlapped)), to: base }
 }
 
 /// Returns whether level 0 is worth compacting although it is not urgent. Its tables shadow deeper data and
 /// slow down every lookup.
 fn worth_settling(shape: &Shape<'_>, base: usize) -> bool {
     let tables = &shape.levels[0];
-    let met = bytes_of(&overlapping(&shape.levels[base], tables));
-    bytes_of(tables) * SETTLED_PART > met && !tables.is_empty()
+    let overlapped = bytes_of(&overlapping(&shape.levels[base], tables));
+    bytes_of(tables) * SETTLED_PART > overlapped && !tables.is_empty()
 }
 
 fn all_of_level_0(shape: &Shape<'_>, base: usize) -> Choice {
     let tables = &shape.levels[0];
-    let met = overlapping(&shape.levels[base], tables);
-    match (&tables[..], &met[..]) {
+    let overlapped = overlapping(&shape.levels[base], tables);
+    match (&tables[..], &overlapped[..]) {
         ([only], []) => Choice::Move { table: only.id, to: base },
-        _ => Choice::Merge { inputs: ids(tables.iter().copied().chain(met)), to: base },
+        _ => Choice::Merge { inputs: ids(tables.iter().copied().chain(overlapped)), to: base },
     }
 }
 
@@ -290,19 +295,19 @@ fn youngest_runs<'t, 'a>(tables: &'t [&'a TableMeta], table_bytes: u64) -> &'t [
 /// Returns the table of a level with the least overlap in the next level, relative to its size.
 fn cheapest<'a>(shape: &Shape<'a>, level: usize) -> Option<&'a TableMeta> {
     let cost = |table: &&TableMeta| {
-        let met = bytes_of(&overlapping(&shape.levels[level + 1], &[*table]));
-        (met.saturating_mul(1000) / table.file_bytes.max(1), table.id)
+        let overlapped = bytes_of(&overlapping(&shape.levels[level + 1], &[*table]));
+        (overlapped.saturating_mul(1000) / table.file_bytes.max(1), table.id)
     };
     shape.levels[level].iter().copied().min_by_key(cost)
 }
 
 /// Compacts one table into the next level.
 pub(super) fn down(shape: &Shape<'_>, level: usize, table: &TableMeta) -> Choice {
-    let met = overlapping(&shape.levels[level + 1], &[table]);
-    if met.is_empty() {
+    let overlapped = overlapping(&shape.levels[level + 1], &[table]);
+    if overlapped.is_empty() {
         return Choice::Move { table: table.id, to: level + 1 };
     }
-    Choice::Merge { inputs: ids([table].into_iter().chain(met)), to: level + 1 }
+    Choice::Merge { inputs: ids([table].into_iter().chain(overlapped)), to: level + 1 }
 }
 
 pub(super) fn ids<'a>(tables: impl Iterator<Item = &'a TableMeta>) -> Vec<u64> {
@@ -324,6 +329,7 @@ pub(super) fn overlapping<'a>(level: &[&'a TableMeta], others: &[&TableMeta]) ->
     let smallest = others.iter().map(|p| &p.smallest_key).min();
     let largest = others.iter().map(|p| &p.largest_key).max();
     let (Some(smallest), Some(largest)) = (smallest, largest) else { return Vec::new() };
+
     let within = |table: &&&TableMeta| {
         let p = &table.properties;
         p.entries > 0 && p.smallest_key <= *largest && *smallest <= p.largest_key

@@ -58,7 +58,7 @@ impl DropSummary {
 pub(crate) struct Stream<'r> {
     rules: &'r Rules,
     space: Space,
-    at: KeyRules<'r>,
+    key_rules: KeyRules<'r>,
     clear: Option<(Version, Sequence)>,
     purges: Sweep<'r>,
     departures: Option<Departures>,
@@ -88,7 +88,7 @@ impl<'r> Stream<'r> {
         Stream {
             rules,
             space,
-            at: KeyRules::new(rules),
+            key_rules: KeyRules::new(rules),
             clear: rules.settled_clear(),
             purges: Sweep::new(&rules.purges),
             departures: Departures::new(rules).filter(|_| space == Space::Data),
@@ -109,17 +109,22 @@ impl<'r> Stream<'r> {
             self.clears.push(entry);
             return;
         }
-        let same_key = self.at.key() == Some(&entry.key);
+
+        let same_key = self.key_rules.key() == Some(&entry.key);
         if !same_key || self.pair.first().is_none_or(|(_, first)| first.version != entry.version) {
             self.close_pair(out);
         }
+
         if !same_key {
-            self.at.enter(entry.key.clone());
+            self.key_rules.enter(entry.key.clone());
             self.garbage_below = if self.space == Space::Data { self.purges.enter(&entry.key) } else { 0 };
-            self.departures.iter_mut().for_each(Departures::enter);
+            if let Some(departures) = &mut self.departures {
+                departures.enter();
+            }
             self.is_newest = true;
             self.covered.fill(false);
         }
+
         self.take(entry);
     }
 
@@ -145,15 +150,18 @@ impl<'r> Stream<'r> {
         let stripe = self.rules.stripe(entry.sequence);
         let hidden = self.pair.last().is_some_and(|(newer, _)| *newer <= stripe);
         let purged = entry.version < self.garbage_below;
+
         let cleared = self.clear.filter(|_| under_clear && self.space == Space::Data);
         if let Some((version, _)) = cleared {
             self.forgot(version);
         }
+
         if hidden || released || purged || cleared.is_some() {
             self.dropped.entries += 1;
             return;
         }
-        let expired = entry.expires_at.is_some_and(|at| at <= self.rules.expiry_floor);
+
+        let expired = entry.expires_at.is_some_and(|expires_at| expires_at <= self.rules.expiry_floor);
         if expired && matches!(entry.kind, Kind::Value | Kind::BlobPointer) {
             // The expired value becomes a tombstone with the same version, so that the result is the same on
             // every replica, whenever it compacts.
@@ -162,14 +170,17 @@ impl<'r> Stream<'r> {
             entry.payload = Bytes::new();
             self.has_expired = true;
         }
+
         self.pair.push((stripe, entry));
     }
 
+    /// Decides about the buffered entries of the current key and version, and appends those that stay to `out`.
     fn close_pair(&mut self, out: &mut Vec<KeptEntry>) {
         let Some(version) = self.pair.first().map(|(_, entry)| entry.version) else { return };
-        let before = self.pair.len();
+        let count_before = self.pair.len();
         let is_newest = self.is_newest;
         self.note_expired(version);
+
         if self.space == Space::Data {
             self.cover(version);
             self.drop_covered();
@@ -180,11 +191,13 @@ impl<'r> Stream<'r> {
         } else {
             self.drop_markers();
         }
-        self.dropped.entries += (before - self.pair.len()) as u64;
+        self.dropped.entries += (count_before - self.pair.len()) as u64;
+
         let is_past = self.departs(version, is_newest);
         for (stripe, mut entry) in self.pair.drain(..) {
-            entry.late =
-                entry.late && self.at.older_may_reach(version) && !is_mutated(Mutation::LateBitCleared);
+            entry.late = entry.late
+                && self.key_rules.older_may_reach(version)
+                && !is_mutated(Mutation::LateBitCleared);
             let keep_sequence =
                 // Notes (the caller's opaque records) keep their sequence, because the table that a note is
                 // in does not indicate its age.
@@ -196,14 +209,15 @@ impl<'r> Stream<'r> {
     /// Returns whether the remaining entries of the current key and version move to the past.
     fn departs(&mut self, version: Version, is_newest: bool) -> bool {
         let departure =
-            self.departures.as_mut().and_then(|departures| departures.decide(&self.pair, &self.at));
+            self.departures.as_mut().and_then(|departures| departures.decide(&self.pair, &self.key_rules));
         if let Some(Departure::Deleted | Departure::Expired(_)) = departure {
             self.dropped.moved_deletion = self.dropped.moved_deletion.max(version);
         }
+
         if let Some(Departure::Expired(time)) = departure {
             self.dropped.moved_expiry = self.dropped.moved_expiry.max(time);
             if is_newest && self.rules.present.is_some_and(|present| time <= present.expired_by) {
-                self.dropped.expired.extend(self.at.key().map(|key| (key.clone(), version)));
+                self.dropped.expired.extend(self.key_rules.key().map(|key| (key.clone(), version)));
             }
         }
         departure.is_some()
@@ -213,7 +227,7 @@ impl<'r> Stream<'r> {
     fn note_expired(&mut self, version: Version) {
         let has_expired = std::mem::take(&mut self.has_expired);
         if has_expired && self.is_newest {
-            self.dropped.expired.extend(self.at.key().map(|key| (key.clone(), version)));
+            self.dropped.expired.extend(self.key_rules.key().map(|key| (key.clone(), version)));
         }
         self.is_newest &= self.pair.iter().all(|(_, entry)| entry.kind == Kind::Retract);
     }
@@ -223,11 +237,14 @@ impl<'r> Stream<'r> {
     fn cover(&mut self, version: Version) {
         let covered = &mut self.covered_next;
         covered.clone_from(&self.covered);
-        if self.rules.shadows(version) && !self.at.newer_may_retract() {
+
+        if self.rules.shadows(version) && !self.key_rules.newer_may_retract() {
             let mut end = covered.len();
             for (stripe, entry) in &self.pair {
                 if entry.kind != Kind::Retract {
-                    covered.iter_mut().take(end).skip(*stripe).for_each(|view| *view = true);
+                    for view in covered.iter_mut().take(end).skip(*stripe) {
+                        *view = true;
+                    }
                 }
                 end = *stripe;
             }
@@ -250,12 +267,13 @@ impl<'r> Stream<'r> {
     /// older entry of that key and version is in the compaction's inputs, and no older table can hold one.
     fn drop_markers(&mut self) {
         let Some(version) = self.pair.first().map(|(_, entry)| entry.version) else { return };
-        let older = match self.space {
+        let may_have_older = match self.space {
             Space::Notes => self.rules.note_elsewhere(version),
-            _ => self.at.older_may_hold(version),
+            _ => self.key_rules.older_may_hold(version),
         };
-        let older = older && !is_mutated(Mutation::RetractDroppedTooEarly);
-        while !older && self.pair.last().is_some_and(|(_, entry)| entry.kind == Kind::Retract) {
+        let may_have_older = may_have_older && !is_mutated(Mutation::RetractDroppedTooEarly);
+
+        while !may_have_older && self.pair.last().is_some_and(|(_, entry)| entry.kind == Kind::Retract) {
             self.pair.pop();
         }
     }
@@ -265,7 +283,7 @@ impl<'r> Stream<'r> {
         if let [(0, entry)] = &self.pair[..]
             && entry.kind == Kind::Tombstone
             && self.rules.shadows(version)
-            && (self.at.tombstone_may_go(version) || is_mutated(Mutation::TombstoneDroppedTooEarly))
+            && (self.key_rules.tombstone_may_go(version) || is_mutated(Mutation::TombstoneDroppedTooEarly))
         {
             self.pair.clear();
             self.forgot(version);
@@ -284,6 +302,7 @@ impl<'r> Stream<'r> {
         }
     }
 
+    /// Records that a deletion at `version` was dropped.
     fn forgot(&mut self, version: Version) {
         self.dropped.tombstone = self.dropped.tombstone.max(Some(version));
     }
@@ -293,15 +312,17 @@ impl<'r> Stream<'r> {
     fn decide_clears(&mut self, out: &mut Vec<KeptEntry>) {
         let entries = std::mem::take(&mut self.clears);
         let (clears, markers): (Vec<_>, Vec<_>) = entries.into_iter().partition(|e| e.kind == Kind::Clear);
-        let mut kept = Vec::new();
-        let mut gone = Vec::new();
+
+        let mut retained = Vec::new();
+        let mut dropped = Vec::new();
         for clear in clears {
             if self.clear_goes(&clear) {
-                gone.push((clear.version, clear.sequence));
+                dropped.push((clear.version, clear.sequence));
             } else {
-                kept.push(clear);
+                retained.push(clear);
             }
         }
+
         // A marker that undoes clears (tombstones for the whole tree) is kept only while one of those clears
         // still exists.
         let rules = self.rules;
@@ -309,22 +330,30 @@ impl<'r> Stream<'r> {
             let target = |cleared: &Cleared| {
                 cleared.version == marker.version
                     && cleared.sequence < marker.sequence
-                    && !gone.contains(&(cleared.version, cleared.sequence))
+                    && !dropped.contains(&(cleared.version, cleared.sequence))
             };
             rules.clears.marks.iter().any(|mark| target(&mark.cleared))
         };
-        kept.extend(markers.into_iter().filter(stands));
-        kept.sort_by_key(|entry| (!entry.version, !entry.sequence));
-        self.dropped.entries += gone.len() as u64;
-        self.dropped.clears.append(&mut gone);
-        out.extend(kept.into_iter().map(|entry| KeptEntry { entry, keep_sequence: true, is_past: false }));
+        retained.extend(markers.into_iter().filter(stands));
+
+        retained.sort_by_key(|entry| (!entry.version, !entry.sequence));
+        self.dropped.entries += dropped.len() as u64;
+        self.dropped.clears.append(&mut dropped);
+        out.extend(retained.into_iter().map(|entry| KeptEntry {
+            entry,
+            keep_sequence: true,
+            is_past: false,
+        }));
     }
 
+    /// Returns whether a clear can be dropped.
     fn clear_goes(&mut self, clear: &InternalEntry) -> bool {
-        let here = (clear.version, clear.sequence);
-        let mark = self.rules.clears.marks.iter().find(|m| (m.cleared.version, m.cleared.sequence) == here);
+        let identity = (clear.version, clear.sequence);
+        let mark =
+            self.rules.clears.marks.iter().find(|m| (m.cleared.version, m.cleared.sequence) == identity);
         let retracted = mark.and_then(|mark| mark.retracted);
         let stripe = self.rules.stripe(clear.sequence);
+
         if self.clear.is_some_and(|(settled, _)| clear.version < settled) {
             return true;
         }
@@ -332,6 +361,7 @@ impl<'r> Stream<'r> {
             // Drop the clear (a tombstone for the whole tree) if it was undone before any snapshot saw it.
             return self.rules.stripe(retracted) == stripe;
         }
+
         let Some((settled, _)) = self.clear else { return false };
         let goes = clear.version == settled && stripe == 0 && self.rules.clear_may_go(clear.version);
         if goes {

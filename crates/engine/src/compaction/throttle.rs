@@ -67,10 +67,10 @@ impl<'a> Throttle<'a> {
 
         let read_bytes = self.part_of(self.input_bytes);
         let done = read_bytes + written_bytes;
-        self.shared
-            .rate_limiter
-            .charge(done.saturating_sub(self.charged_bytes), self.shared.parts.clock.monotonic());
+        let uncharged_bytes = done.saturating_sub(self.charged_bytes);
+        self.shared.rate_limiter.charge(uncharged_bytes, self.shared.parts.clock.monotonic());
         self.charged_bytes = self.charged_bytes.max(done);
+
         if self.shared.settings.background_threads { self.shared.wait_for_rate() } else { Ok(()) }
     }
 }
@@ -107,10 +107,11 @@ impl Shared {
             if owed.is_zero() {
                 return Ok(());
             }
+
             let begun = self.parts.clock.monotonic();
-            let goes_on = self.signals.pause(owed.min(WAIT_MAX));
+            let is_open = self.signals.pause(owed.min(WAIT_MAX));
             self.rate_limiter.waited(self.parts.clock.monotonic().saturating_sub(begun));
-            if !goes_on {
+            if !is_open {
                 return Err(Error::Closed);
             }
         }
