@@ -87,8 +87,8 @@ impl BlobFile {
         if (found.file_bytes, found.hash) == (self.file_bytes, self.hash) {
             return Ok(());
         }
-        let of = |file: &BlobFile| format!("{} bytes with hash {:032x}", file.file_bytes, file.hash);
-        Err(Error::damaged(path, 0, of(self), of(&found)))
+        let describe = |file: &BlobFile| format!("{} bytes with hash {:032x}", file.file_bytes, file.hash);
+        Err(Error::damaged(path, 0, describe(self), describe(&found)))
     }
 }
 
@@ -153,11 +153,11 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Vec<Change>, (usize, &'static str)>
     let mut reader = Reader::new(bytes);
     let mut changes = Vec::new();
     while !reader.is_empty() {
-        let at = reader.position();
-        let one = decode_one(bytes.get(at..).unwrap_or_default());
-        let (change, length) = one.ok_or((at, "a known change of the file set"))?;
+        let offset = reader.position();
+        let decoded = decode_one(bytes.get(offset..).unwrap_or_default());
+        let (change, length) = decoded.ok_or((offset, "a known change of the file set"))?;
         changes.push(change);
-        reader = Reader::at(bytes, at + length);
+        reader = Reader::at(bytes, offset + length);
     }
     Ok(changes)
 }
@@ -268,13 +268,15 @@ impl Change {
     fn decode(tag: u64, body: &mut Reader<'_>) -> Option<Change> {
         let change = match tag {
             tag::TREE_CREATED => {
-                let (tree, newest_only) = (tree_id(body)?, flag(body)?);
+                let tree = tree_id(body)?;
+                let newest_only = flag(body)?;
                 Change::TreeCreated { tree, newest_only, name: name(body)? }
             }
             tag::TREE_DROPPED => Change::TreeDropped { tree: tree_id(body)? },
             tag::TREE_NAMED => Change::TreeNamed { tree: tree_id(body)?, name: name(body)? },
             tag::TABLE_ADDED => {
-                let (tree, level) = (tree_id(body)?, u8::try_from(body.varint()?).ok()?);
+                let tree = tree_id(body)?;
+                let level = u8::try_from(body.varint()?).ok()?;
                 let (meta, foreign) = table(body)?;
                 Change::TableAdded { tree, level, foreign, meta: Box::new(meta) }
             }
@@ -284,18 +286,22 @@ impl Change {
             tag::RUN_REMOVED => Change::RunRemoved { tree: tree_id(body)?, number: body.varint()? },
             tag::TABLE_REMOVED => Change::TableRemoved { tree: tree_id(body)?, table: body.varint()? },
             tag::TABLE_MOVED => {
-                let (tree, table) = (tree_id(body)?, body.varint()?);
+                let tree = tree_id(body)?;
+                let table = body.varint()?;
                 Change::TableMoved { tree, table, level: u8::try_from(body.varint()?).ok()? }
             }
             tag::BLOB_ADDED => {
                 let tree = tree_id(body)?;
-                let (id, file_bytes, value_bytes) = (body.varint()?, body.varint()?, body.varint()?);
+                let id = body.varint()?;
+                let file_bytes = body.varint()?;
+                let value_bytes = body.varint()?;
                 Change::BlobAdded { tree, blob: BlobFile { id, file_bytes, value_bytes, hash: body.u128()? } }
             }
             tag::BLOB_REMOVED => Change::BlobRemoved { tree: tree_id(body)?, blob: body.varint()? },
             tag::FLUSHED => Change::Flushed { tree: tree_id(body)?, upto: body.varint()? },
             tag::FLOOR => {
-                let (tree, floor) = (tree_id(body)?, FloorKind::from_number(body.varint()?)?);
+                let tree = tree_id(body)?;
+                let floor = FloorKind::from_number(body.varint()?)?;
                 Change::Floor { tree, floor, value: body.varint()? }
             }
             tag::NEEDED_FROM => Change::NeededFrom { sequence: body.varint()? },

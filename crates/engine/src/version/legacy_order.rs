@@ -46,15 +46,18 @@ pub(crate) fn repair_legacy_order(state: &mut StoreState) {
     }
 }
 
+/// Decides whether the late bits of a table that is still unverified can be trusted.
 fn verify(record: &mut TreeRecord, level: usize, index: usize) {
     let (meta, foreign) = &record.levels[level][index];
     if meta.properties.late_bits != LateBits::Unverified {
         return;
     }
+
     let older_in_level = if level == 0 { &record.levels[0][..index] } else { &[] };
     let mut older = older_in_level.iter().chain(record.levels[level + 1..].iter().flatten());
     let is_suspect =
         foreign.is_some() || older.any(|(older, _)| may_hide_newer(&meta.properties, &older.properties));
+
     let properties = &mut record.levels[level][index].0.properties;
     if is_suspect {
         properties.ignore_late_bits();

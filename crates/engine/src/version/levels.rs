@@ -118,6 +118,7 @@ impl TableFile {
         if let Some(table) = self.open.get() {
             return Ok(table);
         }
+
         let table =
             Table::open(Arc::clone(&self.files.fs), &self.path(), self.meta.clone(), &self.files.cache);
         let table = self.files.cache.damaged.watch(table)?;
@@ -216,14 +217,21 @@ impl Levels {
     /// Replaces the inputs of a compaction with its outputs, which belong to level `to`.
     pub(crate) fn replace(&mut self, inputs: &[u64], outputs: &[Arc<TableFile>], to: usize) {
         let newest_input = self.level(0).iter().position(|table| inputs.contains(&table.id()));
-        inputs.iter().for_each(|&id| drop(self.remove(id)));
-        match newest_input.filter(|_| to == 0 && !is_mutated(Mutation::OutputBecomesNewest)) {
+        for &id in inputs {
+            self.remove(id);
+        }
+
+        if let Some(index) = newest_input
+            && to == 0
+            && !is_mutated(Mutation::OutputBecomesNewest)
+        {
             // Within level 0, the outputs take the position of the newest input. The last output comes first,
             // as in the manifest; the key ranges of the outputs do not overlap.
-            Some(at) => {
-                drop(Arc::make_mut(&mut self.levels[0]).splice(at..at, outputs.iter().rev().cloned()));
+            drop(Arc::make_mut(&mut self.levels[0]).splice(index..index, outputs.iter().rev().cloned()));
+        } else {
+            for table in outputs {
+                self.add(to, Arc::clone(table));
             }
-            None => outputs.iter().for_each(|table| self.add(to, Arc::clone(table))),
         }
     }
 

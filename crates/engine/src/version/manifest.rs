@@ -77,12 +77,14 @@ impl Manifest {
             // The file is left over from an attempt that never updated `CURRENT`.
             fs.remove(&path).map_err(|e| Error::io("remove", &path, e))?;
         }
+
         let file = fs.create(&path).map_err(|e| Error::io("create", &path, e))?;
         file.write_at(&head(number), 0).map_err(|e| Error::io("write", &path, e))?;
         let mut manifest =
             Manifest { file, path, number, end: HEAD_BYTES as u64, reserved: 0, has_grown: false, serial: 1 };
         let edit = manifest.prepare(state)?;
         manifest.append(&edit)?;
+
         fs.sync_dir(dir).map_err(|e| Error::io("sync", dir, e))?;
         point_current(fs, dir, number)?;
         manifest.remove_others(fs, dir);
@@ -96,6 +98,7 @@ impl Manifest {
     pub(crate) fn prepare(&mut self, changes: &[Change]) -> Result<Vec<u8>> {
         let mut frame = framed(self.number, self.serial, changes)?;
         frame.extend_from_within(..);
+
         let end = self.end + frame.len() as u64;
         if end > self.reserved {
             let reserve = |bytes| self.file.allocate(bytes).map(|()| bytes);
@@ -114,10 +117,12 @@ impl Manifest {
         if std::mem::take(&mut self.has_grown) && self.serial > 1 {
             self.file.sync().map_err(|e| Error::io("sync", &self.path, e))?;
         }
+
         self.file.write_at(edit, self.end).map_err(|e| Error::io("write", &self.path, e))?;
         if !is_mutated(Mutation::EditNotSynced) {
             self.file.sync().map_err(|e| Error::io("sync", &self.path, e))?;
         }
+
         self.end += edit.len() as u64;
         self.serial += 1;
         Ok(())
@@ -140,6 +145,7 @@ impl Manifest {
             entries.retain(|entry| number_of(&entry.name).is_some_and(|number| number != self.number));
             entries
         });
+
         let removed = others.and_then(|others| others.iter().try_for_each(|entry| remove(&entry.name)));
         if let Err(error) = removed {
             tracing::warn!(folder = %dir.display(), %error, "cannot remove an old manifest; it will be removed when the next one is written");
@@ -162,6 +168,7 @@ fn framed(number: u64, serial: u64, changes: &[Change]) -> Result<Vec<u8>> {
     edit::encode(changes, &mut body);
     let length =
         u32::try_from(body.len()).map_err(|_| Error::Invalid("a manifest edit exceeds 4 GiB".into()))?;
+
     let mut frame = Vec::with_capacity((EDIT_HEAD_BYTES + body.len()) * 2);
     frame.extend_from_slice(&EDIT_MAGIC);
     frame.extend_from_slice(&length.to_le_bytes());
@@ -190,6 +197,7 @@ pub(crate) fn read_whole(fs: &dyn Fs, path: &Path, bytes_max: u64) -> Result<Vec
     if len > bytes_max {
         return Err(Error::damaged(path, 0, format!("at most {bytes_max} bytes"), format!("{len} bytes")));
     }
+
     let mut content = vec![0; usize::try_from(len).unwrap_or(usize::MAX)];
     let read = file.read_at(&mut content, 0).map_err(|e| Error::io("read", path, e))?;
     if read < content.len() {
@@ -212,31 +220,39 @@ pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<StoredManifest>> {
     if !fs.exists(&current).map_err(|e| Error::io("look for", &current, e))? {
         return Ok(None);
     }
+
     let content = read_whole(fs, &current, 1 << 10)?;
     let line = String::from_utf8_lossy(&content);
     let named = line.split(' ').next().filter(|name| line == current_line(name)).and_then(number_of);
     let number = named.ok_or_else(|| {
         Error::damaged(&current, 0, "a manifest's name and its checksum", format!("{line:?}"))
     })?;
+
     let path = manifest_path(dir, number);
     if !fs.exists(&path).map_err(|e| Error::io("look for", &path, e))? {
         return Err(Error::damaged(&path, 0, "the manifest that CURRENT names", "no file"));
     }
+
     let bytes = read_whole(fs, &path, MANIFEST_BYTES_MAX)?;
     // Read twice, so that a transient misread is not taken for a torn tail. That would remove the files that
     // the lost edits refer to.
     if read_whole(fs, &path, MANIFEST_BYTES_MAX)? != bytes {
         return Err(Error::damaged(&path, 0, "the same bytes when read again", "others"));
     }
+
     let changes = parse(&path, number, &bytes)?;
     Ok(Some(StoredManifest { number, changes }))
 }
 
 fn parse(path: &Path, number: u64, bytes: &[u8]) -> Result<Vec<Change>> {
     check_head(path, number, bytes)?;
+
     let mut changes = Vec::new();
-    let (mut at, mut serial) = (HEAD_BYTES, 1);
-    let (mut previous, mut is_preallocated) = (&[][..], false);
+    let mut at = HEAD_BYTES;
+    let mut serial = 1;
+    let mut previous: &[u8] = &[];
+    let mut is_preallocated = false;
+
     // The last edit is followed by preallocated zeros.
     while !is_zero(bytes.get(at..).unwrap_or_default()) {
         let Some((frame_at, body)) = next_edit(path, number, bytes, at, serial)? else {
@@ -247,11 +263,13 @@ fn parse(path: &Path, number: u64, bytes: &[u8]) -> Result<Vec<Change>> {
             tracing::warn!(path = %path.display(), offset = at, "the manifest's last edit was torn by a crash; nothing depends on it");
             break;
         };
+
         let body_at = frame_at + EDIT_HEAD_BYTES;
         let decoded = edit::decode(body);
         changes.extend(decoded.map_err(|(offset, what)| {
             Error::damaged(path, (body_at + offset) as u64, what, "other bytes")
         })?);
+
         at = body_at + body.len();
         previous = bytes.get(frame_at..at).expect_or_default();
         // The releases that did not preallocate space wrote no copy of the first edit either.
@@ -259,8 +277,10 @@ fn parse(path: &Path, number: u64, bytes: &[u8]) -> Result<Vec<Change>> {
         if edit_at(bytes, at, number, Some(serial)).is_some() {
             at += EDIT_HEAD_BYTES + body.len();
         }
+
         serial += 1;
     }
+
     if serial == 1 {
         return Err(Error::damaged(path, at as u64, "the state of the file set", "the end of the file"));
     }
@@ -290,6 +310,7 @@ fn next_edit<'b>(
     if let Some(body) = edit_at(bytes, at, number, Some(serial)) {
         return Ok(Some((at, body)));
     }
+
     let mut later = (at + 1..bytes.len()).filter_map(|at| Some((at, edit_at(bytes, at, number, None)?)));
     let follower = later.next();
     if let Some((copy_at, _)) = follower
@@ -298,6 +319,7 @@ fn next_edit<'b>(
         tracing::warn!(path = %path.display(), offset = at, "a manifest edit is damaged; using its intact copy");
         return Ok(follower);
     }
+
     // The first edit is the whole state and was durable before `CURRENT` named this file, so it is never a
     // torn tail.
     if follower.is_some() || serial == 1 {
@@ -343,9 +365,11 @@ pub(super) fn any_edit_at(bytes: &[u8], at: usize, number: u64) -> Option<(u64, 
     if reader.slice(4)? != EDIT_MAGIC {
         return None;
     }
-    let (length, found, sum) = (reader.u32()?, reader.u64()?, reader.u32()?);
+    let length = reader.u32()?;
+    let serial = reader.u64()?;
+    let stored_checksum = reader.u32()?;
     let body = reader.slice(usize::try_from(length).ok()?)?;
-    (sum == checksum(number, found, body)).then_some((found, body))
+    (stored_checksum == checksum(number, serial, body)).then_some((serial, body))
 }
 
 #[cfg(test)]

@@ -100,8 +100,8 @@ impl Past {
 
     /// Returns the past without the runs with the numbers in `removed`, and with the runs in `added`.
     pub(crate) fn changed(&self, removed: &[u64], added: &[Arc<Run>]) -> Past {
-        let kept = self.runs.iter().filter(|run| !removed.contains(&run.number));
-        Past::new(kept.chain(added).cloned().collect())
+        let remaining = self.runs.iter().filter(|run| !removed.contains(&run.number));
+        Past::new(remaining.chain(added).cloned().collect())
     }
 
     /// Returns the runs, oldest first.

@@ -24,6 +24,7 @@ pub(crate) fn rescue(fs: &dyn Fs, dir: &Path) -> Result<Option<StoreState>> {
         let bytes = read_whole(fs, &manifest_path(dir, number), MANIFEST_BYTES_MAX).ok()?;
         Some((number, rescued(&bytes, number)))
     });
+
     let worth = |(number, state): &(u64, StoreState)| (state.trees.len(), state.tables().count(), *number);
     let knows_trees = |state: &StoreState| !state.trees.is_empty();
     let fullest = states.max_by_key(worth).map(|(_, state)| state).filter(knows_trees);
@@ -39,29 +40,34 @@ pub(crate) fn current_is_missing(dir: &Path) -> Error {
 /// Returns the state that results from the intact edits, and from the intact changes of a damaged first edit.
 fn rescued(bytes: &[u8], number: u64) -> StoreState {
     let mut edits = BTreeMap::new();
-    let mut at = HEAD_BYTES;
-    while at + EDIT_HEAD_BYTES <= bytes.len() {
-        match any_edit_at(bytes, at, number) {
+    let mut offset = HEAD_BYTES;
+    while offset + EDIT_HEAD_BYTES <= bytes.len() {
+        match any_edit_at(bytes, offset, number) {
             Some((serial, body)) => {
                 edits.entry(serial).or_insert(body);
-                at += EDIT_HEAD_BYTES + body.len();
+                offset += EDIT_HEAD_BYTES + body.len();
             }
-            None => at += 1,
+            None => offset += 1,
         }
     }
+
     let mut state = StoreState::default();
     if !edits.contains_key(&1) {
         // The first edit extends to the next intact edit, or to the end of the file.
         let begin = HEAD_BYTES + EDIT_HEAD_BYTES;
-        let end = (begin..bytes.len()).find(|&at| any_edit_at(bytes, at, number).is_some());
+        let end = (begin..bytes.len()).find(|&offset| any_edit_at(bytes, offset, number).is_some());
         let body = bytes.get(begin..end.unwrap_or(bytes.len())).unwrap_or_default();
         for change in intact_changes(body) {
             take(&mut state, change);
         }
     }
+
     for body in edits.into_values() {
-        edit::decode(body).into_iter().flatten().for_each(|change| take(&mut state, change));
+        for change in edit::decode(body).into_iter().flatten() {
+            take(&mut state, change);
+        }
     }
+
     sort_legacy_level_0(&mut state);
     state
 }
@@ -83,14 +89,15 @@ fn intact_changes(body: &[u8]) -> Vec<Change> {
                 | Change::NextIds { .. }
         )
     };
-    let (mut changes, mut at) = (Vec::new(), 0);
-    while let Some(rest) = body.get(at..).filter(|rest| !rest.is_empty()) {
+    let mut changes = Vec::new();
+    let mut offset = 0;
+    while let Some(rest) = body.get(offset..).filter(|rest| !rest.is_empty()) {
         match edit::decode_one(rest) {
             Some((change, bytes)) if adds(&change) => {
                 changes.push(change);
-                at += bytes;
+                offset += bytes;
             }
-            _ => at += 1,
+            _ => offset += 1,
         }
     }
     changes

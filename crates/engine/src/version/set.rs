@@ -51,6 +51,7 @@ impl VersionSet {
         let next_file = state.next_file.max(1);
         state.next_file = next_file + FILE_IDS_AHEAD;
         state.next_tree = state.next_tree.max(1);
+
         let manifest = Manifest::create(&*fs, dir, number, &state.to_changes())?;
         let begun_bytes = manifest.bytes();
         Ok(VersionSet {
@@ -116,14 +117,15 @@ impl VersionSet {
         if self.failed.load(Acquire) {
             return Err(Error::Poisoned { reason: "an earlier edit of the manifest failed".into() });
         }
-        if let Some(gone) = changes
-            .iter()
-            .find_map(|change| change.needs_tree().filter(|tree| !inner.state.trees.contains_key(tree)))
-        {
-            return Err(Error::Invalid(format!("tree {gone} was dropped")));
+
+        let is_missing = |tree: &TreeId| !inner.state.trees.contains_key(tree);
+        if let Some(dropped) = changes.iter().find_map(|change| change.needs_tree().filter(is_missing)) {
+            return Err(Error::Invalid(format!("tree {dropped} was dropped")));
         }
+
         // A full disk causes an error here, before anything has changed.
         let edit = inner.manifest.prepare(changes)?;
+
         // The state can be updated in place before the edit is durable, because it is not used again after a
         // failure.
         let applied = changes.iter().cloned().try_for_each(|change| inner.state.apply(change));
@@ -140,12 +142,14 @@ impl VersionSet {
         if inner.manifest.bytes() < REWRITE_BYTES_MIN.max(inner.begun_bytes * REWRITE_FACTOR) {
             return Ok(());
         }
+
         let needed = inner.begun_bytes.saturating_mul(REWRITE_FACTOR).max(REWRITE_BYTES_MIN);
         if self.fs.free_bytes(&self.dir).is_ok_and(|free| free < needed) {
             // Skip the rewrite for lack of free space. A long manifest is harmless, but running out of space
             // during the rewrite is not.
             return Ok(());
         }
+
         inner.manifest =
             Manifest::create(&*self.fs, &self.dir, inner.manifest.number() + 1, &inner.state.to_changes())?;
         inner.begun_bytes = inner.manifest.bytes();

@@ -43,11 +43,8 @@ impl StoreState {
     pub(crate) fn apply(&mut self, change: Change) -> Result<(), String> {
         match change {
             Change::TreeCreated { tree, name, newest_only } => {
-                if self
-                    .trees
-                    .insert(tree, TreeRecord { name, newest_only, ..TreeRecord::default() })
-                    .is_some()
-                {
+                let record = TreeRecord { name, newest_only, ..TreeRecord::default() };
+                if self.trees.insert(tree, record).is_some() {
                     return Err(format!("tree {tree} created a second time"));
                 }
                 self.next_tree = self.next_tree.max(tree + 1);
@@ -122,7 +119,9 @@ impl StoreState {
     /// Returns the state of a store with the same files and no log. The files must contain all writes up to
     /// `sequence`.
     pub(crate) fn without_log(mut self, sequence: Sequence) -> StoreState {
-        self.trees.values_mut().for_each(|record| record.flushed = sequence);
+        for record in self.trees.values_mut() {
+            record.flushed = sequence;
+        }
         self.needed_from = sequence + 1;
         self.log_begins = Some(sequence + 1);
         self
@@ -135,6 +134,7 @@ impl StoreState {
             Change::NeededFrom { sequence: self.needed_from },
         ];
         changes.extend(self.log_begins.map(|sequence| Change::LogBegins { sequence }));
+
         for (&tree, record) in &self.trees {
             changes.push(Change::TreeCreated {
                 tree,
@@ -143,6 +143,7 @@ impl StoreState {
             });
             changes.push(Change::Flushed { tree, upto: record.flushed });
             changes.extend(record.risen_floors().map(|(floor, value)| Change::Floor { tree, floor, value }));
+
             for (level, tables) in (0_u8..).zip(&record.levels) {
                 let added = |(meta, foreign): &(TableMeta, Option<IngestedMeta>)| Change::TableAdded {
                     tree,
@@ -152,6 +153,7 @@ impl StoreState {
                 };
                 changes.extend(tables.iter().map(added));
             }
+
             changes.extend(record.past.iter().map(|(&number, run)| Change::RunAdded {
                 tree,
                 number,

@@ -13,10 +13,12 @@ use std::path::Path;
 pub(crate) fn write_catalog(fs: &dyn Fs, dir: &Path, state: &StoreState) -> Result<()> {
     let mut changes = vec![Change::NextIds { file: 1, tree: state.next_tree }];
     for (&tree, record) in &state.trees {
-        let (name, newest_only) = (record.name.clone(), record.newest_only);
+        let name = record.name.clone();
+        let newest_only = record.newest_only;
         changes.push(Change::TreeCreated { tree, name, newest_only });
         changes.extend(record.risen_floors().map(|(floor, value)| Change::Floor { tree, floor, value }));
     }
+
     let number = read_manifest(fs, dir)?.map_or(0, |stored| stored.number) + 1;
     Manifest::create(fs, dir, number, &changes).map(drop)
 }
@@ -30,6 +32,7 @@ pub(crate) fn read_catalog(fs: &dyn Fs, dir: &Path) -> Result<StoreState> {
     let stored = read_manifest(fs, dir)?;
     let stored =
         stored.ok_or_else(|| Error::damaged(&current, 0, "the tree catalog of a retained log", "no file"))?;
+
     let mut state = StoreState::default();
     for change in stored.changes {
         let applied = state.apply(change);

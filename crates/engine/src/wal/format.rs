@@ -62,8 +62,10 @@ impl SegmentHeader {
         for number in [self.id, self.previous_id, self.previous_end, self.first_sequence, self.salt] {
             page.extend_from_slice(&number.to_le_bytes());
         }
+
         let checksum = header_checksum(&page);
         page[12..16].copy_from_slice(&checksum.to_le_bytes());
+
         page.extend_from_slice(&self.reserved_bytes.to_le_bytes());
         page.extend_from_slice(&crc32c::crc32c(&page).to_le_bytes());
         page.resize(HEADER_BYTES, 0);
@@ -75,17 +77,21 @@ impl SegmentHeader {
         if page.iter().all(|&byte| byte == 0) {
             return HeaderPage::Blank;
         }
+
         let Some(used) = page.get(..HEADER_USED_BYTES).filter(|_| page.len() >= RESERVED_END) else {
             return HeaderPage::Bad(format!("{} bytes", page.len()));
         };
         if !used.starts_with(MAGIC) {
             return HeaderPage::Bad("another magic number".to_owned());
         }
-        let (stored, computed) = (u32_at(used, 12), header_checksum(used));
+
+        let stored = u32_at(used, 12);
+        let computed = header_checksum(used);
         if stored != Some(computed) {
             return HeaderPage::Bad(format!("checksum {computed:08x}, stored {:08x}", stored.unwrap_or(0)));
         }
-        let number = |at| u64_at(used, at).unwrap_or(0);
+
+        let number = |offset| u64_at(used, offset).unwrap_or(0);
         match u32_at(used, 8) {
             Some(FORMAT) => HeaderPage::Valid(SegmentHeader {
                 id: number(16),
@@ -140,10 +146,11 @@ impl GroupHeader {
 
 /// Computes the checksum of `group`, which is a whole group at `offset` in a segment with this salt.
 pub(crate) fn group_checksum(salt: u64, offset: u64, group: &[u8]) -> u32 {
-    let mut index = [0; 16];
-    index[..8].copy_from_slice(&salt.to_le_bytes());
-    index[8..].copy_from_slice(&offset.to_le_bytes());
-    let checksum = crc32c::crc32c(&index);
+    let mut location = [0; 16];
+    location[..8].copy_from_slice(&salt.to_le_bytes());
+    location[8..].copy_from_slice(&offset.to_le_bytes());
+
+    let checksum = crc32c::crc32c(&location);
     let checksum = crc32c::crc32c_append(checksum, group.get(..4).expect_or_default());
     crc32c::crc32c_append(checksum, group.get(8..).expect_or_default())
 }
@@ -161,6 +168,7 @@ pub(crate) fn seal_group(
     group[..4].copy_from_slice(&length.to_le_bytes());
     group[8..16].copy_from_slice(&first_sequence.to_le_bytes());
     group[16..24].copy_from_slice(&durable_seq.to_le_bytes());
+
     let checksum = group_checksum(salt, offset, group);
     group[4..8].copy_from_slice(&checksum.to_le_bytes());
 }
@@ -189,12 +197,12 @@ pub(crate) fn aligned(bytes: u64) -> u64 {
     bytes.next_multiple_of(ALIGNMENT as u64)
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
-    Some(u32::from_le_bytes(bytes.get(at..at.checked_add(4)?)?.try_into().ok()?))
+fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
+    Some(u32::from_le_bytes(bytes.get(offset..offset.checked_add(4)?)?.try_into().ok()?))
 }
 
-fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
-    Some(u64::from_le_bytes(bytes.get(at..at.checked_add(8)?)?.try_into().ok()?))
+fn u64_at(bytes: &[u8], offset: usize) -> Option<u64> {
+    Some(u64::from_le_bytes(bytes.get(offset..offset.checked_add(8)?)?.try_into().ok()?))
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ pub(crate) fn read_intact_records(
     if let Err(error) = segments::resolve(fs, dir, needed_from) {
         damages.push(only_damage(error)?);
     }
+
     let segments = segments::all_valid(fs, dir)?;
     for (index, segment) in segments.iter().enumerate() {
         let next = segments.get(index + 1).map(|next| next.header);
@@ -42,9 +43,11 @@ fn read_segment(
     replay: &mut dyn FnMut(Sequence, &[u8]),
 ) -> Result<()> {
     let mut reader = SegmentReader::open(fs, segment.clone())?;
-    let (mut at, mut next) = (FIRST_GROUP_AT, segment.header.first_sequence);
-    while end.is_none_or(|end| at < end) {
-        let bad = match reader.group_at(at)? {
+    let mut offset = FIRST_GROUP_AT;
+    let mut next = segment.header.first_sequence;
+
+    while end.is_none_or(|end| offset < end) {
+        let bad = match reader.group_at(offset)? {
             Ok(group) => {
                 let records = reader.records(group, &mut |sequence, record| {
                     replay(sequence, record);
@@ -54,24 +57,27 @@ fn read_segment(
                     Ok(after) => next = after,
                     Err(error) => damages.push(only_damage(error)?),
                 }
-                at = group.end();
+                offset = group.end();
                 continue;
             }
             Err(bad) => bad,
         };
-        if let Some(group) = reader.skip_unneeded(at, next, needed_from)? {
-            at = group.offset;
+
+        if let Some(group) = reader.skip_unneeded(offset, next, needed_from)? {
+            offset = group.offset;
             continue;
         }
+
         // In the newest segment, a bad group that is not known to have been durable is a torn tail.
-        let torn = end.is_none() && next > reaches && reader.proof_of_durability(at, next)?.is_none();
-        if torn {
+        let is_torn = end.is_none() && next > reaches && reader.proof_of_durability(offset, next)?.is_none();
+        if is_torn {
             return Ok(());
         }
+
         let expected = format!("a group that begins at sequence {next}");
-        damages.push(Error::damaged(&segment.path, at, expected, bad.found));
-        match reader.next_group(at, next)?.filter(|&later| end.is_none_or(|end| later < end)) {
-            Some(later) => at = later,
+        damages.push(Error::damaged(&segment.path, offset, expected, bad.found));
+        match reader.next_group(offset, next)?.filter(|&later| end.is_none_or(|end| later < end)) {
+            Some(later) => offset = later,
             None => return Ok(()),
         }
     }

@@ -59,10 +59,11 @@ impl SegmentReader {
     fn bytes(&mut self, offset: u64, len: usize) -> Result<&[u8]> {
         let left = self.segment.file_bytes.saturating_sub(offset);
         let len = len.min(usize::try_from(left).unwrap_or(usize::MAX));
-        let inside = offset.checked_sub(self.window_at).and_then(|start| usize::try_from(start).ok());
-        let held = |start: usize| start.checked_add(len).is_some_and(|end| end <= self.window.len());
-        let start = match inside {
-            Some(start) if held(start) => start,
+        let window_offset = offset.checked_sub(self.window_at).and_then(|start| usize::try_from(start).ok());
+        let is_buffered = |start: usize| start.checked_add(len).is_some_and(|end| end <= self.window.len());
+
+        let start = match window_offset {
+            Some(start) if is_buffered(start) => start,
             _ => {
                 let wanted = len.max(WINDOW_BYTES).min(usize::try_from(left).unwrap_or(usize::MAX));
                 self.window.resize(wanted, 0);
@@ -72,6 +73,7 @@ impl SegmentReader {
                 0
             }
         };
+
         let end = start.saturating_add(len).min(self.window.len());
         Ok(self.window.get(start..end).unwrap_or_default())
     }
@@ -85,6 +87,7 @@ impl SegmentReader {
     pub(super) fn group_at(&mut self, offset: u64) -> Result<std::result::Result<Group, BadGroup>> {
         let bad = |found: String| Ok(Err(BadGroup { found, blank: false }));
         let salt = self.segment.header.salt;
+
         let Some(header) = GroupHeader::decode(self.bytes(offset, GROUP_HEADER_BYTES)?) else {
             return Ok(Err(BadGroup { found: "the end of the file".to_owned(), blank: true }));
         };
@@ -92,10 +95,12 @@ impl SegmentReader {
         if length < GROUP_HEADER_BYTES {
             return Ok(Err(BadGroup { found: format!("a group length of {length}"), blank: length == 0 }));
         }
+
         let group = self.bytes(offset, length)?;
         if group.len() < length {
             return bad(format!("a group length of {length} with {} bytes left", group.len()));
         }
+
         let computed = group_checksum(salt, offset, group);
         if computed != header.checksum {
             return bad(format!("checksum {computed:08x}, stored {:08x}", header.checksum));
@@ -113,12 +118,14 @@ impl SegmentReader {
         let bytes = self.bytes(group.offset, group.header.length as usize)?;
         let mut records = bytes.get(GROUP_HEADER_BYTES..).unwrap_or_default();
         let mut sequence = group.header.first_sequence;
+
         while !records.is_empty() {
             let left = records.len();
             let Some((operations, record)) = format::split_record(&mut records) else {
-                let at = group.offset + u64::from(group.header.length) - left as u64;
-                return Err(Error::damaged(&path, at, "a whole record", format!("{left} bytes")));
+                let offset = group.offset + u64::from(group.header.length) - left as u64;
+                return Err(Error::damaged(&path, offset, "a whole record", format!("{left} bytes")));
             };
+
             replay(sequence, record)?;
             sequence = sequence.saturating_add(u64::from(operations));
         }
@@ -167,13 +174,17 @@ impl SegmentReader {
 
     /// Returns the number of bytes from `at` to the last non-zero byte.
     pub(super) fn used_bytes(&mut self, at: u64) -> Result<u64> {
-        let (mut piece_at, mut end) = (at, at);
+        let mut piece_at = at;
+        let mut end = at;
         while piece_at < self.segment.file_bytes {
             let piece = self.bytes(piece_at, WINDOW_BYTES)?;
-            let (read, used) = (piece.len() as u64, !is_zero(piece));
-            if used && let Some(last) = piece.iter().rposition(|&byte| byte != 0) {
+            let read = piece.len() as u64;
+            if !is_zero(piece)
+                && let Some(last) = piece.iter().rposition(|&byte| byte != 0)
+            {
                 end = piece_at + last as u64 + 1;
             }
+
             if read == 0 {
                 break;
             }
@@ -186,17 +197,19 @@ impl SegmentReader {
     /// the complete groups after it or, if there are none, the records of the bad group whose framing is
     /// intact.
     pub(super) fn operations_lost_with(&mut self, bad: u64, first: Sequence) -> Result<u64> {
-        let (mut at, mut next) = (bad, first);
-        while let Some(later) = self.next_group(at, next)? {
+        let mut offset = bad;
+        let mut next = first;
+        while let Some(later) = self.next_group(offset, next)? {
             let Ok(group) = self.group_at(later)? else { break };
             next = self.records(group, &mut |_, _| Ok(()))?;
             // `next_group` searches after the offset that it is given, so step back from the end of this
             // group.
-            at = group.end() - ALIGNMENT as u64;
+            offset = group.end() - ALIGNMENT as u64;
         }
         if next > first {
             return Ok(next - first);
         }
+
         let length = GroupHeader::decode(self.bytes(bad, GROUP_HEADER_BYTES)?).map_or(0, |head| head.length);
         let group = self.bytes(bad, length as usize)?;
         let mut records = group.get(GROUP_HEADER_BYTES..).unwrap_or_default();
@@ -215,7 +228,7 @@ impl SegmentReader {
         &mut self,
         bad: u64,
         first: Sequence,
-        sought: impl Fn(&GroupHeader) -> bool,
+        is_sought: impl Fn(&GroupHeader) -> bool,
     ) -> Result<Option<u64>> {
         let end = self.segment.file_bytes;
         let mut offset = bad.next_multiple_of(ALIGNMENT as u64) + ALIGNMENT as u64;
@@ -228,7 +241,8 @@ impl SegmentReader {
                     continue;
                 }
             }
-            if self.may_be_group(offset, first, &sought)? && self.group_at(offset)?.is_ok() {
+
+            if self.may_be_group(offset, first, &is_sought)? && self.group_at(offset)?.is_ok() {
                 return Ok(Some(offset));
             }
             offset += ALIGNMENT as u64;
@@ -242,7 +256,7 @@ impl SegmentReader {
         &mut self,
         offset: u64,
         first: Sequence,
-        sought: impl Fn(&GroupHeader) -> bool,
+        is_sought: impl Fn(&GroupHeader) -> bool,
     ) -> Result<bool> {
         let left = self.segment.file_bytes - offset;
         let Some(header) = GroupHeader::decode(self.bytes(offset, GROUP_HEADER_BYTES)?) else {
@@ -250,7 +264,7 @@ impl SegmentReader {
         };
         Ok(header.length as usize >= GROUP_HEADER_BYTES
             && u64::from(header.length) <= left
-            && sought(&header)
+            && is_sought(&header)
             && header.durable_seq < header.first_sequence
             && header.first_sequence >= first
             // Each operation takes at least one byte of a record.
@@ -262,19 +276,22 @@ impl SegmentReader {
     pub(super) fn make_durable(&mut self, fs: &dyn Fs, from: u64, to: u64) -> Result<()> {
         let path = self.segment.path.clone();
         let file = fs.open(&path, true).map_err(|error| Error::io("open", &path, error))?;
-        let write =
-            |bytes: &[u8], at| file.write_at(bytes, at).map_err(|error| Error::io("write", &path, error));
+        let write = |bytes: &[u8], offset| {
+            file.write_at(bytes, offset).map_err(|error| Error::io("write", &path, error))
+        };
         write(&self.segment.header.encode(), 0)?;
-        let mut at = from;
-        while at < to {
+
+        let mut offset = from;
+        while offset < to {
             // Rewrite only groups that were just verified, so that a misread does not become permanent
             // damage.
             let group = self
-                .group_at(at)?
-                .map_err(|bad| Error::damaged(&path, at, "the same group when read again", bad.found))?;
-            write(self.bytes(at, group.header.length as usize)?, at)?;
-            at = group.end();
+                .group_at(offset)?
+                .map_err(|bad| Error::damaged(&path, offset, "the same group when read again", bad.found))?;
+            write(self.bytes(offset, group.header.length as usize)?, offset)?;
+            offset = group.end();
         }
+
         file.sync().map_err(|error| Error::io("sync", &path, error))
     }
 }

@@ -96,12 +96,14 @@ impl UnreplayedLog {
         writable: bool,
     ) -> Result<UnreplayedLog> {
         refuse_foreign(dir, settings.begins_at, chain)?;
+
         let mut stored = UnreplayedLog {
             segments: Vec::new(),
             next_sequence: settings.begins_at,
             needed_from: settings.needed_from,
             torn: None,
         };
+
         for (index, segment) in chain.live.iter().enumerate() {
             let segment = segment.clone();
             let (end, last) = match chain.live.get(index + 1) {
@@ -114,6 +116,7 @@ impl UnreplayedLog {
             };
             stored.segments.push(SegmentEnd { segment, end, last });
         }
+
         // The log must reach the last sequence that is known to be durable. This check also catches a flipped
         // bit that looks like a torn tail. Dropping a batch that is partly in tables would break atomicity.
         let reaches = settings.reaches.max(settings.needed_from.saturating_sub(1));
@@ -130,21 +133,23 @@ impl UnreplayedLog {
         let mut reader = SegmentReader::open(fs, segment.clone())?;
         let mut unproven = Unproven::default();
         let mut next = segment.header.first_sequence;
-        let (at, bad) = read_groups(&mut reader, None, self.needed_from, &mut next, &mut |reader, group| {
-            let next = reader.records(group, &mut |_, _| Ok(()))?;
-            // Flushed records are durable, and there may be gaps between them.
-            if next > self.needed_from {
-                unproven.add(group, next);
-            }
-            Ok(next)
-        })?;
+        let (end, bad) =
+            read_groups(&mut reader, None, self.needed_from, &mut next, &mut |reader, group| {
+                let next = reader.records(group, &mut |_, _| Ok(()))?;
+                // Flushed records are durable, and there may be gaps between them.
+                if next > self.needed_from {
+                    unproven.add(group, next);
+                }
+                Ok(next)
+            })?;
+
         if let Some(bad) = bad {
-            self.torn = judge_end(&mut reader, at, next, bad)?;
+            self.torn = judge_end(&mut reader, end, next, bad)?;
         }
         if writable && !is_mutated(Mutation::ReplayedNotMadeDurable) {
-            reader.make_durable(fs, unproven.from(at), at)?;
+            reader.make_durable(fs, unproven.from(end), end)?;
         }
-        Ok((at, next))
+        Ok((end, next))
     }
 
     /// Returns the sequence before the first record.
@@ -176,14 +181,17 @@ impl UnreplayedLog {
     /// `Damaged` for an invalid group, since all groups are known to have been durable. Any error from
     /// `replay`.
     pub(crate) fn replay(&self, fs: &dyn Fs, replay: &mut (impl Replay + ?Sized)) -> Result<Recovered> {
-        let (mut records, mut record_bytes) = (0, 0);
+        let mut records = 0;
+        let mut record_bytes = 0;
         let mut can_discard = true;
         let mut next = self.before_first() + 1;
+
         for (index, settled) in self.segments.iter().enumerate() {
             self.check_link(index, next)?;
             let mut reader = SegmentReader::open(fs, settled.segment.clone())?;
-            let mut kept_from = FIRST_GROUP_AT;
-            let mut each = |reader: &mut SegmentReader, group: Group| {
+            let mut retained_from = FIRST_GROUP_AT;
+
+            let mut replay_group = |reader: &mut SegmentReader, group: Group| {
                 let after = reader.records(group, &mut |sequence, record| {
                     records += 1;
                     record_bytes += record.len() as u64;
@@ -191,18 +199,19 @@ impl UnreplayedLog {
                 })?;
 
                 // The group itself stays, because it may be the only evidence of how far the log reaches.
-                if can_discard && replay.needs_space()? && kept_from < group.offset {
-                    can_discard = reader.discard(fs, kept_from..group.offset).is_ok();
-                    kept_from = group.offset;
+                if can_discard && replay.needs_space()? && retained_from < group.offset {
+                    can_discard = reader.discard(fs, retained_from..group.offset).is_ok();
+                    retained_from = group.offset;
                 }
                 Ok(after)
             };
-            let (at, bad) =
-                read_groups(&mut reader, Some(settled.end), self.needed_from, &mut next, &mut each)?;
+
+            let (offset, bad) =
+                read_groups(&mut reader, Some(settled.end), self.needed_from, &mut next, &mut replay_group)?;
             if let Some(bad) = bad {
                 let expected =
                     format!("a group that begins at sequence {next} (the segment ends at {})", settled.end);
-                return Err(Error::damaged(&settled.segment.path, at, expected, bad.found));
+                return Err(Error::damaged(&settled.segment.path, offset, expected, bad.found));
             }
         }
         Ok(Recovered { next_sequence: self.next_sequence, records, record_bytes, torn: self.torn.clone() })
@@ -213,10 +222,12 @@ impl UnreplayedLog {
         let Some(SegmentEnd { segment, .. }) = self.segments.get(index) else { return Ok(()) };
         let header = &segment.header;
         let damaged = |expected, found| Err(Error::damaged(&segment.path, 0, expected, found));
+
         if header.first_sequence != expected {
             let found = format!("one that begins at {}", header.first_sequence);
             return damaged(format!("a segment that begins at sequence {expected}"), found);
         }
+
         let previous = index.checked_sub(1).and_then(|before| self.segments.get(before));
         match previous.map(|previous| previous.segment.header.id) {
             Some(id) if id != header.previous_id => damaged(
@@ -238,10 +249,10 @@ fn read_groups(
     next: &mut Sequence,
     each: &mut dyn FnMut(&mut SegmentReader, Group) -> Result<Sequence>,
 ) -> Result<(u64, Option<BadGroup>)> {
-    let mut at = FIRST_GROUP_AT;
+    let mut offset = FIRST_GROUP_AT;
     let mut read_again = false;
-    while end.is_none_or(|end| at < end) {
-        let bad = match reader.group_at(at)? {
+    while end.is_none_or(|end| offset < end) {
+        let bad = match reader.group_at(offset)? {
             Ok(group) if group.header.first_sequence != *next => BadGroup {
                 found: format!("one that begins at {}", group.header.first_sequence),
                 blank: false,
@@ -251,26 +262,28 @@ fn read_groups(
             }
             Ok(group) => {
                 *next = each(reader, group)?;
-                at = group.end();
+                offset = group.end();
                 read_again = false;
                 continue;
             }
             Err(bad) => bad,
         };
+
         if read_again {
-            let Some(group) = reader.skip_unneeded(at, *next, needed_from)? else {
-                return Ok((at, Some(bad)));
+            let Some(group) = reader.skip_unneeded(offset, *next, needed_from)? else {
+                return Ok((offset, Some(bad)));
             };
-            at = group.offset;
+            offset = group.offset;
             *next = group.header.first_sequence;
             read_again = false;
             continue;
         }
+
         // Read again, so that a transient misread is not taken for the end of the log.
         read_again = true;
         reader.forget();
     }
-    Ok((at, None))
+    Ok((offset, None))
 }
 
 /// Classifies the data at `at` in the newest segment, where a group starting at sequence `first` should be,
@@ -282,6 +295,7 @@ fn judge_end(reader: &mut SegmentReader, at: u64, first: Sequence, bad: BadGroup
             format!("a group that begins at sequence {first} (synced, according to the group at {proof})");
         return Err(Error::damaged(&path, at, expected, bad.found));
     }
+
     let bytes = reader.used_bytes(at)?;
     if bad.blank && bytes == 0 {
         return Ok(None);
@@ -293,7 +307,8 @@ fn judge_end(reader: &mut SegmentReader, at: u64, first: Sequence, bad: BadGroup
 /// so older records belong to another store, usually the source of the copy.
 fn refuse_foreign(dir: &Path, begins_at: Sequence, chain: &Chain) -> Result<()> {
     let segments = chain.older.iter().chain(&chain.live);
-    let Some(foreign) = segments.map(|segment| segment.header.first_sequence).find(|&at| at < begins_at)
+    let Some(foreign) =
+        segments.map(|segment| segment.header.first_sequence).find(|&first| first < begins_at)
     else {
         return Ok(());
     };

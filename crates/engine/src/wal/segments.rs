@@ -42,8 +42,8 @@ pub(super) fn segment_path(dir: &Path, id: u64) -> PathBuf {
 
 fn segment_id(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".wal")?;
-    let plain = digits.len() >= 12 && digits.bytes().all(|byte| byte.is_ascii_digit());
-    if plain { digits.parse().ok() } else { None }
+    let is_number = digits.len() >= 12 && digits.bytes().all(|byte| byte.is_ascii_digit());
+    if is_number { digits.parse().ok() } else { None }
 }
 
 /// Reads the headers in `dir` and finds the segments that hold every record from sequence `needed_from` on.
@@ -54,6 +54,7 @@ pub(super) fn resolve(fs: &dyn Fs, dir: &Path, needed_from: Sequence) -> Result<
     let mut chain = Chain::default();
     let mut valid = BTreeMap::new();
     let mut unusable = Vec::new();
+
     for entry in fs.list(dir).map_err(|error| Error::io("list", dir, error))? {
         let Some(id) = segment_id(&entry.name) else { continue };
         let path = dir.join(&entry.name);
@@ -65,6 +66,7 @@ pub(super) fn resolve(fs: &dyn Fs, dir: &Path, needed_from: Sequence) -> Result<
             Err(unusable_header) => unusable.push((id, path, unusable_header)),
         }
     }
+
     let newest = valid.keys().next_back().copied().unwrap_or(0);
     for (id, path, unusable) in unusable {
         // A header is synced before the first group is written, so an unusable header that is followed by
@@ -75,19 +77,24 @@ pub(super) fn resolve(fs: &dyn Fs, dir: &Path, needed_from: Sequence) -> Result<
         }
         chain.void.push(path);
     }
+
     chain.live = link(dir, &mut valid, newest, needed_from)?;
     chain.older = valid.into_values().collect();
-    chain.live.last().map_or(Ok(()), check_length)?;
+    if let Some(segment) = chain.live.last() {
+        check_length(segment)?;
+    }
     Ok(chain)
 }
 
 /// A crash never shortens a segment. Without this check, the records that a truncation took from the newest one
 /// would look as if they had never been written.
 fn check_length(segment: &Segment) -> Result<()> {
-    let (found, reserved) = (segment.file_bytes, segment.header.reserved_bytes);
+    let found = segment.file_bytes;
+    let reserved = segment.header.reserved_bytes;
     if found >= reserved {
         return Ok(());
     }
+
     let expected = format!("a log segment of {reserved} bytes");
     Err(Error::damaged(&segment.path, found, expected, "the end of the file: it was truncated"))
 }
@@ -122,6 +129,7 @@ fn link(
         if header.first_sequence <= needed_from {
             break;
         }
+
         wanted = header.previous_id;
         if !valid.contains_key(&wanted) {
             return Err(Error::damaged(
@@ -150,6 +158,7 @@ fn read_header(
     let mut page = vec![0; HEADER_BYTES];
     let read = read_some(&*file, path, &mut page, 0)?;
     page.truncate(read);
+
     let found = match SegmentHeader::decode(&page) {
         HeaderPage::Valid(header) if header.id == id => {
             let file_bytes = file.len().map_err(|error| Error::io("measure", path, error))?;
@@ -164,13 +173,15 @@ fn read_header(
             ));
         }
         HeaderPage::UnknownFormat(format) => {
-            let (path, found) = (path.to_owned(), format!("log format {format}"));
+            let path = path.to_owned();
+            let found = format!("log format {format}");
             debug_assert_eq!(FORMAT, 1, "the error below lists the supported formats");
             return Err(Error::UnknownFormat { path, found, supported: "log format 1" });
         }
         HeaderPage::Blank => "zeros".to_owned(),
         HeaderPage::Bad(found) => found,
     };
+
     let mut body = vec![0; BODY_LOOK_BYTES];
     let read = read_some(&*file, path, &mut body, HEADER_BYTES as u64)?;
     // A header is written only into a file of full length, so a partial header means that the segment was

@@ -90,11 +90,15 @@ impl Core {
     pub(in crate::wal) fn begin(&mut self, durability: Durability) -> Option<Work> {
         if durability == Durability::Synced && self.can_sync() {
             let has_group = !self.is_writing && self.forming.len() > GROUP_HEADER_BYTES;
-            let write = has_group.then(|| self.take_group(true));
+            let write = if has_group { Some(self.take_group(true)) } else { None };
             let last = write.as_ref().map_or(self.written, |write| write.last);
             return Some(Work { write, sync: Some(self.take_sync(last, false)) });
         }
-        self.can_write().then(|| Work { write: Some(self.take_group(false)), sync: None })
+
+        if !self.can_write() {
+            return None;
+        }
+        Some(Work { write: Some(self.take_group(false)), sync: None })
     }
 
     /// Like [`Core::begin`], but for a marker: a group without records that records on disk that the previous
@@ -105,6 +109,7 @@ impl Core {
         if self.has_leader() || self.poisoned.is_some() || !self.marker_due || !all_synced || !fits {
             return None;
         }
+
         self.marker_due = false;
         Some(Work { write: Some(self.take_group(true)), sync: Some(self.take_sync(self.synced, true)) })
     }
@@ -114,14 +119,19 @@ impl Core {
         let switch = self.needs_switch();
         let group = std::mem::replace(&mut self.forming, std::mem::take(&mut self.spare));
         self.forming.resize(GROUP_HEADER_BYTES, 0);
-        let segment = switch.then(|| self.switch_segment());
+
+        let mut segment = None;
         if switch {
-            (self.is_syncing, self.unsynced_bytes) = (true, 0);
+            segment = Some(self.switch_segment());
+            self.is_syncing = true;
+            self.unsynced_bytes = 0;
         }
+
         self.room_bytes -= format::aligned(group.len() as u64);
         self.unsynced_bytes += group.len() as u64;
         self.recent_bytes += group.len() as u64;
         self.is_writing = true;
+
         GroupWrite {
             group,
             first: self.written + 1,
@@ -135,7 +145,8 @@ impl Core {
     }
 
     fn take_sync(&mut self, last: Sequence, is_for_marker: bool) -> LogSync {
-        (self.is_syncing, self.unsynced_bytes) = (true, 0);
+        self.is_syncing = true;
+        self.unsynced_bytes = 0;
         LogSync { last, is_for_marker }
     }
 
@@ -152,12 +163,14 @@ impl Core {
         if self.has_failed(result, wakers) {
             return;
         }
+
         self.marker_due |= write.last > self.written;
         self.written = write.last;
         self.acknowledged = self.acknowledged.max(write.content_with_written);
         if write.switch {
             self.synced = self.synced.max(write.first - 1);
         }
+
         self.spare = write.group;
         self.spare.clear();
         self.spare.shrink_to(SPARE_BYTES_MAX);
@@ -175,6 +188,7 @@ impl Core {
         if self.has_failed(result, wakers) {
             return;
         }
+
         self.marker_due |= !sync.is_for_marker;
         let last = if is_mutated(Mutation::SyncCoversLaterWrites) { self.written } else { sync.last };
         self.synced = self.synced.max(last);
@@ -192,8 +206,11 @@ impl Core {
 
     fn wake_waiters(&mut self, wakers: &mut Vec<Waker>) {
         self.acknowledged = self.acknowledged.max(self.synced);
-        let (written, synced, acknowledged) = (self.written, self.synced, &mut self.acknowledged);
-        let done = |sequence: Sequence, durability| {
+
+        let written = self.written;
+        let synced = self.synced;
+        let acknowledged = &mut self.acknowledged;
+        let acknowledge_if_done = |sequence: Sequence, durability| {
             let done = match durability {
                 Durability::Buffered => true,
                 Durability::Written => sequence <= written,
@@ -204,7 +221,8 @@ impl Core {
             }
             done
         };
-        self.waiters.take_done(done, wakers);
+
+        self.waiters.take_done(acknowledge_if_done, wakers);
         self.nominate(wakers);
     }
 

@@ -57,14 +57,19 @@ impl Log {
         if work.is_none() && core.has_leader() {
             self.finished.wait(&mut core);
         }
+
         drop(core);
-        work.into_iter().for_each(|work| self.carry_out(work));
+        if let Some(work) = work {
+            self.carry_out(work);
+        }
     }
 
     /// Writes a marker: a group without records, which proves that all earlier groups are durable.
     pub(super) fn mark(&self) {
         let work = self.core.lock().begin_marker();
-        work.into_iter().for_each(|work| self.carry_out(work));
+        if let Some(work) = work {
+            self.carry_out(work);
+        }
     }
 
     fn carry_out(&self, Work { write, sync }: Work) {
@@ -75,19 +80,24 @@ impl Log {
                 core.finish_write(write, result, wakers);
                 needs_background |= core.has_much_unsynced();
             });
-            self.signals.get().filter(|_| needs_background).inspect(|signals| signals.log_wanted());
+            if needs_background && let Some(signals) = self.signals.get() {
+                signals.log_wanted();
+            }
         }
-        sync.inspect(|sync| self.sync(sync));
+
+        if let Some(sync) = &sync {
+            self.sync(sync);
+        }
     }
 
     fn write(&self, write: &mut GroupWrite) -> Result<()> {
         let mut writer = self.writer.lock();
         if let Some(prepared) = write.segment.take() {
             let bytes = prepared.bytes;
-            let left = writer.switch(prepared, write.first)?;
+            let sealed = writer.switch(prepared, write.first)?;
             write.durable_seq = write.first - 1;
             let mut segments = self.segments.lock();
-            segments.sealed.extend(left);
+            segments.sealed.extend(sealed);
             segments.current_first = Some(write.first);
             segments.current_bytes = bytes;
         }
@@ -107,8 +117,11 @@ impl Log {
         let mut core = self.core.lock();
         report(&mut core, &mut wakers);
         self.publish(&core);
+
         drop(core);
         self.finished.notify_all();
-        wakers.into_iter().for_each(Waker::wake);
+        for waker in wakers {
+            waker.wake();
+        }
     }
 }
