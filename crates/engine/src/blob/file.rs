@@ -29,13 +29,12 @@ pub(crate) struct BlobStore {
 
 impl BlobStore {
     pub(crate) fn new(files: &Arc<Files>, meta: BlobFile) -> Arc<BlobStore> {
-        let (head_checked, removed) = (AtomicBool::new(false), AtomicBool::new(false));
         Arc::new(BlobStore {
             meta,
             key: files.cache.register(),
             files: Arc::clone(files),
-            head_checked,
-            removed,
+            head_checked: AtomicBool::new(false),
+            removed: AtomicBool::new(false),
         })
     }
 
@@ -53,10 +52,11 @@ impl BlobStore {
         access: Access,
     ) -> Result<Option<Bytes>> {
         let cache: &Cache = &self.files.cache;
-        let cached = pointer.value_bytes <= CACHED_VALUE_BYTES_MAX;
-        if cached && let Some(value) = cache.value(self.key, pointer.offset) {
+        let is_cacheable = pointer.value_bytes <= CACHED_VALUE_BYTES_MAX;
+        if is_cacheable && let Some(value) = cache.value(self.key, pointer.offset) {
             return Ok(Some(value));
         }
+
         let path = self.path();
         let end = pointer.offset.checked_add(pointer.stored_bytes);
         if end.is_none_or(|end| end > self.meta.file_bytes) {
@@ -68,6 +68,7 @@ impl BlobStore {
                 format!("{} bytes", pointer.stored_bytes),
             ));
         }
+
         let Some(file) = self.file(access)? else { return Ok(None) };
         let mut record = vec![0; pointer.stored_bytes as usize];
         let read = match access {
@@ -77,13 +78,15 @@ impl BlobStore {
         match read.map_err(|e| Error::io("read", &path, e))? {
             Some(len) if len == record.len() => {}
             Some(len) if access == Access::Wait => {
-                let (expected, found) = (format!("{} bytes", record.len()), format!("only {len} before EOF"));
+                let expected = format!("{} bytes", record.len());
+                let found = format!("only {len} before EOF");
                 return Err(Error::damaged(&path, pointer.offset, expected, found));
             }
             _ => return Ok(None),
         }
+
         let value = open_record(&path, pointer.offset, key, version, pointer.value_bytes, record)?;
-        if cached {
+        if is_cacheable {
             cache.keep_value(self.key, pointer.offset, value.clone());
         }
         Ok(Some(value))
@@ -95,6 +98,7 @@ impl BlobStore {
         if access == Access::Cached {
             return Ok(cache.handle_if_open(self.key).filter(|_| self.head_checked.load(Acquire)));
         }
+
         let path = self.path();
         let file = cache.handle(self.key, &*self.files.fs, &path)?;
         if !self.head_checked.load(Acquire) {

@@ -38,10 +38,13 @@ pub(crate) fn check_head(path: &Path, bytes: &[u8]) -> Result<()> {
     let damaged = |expected: &str, found: String| Err(Error::damaged(path, 0, expected, found));
     let parts = || {
         let mut reader = Reader::new(bytes);
-        let (magic, format, file_id) = (reader.slice(MAGIC.len())?, reader.u32()?, reader.u64()?);
+        let magic = reader.slice(MAGIC.len())?;
+        let format = reader.u32()?;
+        let file_id = reader.u64()?;
         let covered = bytes.get(..reader.position())?;
         Some((magic, format, block_checksum(file_id, 0, covered), reader.u64()?))
     };
+
     match parts() {
         None => damaged("a blob file header", format!("{} bytes", bytes.len())),
         Some((magic, ..)) if magic != MAGIC => damaged("a blob file header", format!("{magic:02x?}")),
@@ -103,10 +106,11 @@ impl RecordSealer {
                 out.extend_from_slice(value);
             }
         }
+
         let stored = out.get(start + 8..).expect("the record was just appended");
         let checksum = checksum(key, version, offset, value.len() as u64, stored);
-        if let Some(index) = out.get_mut(start..start + 8) {
-            index.copy_from_slice(&checksum.to_le_bytes());
+        if let Some(field) = out.get_mut(start..start + 8) {
+            field.copy_from_slice(&checksum.to_le_bytes());
         }
         (out.len() - start) as u64
     }
@@ -115,6 +119,7 @@ impl RecordSealer {
         if !self.compress {
             return None;
         }
+
         let room = get_maximum_output_size(value.len());
         if self.scratch.len() < room {
             self.scratch.resize(room, 0);
@@ -135,18 +140,20 @@ pub(crate) fn open_record(
 ) -> Result<Bytes> {
     let damaged = |expected: String, found: String| Error::damaged(path, offset, expected, found);
     let mut reader = Reader::new(&record);
-    let head = || Some((reader.u64()?, reader.u8()?));
-    let Some((stored_checksum, codec)) = { head }() else {
+    let mut head = || Some((reader.u64()?, reader.u8()?));
+    let Some((stored_checksum, codec)) = head() else {
         return Err(damaged(
             format!("a record of at least {RECORD_HEAD_BYTES} bytes"),
             record.len().to_string(),
         ));
     };
+
     let computed = checksum(key, version, offset, value_bytes, record.get(8..).unwrap_or_default());
     if computed != stored_checksum {
         let expected = format!("the value of version {version} with checksum {stored_checksum:016x}");
         return Err(damaged(expected, format!("checksum {computed:016x}")));
     }
+
     let len = usize::try_from(value_bytes).unwrap_or(usize::MAX);
     match codec {
         CODEC_NONE if record.len() - RECORD_HEAD_BYTES == len => {

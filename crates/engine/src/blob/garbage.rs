@@ -69,9 +69,10 @@ pub(crate) fn victims(sources: &Sources, dead_min: Option<u64>, moved_bytes_max:
     for usage in files {
         moved_bytes += usage.movable;
         let is_worth_it = usage.dead_thousandths() >= dead_min.unwrap_or(1000 / DEAD_PART);
-        let is_chosen = match victims.is_empty() {
-            true => is_worth_it || has_much_garbage,
-            false => is_worth_it && moved_bytes <= moved_bytes_max,
+        let is_chosen = if victims.is_empty() {
+            is_worth_it || has_much_garbage
+        } else {
+            is_worth_it && moved_bytes <= moved_bytes_max
         };
         if !is_chosen {
             break;

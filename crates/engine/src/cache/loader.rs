@@ -45,7 +45,11 @@ fn start() -> Sender<Job> {
     let (sender, jobs) = channel::<Job>();
     let thread = std::thread::Builder::new().name("kvorum-index".to_owned());
     // A failure drops the receiver, which the first job notices.
-    _ = thread.spawn(move || jobs.into_iter().for_each(|job| job()));
+    _ = thread.spawn(move || {
+        for job in jobs {
+            job();
+        }
+    });
     sender
 }
 

@@ -172,6 +172,7 @@ impl Registry {
     /// Replaces parts that are rarely used with the filters that lookups have missed. Blocks.
     pub(super) fn balance(&self, limit_bytes: u64, now: Duration) {
         self.make_room(0, limit_bytes);
+
         let mut last_time = self.ranking.lock();
         if !self.has_evicted.load(Relaxed) || now < *last_time + BALANCE_EVERY {
             return;
@@ -182,10 +183,12 @@ impl Registry {
         if candidates.iter().all(|candidate| candidate.is_loaded) {
             self.has_evicted.store(false, Relaxed);
         }
+
         for usage in candidates.iter().filter_map(|candidate| candidate.owner.usage(candidate.kind)) {
             let uses = usage.uses.load(Relaxed);
             usage.uses.store(uses - uses.div_ceil(8), Relaxed);
         }
+
         if !candidates.iter().any(Candidate::is_missed) {
             return;
         }
@@ -230,16 +233,16 @@ impl Registry {
     fn keep_best(&self, mut candidates: Vec<Candidate>, mut bytes: u64) -> Vec<Candidate> {
         candidates.sort_by(|one, other| other.value().total_cmp(&one.value()));
 
-        let mut kept = Vec::new();
+        let mut best = Vec::new();
         for candidate in candidates {
             if candidate.bytes <= bytes {
                 bytes -= candidate.bytes;
-                kept.push(candidate);
+                best.push(candidate);
             } else if candidate.is_loaded {
                 candidate.owner.evict(candidate.kind);
                 self.has_evicted.store(true, Relaxed);
             }
         }
-        kept
+        best
     }
 }

@@ -303,13 +303,14 @@ impl Cache {
         self.has_refused_object.swap(false, Relaxed)
     }
 
+    /// Resizes the block cache if the pinned and lent memory has changed by a whole step since the last resize.
     fn settle(&self) {
         let pinned = self.pinned_bytes() + self.lent_bytes.load(Relaxed);
         let settled = self.settled_bytes.load(Relaxed);
-        let moved = pinned.abs_diff(settled) >= PINNED_STEP_BYTES;
-        if moved && self.settled_bytes.compare_exchange(settled, pinned, Relaxed, Relaxed).is_ok() {
-            let least = self.settings.bytes_max / BLOCKS_PART_MIN;
-            self.blocks.set_capacity(self.settings.bytes_max.saturating_sub(pinned).max(least));
+        let has_changed = pinned.abs_diff(settled) >= PINNED_STEP_BYTES;
+        if has_changed && self.settled_bytes.compare_exchange(settled, pinned, Relaxed, Relaxed).is_ok() {
+            let capacity_min = self.settings.bytes_max / BLOCKS_PART_MIN;
+            self.blocks.set_capacity(self.settings.bytes_max.saturating_sub(pinned).max(capacity_min));
         }
     }
 

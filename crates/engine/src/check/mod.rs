@@ -108,6 +108,7 @@ pub fn check_showing(
     let source = Source::open(path.as_ref(), settings, parts)?;
     let mut checked = source.begin_look();
     let of_bytes = source.state.trees.values().map(file_bytes).sum();
+
     for record in source.state.trees.values() {
         let damages_before = checked.damage_count;
         source.check_tree(record, &mut checked, &mut |bytes| show(CheckProgress { bytes, of_bytes }))?;
@@ -116,6 +117,7 @@ pub fn check_showing(
             checked.misordered.extend(misordered.flatten());
         }
     }
+
     source.read_log(&mut checked, &mut |_, _| Ok(()))?;
     Ok(checked)
 }
@@ -186,7 +188,9 @@ impl Source {
     /// Returns the initial result, which contains any damage to the manifest.
     fn begin_look(&self) -> Checked {
         let mut checked = Checked::default();
-        self.damage.iter().cloned().for_each(|damage| checked.damaged(damage));
+        if let Some(damage) = &self.damage {
+            checked.damaged(damage.clone());
+        }
         checked
     }
 
@@ -203,13 +207,15 @@ impl Source {
             let path = self.files.table_path(meta.id);
             let table = Table::open(Arc::clone(&self.files.fs), &path, meta.clone(), &self.files.cache);
             let Some(table) = checked.note(table)? else { continue };
-            let before = checked.damage_count;
+
+            let damages_before = checked.damage_count;
             each_block(&table, checked, &mut |_, _| Ok(()))?;
-            if checked.damage_count == before {
+            if checked.damage_count == damages_before {
                 // The file hash covers the parts outside the blocks: the filter, the index and any gaps.
                 checked.note(table.verify_hash())?;
             }
         }
+
         for blob in record.blobs.values() {
             checked.files += 1;
             checked.bytes += blob.file_bytes;
@@ -227,30 +233,39 @@ impl Source {
         checked: &mut Checked,
         replay: &mut dyn FnMut(Sequence, &[u8]) -> Result<()>,
     ) -> Result<u64> {
-        let (fs, dir) = (&*self.files.fs, &self.wal_dir);
+        let fs = &*self.files.fs;
+        let dir = &self.wal_dir;
         let log = recovery::log_settings(fs, &self.path, &self.settings, &self.state)?;
-        let (mut next, mut missing, mut replayed) = (log.needed_from.max(log.begins_at), 0, Ok(()));
+        let mut next = log.needed_from.max(log.begins_at);
+        let mut missing = 0;
+        let mut replayed = Ok(());
+
         if fs.exists(dir).map_err(|e| Error::io("look for", dir, e))? {
-            let mut each = |first: Sequence, record: &[u8]| {
+            let mut on_record = |first: Sequence, record: &[u8]| {
                 checked.log_records += 1;
                 missing += first.saturating_sub(next);
-                next = next.max(
-                    first + Operations::new(record).take_while(|operation| operation.is_ok()).count() as u64,
-                );
+                let operations =
+                    Operations::new(record).take_while(|operation| operation.is_ok()).count() as u64;
+                next = next.max(first + operations);
                 if replayed.is_ok() {
                     replayed = replay(first, record);
                 }
             };
-            let damages = wal::read_intact_records(fs, dir, log.needed_from, log.reaches, &mut each)?;
-            damages.into_iter().for_each(|damage| checked.damaged(damage));
+            let damages = wal::read_intact_records(fs, dir, log.needed_from, log.reaches, &mut on_record)?;
+            for damage in damages {
+                checked.damaged(damage);
+            }
         }
+
         replayed?;
         missing += (log.reaches + 1).saturating_sub(next);
+
         if checked.is_clean() {
             // Anything that would keep the store from opening is damage, even if the lenient read found none.
             let found = recovery::inspect(&self.path, &self.settings, &self.files, &self.state);
             if let Some(torn) = checked.note(found)?.and_then(|found| found.torn) {
-                (checked.torn_bytes, checked.torn_operations) = (torn.bytes, torn.operations);
+                checked.torn_bytes = torn.bytes;
+                checked.torn_operations = torn.operations;
             }
         }
         Ok(missing)

@@ -31,6 +31,7 @@ pub(super) fn check(record: &TreeRecord, files: &Arc<Files>) -> Result<Option<Mi
     let levels = Levels::of(record, files);
     let tables: Vec<_> = levels.tables().collect();
     let mut found = Misordered { tree: record.name.clone(), ..Misordered::default() };
+
     for (index, table) in tables.iter().enumerate() {
         let properties = &table.meta.properties;
         if properties.late_bits != LateBits::Unverified || table.foreign.is_some() {
@@ -47,14 +48,18 @@ pub(super) fn check(record: &TreeRecord, files: &Arc<Files>) -> Result<Option<Mi
 
 /// Reads the common key range of two tables side by side.
 fn compare(table: &TableFile, older: &TableFile, found: &mut Misordered) -> Result<()> {
-    let (own, other) = (&table.meta.properties, &older.meta.properties);
-    let ingested_together = older.foreign.is_some() && own.largest_sequence == other.largest_sequence;
+    let properties = &table.meta.properties;
+    let older_properties = &older.meta.properties;
+    let ingested_together =
+        older.foreign.is_some() && properties.largest_sequence == older_properties.largest_sequence;
     let common = Bounds {
-        low: Bound::Included((&own.smallest_key).max(&other.smallest_key).clone()),
-        high: Bound::Included((&own.largest_key).min(&other.largest_key).clone()),
+        low: Bound::Included((&properties.smallest_key).max(&older_properties.smallest_key).clone()),
+        high: Bound::Included((&properties.largest_key).min(&older_properties.largest_key).clone()),
     };
+
     let mut front = TableCursor::new(table, Space::Data, &common, false, Reading::Bulk)?;
     let mut behind = TableCursor::new(older, Space::Data, &common, false, Reading::Bulk)?;
+
     // Both tables are sorted by key, then by descending version. `front` stops at its first entry that is not
     // before the current entry of `behind`. If the keys are equal, that is the first entry that a lookup at
     // the version of `behind` finds.
@@ -63,6 +68,7 @@ fn compare(table: &TableFile, older: &TableFile, found: &mut Misordered) -> Resu
             front.advance()?;
             continue;
         }
+
         if front.key() == behind.key() && first.kind != Kind::Retract {
             let is_retract = second.kind == Kind::Retract;
             found.hidden_entries += u64::from(first.version < second.version && !first.late && !is_retract);

@@ -6,7 +6,7 @@ use crate::batch::{Attributes, Batch};
 use crate::blob::BlobSet;
 use crate::error::{Error, Result};
 use crate::options::{Parts, PurgeKeys, Settings, TreeSettings};
-use crate::record::{CLEAR_BELOW_TAG, Operations};
+use crate::record::{CLEAR_BELOW_TAG, Operation, Operations};
 use crate::recovery::FORMAT_WITH_PURGES;
 use crate::sst::{Space, Table, TableIter};
 use crate::store::Store;
@@ -70,9 +70,11 @@ fn save(source: &Source, into: &Path, settings: &Settings, parts: &Parts) -> Res
     if exists && !parts.fs.list(into).map_err(|e| Error::io("list", into, e))?.is_empty() {
         return Err(Error::Invalid(format!("{} is not empty", into.display())));
     }
+
     let store = Store::open(into, Settings { wal_dir: None, ..settings.clone() }, parts.clone())?;
     let salvaged = Salvaged { checked: source.begin_look(), ..Salvaged::default() };
     let mut saver = Saver { store: &store, batch: Batch::new(), salvaged, has_purges: false };
+
     let mut trees = BTreeMap::new();
     for (id, record) in source.trees() {
         let settings =
@@ -81,6 +83,7 @@ fn save(source: &Source, into: &Path, settings: &Settings, parts: &Parts) -> Res
         saver.tables(source, record, &tree)?;
         trees.insert(id, tree);
     }
+
     saver.log(source, &trees)?;
     for (id, record) in source.trees() {
         if let Some(tree) = trees.get(&id) {
@@ -89,6 +92,7 @@ fn save(source: &Source, into: &Path, settings: &Settings, parts: &Parts) -> Res
             }
         }
     }
+
     let salvaged = saver.salvaged;
     store.flush()?;
     store.close()?;
@@ -111,12 +115,14 @@ impl Saver<'_> {
         let mut checked = std::mem::take(&mut self.salvaged.checked);
         checked.files += (record.tables().count() + record.blobs.len()) as u64;
         checked.bytes += file_bytes(record);
+
         let mut unread = Unread::default();
         for (meta, foreign) in record.tables() {
             let properties = &meta.properties;
             let mut missing = properties.entries + properties.notes + properties.clears;
             let path = source.files.table_path(meta.id);
             let table = Table::open(Arc::clone(&source.files.fs), &path, meta.clone(), &source.files.cache);
+
             if let Some(table) = checked.note(table)? {
                 let ceiling = foreign.map_or(Version::MAX, |foreign| foreign.ceiling);
                 let mut visit = |space, iter: &TableIter| {
@@ -138,9 +144,11 @@ impl Saver<'_> {
             }
             self.salvaged.lost += missing;
         }
+
         for damage in unread.by_file.into_values() {
             checked.note::<()>(Err(damage))?;
         }
+
         self.salvaged.checked = checked;
         self.write()
     }
@@ -163,11 +171,13 @@ impl Saver<'_> {
         for operation in Operations::new(record) {
             let operation =
                 operation.map_err(|what| Error::damaged(&source.wal_dir, 0, what, "other bytes"))?;
+
             // A missing tree was dropped after this record was written.
             let Some(tree) = trees.get(&operation.tree) else { continue };
             let attributes = Attributes { expires_at: operation.expires_at, tag: operation.tag };
             let kind = (operation.space, operation.kind);
-            let (key, version, payload) = (operation.key, operation.version, operation.payload);
+            let Operation { key, version, payload, .. } = operation;
+
             if fits {
                 self.push(tree, kind, key, version, payload, attributes);
             } else {
@@ -210,6 +220,7 @@ impl Saver<'_> {
         let of_purge =
             |purge: PurgeKeys| key.starts_with(&[purge.marker]) || key.starts_with(&[purge.covered]);
         self.has_purges |= space == Space::Data && purge.is_some_and(of_purge);
+
         let batch = &mut self.batch;
         match (space, kind) {
             (Space::Data, Kind::Tombstone) => batch.delete(tree, key, version, attributes),
@@ -227,6 +238,7 @@ impl Saver<'_> {
         if self.has_purges {
             self.store.raise_format(FORMAT_WITH_PURGES)?;
         }
+
         let batch = std::mem::take(&mut self.batch);
         loop {
             match self.store.write(&batch, Durability::Buffered).and_then(|commit| commit.wait()) {

@@ -19,8 +19,8 @@ impl Disk {
     pub(crate) fn claim(&self, bytes: u64) -> Result<SpaceClaim> {
         let mut claimed = self.claimed.lock();
         let free = self.measure();
-        let kept = free.min(self.reserve) / 2;
-        let needed = bytes.saturating_add(kept).saturating_add(*claimed);
+        let left_free = free.min(self.reserve) / 2;
+        let needed = bytes.saturating_add(left_free).saturating_add(*claimed);
         if needed > free {
             return Err(self.full(needed));
         }

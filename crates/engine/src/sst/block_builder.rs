@@ -50,25 +50,28 @@ impl BlockBuilder {
     /// Adds an entry to the block. `hash` is the hash of its key, or `None` for kinds of entries that are not
     /// looked up by key.
     pub(crate) fn add(&mut self, key: &[u8], hash: Option<u64>, head: &Head, payload: &[u8]) {
-        let first = self.restarts.is_empty();
-        if first {
+        let is_first = self.restarts.is_empty();
+        if is_first {
             self.base_version = head.version;
         }
-        let common = if first { 0 } else { common_prefix(&self.last_key, key) };
-        let new_key = first || common != key.len() || common != self.last_key.len();
+
+        let common = if is_first { 0 } else { common_prefix(&self.last_key, key) };
+        let is_new_key = is_first || common != key.len() || common != self.last_key.len();
         let mut shared = common;
-        if first || self.in_group == GROUP_ENTRIES {
+        if is_first || self.in_group == GROUP_ENTRIES {
             self.restarts.push(self.bytes.len() as u32);
             self.in_group = 0;
             shared = 0;
         }
-        if new_key {
+
+        if is_new_key {
             if let Some(hash) = hash {
                 self.keys.push((hash, self.restarts.len() - 1));
             }
             self.last_key.truncate(common);
             self.last_key.extend_from_slice(key.get(common..).expect("a key contains its prefix"));
         }
+
         self.in_group += 1;
         put_varint(&mut self.bytes, shared as u64);
         put_varint(&mut self.bytes, (key.len() - shared) as u64);
@@ -86,6 +89,7 @@ impl BlockBuilder {
         flags |= if head.sequence != 0 { FLAG_SEQUENCE } else { 0 };
         self.bytes.push(flags);
         put_varint(&mut self.bytes, zigzag(head.version.wrapping_sub(self.base_version)));
+
         if head.sequence != 0 {
             put_varint(&mut self.bytes, head.sequence);
         }
@@ -112,6 +116,7 @@ impl BlockBuilder {
         for restart in &self.restarts {
             self.bytes.extend_from_slice(&restart.to_le_bytes());
         }
+
         let buckets = self.buckets();
         self.bytes.extend_from_slice(&buckets);
         self.bytes.extend_from_slice(&self.base_version.to_le_bytes());
@@ -125,6 +130,7 @@ impl BlockBuilder {
         if self.keys.is_empty() || self.restarts.len() > HASHED_GROUPS_MAX || count > usize::from(u16::MAX) {
             return Vec::new();
         }
+
         let mut buckets = vec![BUCKET_EMPTY; count];
         for &(hash, group) in &self.keys {
             if let Some(bucket) = buckets.get_mut(bucket_of(hash, count)) {

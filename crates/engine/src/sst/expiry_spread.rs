@@ -20,7 +20,7 @@ pub(crate) struct ExpirySpread {
 impl ExpirySpread {
     /// Returns the share of the table's bytes that have expired by `time`, in thousandths.
     pub(crate) fn expired_by(&self, time: u64) -> u64 {
-        self.share * self.times.partition_point(|at| *at <= time) as u64 / PARTS as u64
+        self.share * self.times.partition_point(|expires_at| *expires_at <= time) as u64 / PARTS as u64
     }
 
     /// Encodes the share, and each time as its distance from the previous one.
@@ -38,6 +38,7 @@ impl ExpirySpread {
     pub(super) fn decode(bytes: &[u8]) -> Option<ExpirySpread> {
         let mut reader = Reader::new(bytes);
         let share = reader.varint().filter(|share| *share <= 1000)?;
+
         let mut times = [0; PARTS];
         let mut previous = 0_u64;
         for time in &mut times {

@@ -28,9 +28,10 @@ impl Filter {
         let bits = hashes.len() as u64 * u64::from(bits_per_key);
         let lines = bits.div_ceil(8 * LINE_BYTES as u64).max(1) as usize;
         let mut filter = Filter { lines: vec![Line([0; 8]); lines].into(), probes: probes_for(bits_per_key) };
+
         for &hash in hashes {
-            let at = filter.line_of(hash);
-            let line = filter.lines.get_mut(at).expect("every hash maps to a line of the filter");
+            let index = filter.line_of(hash);
+            let line = filter.lines.get_mut(index).expect("every hash maps to a line of the filter");
             for bit in bits_of(hash, filter.probes) {
                 if let Some(word) = line.0.get_mut((bit >> 6) as usize) {
                     *word |= 1 << (bit & 63);
@@ -46,10 +47,13 @@ impl Filter {
         if bytes.is_empty() || !bytes.len().is_multiple_of(LINE_BYTES) || !(1..=12).contains(&probes) {
             return None;
         }
+
         let word = |chunk: &[u8]| u64::from_le_bytes(chunk.try_into().unwrap_or_default());
         let line = |bytes: &[u8]| {
             let mut line = Line([0; 8]);
-            line.0.iter_mut().zip(bytes.chunks_exact(8)).for_each(|(to, from)| *to = word(from));
+            for (to, from) in line.0.iter_mut().zip(bytes.chunks_exact(8)) {
+                *to = word(from);
+            }
             line
         };
         Some(Filter { lines: bytes.chunks_exact(LINE_BYTES).map(line).collect(), probes })

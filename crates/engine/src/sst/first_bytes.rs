@@ -45,7 +45,8 @@ impl FirstBytes {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<FirstBytes> {
-        let (mut reader, mut counts) = (Reader::new(bytes), Vec::new());
+        let mut reader = Reader::new(bytes);
+        let mut counts = Vec::new();
         while !reader.is_empty() {
             counts.push((reader.u8()?, reader.varint()?));
         }

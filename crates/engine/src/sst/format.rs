@@ -85,6 +85,7 @@ impl BlockSealer {
                 out.push(CODEC_NONE);
             }
         }
+
         out.extend_from_slice(&(raw.len() as u32).to_le_bytes());
         let checksum =
             block_checksum(file_id, offset, out.get(start..).expect("the block was just appended"));
@@ -97,6 +98,7 @@ impl BlockSealer {
         if self.compression == Compression::None {
             return None;
         }
+
         let room = get_maximum_output_size(raw.len());
         if self.scratch.len() < room {
             self.scratch.resize(room, 0);
@@ -112,6 +114,7 @@ pub(crate) fn open_block(path: &Path, file_id: u64, offset: u64, mut stored: Vec
     let Some((codec, raw_len, checksum, checked)) = split_trailer(&stored) else {
         return Err(damaged(format!("a block of at least {TRAILER_BYTES} bytes"), stored.len().to_string()));
     };
+
     let computed = block_checksum(file_id, offset, stored.get(..checked).unwrap_or_default());
     if computed != checksum {
         return Err(damaged(
@@ -119,6 +122,7 @@ pub(crate) fn open_block(path: &Path, file_id: u64, offset: u64, mut stored: Vec
             format!("checksum {computed:016x}"),
         ));
     }
+
     let body = stored.len() - TRAILER_BYTES;
     match Compression::from_byte(codec) {
         Some(Compression::None) if raw_len == body => {
@@ -166,6 +170,7 @@ impl Footer {
         out.extend_from_slice(&(self.properties.stored_bytes as u32).to_le_bytes());
         out.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
         out.extend_from_slice(&self.file_id.to_le_bytes());
+
         let checksum = block_checksum(self.file_id, offset, &out);
         out.extend_from_slice(&checksum.to_le_bytes());
         out.extend_from_slice(&MAGIC);
@@ -177,7 +182,8 @@ impl Footer {
         let parts = || {
             let mut reader = Reader::new(bytes);
             let properties = BlockHandle { offset: reader.u64()?, stored_bytes: u64::from(reader.u32()?) };
-            let (format, file_id) = (reader.u32()?, reader.u64()?);
+            let format = reader.u32()?;
+            let file_id = reader.u64()?;
             let covered = bytes.get(..reader.position())?;
             Some((Footer { file_id, properties }, format, covered, reader.u64()?, reader.slice(8)?))
         };
@@ -189,15 +195,18 @@ impl Footer {
                 bytes.len().to_string(),
             ));
         };
+
         if magic != MAGIC {
             return Err(Error::damaged(path, offset, "the end of a table", format!("{magic:02x?}")));
         }
+
         let computed = block_checksum(footer.file_id, offset, covered);
         if computed != checksum {
-            let (expected, found) =
-                (format!("a footer with checksum {checksum:016x}"), format!("{computed:016x}"));
+            let expected = format!("a footer with checksum {checksum:016x}");
+            let found = format!("{computed:016x}");
             return Err(Error::damaged(path, offset, expected, found));
         }
+
         if format != FORMAT_VERSION {
             return Err(Error::UnknownFormat {
                 path: path.to_owned(),
@@ -205,6 +214,7 @@ impl Footer {
                 supported: "1",
             });
         }
+
         let end = footer.properties.offset.checked_add(footer.properties.stored_bytes);
         if end != Some(offset) {
             return Err(Error::damaged(

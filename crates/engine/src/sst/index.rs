@@ -30,15 +30,18 @@ impl IndexBuilder {
             self.first_offset = handle.offset;
         }
         self.blocks += 1;
+
         let separator = next.map_or(key, |next| separator(key, next));
         let continues = next == Some(key);
         let shared = common_prefix(&self.last, separator);
+
         put_varint(&mut self.bytes, (shared as u64) << 1 | u64::from(continues));
         put_prefixed(&mut self.bytes, separator.get(shared..).expect("a key contains its prefix"));
         if continues {
             self.bytes.extend_from_slice(&version.to_le_bytes());
         }
         put_varint(&mut self.bytes, handle.stored_bytes);
+
         self.last.truncate(shared);
         self.last.extend_from_slice(separator.get(shared..).expect("a key contains its prefix"));
     }
@@ -91,17 +94,20 @@ impl Index {
         let mut reader = Reader::new(bytes);
         let blocks = reader.varint_len()?;
         let mut offset = reader.varint()?;
+
         // Each block takes at least three bytes of the index. This check bounds the allocations by the size
         // of the input.
         if blocks > bytes.len() / 3 {
             return None;
         }
+
         let mut separators: Vec<u8> = Vec::new();
         let mut ends = Vec::with_capacity(blocks);
         let mut continued = Vec::with_capacity(blocks);
         let mut offsets = Vec::with_capacity(blocks + 1);
         let mut last = Vec::new();
         offsets.push(offset);
+
         for _ in 0..blocks {
             let word = reader.varint()?;
             let shared = usize::try_from(word >> 1).ok().filter(|&shared| shared <= last.len())?;
@@ -113,6 +119,7 @@ impl Index {
             offset = offset.checked_add(reader.varint()?).filter(|&offset| offset <= end)?;
             offsets.push(offset);
         }
+
         if !reader.is_empty() {
             return None;
         }
@@ -127,6 +134,7 @@ impl Index {
             // Separators are sorted, so the common prefix of the first and the last is common to all.
             blocks => common_prefix(key(0), key(blocks - 1)),
         };
+
         let mut short = Vec::with_capacity(keys.len().saturating_sub(common * ends.len()));
         let mut short_ends = Vec::with_capacity(ends.len());
         let mut prefixes = Vec::with_capacity(ends.len());
@@ -136,6 +144,7 @@ impl Index {
             short.extend_from_slice(rest);
             short_ends.push(short.len() as u32);
         }
+
         let common =
             if ends.is_empty() { Box::default() } else { key(0).get(..common).expect_or_default().into() };
         Index {
@@ -160,15 +169,18 @@ impl Index {
         let Some(rest) = key.strip_prefix(&*self.common) else {
             return if *key < *self.common { 0 } else { self.len() };
         };
+
         let prefix = prefix_of(rest);
         let low = self.prefixes.partition_point(|&p| p < prefix);
         let equal = self.prefixes.get(low..).expect_or_default();
         if equal.first() != Some(&prefix) {
             return low;
         }
+
         let equal = equal.partition_point(|&p| p == prefix);
         let before = |i: usize| compare(self.key(i), self.continues(i).unwrap_or(0), rest, version).is_lt();
-        let (mut first, mut end) = (low, low + equal);
+        let mut first = low;
+        let mut end = low + equal;
         while first < end {
             let middle = first + (end - first) / 2;
             if before(middle) { first = middle + 1 } else { end = middle }
@@ -182,7 +194,8 @@ impl Index {
     }
 
     pub(crate) fn handle(&self, i: usize) -> Option<BlockHandle> {
-        let (offset, end) = (*self.offsets.get(i)?, *self.offsets.get(i + 1)?);
+        let offset = *self.offsets.get(i)?;
+        let end = *self.offsets.get(i + 1)?;
         Some(BlockHandle { offset, stored_bytes: end - offset })
     }
 
@@ -219,7 +232,9 @@ fn slice_of<'a>(keys: &'a [u8], ends: &[u32], i: usize) -> &'a [u8] {
 
 fn prefix_of(key: &[u8]) -> u64 {
     let mut bytes = [0; 8];
-    bytes.iter_mut().zip(key).for_each(|(to, &from)| *to = from);
+    for (to, &from) in bytes.iter_mut().zip(key) {
+        *to = from;
+    }
     u64::from_be_bytes(bytes)
 }
 

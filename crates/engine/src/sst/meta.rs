@@ -33,7 +33,9 @@ impl TableMeta {
 
     /// Decodes the output of [`TableMeta::encode`].
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Option<TableMeta> {
-        let (id, file_bytes, hash) = (reader.varint()?, reader.varint()?, reader.u128()?);
+        let id = reader.varint()?;
+        let file_bytes = reader.varint()?;
+        let hash = reader.u128()?;
         let (properties, _) = Properties::decode(reader.prefixed()?).ok()?;
         Some(TableMeta { id, file_bytes, hash, properties })
     }

@@ -43,14 +43,14 @@ impl Parts {
         read_exact(file, path, &mut bytes, footer_at)?;
         let footer = Footer::decode(path, footer_at, &bytes)?;
 
-        let at = footer.properties.offset;
+        let properties_at = footer.properties.offset;
         let block = read_block(file, path, footer.file_id, footer_at, footer.properties)?;
         let (properties, layout) = Properties::decode(&block).map_err(|(within, expected)| {
-            Error::damaged(path, at + within as u64, expected, "other bytes")
+            Error::damaged(path, properties_at + within as u64, expected, "other bytes")
         })?;
         if properties.id != footer.file_id {
             let expected = format!("properties of table {}", footer.file_id);
-            return Err(Error::damaged(path, at, expected, properties.id.to_string()));
+            return Err(Error::damaged(path, properties_at, expected, properties.id.to_string()));
         }
         Ok(Parts { properties, layout, footer, footer_at })
     }

@@ -219,6 +219,7 @@ impl Properties {
         fields.bytes(tag::LARGEST_KEY, &self.largest_key);
         fields.numbers(tag::VERSIONS, &[self.smallest_version, self.largest_version]);
         fields.numbers(tag::SHADOWED, &[self.shadowed]);
+
         if let Some(counts) = self.first_bytes.encode() {
             fields.bytes(tag::FIRST_BYTES, &counts);
         }
@@ -243,6 +244,7 @@ impl Properties {
         if let Some(spread) = &self.expiry_spread {
             fields.bytes(tag::EXPIRY_SPREAD, &spread.encode());
         }
+
         fields.numbers(tag::LARGEST_SEQUENCE, &[self.largest_sequence]);
         fields.numbers(tag::CREATED_AT, &[self.created_at_ms]);
         fields.numbers(tag::SIZES, &[self.raw_bytes, self.stored_bytes]);
@@ -253,6 +255,7 @@ impl Properties {
         let blobs: Vec<u64> =
             self.blobs.iter().flat_map(|blob| [blob.file, blob.bytes, blob.values]).collect();
         fields.numbers(tag::BLOBS, &blobs);
+
         if let Some(layout) = layout {
             if let Some(filter) = layout.filter {
                 fields.numbers(tag::FILTER_HANDLE, &[filter.offset, filter.stored_bytes]);
@@ -271,16 +274,18 @@ impl Properties {
         properties.late_bits = LateBits::Unverified;
         let mut layout = Layout::default();
         let mut reader = Reader::new(bytes);
+
         while !reader.is_empty() {
-            let at = reader.position();
+            let offset = reader.position();
             let mut field = || Some((reader.varint()?, reader.prefixed()?));
-            let (tag, value) = field().ok_or((at, "a tagged field"))?;
+            let (tag, value) = field().ok_or((offset, "a tagged field"))?;
             let read = match tag {
                 tag::FILTER_HANDLE | tag::INDEX_HANDLES => layout.read(tag, value),
                 _ => properties.read(tag, value),
             };
-            read.ok_or((at, "a field of known shape"))?;
+            read.ok_or((offset, "a field of known shape"))?;
         }
+
         if properties.id == 0 {
             return Err((0, "the table's id"));
         }
@@ -294,12 +299,19 @@ impl Properties {
             tag::ID => self.id = number()?,
             tag::LEVEL => self.level = u8::try_from(number()?).ok()?,
             tag::COUNTS => {
-                (self.entries, self.tombstones, self.retracts) = (number()?, number()?, number()?);
-                (self.expiring, self.clears, self.notes) = (number()?, number()?, number()?);
+                self.entries = number()?;
+                self.tombstones = number()?;
+                self.retracts = number()?;
+                self.expiring = number()?;
+                self.clears = number()?;
+                self.notes = number()?;
             }
             tag::SMALLEST_KEY => self.smallest_key = Bytes::copy_from_slice(value),
             tag::LARGEST_KEY => self.largest_key = Bytes::copy_from_slice(value),
-            tag::VERSIONS => (self.smallest_version, self.largest_version) = (number()?, number()?),
+            tag::VERSIONS => {
+                self.smallest_version = number()?;
+                self.largest_version = number()?;
+            }
             tag::SHADOWED => self.shadowed = number()?,
             tag::FIRST_BYTES => self.first_bytes = FirstBytes::decode(value)?,
             tag::PURGED_UPTO => self.purged_upto = number()?,
@@ -313,10 +325,15 @@ impl Properties {
             tag::EXPIRY_SPREAD => self.expiry_spread = Some(Box::new(ExpirySpread::decode(value)?)),
             tag::LARGEST_SEQUENCE => self.largest_sequence = number()?,
             tag::CREATED_AT => self.created_at_ms = number()?,
-            tag::SIZES => (self.raw_bytes, self.stored_bytes) = (number()?, number()?),
+            tag::SIZES => {
+                self.raw_bytes = number()?;
+                self.stored_bytes = number()?;
+            }
             tag::COMPRESSION => self.compression = Compression::from_byte(u8::try_from(number()?).ok()?)?,
             tag::FILTER => {
-                let (kind, bytes, probes) = (number()?, number()?, number()?);
+                let kind = number()?;
+                let bytes = number()?;
+                let probes = number()?;
                 // Ignore a filter of an unknown kind. Lookups then read the block instead.
                 if kind == FILTER_CACHE_LINE_BLOOM {
                     self.filter = Some((bytes, u32::try_from(probes).ok()?));
@@ -360,7 +377,9 @@ impl Fields<'_> {
 
     fn numbers(&mut self, tag: u64, values: &[u64]) {
         let mut encoded = Vec::with_capacity(values.len() * 3);
-        values.iter().for_each(|&value| put_varint(&mut encoded, value));
+        for &value in values {
+            put_varint(&mut encoded, value);
+        }
         self.bytes(tag, &encoded);
     }
 }

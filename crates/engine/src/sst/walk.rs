@@ -18,6 +18,7 @@ pub(crate) fn walk_block(bytes: &[u8]) -> Result<usize, Malformed> {
         key = cursor.key().to_vec();
         cursor.advance()?;
     }
+
     cursor.seek(&key, 1)?;
     cursor.last()?;
     while cursor.current().is_some() {

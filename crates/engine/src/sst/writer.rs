@@ -98,6 +98,7 @@ impl TableWriter {
         let sequence = if keep_sequence { entry.sequence } else { 0 };
         let new_key = self.check_order(space, entry)?;
         let hash = (space == Space::Data).then(|| key_hash(&entry.key));
+
         if space != self.space {
             self.close_block(None)?;
             self.space = space;
@@ -106,9 +107,11 @@ impl TableWriter {
         {
             self.close_block(Some(&entry.key))?;
         }
-        if let Some(hash) = hash.filter(|_| new_key) {
+
+        if new_key && let Some(hash) = hash {
             self.hashes.push(hash);
         }
+
         let &InternalEntry { version, kind, late, expires_at, tag, .. } = entry;
         let head = Head { version, sequence, kind, late, expires_at, tag };
         let mut bytes = (entry.key.len() + entry.payload.len()) as u64 + 1;
@@ -119,16 +122,19 @@ impl TableWriter {
         } else {
             self.block.add(&entry.key, hash, &head, &entry.payload);
         }
+
         if let Some(hash) = hash {
             let is_value = matches!(kind, Kind::Value | Kind::BlobPointer);
             self.expiry.add(bytes, expires_at.filter(|_| is_value), hash);
         }
+
         self.count(space, entry, new_key);
-        let last = self.last.get_or_insert_default();
-        (last.1, last.2) = (version, entry.sequence);
+        let (last_key, last_version, last_sequence) = self.last.get_or_insert_default();
+        *last_version = version;
+        *last_sequence = entry.sequence;
         if new_key {
-            last.0.clear();
-            last.0.extend_from_slice(&entry.key);
+            last_key.clear();
+            last_key.extend_from_slice(&entry.key);
         }
         Ok(())
     }
@@ -141,6 +147,7 @@ impl TableWriter {
                 entry.key.len()
             )));
         }
+
         let Some((key, version, sequence)) = &self.last else { return Ok(true) };
         let position = |key: &[u8], version: Version, sequence: Sequence| (key.to_vec(), !version, !sequence);
         let keys = key[..].cmp(&entry.key);
@@ -151,8 +158,9 @@ impl TableWriter {
         if ordered {
             return Ok(space != self.space || keys.is_lt());
         }
-        let (before, now) =
-            (position(key, *version, *sequence), position(&entry.key, entry.version, entry.sequence));
+
+        let before = position(key, *version, *sequence);
+        let now = position(&entry.key, entry.version, entry.sequence);
         Err(Error::Invalid(format!(
             "entries out of order for {}: {now:?} after {before:?}",
             self.path.display()
@@ -163,11 +171,13 @@ impl TableWriter {
     fn localise(&mut self, payload: &[u8]) -> Result<BlobPointer> {
         let pointer = BlobPointer::decode(payload);
         let mut pointer = pointer.ok_or_else(|| Error::Invalid("invalid blob pointer".into()))?;
+
         let blobs = &mut self.properties.blobs;
         let position = blobs.iter().position(|blob| blob.file == pointer.file).unwrap_or_else(|| {
             blobs.push(BlobUse { file: pointer.file, bytes: 0, values: 0 });
             blobs.len() - 1
         });
+
         blobs[position].bytes += pointer.stored_bytes;
         blobs[position].values += 1;
         pointer.file = position as u64;
@@ -178,6 +188,7 @@ impl TableWriter {
         let properties = &mut self.properties;
         properties.raw_bytes += (entry.key.len() + entry.payload.len()) as u64;
         properties.largest_sequence = properties.largest_sequence.max(entry.sequence);
+
         let widen = |range: Option<(u64, u64)>, value: u64| {
             Some(range.map_or((value, value), |(low, high)| (low.min(value), high.max(value))))
         };
@@ -203,6 +214,7 @@ impl TableWriter {
             }
             Space::Clears => properties.clears += 1,
         }
+
         properties.smallest_version = properties.smallest_version.min(entry.version);
         properties.largest_version = properties.largest_version.max(entry.version);
         if matches!(entry.kind, Kind::Tombstone | Kind::Clear) {
@@ -238,9 +250,11 @@ impl TableWriter {
         let Some((key, version, _)) = self.last.as_ref().filter(|_| !self.block.is_empty()) else {
             return Ok(());
         };
+
         if self.space == Space::Data {
             self.properties.largest_key = Bytes::copy_from_slice(key);
         }
+
         let handle = seal(&mut self.output, &mut self.sealer, self.properties.id, self.block.finish())?;
         self.properties.stored_bytes += handle.stored_bytes;
         self.indexes[self.space as usize].add(key, *version, next, handle);
@@ -253,6 +267,7 @@ impl TableWriter {
     pub(crate) fn finish(mut self) -> Result<TableMeta> {
         self.close_block(None)?;
         self.properties.expiry_spread = std::mem::take(&mut self.expiry).finish().map(Box::new);
+
         let mut layout = Layout::default();
         let mut plain = BlockSealer::new(Compression::None);
         if self.options.filter_bits_per_key > 0 && !self.hashes.is_empty() {
@@ -260,18 +275,22 @@ impl TableWriter {
             self.properties.filter = Some((filter.memory_bytes() as u64, filter.probes()));
             layout.filter = Some(seal(&mut self.output, &mut plain, self.properties.id, &filter.encode())?);
         }
+
         for (index, handle) in std::mem::take(&mut self.indexes).into_iter().zip(&mut layout.indexes) {
             if !index.is_empty() {
                 *handle =
                     Some(seal(&mut self.output, &mut self.sealer, self.properties.id, &index.finish())?);
             }
         }
+
         self.scratch.clear();
         self.properties.encode(Some(&layout), &mut self.scratch);
         let properties = seal(&mut self.output, &mut plain, self.properties.id, &self.scratch)?;
+
         let footer = Footer { file_id: self.properties.id, properties };
         let footer = footer.encode(self.output.offset());
         self.output.append(&footer)?;
+
         let (file_bytes, hash) = self.output.finish(&self.path)?;
         Ok(TableMeta { id: self.properties.id, file_bytes, hash, properties: self.properties })
     }
