@@ -32,12 +32,13 @@ impl Workers {
             [("kvorum-log", keep_log as fn(&Shared)), ("kvorum-flush", flush), ("kvorum-compact", compact)];
         let helpers =
             std::iter::repeat_n(("kvorum-compact", help_compacting as fn(&Shared)), shared.jobs - 1);
+
         for (name, work) in work.into_iter().chain(helpers) {
             let shared = Arc::clone(shared);
             let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || work(&shared));
-            workers
-                .threads
-                .push(thread.map_err(|e| Error::io("start a thread for", std::path::Path::new(name), e))?);
+            let thread =
+                thread.map_err(|e| Error::io("start a thread for", std::path::Path::new(name), e))?;
+            workers.threads.push(thread);
         }
         Ok(workers)
     }
@@ -60,6 +61,7 @@ fn keep_log(shared: &Shared) {
             shared.log.catch_up();
             continue;
         }
+
         last_turn = now();
         check_disk_space(shared);
         shared.log.maintain();
@@ -109,6 +111,7 @@ pub(crate) fn turn(shared: &Shared) -> Result<bool> {
         // The first compaction thread may be busy for a long time.
         shared.signals.help_wanted();
     }
+
     shared.files.cache.balance_metadata(shared.parts.clock.monotonic());
     shared.files.graveyard.sweep(&*shared.parts.fs);
     Ok(flushed)

@@ -47,6 +47,7 @@ impl Ballast {
             self.want();
         }
     }
+
     /// Creates the ballast file, which holds disk space for emergencies, when there is plenty of free space.
     /// Removes it when the disk is nearly full and its removal was requested.
     pub(crate) fn adjust(&self, fs: &dyn Fs, path: &Path, reserve_bytes: u64, free: u64, now: Duration) {
@@ -94,11 +95,12 @@ fn allocate_ballast(fs: &dyn Fs, path: &Path, reserve_bytes: u64, free: u64) {
 /// Grows the file to `whole` bytes, or as far as the free space allows.
 fn grow(fs: &dyn Fs, path: &Path, whole: u64, free: u64) -> std::io::Result<()> {
     let file = if fs.exists(path)? { fs.open(path, true)? } else { fs.create(path)? };
-    let held = file.len()?;
-    if held >= whole {
+    let length = file.len()?;
+    if length >= whole {
         return Ok(());
     }
-    let most = whole.min(held + free);
+
+    let target = whole.min(length + free);
     // On some file systems, not all of the space that is reported as free can be allocated.
-    file.allocate(most).or_else(|_| file.allocate(held + (most - held) / 2))
+    file.allocate(target).or_else(|_| file.allocate(length + (target - length) / 2))
 }

@@ -6,11 +6,11 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 /// Computes the checksum of a block. It covers the file id and offset as well as the bytes, so a misdirected
 /// read is detected as reliably as a flipped bit.
 pub(crate) fn block_checksum(file_id: u64, offset: u64, bytes: &[u8]) -> u64 {
-    let mut index = [0; 16];
-    let (id, at) = index.split_at_mut(8);
-    id.copy_from_slice(&file_id.to_le_bytes());
-    at.copy_from_slice(&offset.to_le_bytes());
-    xxh3_64(bytes).wrapping_add(xxh3_64(&index))
+    let mut location = [0; 16];
+    let (id_bytes, offset_bytes) = location.split_at_mut(8);
+    id_bytes.copy_from_slice(&file_id.to_le_bytes());
+    offset_bytes.copy_from_slice(&offset.to_le_bytes());
+    xxh3_64(bytes).wrapping_add(xxh3_64(&location))
 }
 
 /// Hashes a key. Hot objects, memtables, filters and in-block hash buckets use this hash. Callers need it for

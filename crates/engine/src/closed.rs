@@ -29,9 +29,10 @@ pub(crate) fn write_mark(fs: &dyn Fs, path: &Path, reaches: Sequence, state: &[C
     if is_mutated(Mutation::ClosedUnmarked) {
         return Ok(());
     }
+
     let line = line(reaches);
-    let whole = [line.as_bytes(), &copy_of(state)?].concat();
-    match replace_file(fs, &path.join(NAME), &whole) {
+    let content = [line.as_bytes(), &copy_of(state)?].concat();
+    match replace_file(fs, &path.join(NAME), &content) {
         // On a full disk, omit the backup copy of the manifest from the clean-shutdown marker. The line that
         // records the end of the log may still fit.
         Err(error) if error.is_full() => replace_file(fs, &path.join(NAME), line.as_bytes()),
@@ -46,11 +47,13 @@ pub(crate) fn read_mark(fs: &dyn Fs, path: &Path) -> Result<Sequence> {
     if !fs.exists(&file).map_err(|e| Error::io("look for", &file, e))? {
         return Ok(0);
     }
+
     let content = match read_whole(fs, &file, MANIFEST_BYTES_MAX) {
         Ok(content) => content,
         Err(Error::Damaged { .. }) => return Ok(0),
         Err(error) => return Err(error),
     };
+
     let text = String::from_utf8_lossy(content.split(|&byte| byte == b'\n').next().unwrap_or_default());
     let number = text.strip_prefix("log reaches ").and_then(|rest| rest.split(' ').next()?.parse().ok());
     let marked = number.filter(|&reaches| content.starts_with(line(reaches).as_bytes()));
@@ -63,6 +66,6 @@ pub(crate) fn read_mark(fs: &dyn Fs, path: &Path) -> Result<Sequence> {
 /// Returns the copy of the manifest from the last clean shutdown, if it can be read.
 pub(crate) fn copied_manifest(fs: &dyn Fs, path: &Path) -> Option<Vec<u8>> {
     let content = read_whole(fs, &path.join(NAME), MANIFEST_BYTES_MAX).ok()?;
-    let line = content.iter().position(|&byte| byte == b'\n')?;
-    content.get(line + 1..).map(<[u8]>::to_vec)
+    let line_end = content.iter().position(|&byte| byte == b'\n')?;
+    content.get(line_end + 1..).map(<[u8]>::to_vec)
 }

@@ -31,6 +31,7 @@ impl DamagedFiles {
             }
             _ => return error,
         };
+
         let mut files = self.first_errors.lock();
         if files.len() < FILES_MAX {
             files.entry(path.clone()).or_insert_with(|| error.clone());

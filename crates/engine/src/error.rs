@@ -129,10 +129,10 @@ impl Error {
 
     /// Returns whether the error is a lack of disk space, which is a transient condition.
     pub fn is_full(&self) -> bool {
-        let full = |kind| matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+        let means_full = |kind| matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
         match self {
             Error::DiskFull { .. } => true,
-            Error::Io { source, .. } => full(source.kind()),
+            Error::Io { source, .. } => means_full(source.kind()),
             _ => false,
         }
     }

@@ -56,12 +56,13 @@ impl IdleTracker {
             observed.last = last;
             observed.written_at = now;
         }
-        let pins = sources.first_unflushed().is_some_and(|first| first < log.newest);
-        observed.pins_since = pins.then(|| observed.pins_since.unwrap_or(now));
 
-        let rests = now.saturating_sub(observed.written_at) >= IDLE_AFTER || is_full;
+        let pins_log = sources.first_unflushed().is_some_and(|first| first < log.newest);
+        observed.pins_since = pins_log.then(|| observed.pins_since.unwrap_or(now));
+
+        let is_idle = now.saturating_sub(observed.written_at) >= IDLE_AFTER || is_full;
         let has_pinned_long = observed.pins_since.is_some_and(|since| now.saturating_sub(since) >= PINS_FOR);
-        rests && (pins || hides_garbage(sources, marker, is_full)) || has_pinned_long && log.is_quiet
+        is_idle && (pins_log || hides_garbage(sources, marker, is_full)) || has_pinned_long && log.is_quiet
     }
 }
 

@@ -8,14 +8,18 @@ use std::path::Path;
 pub(crate) fn make_dir(fs: &dyn Fs, dir: &Path) -> Result<()> {
     // Sync the entry of `dir` even if it exists: a process may have been killed between creating and syncing
     // it.
-    let mut unsure = vec![dir];
-    for above in dir.ancestors().skip(1).filter(|above| !above.as_os_str().is_empty()) {
-        if fs.exists(above).map_err(|e| Error::io("look for", above, e))? {
+    let mut unsynced = vec![dir];
+    for ancestor in dir.ancestors().skip(1).filter(|ancestor| !ancestor.as_os_str().is_empty()) {
+        if fs.exists(ancestor).map_err(|e| Error::io("look for", ancestor, e))? {
             break;
         }
-        unsure.push(above);
+        unsynced.push(ancestor);
     }
+
     fs.create_dir_all(dir).map_err(|e| Error::io("create", dir, e))?;
-    let parents = unsure.into_iter().rev().filter_map(Path::parent).filter(|p| !p.as_os_str().is_empty());
-    parents.into_iter().try_for_each(|parent| fs.sync_dir(parent).map_err(|e| Error::io("sync", parent, e)))
+    let parents = unsynced.into_iter().rev().filter_map(Path::parent).filter(|p| !p.as_os_str().is_empty());
+    for parent in parents {
+        fs.sync_dir(parent).map_err(|e| Error::io("sync", parent, e))?;
+    }
+    Ok(())
 }

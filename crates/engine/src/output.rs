@@ -30,12 +30,14 @@ impl Output {
         let mut name = path.as_os_str().to_owned();
         name.push(".tmp");
         let path = PathBuf::from(name);
+
         let mut created = fs.create(&path);
         if created.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::AlreadyExists) {
             // A process died while writing this file. Nothing refers to it.
             fs.remove(&path).map_err(|e| Error::io("remove", &path, e))?;
             created = fs.create(&path);
         }
+
         let file = created.map_err(|e| Error::io("create", &path, e))?;
         Ok(Output { fs, path, file, buffer: Vec::new(), written: 0, hasher: FileHasher::new(), done: false })
     }
@@ -73,6 +75,7 @@ impl Output {
         if !is_mutated(Mutation::TableNotSynced) {
             self.file.sync().map_err(|e| Error::io("sync", &self.path, e))?;
         }
+
         self.fs.rename(&self.path, path).map_err(|e| Error::io("rename", &self.path, e))?;
         self.done = true;
         Ok((self.written, self.hasher.finish()))

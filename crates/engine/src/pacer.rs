@@ -102,10 +102,12 @@ impl Pacer {
         lead.advance(limit);
         let small_bytes = lead.batches.small_bytes();
         lead.batches.add(bytes as f64, self.tolerance_bytes);
+
         if (bytes as f64) < small_bytes && lead.bytes > self.tolerance_bytes {
             let bytes_max = self.tolerance_bytes / SMALL_TOLERANCE_PART + small_bytes;
             lead.small_bytes = (lead.small_bytes + bytes as f64).min(bytes_max);
         }
+
         // Huge values, and writes that cannot be refused, must not stop the other writers for long. They still add to the
         // backlog, which lowers the rate.
         lead.bytes = (lead.bytes + bytes as f64).min(2.0 * self.tolerance_bytes);

@@ -11,7 +11,9 @@ const PREFETCHED_BYTES_MAX: usize = 512;
 pub(crate) fn prefetch_all<T>(values: &[T]) {
     let size = size_of::<T>().max(1);
     let values = values.get(..PREFETCHED_BYTES_MAX / size).unwrap_or(values);
-    values.iter().step_by((LINE_BYTES / size).max(1)).chain(values.last()).for_each(prefetch);
+    for value in values.iter().step_by((LINE_BYTES / size).max(1)).chain(values.last()) {
+        prefetch(value);
+    }
 }
 
 /// Prefetches the cache line of a value into the CPU caches.

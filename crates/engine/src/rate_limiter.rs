@@ -28,6 +28,7 @@ impl RateLimiter {
         let Some(rate) = self.bytes_per_second else { return };
         let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(rate);
         let cost = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
+
         let mut paid_at = self.paid_at.lock();
         *paid_at = (*paid_at).max(now.saturating_sub(BURST)).saturating_add(cost);
     }

@@ -66,25 +66,30 @@ fn decode_code(code: u8) -> Option<(Space, Kind)> {
 pub(crate) fn push(out: &mut Vec<u8>, last: &mut Last, operation: &Operation<'_>) {
     let same_tree = last.tree == Some(operation.tree);
     let same_version = last.version == Some(operation.version);
+
     let mut head = code(operation.space, operation.kind);
     head |= if operation.expires_at.is_some() { EXPIRES } else { 0 };
     head |= if operation.tag != 0 { TAG } else { 0 };
     head |= if same_tree { SAME_TREE } else { 0 };
     head |= if same_version { SAME_VERSION } else { 0 };
+
     out.reserve(operation.key.len() + operation.payload.len() + 32);
     out.push(head);
+
     if !same_tree {
         put_varint(out, u64::from(operation.tree));
     }
     if !same_version {
         out.extend_from_slice(&operation.version.to_le_bytes());
     }
+
     if let Some(expires_at) = operation.expires_at {
         put_varint(out, expires_at);
     }
     if operation.tag != 0 {
         out.push(operation.tag);
     }
+
     if operation.space == Space::Data {
         put_varint(out, operation.key.len() as u64);
         out.extend_from_slice(operation.key);
@@ -93,6 +98,7 @@ pub(crate) fn push(out: &mut Vec<u8>, last: &mut Last, operation: &Operation<'_>
         put_varint(out, operation.payload.len() as u64);
         out.extend_from_slice(operation.payload);
     }
+
     *last = Last { tree: Some(operation.tree), version: Some(operation.version) };
 }
 
@@ -112,6 +118,7 @@ impl<'a> Operations<'a> {
     fn read(&mut self) -> Result<Operation<'a>, &'static str> {
         let head = self.take(1, "an operation")?.first().copied().unwrap_or_default();
         let (space, kind) = decode_code(head & 0x0f).ok_or("a known operation code")?;
+
         let tree = if head & SAME_TREE == 0 {
             TreeId::try_from(self.varint("a tree id")?).map_err(|_| "a tree id below 2^32")?
         } else {
@@ -123,15 +130,18 @@ impl<'a> Operations<'a> {
         } else {
             self.last.version.ok_or("a version in the first operation")?
         };
+
         let expires_at = if head & EXPIRES == 0 { None } else { Some(self.varint("an expiry time")?) };
         let tag =
             if head & TAG == 0 { 0 } else { self.take(1, "a tag")?.first().copied().unwrap_or_default() };
+
         let key = if space == Space::Data { self.bytes(KEY_BYTES_MAX as u64, "a key")? } else { &[] };
         let payload = if matches!(kind, Kind::Value | Kind::Note) {
             self.bytes(u64::from(u32::MAX), "a value")?
         } else {
             &[]
         };
+
         self.last = Last { tree: Some(tree), version: Some(version) };
         Ok(Operation { tree, space, kind, version, expires_at, tag, key, payload })
     }
@@ -193,6 +203,7 @@ fn get_long_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
         if index == 9 && bits > 1 {
             return None;
         }
+
         value |= bits << (7 * index);
         if byte & 0x80 == 0 {
             return Some((value, bytes.get(index + 1..)?));

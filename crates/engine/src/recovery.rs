@@ -39,10 +39,13 @@ const LOG_BUFFER_SLACK_BYTES: u64 = 1 << 20;
 pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shared> {
     let fs = Arc::clone(&parts.fs);
     let files = files_in(path, &settings, &parts);
+
     make_dir(&*fs, path)?;
     let lock = take_lock(&*fs, path)?;
+
     let found = read_format(&*fs, path)?;
-    let (is_new, format) = (found.is_none(), found.unwrap_or(FORMAT_FIRST));
+    let is_new = found.is_none();
+    let format = found.unwrap_or(FORMAT_FIRST);
     if is_new {
         let names = fs.list(path).map_err(|e| Error::io("list", path, e))?;
         if names.iter().all(|entry| entry.name == LOCK) {
@@ -52,23 +55,28 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
         }
         write_format(&*fs, path, format)?;
     }
+
     warn_if_open_to_others(&*fs, path);
     make_dir(&*fs, &files.tables_dir)?;
     make_dir(&*fs, &files.blobs_dir)?;
+
     let (number, mut state) = read_state(&*fs, path, is_new)?;
     repair_legacy_order(&mut state);
     check_files(&files, &state, Orphans::Left)?;
+
     let mut trees = Trees::default();
     for (&id, record) in &state.trees {
         trees.insert(Arc::new(TreeState::new(id, record, &files)?));
     }
+
     let log_settings = log_settings(&*fs, path, &settings, &state)?;
-    let fresh = state.trees.is_empty() && number == 0;
+    let is_fresh = state.trees.is_empty() && number == 0;
     let log_dir = settings.log_dir(path);
     if settings.wal_dir.is_some() && fs.exists(&log_dir).unwrap_or(false) {
         warn_if_open_to_others(&*fs, &log_dir);
     }
     let (log, stored) = Log::open(Arc::clone(&fs), &log_dir, &log_settings)?;
+
     // On a full disk, a new manifest needs the space of the ballast file (an emergency reserve) and of the
     // unused log segments.
     ballast::release_if_short(&*fs, path, settings.disk_reserve_bytes);
@@ -78,6 +86,7 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
     // refers to the files that the edit removed.
     versions.read(|state| check_files(&files, state, Orphans::Removed))?;
     log.prepare(true);
+
     let published = stored.before_first();
     let path_owned = path.to_owned();
     let shared = Shared::new(Recovered {
@@ -92,16 +101,19 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
         lock,
         format,
     });
+
     let begun = shared.parts.clock.monotonic();
-    let (replayed, operations) = shared.replay(&stored, fresh)?;
+    let (replayed, operations) = shared.replay(&stored, is_fresh)?;
     // After a clean shutdown the log ends at the recorded sequence, and there is no recovery to report.
     if operations > 0 && replayed.next_sequence - 1 > log_settings.reaches {
         let took = shared.parts.clock.monotonic().saturating_sub(begun).as_millis();
         tracing::info!(event = "recovered", "recovered {operations} operations from the log in {took} ms");
     }
+
     if let Some(torn) = &replayed.torn {
         log_torn_tail(torn, replayed.next_sequence - 1);
     }
+
     ballast::allocate_ballast_from_free_space(&*fs, path, shared.settings.disk_reserve_bytes);
     shared.disk.measure();
     if shared.settings.wal_retention == WalRetention::All {
@@ -144,20 +156,26 @@ pub(crate) fn inspect(
 ) -> Result<LogFound> {
     let fs = &*files.fs;
     check_files(files, state, Orphans::Left)?;
+
     let log_dir = settings.log_dir(path);
     let log_settings = log_settings(fs, path, settings, state)?;
     if !fs.exists(&log_dir).map_err(|e| Error::io("look for", &log_dir, e))? {
         // Opening would create an empty log. That is correct for a checkpoint, which has no log until it is
         // first opened.
-        let nothing = LogFound { next_sequence: log_settings.begins_at, ..LogFound::default() };
-        let lost = || Error::damaged(&log_dir, 0, "the log directory", "no directory");
-        return log_settings.may_be_empty().then_some(nothing).ok_or_else(lost);
+        if !log_settings.may_be_empty() {
+            return Err(Error::damaged(&log_dir, 0, "the log directory", "no directory"));
+        }
+        return Ok(LogFound { next_sequence: log_settings.begins_at, ..LogFound::default() });
     }
+
     // Every manifest records the next file id, so 0 means that there is no manifest.
-    let fresh = state.next_file == 0;
-    wal::inspect(fs, &log_dir, &log_settings, &mut |first, record| match fresh {
-        true => Err(log_without_manifest(path, &log_dir)),
-        false => check_record(&log_dir, first, record),
+    let is_fresh = state.next_file == 0;
+    wal::inspect(fs, &log_dir, &log_settings, &mut |first, record| {
+        if is_fresh {
+            Err(log_without_manifest(path, &log_dir))
+        } else {
+            check_record(&log_dir, first, record)
+        }
     })
 }
 
@@ -234,6 +252,7 @@ pub(crate) fn read_format(fs: &dyn Fs, path: &Path) -> Result<Option<u32>> {
         let is_store = fs.exists(&current).map_err(|e| Error::io("look for", &current, e))?;
         return if is_store || holds_data(fs, path)? { Err(format_is_missing(path)) } else { Ok(None) };
     }
+
     let content = read_whole(fs, &file, 1 << 10)?;
     let content = String::from_utf8_lossy(&content);
     let number = content.strip_prefix("kvorum store\nformat ").and_then(|rest| rest.split_once('\n'));
@@ -241,6 +260,7 @@ pub(crate) fn read_format(fs: &dyn Fs, path: &Path) -> Result<Option<u32>> {
         let found = if content.is_empty() { "an empty file".to_owned() } else { format!("{content:?}") };
         return Err(Error::damaged(&file, 0, "the format of the store", found));
     };
+
     let known = (FORMAT_FIRST..=FORMAT_NEWEST).find(|&format| content == format_content(format));
     let unknown =
         || Error::UnknownFormat { path: path.to_owned(), found: number.to_owned(), supported: FORMATS };
@@ -258,17 +278,20 @@ pub(crate) fn read_state(fs: &dyn Fs, path: &Path, is_new: bool) -> Result<(u64,
     if is_new {
         return Ok((0, state));
     }
+
     let Some(stored) = read_manifest(fs, path)? else {
         // A crash may have occurred between writing `FORMAT` and the first manifest. In that case there are
         // no trees or data files yet.
         return if holds_data(fs, path)? { Err(current_is_missing(path)) } else { Ok((0, state)) };
     };
+
     for change in stored.changes {
         let applied = state.apply(change);
         applied.map_err(|what| {
             Error::damaged(&path.join("CURRENT"), 0, "a manifest with consistent edits", what)
         })?;
     }
+
     sort_legacy_level_0(&mut state);
     Ok((stored.number, state))
 }
@@ -277,14 +300,12 @@ pub(crate) fn read_state(fs: &dyn Fs, path: &Path, is_new: bool) -> Result<(u64,
 fn holds_data(fs: &dyn Fs, path: &Path) -> Result<bool> {
     for (folder, extension) in [("tables", ".sst"), ("blobs", ".blob")] {
         let dir = path.join(folder);
-        let there = fs.exists(&dir).map_err(|e| Error::io("look for", &dir, e))?;
-        if there
-            && fs
-                .list(&dir)
-                .map_err(|e| Error::io("list", &dir, e))?
-                .iter()
-                .any(|e| e.name.ends_with(extension))
-        {
+        if !fs.exists(&dir).map_err(|e| Error::io("look for", &dir, e))? {
+            continue;
+        }
+
+        let entries = fs.list(&dir).map_err(|e| Error::io("list", &dir, e))?;
+        if entries.iter().any(|entry| entry.name.ends_with(extension)) {
             return Ok(true);
         }
     }
@@ -317,8 +338,9 @@ fn check_dir(
 ) -> Result<()> {
     let mut missing = live.clone();
     // Opening the store creates the directory if it is missing.
-    let there = files.fs.exists(dir).map_err(|e| Error::io("look for", dir, e))?;
-    let entries = if there { files.fs.list(dir) } else { Ok(Vec::new()) };
+    let exists = files.fs.exists(dir).map_err(|e| Error::io("look for", dir, e))?;
+    let entries = if exists { files.fs.list(dir) } else { Ok(Vec::new()) };
+
     for entry in entries.map_err(|e| Error::io("list", dir, e))? {
         let path = dir.join(&entry.name);
         let (stem, rest) = entry.name.split_once('.').unwrap_or((&entry.name, ""));
@@ -334,6 +356,7 @@ fn check_dir(
             }
         }
     }
+
     match missing.first() {
         Some(id) => Err(Error::damaged(
             &dir.join(format!("{id:012}.{extension}")),

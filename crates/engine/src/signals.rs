@@ -69,7 +69,10 @@ impl Signals {
     pub(crate) fn await_log(&self, time: Duration) -> Option<bool> {
         let mut wanted = self.wanted.lock();
         let _ = self.log_changed.wait_while_for(&mut wanted, |wanted| !wanted.stop && !wanted.log, time);
-        (!wanted.stop).then(|| std::mem::take(&mut wanted.log))
+        if wanted.stop {
+            return None;
+        }
+        Some(std::mem::take(&mut wanted.log))
     }
 
     /// Waits until a flush is requested or `time` has passed. Returns `false` if the store closes.

@@ -86,7 +86,10 @@ impl Stall {
     /// Checks whether a write of this size would be admitted now, without reserving anything.
     #[inline]
     pub(crate) fn check(&self, bytes: u64, clock: &dyn Clock) -> Result<()> {
-        self.limit_with(REFUSAL_FACTOR, clock).map_or(Ok(()), |limit| self.check_within(bytes, limit))
+        match self.limit_with(REFUSAL_FACTOR, clock) {
+            Some(limit) => self.check_within(bytes, limit),
+            None => Ok(()),
+        }
     }
 
     fn check_within(&self, bytes: u64, limit: Limit) -> Result<()> {
@@ -94,7 +97,10 @@ impl Stall {
             _ = self.blocked_since.compare_exchange(0, nanos(limit.now), Relaxed, Relaxed);
             return Err(busy(RETRY_MAX / 4));
         }
-        self.refusals.wait_before(bytes, limit).map_or(Ok(()), |wait| Err(busy(wait)))
+        match self.refusals.wait_before(bytes, limit) {
+            Some(wait) => Err(busy(wait)),
+            None => Ok(()),
+        }
     }
 
     /// Counts a write that was accepted.
@@ -162,11 +168,14 @@ impl Stall {
         self.eased();
     }
 
+    /// Wakes the writers that wait for memory to be freed or for compaction to catch up.
     fn eased(&self) {
         self.freed.notify_all();
         self.easings.fetch_add(1, Release);
         let awaiting = std::mem::take(&mut *self.awaiting.lock());
-        awaiting.into_iter().for_each(Waker::wake);
+        for waker in awaiting {
+            waker.wake();
+        }
     }
 
     pub(crate) fn easings(&self) -> u64 {
@@ -180,6 +189,7 @@ impl Stall {
         if self.easings() != seen {
             return false;
         }
+
         if !awaiting.iter().any(|other| other.will_wake(waker)) {
             awaiting.push(waker.clone());
         }

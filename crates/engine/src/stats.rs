@@ -131,14 +131,16 @@ impl Store {
     pub fn stats(&self) -> StoreStats {
         let shared = &self.shared;
         let mut stats = figures(shared);
-        let mut asked = 0_u128;
+
+        let mut weighted_sources = 0_u128;
         for tree in shared.tree_states() {
             let before = stats.entries;
             let sources = add_tree(&mut stats, &tree);
-            asked += u128::from(stats.entries - before) * u128::from(sources);
+            weighted_sources += u128::from(stats.entries - before) * u128::from(sources);
             stats.compaction_debt_bytes += shared.compaction_debt(&tree);
         }
-        let mean = asked * 1000 / u128::from(stats.entries.max(1));
+
+        let mean = weighted_sources * 1000 / u128::from(stats.entries.max(1));
         stats.read_amplification_milli = u64::try_from(mean).unwrap_or(u64::MAX);
         stats
     }
@@ -187,34 +189,41 @@ fn add_tree(stats: &mut StoreStats, tree: &TreeState) -> u64 {
     let sources = tree.sources.load_full();
     stats.trees += 1;
     stats.entries += tree.memtables_summary().entries;
+
     for (tables, level) in sources.levels.iter().zip(&mut stats.levels) {
         level.tables += tables.len() as u64;
         level.bytes += tables.iter().map(|table| table.meta.file_bytes).sum::<u64>();
     }
+
     for table in sources.tables() {
         stats.tables += 1;
         stats.table_bytes += table.meta.file_bytes;
         stats.entries += table.meta.properties.entries;
     }
+
     let past_bytes: u64 = sources.past.runs().iter().map(|run| run.file_bytes).sum();
     stats.past_bytes += past_bytes;
     stats.settled_bytes += past_bytes;
     stats.skipped_entries += sources.skipped.load(Relaxed);
-    let asked = sources_asked(&sources);
-    stats.sources_max = stats.sources_max.max(asked);
+
+    let lookup_sources = sources_asked(&sources);
+    stats.sources_max = stats.sources_max.max(lookup_sources);
+
     let deepest = sources.levels.iter().filter(|tables| !tables.is_empty()).last();
     stats.settled_bytes += deepest.map_or(0, |level| level.iter().map(|table| table.meta.file_bytes).sum());
-    let live: u64 = live_bytes(sources.tables().map(|table| &table.meta)).values().sum();
-    let all: u64 = sources.blobs.iter().map(|blob| blob.meta.value_bytes).sum();
+
+    let live_blob_bytes: u64 = live_bytes(sources.tables().map(|table| &table.meta)).values().sum();
+    let value_bytes: u64 = sources.blobs.iter().map(|blob| blob.meta.value_bytes).sum();
     stats.blob_bytes += sources.blobs.iter().map(|blob| blob.meta.file_bytes).sum::<u64>();
-    stats.dead_blob_bytes += all.saturating_sub(live);
-    stats.settled_bytes += live;
+    stats.dead_blob_bytes += value_bytes.saturating_sub(live_blob_bytes);
+    stats.settled_bytes += live_blob_bytes;
+
     if let Some(first) = sources.first_unflushed()
         && stats.wal_pinned_by.as_ref().is_none_or(|(_, pinned)| first < *pinned)
     {
         stats.wal_pinned_by = Some((Arc::clone(&tree.name.read()), first));
     }
-    asked
+    lookup_sources
 }
 
 fn sources_asked(sources: &Sources) -> u64 {

@@ -56,6 +56,7 @@ impl Store {
         shared.check_open()?;
         let fs = &*shared.parts.fs;
         create_empty_directory(fs, dir)?;
+
         // Flush the trees to the same sequence, and pin them before another flush advances any of them.
         let (sequence, mut state, _pins) = shared.flush_then(is_wanted, |sequence| {
             let sources =
@@ -63,26 +64,32 @@ impl Store {
             shared.versions.read(|state| (sequence, state.clone(), sources()))
         })?;
         state.trees.retain(|tree, _| is_wanted(*tree));
+
         let mut checkpoint = Checkpoint { sequence, files: Vec::new() };
-        let (tables, blobs) = (dir.join("tables"), dir.join("blobs"));
+        let tables = dir.join("tables");
+        let blobs = dir.join("blobs");
         for folder in [&tables, &blobs] {
             fs.create_dir_all(folder).map_err(|e| Error::io("create", folder, e))?;
         }
+
         for record in state.trees.values() {
             for (meta, _) in record.tables() {
                 let to = tables.join(format!("{:012}.sst", meta.id));
                 link(fs, &shared.files.table_path(meta.id), &to)?;
                 checkpoint.files.push((to, meta.file_bytes, meta.hash));
             }
+
             for blob in record.blobs.values() {
                 let to = blobs.join(format!("{:012}.blob", blob.id));
                 link(fs, &shared.files.blob_path(blob.id), &to)?;
                 checkpoint.files.push((to, blob.file_bytes, blob.hash));
             }
         }
+
         for folder in [&tables, &blobs, dir] {
             fs.sync_dir(folder).map_err(|e| Error::io("sync", folder, e))?;
         }
+
         let state = state.without_log(sequence);
         drop(Manifest::create(fs, dir, 1, &state.to_changes())?);
         // Write the `FORMAT` file last: without it, an incomplete checkpoint is not recognized as a store.

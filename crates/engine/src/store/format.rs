@@ -29,12 +29,14 @@ impl Store {
             let newest = FORMAT_NEWEST;
             return Err(Error::Invalid(format!("there is no format {format}: the newest is {newest}")));
         }
+
         shared.check_open()?;
         // Once the store is closed, another process may have opened its directory.
         let lock = shared.lock.lock();
         if lock.is_none() {
             return Err(Error::Closed);
         }
+
         if format > self.format() {
             write_format(&*shared.parts.fs, &shared.path, format).inspect_err(|error| {
                 // A second sync of the directory could report success without having written anything.

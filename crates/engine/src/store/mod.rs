@@ -55,6 +55,7 @@ impl Store {
     pub fn open(path: impl AsRef<Path>, settings: Settings, parts: Parts) -> Result<Store> {
         let shared = Arc::new(recovery::open(path.as_ref(), settings, parts)?);
         let workers = shared.settings.background_threads.then(|| Workers::start(&shared)).transpose()?;
+
         let closer = Closer { shared: Arc::clone(&shared), workers: Mutex::new(workers) };
         Ok(Store { shared, closer: Arc::new(closer) })
     }
@@ -188,10 +189,12 @@ impl Closer {
                 return Ok(());
             }
         }
+
         shared.signals.stop();
         if let Some(workers) = self.workers.lock().take() {
             workers.join();
         }
+
         let closed = shared.log.close().and_then(|()| shared.edit(vec![Change::Closed], || ()));
         let closed = closed.and_then(|()| shared.check_unpoisoned());
         if closed.is_ok()
@@ -204,6 +207,7 @@ impl Closer {
             // cannot be distinguished from a crash.
             tracing::warn!(path = %shared.path.display(), %error, "cannot write the clean-shutdown marker");
         }
+
         shared.files.graveyard.sweep(&*shared.parts.fs);
         allocate_ballast_from_free_space(&*shared.parts.fs, &shared.path, shared.settings.disk_reserve_bytes);
         *shared.lock.lock() = None;

@@ -19,19 +19,21 @@ impl Store {
             self.shared.lock(tree.state()).prefetch_slot(*hash);
         }
 
-        let mut others: Vec<(Arc<dyn Memtable>, u64)> = Vec::new();
+        let mut in_memtables: Vec<(Arc<dyn Memtable>, u64)> = Vec::new();
         for &(tree, hash) in keys {
             let locked = self.shared.lock(tree.state());
             if !locked.prefetch_object(hash)
                 && let Some(memtable) = locked.active()
             {
                 memtable.prefetch(hash);
-                others.push((Arc::clone(memtable), hash));
+                in_memtables.push((Arc::clone(memtable), hash));
             }
         }
 
-        others.retain(|(memtable, hash)| memtable.prefetch_entry(*hash));
-        others.iter().for_each(|(memtable, hash)| memtable.prefetch_content(*hash));
+        in_memtables.retain(|(memtable, hash)| memtable.prefetch_entry(*hash));
+        for (memtable, hash) in &in_memtables {
+            memtable.prefetch_content(*hash);
+        }
     }
 
     /// Like [`Store::prefetch`], for an iterator.
@@ -55,8 +57,11 @@ impl Shared {
             if hashes.len() == 0 {
                 return;
             }
+
             let locked = self.lock(&batch.trees[run[0] as usize].state);
-            hashes.by_ref().take(run.len()).for_each(|hash| locked.prefetch_for_write(*hash));
+            for hash in hashes.by_ref().take(run.len()) {
+                locked.prefetch_for_write(*hash);
+            }
         }
     }
 }

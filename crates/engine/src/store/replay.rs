@@ -114,6 +114,7 @@ impl Shared {
         let mut trees: Vec<_> =
             self.tree_states().into_iter().map(|tree| (tree.memtables_summary().bytes, tree)).collect();
         trees.sort_by_key(|(bytes, tree)| (std::cmp::Reverse(*bytes), tree.id));
+
         let mut chosen = Vec::new();
         for (bytes, tree) in trees {
             if excess > 0 && bytes > 0 {

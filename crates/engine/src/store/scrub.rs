@@ -33,6 +33,7 @@ impl Store {
                 if shared.closed.load(Acquire) || matches!(checked, Ok(ControlFlow::Break(()))) {
                     return;
                 }
+
                 let is_live =
                     |tree: Arc<TreeState>| shared.files_of(&tree).iter().any(|live| live.path == file.path);
                 match checked {
@@ -53,6 +54,7 @@ impl Store {
         if shared.files.cache.damaged.is_empty() {
             return Vec::new();
         }
+
         let of_tree = |tree: &Arc<TreeState>| Some((Arc::clone(&tree.name.read()), shared.damage_of(tree)?));
         shared.tree_states().iter().filter_map(of_tree).collect()
     }

@@ -32,18 +32,20 @@ impl Store {
     /// # Errors
     /// As [`Store::tree`].
     pub fn trees(&self, names: &[&str], settings: TreeSettings) -> Result<Vec<Tree>> {
-        let found = || names.iter().map(|name| self.find_tree(name)).collect::<Option<Vec<_>>>();
-        if let Some(trees) = found() {
+        let find_all = || names.iter().map(|name| self.find_tree(name)).collect::<Option<Vec<_>>>();
+        if let Some(trees) = find_all() {
             return Ok(trees);
         }
+
         let _naming = self.shared.naming.lock();
         self.shared.check_open()?;
+
         let missing: BTreeSet<&str> =
             names.iter().copied().filter(|name| self.find_tree(name).is_none()).collect();
         if !missing.is_empty() {
             self.create_trees(&missing, settings)?;
         }
-        Ok(found().expect("the lock keeps other threads from dropping the new trees"))
+        Ok(find_all().expect("the lock keeps other threads from dropping the new trees"))
     }
 
     /// Creates trees that do not exist yet. The caller must hold the lock `naming`.
@@ -52,23 +54,30 @@ impl Store {
         if shared.trees.read().by_name.len() + names.len() > TREES_MAX {
             return Err(Error::Invalid(format!("a store holds at most {TREES_MAX} trees")));
         }
+
         let newest_only = settings.newest_only;
-        let (mut states, mut changes) = (Vec::new(), Vec::new());
+        let mut states = Vec::new();
+        let mut changes = Vec::new();
         for (tree, name) in (shared.versions.next_tree()..).zip(names) {
             if name.len() > TREE_NAME_BYTES_MAX {
-                let (size, limit) = (name.len() as u64, TREE_NAME_BYTES_MAX as u64);
+                let size = name.len() as u64;
+                let limit = TREE_NAME_BYTES_MAX as u64;
                 return Err(Error::TooLarge { what: "tree name", size, limit, setting: "a fixed limit" });
             }
+
             let name = (*name).to_owned();
             // Log records of earlier trees do not apply to this one.
             let record = TreeRecord { name: name.clone(), newest_only, ..TreeRecord::default() };
             states.push(Arc::new(TreeState::new(tree, &record, &shared.files)?));
             changes.push(Change::TreeCreated { tree, name, newest_only });
         }
+
         // Writers may find the trees only after the whole edit, which also stores their names beside a retained log.
         shared.edit(changes, || ())?;
         let mut trees = shared.trees.write();
-        states.into_iter().for_each(|state| trees.insert(state));
+        for state in states {
+            trees.insert(state);
+        }
         Ok(())
     }
 
@@ -109,6 +118,7 @@ impl Store {
         let _flushing = shared.flushing.lock();
         let _naming = shared.naming.lock();
         shared.check_open()?;
+
         let states: BTreeMap<&str, Arc<TreeState>> = {
             let trees = shared.trees.read();
             names.iter().filter_map(|name| Some((*name, Arc::clone(trees.by_name.get(*name)?)))).collect()
@@ -116,10 +126,13 @@ impl Store {
         if states.is_empty() {
             return Ok(0);
         }
+
         let changes = states.values().map(|state| Change::TreeDropped { tree: state.id }).collect();
         shared.edit(changes, || {
             let _writer = crate::schedule::lock(&shared.writer);
-            states.iter().for_each(|(name, state)| shared.forget_tree(name, state));
+            for (name, state) in &states {
+                shared.forget_tree(name, state);
+            }
         })?;
         Ok(states.len())
     }
@@ -184,7 +197,11 @@ impl Shared {
         drop(locked);
         self.note_backlog(state);
 
-        sources.tables().for_each(|table| table.remove_when_unused());
-        sources.blobs.iter().for_each(|blob| blob.remove_when_unused());
+        for table in sources.tables() {
+            table.remove_when_unused();
+        }
+        for blob in sources.blobs.iter() {
+            blob.remove_when_unused();
+        }
     }
 }

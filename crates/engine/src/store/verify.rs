@@ -75,15 +75,17 @@ impl Shared {
                 state.trees.get(&tree.id).map(|record| record.blobs.values().copied().collect::<Vec<_>>());
             (tree.sources.load_full(), blobs.unwrap_or_default())
         });
-        let mut whole = true;
+
+        let mut are_tables_intact = true;
         for table in pin.tables() {
             verified.files += 1;
             verified.bytes += table.meta.file_bytes;
             if let Err(error) = table.table().and_then(|table| table.verify_hash()) {
                 verified.damaged(error);
-                whole = false;
+                are_tables_intact = false;
             }
         }
+
         for blob in blobs {
             verified.files += 1;
             verified.bytes += blob.file_bytes;
@@ -91,8 +93,9 @@ impl Shared {
                 verified.damaged(error);
             }
         }
+
         // Damaged tables have been reported, and the entries cannot be merged without them.
-        if whole {
+        if are_tables_intact {
             let wanted = Wanted::WithPast { first_run: 0, at: Version::MAX };
             let cursors = pin.cursors_of(Space::Data, &Bounds::all(), false, wanted, Reading::Cache);
             let merged = cursors.map(|cursors| Merge::new(cursors, Space::Data, false));
@@ -108,17 +111,20 @@ fn verify_entries(mut merge: Merge, verified: &mut Verified) -> Result<()> {
     let mut newer: Option<(Bytes, Version, Kind, Bytes)> = None;
     while let Some(head) = merge.head().copied() {
         verified.entries += 1;
-        let (key, payload) = (merge.key_bytes(), merge.payload()?);
+        let key = merge.key_bytes();
+        let payload = merge.payload()?;
+
         if let Some((newer_key, version, kind, value)) = &newer {
-            let same = *newer_key == key && *version == head.version;
-            let inline = *kind == Kind::Value && head.kind == Kind::Value;
-            if same && inline && *value != payload {
+            let is_same_version = *newer_key == key && *version == head.version;
+            let are_inline = *kind == Kind::Value && head.kind == Kind::Value;
+            if is_same_version && are_inline && *value != payload {
                 verified.reused_count += 1;
                 if verified.reused_versions.len() < LISTED_MAX {
                     verified.reused_versions.push((key.clone(), head.version));
                 }
             }
         }
+
         newer = Some((key, head.version, head.kind, payload));
         merge.advance()?;
     }

@@ -88,10 +88,11 @@ impl Shared {
             TableFile::new(&self.files, meta.arrived(sealed), Some(foreign))
         };
         let tables: Vec<_> = tables.into_iter().map(arrive).collect();
+
         let is_empty = tree.sources.load().levels.tables().next().is_none();
-        let placed =
+        let table_levels =
             if is_empty { levels_for(&tables, self.settings.level_0_bytes()) } else { vec![0; tables.len()] };
-        changes.extend(tables.iter().zip(&placed).map(|(file, level)| {
+        changes.extend(tables.iter().zip(&table_levels).map(|(file, level)| {
             let meta = Box::new(file.meta.clone());
             Change::TableAdded { tree: tree.id, level: *level as u8, meta, foreign: file.foreign }
         }));
@@ -109,17 +110,20 @@ impl Shared {
             if !is_mutated(Mutation::ObjectOutlivesArrival) {
                 locked.forget_objects();
             }
+
             tree.sources.rcu(|sources| {
                 let mut next = Sources::clone(sources);
                 let mut levels = Levels::clone(&next.levels);
-                for (table, level) in tables.iter().zip(&placed) {
+                for (table, level) in tables.iter().zip(&table_levels) {
                     levels.add(*level, Arc::clone(table));
                 }
+
                 next.levels = Arc::new(levels);
                 next.past = Arc::new(next.past.changed(&[], &runs));
                 next.blobs = Arc::new(next.blobs.changed(&blobs, &[]));
-                let own = next.clears.as_deref().cloned().unwrap_or_default();
-                let all = clears.iter().fold(own, |all, cleared| all.with(*cleared));
+
+                let existing = next.clears.as_deref().cloned().unwrap_or_default();
+                let all = clears.iter().fold(existing, |all, cleared| all.with(*cleared));
                 next.clears = Some(Arc::new(all)).filter(|all| !all.marks.is_empty());
                 next
             });

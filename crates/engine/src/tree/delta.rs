@@ -57,16 +57,20 @@ impl Tree {
     pub fn delta(&self, since: Version, view: &View<'_>) -> Result<Delta> {
         let (pin, upto) = self.pin_keys(&ALL_KEYS, view, Access::Wait).ok_or(Error::WouldRead)?;
         self.state.check_readable(view.at)?;
-        let gone = self.state.floor(FloorKind::Gc);
-        if since < gone {
-            return Err(Error::HistoryGone { asked: since, floor: gone });
+
+        let gc_floor = self.state.floor(FloorKind::Gc);
+        if since < gc_floor {
+            return Err(Error::HistoryGone { asked: since, floor: gc_floor });
         }
+
         let view = Visibility { at: view.at, upto, hidden: view.hidden.to_vec() };
         let cleared = pin.clears.as_ref().and_then(|clears| clears.seen(&view));
+
         let marks = pin.clears.iter().flat_map(|clears| clears.marks.iter());
-        let context = marks.filter(|mark| mark.cleared.version > since && mark.stands(&view));
-        let mut clears: Vec<Version> = context.map(|mark| mark.cleared.version).collect();
+        let standing = marks.filter(|mark| mark.cleared.version > since && mark.stands(&view));
+        let mut clears: Vec<Version> = standing.map(|mark| mark.cleared.version).collect();
         clears.dedup();
+
         let cursors =
             pin.cursors_of(Space::Data, &Bounds::all(), false, Wanted::VersionsAbove(since), Reading::Cache)?;
         let merge = Merge::new(cursors, Space::Data, false);
@@ -94,13 +98,14 @@ impl Delta {
 
     fn advance(&mut self) -> Result<Option<DeltaEntry>> {
         while let Some(head) = self.merge.head().copied() {
-            let seen = head.version > self.since && self.view.admits(head.version, head.sequence);
-            let fresh = self
+            let is_visible = head.version > self.since && self.view.admits(head.version, head.sequence);
+            let is_undecided = self
                 .decided
                 .as_ref()
                 .is_none_or(|(key, version)| *version != head.version || key[..] != *self.merge.key());
+
             let mut entry = None;
-            if seen && fresh {
+            if is_visible && is_undecided {
                 let key = self.merge.key_bytes();
                 self.decided = Some((key.clone(), head.version));
                 // For each key and version the newest operation wins. If it is a retract marker, there is no
@@ -112,6 +117,7 @@ impl Delta {
                         Some(DeltaEntry { key, version, kind: FoundKind::of(kind), value, expires_at, tag });
                 }
             }
+
             self.merge.advance()?;
             if entry.is_some() {
                 return Ok(entry);
@@ -136,6 +142,7 @@ impl Iterator for Delta {
         if self.failed {
             return None;
         }
+
         let entry = self.advance();
         self.failed = entry.is_err();
         entry.transpose()

@@ -112,6 +112,7 @@ impl Tree {
         if value <= self.state.floor(floor) {
             return Ok(());
         }
+
         self.state.check_exists()?;
         self.shared.raise_floor(&self.state, floor, value);
         Ok(())

@@ -35,28 +35,29 @@ impl Tree {
     /// `Io` and `DiskFull` from writing files, `Poisoned`, `Invalid` if the directory is not empty; `Damaged`
     /// if a file does not match its checksum.
     pub fn export(&self, dir: impl AsRef<Path>) -> Result<Exported> {
-        let (dir, shared) = (dir.as_ref(), &self.shared);
+        let dir = dir.as_ref();
+        let shared = &self.shared;
         shared.check_open()?;
         self.state.check_exists()?;
         create_empty_directory(&*shared.parts.fs, dir)?;
         shared.flush_trees(&[Arc::clone(&self.state)])?;
+
         // Pin under the manifest lock, so that the tables and blob files are consistent.
         let (pin, record) = shared
             .versions
             .read(|state| (self.state.sources.load_full(), state.trees.get(&self.state.id).cloned()));
         let record = record.ok_or_else(|| Error::Invalid(format!("tree {} was dropped", self.state.id)))?;
+
         // Verify the files first: the receiver computes new checksums, so damage that is passed on would
         // never be found.
         for table in pin.tables() {
             table.table()?.verify_hash()?;
         }
         for blob in record.blobs.values() {
-            shared
-                .files
-                .cache
-                .damaged
-                .watch(blob.verify(&*shared.parts.fs, &shared.files.blob_path(blob.id)))?;
+            let verified = blob.verify(&*shared.parts.fs, &shared.files.blob_path(blob.id));
+            shared.files.cache.damaged.watch(verified)?;
         }
+
         let mut exported = Exported { files: Vec::new(), largest_version: 0 };
         for table in pin.tables() {
             let to = dir.join(format!("{:012}.sst", table.id()));
@@ -65,14 +66,17 @@ impl Tree {
             exported.files.extend(Origin::write(&*shared.parts.fs, dir, table)?);
             exported.largest_version = exported.largest_version.max(table.meta.properties.largest_version);
         }
+
         for run in pin.past.runs() {
             exported.files.push(ExportedRun::write(&*shared.parts.fs, dir, run)?);
         }
+
         for blob in record.blobs.values() {
             let to = dir.join(format!("{:012}.blob", blob.id));
             link(&*shared.parts.fs, &shared.files.blob_path(blob.id), &to)?;
             exported.files.push((to, blob.file_bytes));
         }
+
         shared.parts.fs.sync_dir(dir).map_err(|e| Error::io("sync", dir, e))?;
         Ok(exported)
     }
@@ -95,13 +99,15 @@ impl Tree {
         let shared = &self.shared;
         shared.check_open()?;
         self.state.check_exists()?;
+
         let fs = &*shared.parts.fs;
-        let mut taken = IngestProgress { ceiling, ..IngestProgress::default() };
-        let result = self.take_in(files, ceiling, &mut taken);
+        let mut progress = IngestProgress { ceiling, ..IngestProgress::default() };
+        let result = self.take_in(files, ceiling, &mut progress);
+
         // A manifest update that reported a failure may still have reached the disk. The manifest would then
         // refer to the ingested files, so they are kept in that case.
         if result.is_err() && !shared.versions.has_failed() {
-            for path in &taken.paths {
+            for path in &progress.paths {
                 // If the removal fails, the file is removed as an orphan when the store is next opened.
                 let _ = fs.remove(path);
             }
@@ -113,89 +119,99 @@ impl Tree {
         &self,
         files: &[impl AsRef<Path>],
         ceiling: Version,
-        taken: &mut IngestProgress,
+        progress: &mut IngestProgress,
     ) -> Result<()> {
         let shared = &self.shared;
-        let named = |extension: &str| {
+        let with_extension = |extension: &str| {
             files
                 .iter()
                 .map(AsRef::as_ref)
                 .filter(|f| f.extension().is_some_and(|e| e == extension))
                 .collect::<Vec<_>>()
         };
-        for path in named("blob") {
-            self.take_blob(path, taken)?;
+
+        for path in with_extension("blob") {
+            self.take_blob(path, progress)?;
         }
-        for path in named(ORIGIN) {
-            taken.origins.insert(path.with_extension("sst"), Origin::read(&*shared.parts.fs, path)?);
+        for path in with_extension(ORIGIN) {
+            progress.origins.insert(path.with_extension("sst"), Origin::read(&*shared.parts.fs, path)?);
         }
-        for path in named("sst") {
-            self.take_table(path, ceiling, taken)?;
+        for path in with_extension("sst") {
+            self.take_table(path, ceiling, progress)?;
         }
-        for path in named(RUN) {
-            self.take_run(path, taken)?;
+        for path in with_extension(RUN) {
+            self.take_run(path, progress)?;
         }
+
         for dir in [&shared.files.tables_dir, &shared.files.blobs_dir] {
-            if taken.paths.iter().any(|path| path.starts_with(dir)) {
+            if progress.paths.iter().any(|path| path.starts_with(dir)) {
                 shared.parts.fs.sync_dir(dir).map_err(|e| Error::io("sync", dir, e))?;
             }
         }
-        shared.install_foreign(&self.state, self.arrived(taken)?)
+        shared.install_foreign(&self.state, self.arrived(progress)?)
     }
 
     /// Prepares the ingested files for installation. The first table that was given is the newest.
-    fn arrived(&self, taken: &mut IngestProgress) -> Result<IngestedFiles> {
-        let (files, tree) = (&self.shared.files, self.state.id);
+    fn arrived(&self, progress: &mut IngestProgress) -> Result<IngestedFiles> {
+        let files = &self.shared.files;
+        let tree = self.state.id;
+
         let added = |&blob: &BlobFile| Change::BlobAdded { tree, blob };
-        let blobs_added = taken.blobs_added.iter().map(added).collect();
-        let blobs = taken.blobs_added.iter().map(|&blob| BlobStore::new(files, blob)).collect();
-        let tables: Vec<_> = taken.tables.drain(..).rev().map(|(_, meta, foreign)| (meta, foreign)).collect();
+        let blobs_added = progress.blobs_added.iter().map(added).collect();
+        let blobs = progress.blobs_added.iter().map(|&blob| BlobStore::new(files, blob)).collect();
+
+        let tables: Vec<_> =
+            progress.tables.drain(..).rev().map(|(_, meta, foreign)| (meta, foreign)).collect();
         let clears = foreign_clears(files, &tables)?;
-        let runs = std::mem::take(&mut taken.runs);
-        Ok(IngestedFiles { tables, runs, blobs, clears, ceiling: taken.ceiling, blobs_added })
+        let runs = std::mem::take(&mut progress.runs);
+        Ok(IngestedFiles { tables, runs, blobs, clears, ceiling: progress.ceiling, blobs_added })
     }
 
     /// Takes the tables of a run out of the list of tables. Runs must be taken oldest first.
-    fn take_run(&self, path: &Path, taken: &mut IngestProgress) -> Result<()> {
+    fn take_run(&self, path: &Path, progress: &mut IngestProgress) -> Result<()> {
         let run = ExportedRun::read(&*self.shared.parts.fs, path)?;
         let mut tables = Vec::new();
-        for theirs in run.tables {
+        for source_id in run.tables {
             let missing =
-                || Error::Invalid(format!("{} lists table {theirs}, which was not given", path.display()));
-            let index = taken.tables.iter().position(|(id, ..)| *id == Some(theirs)).ok_or_else(missing)?;
-            let (_, meta, foreign) = taken.tables.remove(index);
+                || Error::Invalid(format!("{} lists table {source_id}, which was not given", path.display()));
+            let index =
+                progress.tables.iter().position(|(id, ..)| *id == Some(source_id)).ok_or_else(missing)?;
+            let (_, meta, foreign) = progress.tables.remove(index);
             tables.push((meta, Some(foreign)));
         }
 
-        taken.runs.push((self.shared.versions.new_file_id()?, RunRecord { until: run.until, tables }));
+        progress.runs.push((self.shared.versions.new_file_id()?, RunRecord { until: run.until, tables }));
         Ok(())
     }
 
-    fn take_blob(&self, from: &Path, taken: &mut IngestProgress) -> Result<()> {
+    fn take_blob(&self, from: &Path, progress: &mut IngestProgress) -> Result<()> {
         let shared = &self.shared;
-        let theirs = id_in_name(from)
+        let source_id = id_in_name(from)
             .ok_or_else(|| Error::Invalid(format!("{} is not a valid blob file name", from.display())))?;
+
         let id = shared.versions.new_file_id()?;
         let to = shared.files.blob_path(id);
-        taken.paths.push(to.clone());
+        progress.paths.push(to.clone());
         link(&*shared.parts.fs, from, &to)?;
+
         let blob = BlobFile::of_file(&*shared.parts.fs, &to, id)?;
-        taken.blobs.insert(theirs, id);
-        taken.blobs_added.push(blob);
+        progress.blobs.insert(source_id, id);
+        progress.blobs_added.push(blob);
         Ok(())
     }
 
-    fn take_table(&self, from: &Path, ceiling: Version, taken: &mut IngestProgress) -> Result<()> {
+    fn take_table(&self, from: &Path, ceiling: Version, progress: &mut IngestProgress) -> Result<()> {
         let shared = &self.shared;
         let id = shared.versions.new_file_id()?;
         let to = shared.files.table_path(id);
-        taken.paths.push(to.clone());
+        progress.paths.push(to.clone());
         link(&*shared.parts.fs, from, &to)?;
+
         let mut meta = TableMeta::of_file(&*shared.parts.fs, &to, id)?;
         let blobs = &mut meta.properties.blobs;
-        let origin = taken.origins.remove(from);
+        let origin = progress.origins.remove(from);
         let ceiling = origin.as_ref().map_or(ceiling, |origin| origin.ceiling.min(ceiling));
-        let theirs = match origin.map(|origin| origin.blobs) {
+        let source_ids = match origin.map(|origin| origin.blobs) {
             Some(ids) if ids.len() == blobs.len() => ids,
             Some(ids) => {
                 return Err(Error::Invalid(format!(
@@ -207,16 +223,18 @@ impl Tree {
             }
             None => blobs.iter().map(|blob| blob.file).collect(),
         };
-        for (blob, theirs) in blobs.iter_mut().zip(theirs) {
+
+        for (blob, source_id) in blobs.iter_mut().zip(source_ids) {
             let missing = || {
                 Error::Invalid(format!(
-                    "{} refers to blob file {theirs}, which was not given",
+                    "{} refers to blob file {source_id}, which was not given",
                     from.display()
                 ))
             };
-            blob.file = *taken.blobs.get(&theirs).ok_or_else(missing)?;
+            blob.file = *progress.blobs.get(&source_id).ok_or_else(missing)?;
         }
-        taken.tables.push((id_in_name(from), meta, IngestedMeta { ceiling }));
+
+        progress.tables.push((id_in_name(from), meta, IngestedMeta { ceiling }));
         Ok(())
     }
 }
@@ -258,10 +276,12 @@ fn foreign_clears(files: &Arc<Files>, tables: &[(TableMeta, IngestedMeta)]) -> R
             iter.next()?;
         }
     }
+
     operations.sort_by_key(|head| head.sequence);
     for head in &operations {
         clears = with_operation(&clears, head, &[]);
     }
+
     match clears.marks.iter().find(|mark| mark.retracted.is_some()) {
         // Reject a clear (a tombstone for the whole tree) that was undone: the undoing depends on the source
         // store's sequences, which are meaningless here. A compaction at the source removes both entries.
@@ -307,15 +327,18 @@ pub(crate) fn link(fs: &dyn Fs, from: &Path, to: &Path) -> Result<()> {
 fn copy(fs: &dyn Fs, from: &Path, to: &Path) -> Result<()> {
     let source = fs.open(from, false).map_err(|e| Error::io("open", from, e))?;
     let target = fs.create(to).map_err(|e| Error::io("create", to, e))?;
+
     let mut buffer = vec![0; COPY_BYTES];
-    let mut at = 0;
+    let mut offset = 0;
     loop {
-        let read = source.read_at(&mut buffer, at).map_err(|e| Error::io("read", from, e))?;
+        let read = source.read_at(&mut buffer, offset).map_err(|e| Error::io("read", from, e))?;
         if read == 0 {
             break;
         }
-        target.write_at(&buffer[..read], at).map_err(|e| Error::io("write", to, e))?;
-        at += read as u64;
+
+        target.write_at(&buffer[..read], offset).map_err(|e| Error::io("write", to, e))?;
+        offset += read as u64;
     }
+
     target.sync().map_err(|e| Error::io("sync", to, e))
 }

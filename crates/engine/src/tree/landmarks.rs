@@ -22,9 +22,10 @@ impl Tree {
             memtable.sample(usize::try_from(entries).unwrap_or(usize::MAX).max(1), &mut keys);
         }
         for file in sources.levels.tables() {
-            let all = file.meta.properties.entries;
-            file.table()?.sample(all.div_ceil(entries.max(1)), &mut keys)?;
+            let table_entries = file.meta.properties.entries;
+            file.table()?.sample(table_entries.div_ceil(entries.max(1)), &mut keys)?;
         }
+
         keys.sort_unstable();
         keys.dedup();
         Ok(keys)

@@ -18,9 +18,13 @@ impl Sources {
         for (level, tables) in self.levels.iter().enumerate() {
             let candidates = if level == 0 { 0..tables.len() } else { keys.within(tables) };
             for table in tables.get(candidates).unwrap_or_default() {
-                let p = &table.meta.properties;
-                let dead = if self.clears.is_some() { p.entries } else { dead_entries_max(p, expired_by) };
-                if dead > 0 && keys.overlaps(&p.smallest_key, &p.largest_key) {
+                let properties = &table.meta.properties;
+                let dead = if self.clears.is_some() {
+                    properties.entries
+                } else {
+                    dead_entries_max(properties, expired_by)
+                };
+                if dead > 0 && keys.overlaps(&properties.smallest_key, &properties.largest_key) {
                     table.skipped.fetch_add(entries.min(dead), Relaxed);
                 }
             }
@@ -30,7 +34,7 @@ impl Sources {
 
 /// Returns an upper bound on a table's dead entries, not counting those that other tables shadow. The tombstones that
 /// shadow those are charged instead.
-fn dead_entries_max(p: &Properties, expired_by: u64) -> u64 {
-    let has_expired = p.expiry.is_some_and(|(earliest, _)| earliest <= expired_by);
-    p.tombstones + p.shadowed + if has_expired { p.expiring } else { 0 }
+fn dead_entries_max(properties: &Properties, expired_by: u64) -> u64 {
+    let has_expired = properties.expiry.is_some_and(|(earliest, _)| earliest <= expired_by);
+    properties.tombstones + properties.shadowed + if has_expired { properties.expiring } else { 0 }
 }

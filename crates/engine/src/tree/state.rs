@@ -135,11 +135,15 @@ impl Sources {
             Wanted::VersionsAbove(version) => table.meta.properties.largest_version > version,
             Wanted::FlushedAbove(sequence) => table.meta.properties.largest_sequence > sequence,
         };
+
         let mut cursors: Vec<Box<dyn Cursor>> = Vec::new();
-        for memtable in self.memtables().filter(|_| !matches!(wanted, Wanted::FlushedAbove(_))) {
-            let memtable = Arc::clone(memtable);
-            cursors.push(Box::new(MemoryCursor::new(memtable, space, bounds, backward, access)?));
+        if !matches!(wanted, Wanted::FlushedAbove(_)) {
+            for memtable in self.memtables() {
+                let memtable = Arc::clone(memtable);
+                cursors.push(Box::new(MemoryCursor::new(memtable, space, bounds, backward, access)?));
+            }
         }
+
         for (level, tables) in self.levels.iter().enumerate().filter(|(_, tables)| !tables.is_empty()) {
             let tables = match wanted {
                 Wanted::All | Wanted::WithPast { .. } => Cow::Borrowed(tables),
@@ -151,6 +155,7 @@ impl Sources {
                 }
                 continue;
             }
+
             for table in tables.iter() {
                 let properties = &table.meta.properties;
                 let is_needed = properties.entries_of(space) > 0
@@ -162,8 +167,10 @@ impl Sources {
             }
         }
 
-        for run in self.runs_with(wanted).filter(|_| space == Space::Data) {
-            cursors.push(Box::new(LevelCursor::new(&run.tables, bounds, backward, reading)?));
+        if space == Space::Data {
+            for run in self.runs_with(wanted) {
+                cursors.push(Box::new(LevelCursor::new(&run.tables, bounds, backward, reading)?));
+            }
         }
         Ok(cursors)
     }
@@ -197,6 +204,7 @@ impl TreeState {
         let past = Arc::new(Past::of(&record.past, files));
         let present_floor = past.until().version;
         let sources = Sources { levels: Arc::new(levels), past, blobs, clears, ..Sources::default() };
+
         Ok(TreeState {
             id,
             settings: if record.newest_only {
@@ -264,6 +272,7 @@ impl TreeState {
         self.expiry_horizon.store(horizon, Release);
         let floor_before = self.floors[FloorKind::Expiry as usize - 1].swap(floor, Release);
         let expired_by_before = self.expired_by.swap(expired_by, Release);
+
         if floor_before > floor || expired_by_before > expired_by {
             self.unlogged_changes.fetch_add(1, Release);
         }
@@ -283,6 +292,7 @@ impl TreeState {
         // Raise the highest version outside the active memtable. Later writes at or below it are marked as
         // late, so that lookups do not stop at them but also search older data.
         self.sealed_largest.fetch_max(active.summary().largest_version, Relaxed);
+
         self.sources.rcu(|sources| {
             let mut sealed = Vec::with_capacity(sources.sealed.len() + 1);
             sealed.push(Arc::clone(&active));
@@ -335,6 +345,7 @@ impl TreeState {
         if self.dropped.load(Acquire) && self.fails_when_dropped.load(Acquire) {
             return Err(Error::Dropped);
         }
+
         let floor = self.read_floor();
         if at < floor { Err(Error::HistoryGone { asked: at, floor }) } else { Ok(()) }
     }
@@ -396,6 +407,7 @@ fn read_clears(levels: &Levels) -> Result<Option<Arc<Clears>>> {
     if operations.is_empty() {
         return Ok(None);
     }
+
     operations.sort_by_key(|(head, _)| head.sequence);
     let clears = operations
         .iter()
