@@ -55,6 +55,7 @@ impl<'r> Context<'_, 'r> {
                 Incarnation::requested(index.ok_or_else(too_many)?)
             }
         };
+
         self.set_owner(key, incarnation);
         Ok(incarnation)
     }
@@ -116,9 +117,11 @@ impl<'r> Context<'_, 'r> {
         count: u64,
     ) {
         self.end_staging(incarnation);
+
         let mut marker = entry(PURGE_KIND, incarnation);
         marker.push(space.0);
         marker.extend_from_slice(from);
+
         let (last, rest) = match end {
             Some(end) => (space.0, end),
             None => (space.0 + 1, &[][..]),
@@ -129,14 +132,18 @@ impl<'r> Context<'_, 'r> {
     fn mark(&mut self, key: &'r [u8], marker: &[u8], count: u64, end: &[&[u8]]) {
         let mut value = Vec::with_capacity(INCARNATION_BYTES);
         put_varint(&mut value, count);
-        end.iter().for_each(|part| value.extend_from_slice(part));
+        for part in end {
+            value.extend_from_slice(part);
+        }
+
         self.change(key, marker, Some(Value::Owned(value.into())));
     }
 
     fn change(&mut self, owner: &'r [u8], tree_key: &[u8], value: Option<Value<'r>>) {
         let was_there = value.is_none();
-        let (shard, change) =
-            (self.view().shard(owner), ElementChange { owner: Value::Borrowed(owner), value, was_there });
+        let shard = self.view().shard(owner);
+        let change = ElementChange { owner: Value::Borrowed(owner), value, was_there };
+
         self.effects_mut().elements_mut().set(shard, tree_key, change);
         self.store_full_piece();
     }

@@ -43,6 +43,7 @@ impl<'r> Builder<'r> {
         self.count += 1;
         self.buffered_bytes += element.0.len() + element.1.len();
         self.buffered.push(element);
+
         let members = match self.members {
             Some(members) => members,
             None if self.buffered.len() <= INTEGERS_MAX && self.buffered_bytes <= BUFFERED_BYTES_MAX => {
@@ -53,6 +54,7 @@ impl<'r> Builder<'r> {
                 *self.members.insert(Members { key: self.key, shape: self.shape, incarnation })
             }
         };
+
         for (name, value) in self.buffered.drain(..) {
             members.set(context, &Packed::default(), &name, &value, None);
         }
@@ -68,7 +70,9 @@ impl<'r> Builder<'r> {
         range: &ElementRange<'_>,
         is_wanted: impl Fn(&Member) -> bool,
     ) -> Result<u64, Stop> {
-        let (mut cursor, mut count) = (Cursor::new(range.clone()), 0);
+        let mut cursor = Cursor::new(range.clone());
+        let mut count = 0;
+
         while let Some((rest, stored)) = cursor.next(context)? {
             let element =
                 source.read(range, &rest, &stored).ok_or_else(|| damaged(source.key, "is damaged"))?;
@@ -88,6 +92,7 @@ impl<'r> Builder<'r> {
     ) -> Result<usize, Stop> {
         let Builder { key, shape, count, .. } = self;
         context.replace(key)?;
+
         match self.members {
             Some(Members { incarnation, .. }) => {
                 let all = Expanded { incarnation, count, state: Bytes::new(), expires_at };

@@ -114,11 +114,12 @@ impl<'r> ExpandedMembers<'r> {
         let shard = context.view().shard(self.members.key);
 
         for (name, value) in new {
-            let at = self.members.key_of(name);
+            let element_key = self.members.key_of(name);
             let value = name::value(name, Value::Borrowed(value));
+
             // Check this command's own pending writes separately, because reads do not see them.
-            let is_written = context.changed_elements().get(shard, at.tree_key()).is_some();
-            match context.element(&at) {
+            let is_written = context.changed_elements().get(shard, element_key.tree_key()).is_some();
+            match context.element(&element_key) {
                 _ if is_written => {}
                 Ok(Some(before)) if before == value.as_slice() => continue,
                 Ok(before) => added += usize::from(before.is_none()),
@@ -126,8 +127,9 @@ impl<'r> ExpandedMembers<'r> {
                 Err(Stop::WouldRead) => is_cold = true,
                 Err(error) => return Err(error),
             }
+
             if !is_cold {
-                context.set_element(&at, value);
+                context.set_element(&element_key, value);
                 context.check_written(0)?;
             }
         }

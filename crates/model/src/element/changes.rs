@@ -86,6 +86,7 @@ impl<'r> ElementChanges<'r> {
             self.empty_ranges.fill(&key);
         }
         self.batch_bytes += change.batch_bytes(key_bytes);
+
         if !self.many.is_empty() {
             match self.many.entry(key) {
                 Entry::Vacant(place) => {
@@ -102,6 +103,7 @@ impl<'r> ElementChanges<'r> {
             }
             return;
         }
+
         match self.place(&key) {
             Ok(place) => {
                 if let Some((_, former)) = self.few.get_mut(place) {
@@ -139,7 +141,8 @@ impl<'r> ElementChanges<'r> {
 
     fn drop_covered(&mut self, shard: u16, marker: &[u8], value: &[u8]) {
         let (low, high) = covered(marker, value);
-        let (low, high) = (in_shard(shard, &low), in_shard(shard, &high));
+        let low = in_shard(shard, &low);
+        let high = in_shard(shard, &high);
         self.take_range(&low, &high);
     }
 
@@ -167,6 +170,7 @@ impl<'r> ElementChanges<'r> {
         if self.is_empty() {
             return None;
         }
+
         let key = in_shard(shard, tree_key);
         if !self.many.is_empty() {
             return self.many.get(&key);
@@ -278,8 +282,8 @@ impl<'r> ElementChanges<'r> {
         // number.
         let changed = self.totals_in(shard, range).changes.unsigned_abs();
         let Some((rest, before)) = below(rank.saturating_sub(changed))? else { return Ok(None) };
-        let found = rank_after(&rest, before);
-        let mut best = (rest, found);
+        let anchor_rank = rank_after(&rest, before);
+        let mut best = (rest, anchor_rank);
 
         // The shifts of many changes mostly cancel, so a few corrected guesses come much closer.
         let near = 2 * BUCKET_CHANGES.unsigned_abs();
@@ -290,12 +294,13 @@ impl<'r> ElementChanges<'r> {
             }
 
             let Some((rest, before)) = below(guess)? else { break };
-            let found = rank_after(&rest, before);
-            if (best.1..=rank).contains(&found) {
-                best = (rest, found);
+            let anchor_rank = rank_after(&rest, before);
+            if (best.1..=rank).contains(&anchor_rank) {
+                best = (rest, anchor_rank);
             }
             guess = (before + rank).saturating_sub(found + near / 2);
         }
+
         Ok(Some(best))
     }
 
@@ -373,7 +378,9 @@ impl<'r> ElementChanges<'r> {
             piece.insert(key, change);
         }
 
-        pieces.extend((!piece.is_empty()).then_some(piece));
+        if !piece.is_empty() {
+            pieces.push(piece);
+        }
         pieces
     }
 
@@ -398,6 +405,7 @@ impl<'r> ElementChanges<'r> {
                 }
             }
         }
+
         *self = ElementChanges::from_distinct(changes);
     }
 
@@ -416,7 +424,10 @@ impl<'r> ElementChanges<'r> {
                 self.drop_covered(shard, tree_key(key), value.as_slice());
             }
         }
-        later.all().for_each(|(key, change)| self.insert(TreeKey::from_slice(key), change.clone()));
+
+        for (key, change) in later.all() {
+            self.insert(TreeKey::from_slice(key), change.clone());
+        }
     }
 
     /// Copies the bytes borrowed from the client's request, so that the changes can outlive it.
@@ -424,13 +435,16 @@ impl<'r> ElementChanges<'r> {
         let mut changes = Vec::with_capacity(self.len());
         // Adjacent changes share one copy of their owner.
         let mut last_owner = Value::Borrowed(&[]);
+
         for (key, ElementChange { owner, value, was_there }) in self.take() {
             if owner.as_slice() != last_owner.as_slice() {
                 last_owner = owner.into_owned();
             }
+
             let value = value.map(Value::into_owned);
             changes.push((key, ElementChange { owner: last_owner.clone(), value, was_there }));
         }
+
         ElementChanges::from_distinct(changes)
     }
 }
@@ -463,6 +477,7 @@ pub fn covered(marker: &[u8], value: &[u8]) -> (TreeKey, TreeKey) {
         key.extend_from_slice(rest);
         key
     };
+
     let low = key(marker.get(1..).unwrap_or_default());
     let high = match varint(value) {
         Some((_, end)) if !end.is_empty() => key(end),

@@ -18,6 +18,7 @@ impl Choice {
         if self.coming == 0 || self.wanted == 0 {
             return false;
         }
+
         let is_taken = self.wanted >= self.coming || self.random.usize(..self.coming) < self.wanted;
         self.coming -= 1;
         self.wanted -= usize::from(is_taken);

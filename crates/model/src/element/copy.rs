@@ -18,6 +18,7 @@ impl<'r> Context<'_, 'r> {
         if record.value_type == ValueType::List {
             return LongList::new(from, all).ok_or_else(|| damaged(from, "is damaged"))?.copy(self, to);
         }
+
         // Each space has a flag that says whether it holds exactly one entry for each element.
         let spaces: &[(Space, bool)] = match Shape::of(record.value_type) {
             Some(Shape::Hash) => {
@@ -27,14 +28,17 @@ impl<'r> Context<'_, 'r> {
             Some(Shape::Sorted) => &[(Space::MEMBERS, true), (Space::SCORES, true)],
             None => &[(Space::PAGES, record.value_type == ValueType::Bloom)],
         };
+
         let incarnation = self.new_incarnation(to)?;
         for (space, is_counted) in spaces {
             let range = ElementRange::all(from, all.incarnation, *space);
             // `RENAME` deletes the original, so a read that missed elements must not go unnoticed.
-            if self.copy_range(range, to, incarnation, *space)? != all.count && *is_counted {
+            let copied = self.copy_range(range, to, incarnation, *space)?;
+            if *is_counted && copied != all.count {
                 return Err(damaged(from, "has lost elements"));
             }
         }
+
         self.put_expanded(to, record.value_type, &Expanded { incarnation, ..all });
         Ok(())
     }
@@ -47,7 +51,8 @@ impl<'r> Context<'_, 'r> {
         incarnation: Incarnation,
         space: Space,
     ) -> Result<u64, Stop> {
-        let (mut cursor, mut count) = (Cursor::new(range), 0);
+        let mut cursor = Cursor::new(range);
+        let mut count = 0;
         while let Some((rest, value)) = cursor.next(self)? {
             self.set_element(&ElementKey::new(key, incarnation, space, &[&rest]), Value::Owned(value));
             self.check_written(0)?;

@@ -42,6 +42,7 @@ impl<'k> Cursor<'k> {
                 self.page.push_back((TreeKey::from_slice(rest), value.to_bytes()));
                 if bytes < self.page_bytes { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             })?;
+
             let last = self.page.back().filter(|_| bytes >= self.page_bytes);
             self.unread = last.map(|(rest, _)| range.beyond(rest));
         }

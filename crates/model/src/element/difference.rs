@@ -49,10 +49,15 @@ impl Difference {
     /// Returns the encoded patch that repeats the change.
     pub fn to_patch(&self) -> Bytes {
         let Some(new) = &self.new else { return Bytes::from_static(Patch::DELETE) };
-        let mut patch =
-            PatchBuilder::new(if self.is_update() { PatchKind::Update } else { PatchKind::Replace }, new);
-        self.purges.iter().for_each(|(name, value)| patch.add_purge(name, value));
-        self.entries.iter().for_each(|entry| patch.add_element(&entry.name, entry.value.as_deref()));
+
+        let kind = if self.is_update() { PatchKind::Update } else { PatchKind::Replace };
+        let mut patch = PatchBuilder::new(kind, new);
+        for (name, value) in &self.purges {
+            patch.add_purge(name, value);
+        }
+        for entry in &self.entries {
+            patch.add_element(&entry.name, entry.value.as_deref());
+        }
         patch.finish()
     }
 
@@ -60,15 +65,18 @@ impl Difference {
     pub fn is_expiry(&self, now_ms: u64) -> bool {
         let Some(old) = &self.old else { return false };
         let Some(new) = &self.new else { return expired_since(old.expires_at, now_ms).is_some() };
+
         let was_due = |entry: &&EntryChange| {
             entry
                 .named()
                 .and_then(|(_, time)| time.try_into().ok())
                 .is_some_and(|time| u64::from_be_bytes(time) < now_ms)
         };
+
         let [old_expiry, new_expiry] =
             [old, new].map(|record| super::key_expiry(record.value_type, &record.value, record.expires_at));
         let due = self.entries_in(Space::FIELD_TIMES).filter(was_due).count();
+
         // Each expired field has three entries.
         new.value_type == ValueType::Hash
             && due > 0

@@ -26,10 +26,14 @@ impl Difference {
         let old = self.old.as_ref().filter(|old| {
             old.value_type == new.value_type && expired_since(old.expires_at, now_ms).is_none()
         });
-        let (old_packed, new_packed, mut edits) = (old.and_then(packed), packed(new), Edits(Vec::new()));
+
+        let old_packed = old.and_then(packed);
+        let new_packed = packed(new);
+        let mut edits = Edits(Vec::new());
         if !self.is_update() && (old_packed.is_none() || new_packed.is_none()) {
             edits.add("DEL", &[]);
         }
+
         match (new.value_type, new_packed) {
             (ValueType::List, Some(list)) => edits.packed_list(&old_packed.unwrap_or_default(), &list),
             (value_type, Some(all)) => {
@@ -104,13 +108,15 @@ impl Edits {
                 self.member(value_type, name, Some(value));
             }
         }
-        removed.into_keys().for_each(|name| self.member(value_type, name, None));
+
+        for name in removed.into_keys() {
+            self.member(value_type, name, None);
+        }
     }
 
     fn members(&mut self, difference: &Difference, value_type: ValueType) -> Option<()> {
-        for entry in
-            difference.entries_in(if value_type == ValueType::Hash { Space::FIELDS } else { Space::MEMBERS })
-        {
+        let space = if value_type == ValueType::Hash { Space::FIELDS } else { Space::MEMBERS };
+        for entry in difference.entries_in(space) {
             let (name, value) = entry.named()?;
             let score = if value_type == ValueType::SortedSet {
                 Some(float::score_bytes(name::score(value)?))
@@ -123,6 +129,7 @@ impl Edits {
                 entry.value.is_some().then_some(score.as_ref().map_or(value, |score| score)),
             );
         }
+
         for entry in difference.entries_in(Space::FIELD_TIMES) {
             let (name, time) = entry.named()?;
             match entry.value {
@@ -138,18 +145,22 @@ impl Edits {
     /// Aligns the lists at the shift that needs the fewest edits.
     fn packed_list(&mut self, old: &Packed, new: &Packed) {
         let [old, new] = [old, new].map(|list| list.iter().collect::<Vec<_>>());
+
         // The old list begins at the position `new.len()`, so that no position is negative.
-        let is_kept = |position: usize, element| {
+        let is_unchanged = |position: usize, element| {
             position.checked_sub(new.len()).and_then(|index| old.get(index)) == Some(element)
         };
-        let changed =
-            |first: usize| (first..).zip(&new).filter(|(position, element)| !is_kept(*position, *element));
+        let changed = |first: usize| {
+            (first..).zip(&new).filter(|(position, element)| !is_unchanged(*position, *element))
+        };
+
         let popped =
             old.iter().position(|element| Some(element) == new.first()).map(|count| new.len() + count);
         let pushed =
             new.iter().position(|element| Some(element) == old.first()).map(|count| new.len() - count);
         let shifts = [new.len(), old.len()].into_iter().chain(popped).chain(pushed);
         let first = shifts.min_by_key(|first| changed(*first).count()).unwrap_or_default();
+
         let written: Vec<_> = changed(first).map(|(position, element)| (position as u64, *element)).collect();
         let range = |first: usize, count: usize| first as u64..(first + count) as u64;
         self.moved_list(range(new.len(), old.len()), range(first, new.len()), &written);
@@ -159,10 +170,10 @@ impl Edits {
         fn written(entry: &EntryChange) -> Option<(u64, &[u8])> {
             Some((number(entry.name.get(1..)?)?, entry.value.as_deref()?))
         }
-        let (old, new) = (
-            difference.old.as_ref().filter(|_| difference.is_update()).map_or(Some(0..0), positions)?,
-            positions(new)?,
-        );
+
+        let old = difference.old.as_ref().filter(|_| difference.is_update()).map_or(Some(0..0), positions)?;
+        let new = positions(new)?;
+
         let written: Vec<_> = difference
             .entries_in(Space::LIST)
             .filter_map(written)
@@ -174,21 +185,25 @@ impl Edits {
 
     /// Describes a list whose elements were at the positions `old`, and are now at `new`.
     fn moved_list(&mut self, old: Range<u64>, new: Range<u64>, written: &[(u64, &[u8])]) {
-        let mut kept = old.start.max(new.start)..old.end.min(new.end);
-        if kept.is_empty() {
-            kept = new.start..new.start;
+        let mut retained = old.start.max(new.start)..old.end.min(new.end);
+        if retained.is_empty() {
+            retained = new.start..new.start;
             if !old.is_empty() {
                 self.add("DEL", &[]);
             }
-        } else if kept != old {
-            let [first, last] = [kept.start, kept.end - 1].map(|position| (position - old.start).to_string());
+        } else if retained != old {
+            let [first, last] =
+                [retained.start, retained.end - 1].map(|position| (position - old.start).to_string());
             self.add("LTRIM", &[first.as_bytes(), last.as_bytes()]);
         }
+
         let (before, rest) =
-            written.split_at(written.partition_point(|(position, _)| *position < kept.start));
-        before.iter().rev().for_each(|(_, element)| self.add("LPUSH", &[element]));
+            written.split_at(written.partition_point(|(position, _)| *position < retained.start));
+        for (_, element) in before.iter().rev() {
+            self.add("LPUSH", &[element]);
+        }
         for (position, element) in rest {
-            if kept.contains(position) {
+            if retained.contains(position) {
                 self.add("LSET", &[(position - new.start).to_string().as_bytes(), element]);
             } else {
                 self.add("RPUSH", &[element]);
@@ -204,6 +219,7 @@ impl Edits {
                 [id.as_bytes()].into_iter().chain(std::iter::from_fn(|| take_counted(&mut fields))).collect();
             self.add(if entry.value.is_some() { "XADD" } else { "XDEL" }, &words);
         }
+
         if !difference.purges.is_empty() {
             let all = Expanded::read(&new.value, None)?;
             // The first id follows the last one in the stream's state.

@@ -34,7 +34,9 @@ impl EmptyRanges {
         if ranges.len() >= RANGES_MAX {
             ranges.remove(0);
         }
-        ranges.extend((low < high).then_some((low, high)));
+        if low < high {
+            ranges.push((low, high));
+        }
     }
 
     /// Records that an element is written under `key`, which splits the ranges that contain it.
@@ -43,6 +45,7 @@ impl EmptyRanges {
         if ranges.is_empty() {
             return;
         }
+
         let split: Vec<_> = ranges.extract_if(.., |(from, to)| *from <= *key && *key < *to).collect();
         for (from, to) in split {
             self.add(from, key.clone());

@@ -19,8 +19,10 @@ pub(super) const SORTED_MEMBER_BYTES: u64 = 2 * ENTRY_BYTES + (HASH_BYTES + SCOR
 
 /// Returns a lower bound for the bytes that storing a collection of type `value_type` with separate entries writes.
 pub(crate) fn expanded_bytes_min(value_type: ValueType, elements: &Packed) -> u64 {
-    let (strings, by_name) = (elements.len() as u64, ENTRY_BYTES + HASH_BYTES as u64);
+    let strings = elements.len() as u64;
+    let by_name = ENTRY_BYTES + HASH_BYTES as u64;
     let contents: u64 = elements.iter().map(|string| string.len() as u64).sum();
+
     match value_type {
         ValueType::List => contents + strings * LIST_ENTRY_BYTES,
         ValueType::Set => contents + strings * by_name,

@@ -64,6 +64,7 @@ impl Expanded {
         // allocation.
         let length = 1 + INCARNATION_BYTES + times + varint_bytes(self.count) + self.state.len();
         let mut value = Vec::with_capacity(length);
+
         value.push(EXPANDED);
         value.extend_from_slice(self.incarnation.as_bytes());
         if has_field_times {
@@ -106,13 +107,15 @@ fn low_byte(number: u64) -> u8 {
 /// Decodes the varint at the start of `bytes` and returns it with the remaining bytes.
 pub(crate) fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut number = 0u64;
-    for (at, byte) in (0u32..).zip(bytes) {
+    for (index, byte) in (0u32..).zip(bytes) {
         let bits = u64::from(byte & !MORE);
-        let shifted =
-            bits.checked_shl(VARINT_BITS * at).filter(|shifted| shifted >> (VARINT_BITS * at) == bits)?;
+        let shifted = bits
+            .checked_shl(VARINT_BITS * index)
+            .filter(|shifted| shifted >> (VARINT_BITS * index) == bits)?;
         number |= shifted;
+
         if byte & MORE == 0 {
-            return Some((number, bytes.get(at as usize + 1..)?));
+            return Some((number, bytes.get(index as usize + 1..)?));
         }
     }
     None

@@ -71,7 +71,8 @@ impl FieldTimes {
     fn read(state: &[u8]) -> Option<FieldTimes> {
         let (earliest, rest) = state.split_first_chunk()?;
         let (count, rest) = varint(rest)?;
-        let key_expires_at = Some(u64::from_be_bytes(rest.try_into().ok()?)).filter(|at| *at != NEVER);
+        let key_expires_at =
+            Some(u64::from_be_bytes(rest.try_into().ok()?)).filter(|time_ms| *time_ms != NEVER);
         Some(FieldTimes { earliest: u64::from_be_bytes(*earliest), count, key_expires_at })
     }
 
@@ -104,9 +105,9 @@ pub fn earliest_field_expiry(value: &[u8]) -> Option<u64> {
 /// The entry's own expiry says only when the key disappears, which a hash also does with its last field. A value
 /// that is large enough to be stored separately has no field expiry times, so it may be passed as empty.
 pub fn key_expiry(value_type: ValueType, value: &[u8], entry_expires_at: Option<u64>) -> Option<u64> {
-    let at = entry_expires_at?;
+    let time_ms = entry_expires_at?;
     let times = if value_type == ValueType::Hash { FieldTimes::of_hash(value) } else { None };
-    times.map_or(Some(at), |times| times.key_expires_at)
+    times.map_or(Some(time_ms), |times| times.key_expires_at)
 }
 
 fn time(bytes: &[u8]) -> Option<u64> {
@@ -136,7 +137,10 @@ impl<'r> Context<'_, 'r> {
 
     /// Returns the earliest expiry time in the hash with the metadata `all`, if that time has passed.
     fn due_since(&self, key: &[u8], all: &Expanded) -> Result<Option<u64>, Stop> {
-        Ok(self.field_times(key, all)?.map(|times| times.earliest).filter(|at| *at < self.expiry_ms()))
+        Ok(self
+            .field_times(key, all)?
+            .map(|times| times.earliest)
+            .filter(|time_ms| *time_ms < self.expiry_ms()))
     }
 
     /// Returns up to `limit` fields that have expired but are still stored, ordered by expiry time.
@@ -147,21 +151,28 @@ impl<'r> Context<'_, 'r> {
         earliest: u64,
         limit: usize,
     ) -> Result<Vec<(Vec<u8>, u64)>, Stop> {
-        let (mut found, mut is_damaged) = (Vec::new(), false);
+        let mut found = Vec::new();
+        let mut is_damaged = false;
         let range =
             by_time_from(key, incarnation, earliest).before(&self.expiry_ms().to_be_bytes()).limit(limit);
+
         self.elements(&range, &mut |rest, value| {
             let parts = rest.split_at_checked(TIME_BYTES);
-            let field =
-                parts.and_then(|(at, in_key)| Some((name::split(in_key, value)?.0.to_vec(), time(at)?)));
+            let field = parts.and_then(|(time_bytes, in_key)| {
+                Some((name::split(in_key, value)?.0.to_vec(), time(time_bytes)?))
+            });
             is_damaged |= field.is_none();
             found.extend(field);
             if is_damaged { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
+
         if is_damaged {
             return Err(damaged(key, "is damaged"));
         }
-        found.last().into_iter().for_each(|(_, last)| self.view().note_expired(*last));
+
+        if let Some((_, last)) = found.last() {
+            self.view().note_expired(*last);
+        }
         Ok(found)
     }
 
@@ -181,14 +192,15 @@ impl<'r> Context<'_, 'r> {
         let now_ms = self.expiry_ms();
         if let Some(names) = named {
             let times = self.times_of(members, names.iter().copied())?;
-            let gone = times.into_iter().filter(|(_, at)| *at < now_ms);
-            return Ok(gone
-                .map(|(name, at)| {
-                    self.view().note_expired(at);
+            let expired = times.into_iter().filter(|(_, time_ms)| *time_ms < now_ms);
+            return Ok(expired
+                .map(|(name, time_ms)| {
+                    self.view().note_expired(time_ms);
                     name
                 })
                 .collect());
         }
+
         let due = self.due_fields(members.key, all.incarnation, earliest, usize::MAX)?;
         Ok(due.into_iter().map(|(name, _)| name).collect())
     }
@@ -201,8 +213,8 @@ impl<'r> Context<'_, 'r> {
         found: &mut Vec<Member>,
     ) -> Result<(), Stop> {
         let names: Vec<&[u8]> = found.iter().map(|(name, _)| name.as_slice()).collect();
-        let gone = self.expired_field_names(members, all, Some(&names))?;
-        found.retain(|(name, _)| !gone.contains(name));
+        let expired = self.expired_field_names(members, all, Some(&names))?;
+        found.retain(|(name, _)| !expired.contains(name));
         Ok(())
     }
 
@@ -213,7 +225,8 @@ impl<'r> Context<'_, 'r> {
         value_type: ValueType,
         all: &Expanded,
     ) -> Result<u64, Stop> {
-        let (mut count, mut last) = (0, None);
+        let mut count = 0;
+        let mut last = None;
         if value_type == ValueType::Hash
             && let Some(earliest) = self.due_since(key, all)?
         {
@@ -224,7 +237,10 @@ impl<'r> Context<'_, 'r> {
                 ControlFlow::Continue(())
             })?;
         }
-        last.into_iter().for_each(|last| self.view().note_expired(last));
+
+        if let Some(last) = last {
+            self.view().note_expired(last);
+        }
         Ok(count)
     }
 
@@ -234,14 +250,16 @@ impl<'r> Context<'_, 'r> {
         members: &Members<'_>,
         names: impl Iterator<Item = &'n [u8]>,
     ) -> Result<DueTimes, Stop> {
-        let (mut found, mut is_cold) = (DueTimes::new(), false);
+        let mut found = DueTimes::new();
+        let mut is_cold = false;
         let names: BTreeSet<&[u8]> = names.collect();
+
         for name in names {
             match self.element(&name::by_name(members.key, members.incarnation, Space::FIELD_TIMES, name)) {
                 Ok(None) => {}
                 Ok(Some(stored)) => {
-                    let at = time_in(name, &stored).ok_or_else(|| damaged(members.key, "is damaged"))?;
-                    found.insert(name.to_vec(), at);
+                    let time_ms = time_in(name, &stored).ok_or_else(|| damaged(members.key, "is damaged"))?;
+                    found.insert(name.to_vec(), time_ms);
                 }
                 // Continue after a cache miss, so that all missing entries are recorded and fetched from the
                 // disk together.
@@ -249,6 +267,7 @@ impl<'r> Context<'_, 'r> {
                 Err(error) => return Err(error),
             }
         }
+
         if is_cold { Err(Stop::WouldRead) } else { Ok(found) }
     }
 
@@ -262,12 +281,14 @@ impl<'r> Context<'_, 'r> {
     /// Returns the expiry times of all fields of a hash that the command has read.
     pub(crate) fn all_due_times(&self, key: &[u8]) -> Result<DueTimes, Stop> {
         let Some(all) = self.hash_with_times(key) else { return Ok(DueTimes::new()) };
-        let (mut found, mut is_damaged) = (DueTimes::new(), false);
+
+        let mut found = DueTimes::new();
+        let mut is_damaged = false;
         self.elements(&ElementRange::all(key, all.incarnation, Space::FIELD_TIMES), &mut |rest, stored| {
             let in_key = rest.get(name::HASH_BYTES..).unwrap_or_default();
             let parts = name::split(in_key, stored);
-            match parts.and_then(|(name, at)| Some((name.to_vec(), time(at)?))) {
-                Some((name, at)) => _ = found.insert(name, at),
+            match parts.and_then(|(name, time_bytes)| Some((name.to_vec(), time(time_bytes)?))) {
+                Some((name, time_ms)) => _ = found.insert(name, time_ms),
                 None => is_damaged = true,
             }
             if is_damaged { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -302,6 +323,7 @@ impl<'r> Context<'_, 'r> {
         if seen.is_none() && !matches!(due, Due::Each(_)) {
             return self.put_collection(key, ValueType::Hash, fields, expires_at);
         }
+
         let new = fields.into_packed(expires_at)?;
         if let Some((old, incarnation, count)) = self.part_of(key) {
             let hash = if let Some(all) = &seen
@@ -313,10 +335,12 @@ impl<'r> Context<'_, 'r> {
             };
             return hash.write(self, &old, &new, due, REMOVED_MAX);
         }
+
         if new.is_empty() {
             self.delete(key);
             return Ok(());
         }
+
         let incarnation = self.new_incarnation(key)?;
         let hash = TimedHash::new(key, incarnation, 0, FieldTimes::none(expires_at));
         hash.write(self, &Packed::default(), &new, due, 0)
@@ -325,7 +349,8 @@ impl<'r> Context<'_, 'r> {
     /// Copies a hash that the command has read to `to`, including the expiry times of its fields.
     pub(crate) fn copy_hash(&mut self, from: &[u8], to: &'r [u8], record: Record) -> Result<(), Stop> {
         let expires_at = self.expiry(from)?.flatten();
-        let (fields, times) = (self.elements_of(from, record)?, self.all_due_times(from)?);
+        let fields = self.elements_of(from, record)?;
+        let times = self.all_due_times(from)?;
         self.put_hash(to, Packer::copy(&fields), expires_at, &Due::Each(&|name| times.get(name).copied()))
     }
 
@@ -348,7 +373,9 @@ impl<'r> Context<'_, 'r> {
     pub(crate) fn has_ended_with_fields(&self, key: &[u8], record: &Record) -> Result<bool, Stop> {
         let Some(all) = Expanded::read(&record.value, record.expires_at) else { return Ok(false) };
         let times = self.field_times(key, &all)?;
-        Ok(times.is_some_and(|times| times.key_expires_at.is_none_or(|own| all.expires_at < Some(own))))
+        Ok(times.is_some_and(|times| {
+            times.key_expires_at.is_none_or(|key_expiry_ms| all.expires_at < Some(key_expiry_ms))
+        }))
     }
 
     /// Removes up to `limit` expired fields from a stored hash. Returns the number removed.
@@ -358,15 +385,17 @@ impl<'r> Context<'_, 'r> {
         {
             return Ok(0);
         }
+
         let Some(all) = self.hash_with_times(key) else { return Ok(0) };
         let Some(times) = self.field_times(key, &all)?.filter(|times| times.earliest < self.expiry_ms())
         else {
             return Ok(0);
         };
-        let gone = self.due_fields(key, all.incarnation, times.earliest, limit)?.len();
+
+        let removed = self.due_fields(key, all.incarnation, times.earliest, limit)?.len();
         let none = Packed::default();
         TimedHash::stored(key, &all, times).write(self, &none, &none, &Due::Kept, limit)?;
-        Ok(gone)
+        Ok(removed)
     }
 }
 

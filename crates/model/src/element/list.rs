@@ -119,7 +119,11 @@ impl<'k> LongList<'k> {
             (&SPARSE, _) => Layout::Sparse(Sparse::read(&all.state, all.count)?),
             _ => return None,
         };
-        usize::try_from(all.count).ok().filter(|count| *count > 0)?;
+
+        let has_valid_count = usize::try_from(all.count).is_ok_and(|count| count > 0);
+        if !has_valid_count {
+            return None;
+        }
         Some(LongList { key, all, layout })
     }
 
@@ -142,7 +146,8 @@ impl<'k> LongList<'k> {
         let entries = self.entries();
         Ok(match &self.layout {
             Layout::Dense(first) => {
-                let (first, count) = (first.wrapping_add(ranks.start as u64), ranks.len());
+                let first = first.wrapping_add(ranks.start as u64);
+                let count = ranks.len();
                 let last = first.wrapping_add(count as u64 - 1);
                 SmallVec::from([entries.range(Stretch { first, last, count })])
             }
@@ -212,10 +217,12 @@ impl<'k> LongList<'k> {
         if ranks.is_empty() {
             return Ok(());
         }
+
         if ranks.len() == 1 {
             _ = each(&ElementValue::from(&self.get(context, ranks.start)?));
             return Ok(());
         }
+
         let mut places = self.places(context, &ranks)?;
         if is_backward {
             places.reverse();
@@ -231,6 +238,7 @@ impl<'k> LongList<'k> {
                 flow = each(element);
                 flow
             });
+
             match found {
                 // Continue after a cache miss, so that all missing entries are recorded and fetched from the
                 // disk together.
@@ -241,6 +249,7 @@ impl<'k> LongList<'k> {
                 break;
             }
         }
+
         if is_cold {
             return Err(Stop::WouldRead);
         }
@@ -264,7 +273,10 @@ impl LongList<'_> {
         removed: &[usize],
     ) -> Result<LongList<'r>, Stop> {
         let entries = Entries { key, incarnation: context.new_incarnation(key)? };
-        let (mut removed, mut rank, mut count) = (removed.iter().peekable(), 0, 0);
+        let mut removed = removed.iter().peekable();
+        let mut rank = 0;
+        let mut count = 0;
+
         for range in self.places(context, &(0..self.len()))? {
             let mut cursor = Cursor::new(range);
             while let Some((_, element)) = cursor.next(context)? {
@@ -276,9 +288,11 @@ impl LongList<'_> {
                 rank += 1;
             }
         }
+
         if rank != self.len() {
             return Err(self.missing());
         }
+
         let all = Expanded { incarnation: entries.incarnation, count, ..self.all.clone() };
         Ok(LongList { key, all, layout: Layout::Dense(position(0)) })
     }
@@ -291,6 +305,7 @@ impl<'r> LongList<'r> {
         if self.all.count == 0 {
             return context.delete(self.key);
         }
+
         let entries = self.entries();
         let state = match self.layout {
             Layout::Dense(first) => LongList::state(first),
@@ -306,12 +321,16 @@ impl<'r> LongList<'r> {
         new: impl Iterator<Item = Value<'r>>,
         end: End,
     ) -> Result<usize, Stop> {
-        let (added, mut bytes) = (new.size_hint().0, new.size_hint().0 as u64 * LIST_ENTRY_BYTES);
+        let added = new.size_hint().0;
+        let mut bytes = added as u64 * LIST_ENTRY_BYTES;
         context.expect_work(added)?;
+
         if context.should_rebuild(added as u64, self.all.count, bytes) {
-            (self, bytes) = (self.rebuilt(context, self.key, &[])?, 0);
+            self = self.rebuilt(context, self.key, &[])?;
+            bytes = 0;
         }
         context.check_written(bytes)?;
+
         let entries = self.entries();
         for element in new {
             let position = match &mut self.layout {
@@ -325,6 +344,7 @@ impl<'r> LongList<'r> {
             context.set_element(&entries.at(position), element);
             self.all.count += 1;
         }
+
         let length = self.len();
         self.store(context);
         Ok(length)
@@ -334,10 +354,12 @@ impl<'r> LongList<'r> {
     pub(crate) fn pop(mut self, context: &mut Context<'_, 'r>, end: End) -> Result<Bytes, Stop> {
         let element = self.end(context, end)?;
         self.cut(context, end, 1)?;
+
         if let (Layout::Dense(first), Some(last)) = (&self.layout, self.all.count.checked_sub(1)) {
             let next = first.wrapping_add(if end == End::Left { 0 } else { last });
             context.view().expect_write(&self.entries().at(next));
         }
+
         self.store(context);
         Ok(element)
     }
@@ -354,6 +376,7 @@ impl<'r> LongList<'r> {
             End::Left => self.range(context, 0..count)?,
             End::Right => self.range(context, self.len() - count..self.len())?,
         };
+
         self.cut(context, end, count)?;
         self.store(context);
         Ok(taken)
@@ -365,6 +388,7 @@ impl<'r> LongList<'r> {
             End::Left => (0, End::Right),
             End::Right => (self.len() - 1, End::Left),
         };
+
         let element = self.get(context, rank)?;
         if self.len() > 1 {
             self.cut(context, off, 1)?;
@@ -376,23 +400,30 @@ impl<'r> LongList<'r> {
     /// Removes `count` elements at one end of the list. If none remain, no element is deleted here, because
     /// deleting the list's key later discards them all.
     fn cut(&mut self, context: &mut Context<'_, 'r>, end: End, count: usize) -> Result<(), Stop> {
-        let (entries, left) = (self.entries(), self.len() - count);
+        let entries = self.entries();
+        let remaining = self.len() - count;
         let ranks = match end {
             End::Left => 0..count as u64,
-            End::Right => left as u64..self.all.count,
+            End::Right => remaining as u64..self.all.count,
         };
-        self.all.count = left as u64;
-        if left == 0 {
+
+        self.all.count = remaining as u64;
+        if remaining == 0 {
             return Ok(());
         }
+
         let first = match &mut self.layout {
             Layout::Dense(first) => first,
             Layout::Sparse(sparse) => return sparse.cut(context, entries, end, count as u64),
         };
-        let (from, behind) = (first.wrapping_add(ranks.start), first.wrapping_add(ranks.end));
+
+        let start_position = first.wrapping_add(ranks.start);
+        let end_position = first.wrapping_add(ranks.end);
         match end {
             _ if count < PURGED_MIN => {
-                ranks.for_each(|rank| context.delete_element(&entries.at(first.wrapping_add(rank))));
+                for rank in ranks {
+                    context.delete_element(&entries.at(first.wrapping_add(rank)));
+                }
             }
             // Each purge marker (range deletion) extends to the lowest or highest possible position, so that
             // a later marker at the same end of the list supersedes an earlier one.
@@ -402,7 +433,7 @@ impl<'r> LongList<'r> {
                     self.all.incarnation,
                     Space::LIST,
                     &[],
-                    Some(&behind.to_be_bytes()),
+                    Some(&end_position.to_be_bytes()),
                     count as u64,
                 );
             }
@@ -410,34 +441,38 @@ impl<'r> LongList<'r> {
                 self.key,
                 self.all.incarnation,
                 Space::LIST,
-                &from.to_be_bytes(),
+                &start_position.to_be_bytes(),
                 None,
                 count as u64,
             ),
         }
+
         if end == End::Left {
-            *first = behind;
+            *first = end_position;
         }
         Ok(())
     }
 
     /// Keeps only the elements of these ranks.
-    pub(crate) fn trim(mut self, context: &mut Context<'_, 'r>, kept: &Range<usize>) -> Result<(), Stop> {
-        if kept.is_empty() {
+    pub(crate) fn trim(mut self, context: &mut Context<'_, 'r>, retained: &Range<usize>) -> Result<(), Stop> {
+        if retained.is_empty() {
             context.delete(self.key);
             return Ok(());
         }
-        if matches!(self.layout, Layout::Sparse(_)) && kept.len() <= MOVED_MAX {
-            let left = self.range(context, kept.clone())?;
-            return self.rewrite(context, left.iter());
+
+        if matches!(self.layout, Layout::Sparse(_)) && retained.len() <= MOVED_MAX {
+            let remaining = self.range(context, retained.clone())?;
+            return self.rewrite(context, remaining.iter());
         }
-        let behind = self.len() - kept.end;
-        if behind > 0 {
-            self.cut(context, End::Right, behind)?;
+
+        let cut_from_right = self.len() - retained.end;
+        if cut_from_right > 0 {
+            self.cut(context, End::Right, cut_from_right)?;
         }
-        if kept.start > 0 {
-            self.cut(context, End::Left, kept.start)?;
+        if retained.start > 0 {
+            self.cut(context, End::Left, retained.start)?;
         }
+
         self.store(context);
         Ok(())
     }
@@ -448,9 +483,11 @@ impl<'r> LongList<'r> {
         context: &mut Context<'_, 'r>,
         elements: impl Iterator<Item = &'e Bytes>,
     ) -> Result<(), Stop> {
-        let mut all = Packer::new(0);
-        elements.for_each(|element| all.push(element));
-        context.put_collection(self.key, ValueType::List, all, self.all.expires_at)
+        let mut packer = Packer::new(0);
+        for element in elements {
+            packer.push(element);
+        }
+        context.put_collection(self.key, ValueType::List, packer, self.all.expires_at)
     }
 
     /// Replaces the element at `rank`.
@@ -475,32 +512,41 @@ impl<'r> LongList<'r> {
         rank: usize,
         element: Value<'r>,
     ) -> Result<usize, Stop> {
-        let (entries, length) = (self.entries(), self.len());
+        let entries = self.entries();
+        let length = self.len();
+
         if rank == 0 || rank == length {
             let end = if rank == 0 { End::Left } else { End::Right };
             return self.push(context, std::iter::once(element), end);
         }
+
         let first = match self.layout {
             Layout::Dense(first) if rank.min(length - rank) <= MOVED_MAX => first,
             layout => {
                 let mut sparse = layout.into_sparse(self.all.count);
                 sparse.insert(context, entries, rank as u64, element)?;
                 sparse.join(context, entries)?;
-                (self.layout, self.all.count) = (Layout::Sparse(sparse), self.all.count + 1);
+
+                self.layout = Layout::Sparse(sparse);
+                self.all.count += 1;
                 self.store(context);
                 return Ok(length + 1);
             }
         };
+
         let is_left = rank <= length / 2;
         let moved = self.range(context, if is_left { 0..rank } else { rank..length })?;
         let first = if is_left { first.wrapping_sub(1) } else { first };
-        let to = if is_left { 0 } else { rank + 1 };
-        let at = |rank: usize| entries.at(first.wrapping_add(rank as u64));
-        for (rank, element) in (to..).zip(moved) {
-            context.set_element(&at(rank), Value::Owned(element));
+        let first_target = if is_left { 0 } else { rank + 1 };
+
+        let key_at = |rank: usize| entries.at(first.wrapping_add(rank as u64));
+        for (rank, element) in (first_target..).zip(moved) {
+            context.set_element(&key_at(rank), Value::Owned(element));
         }
-        context.set_element(&at(rank), element);
-        (self.layout, self.all.count) = (Layout::Dense(first), self.all.count + 1);
+        context.set_element(&key_at(rank), element);
+
+        self.layout = Layout::Dense(first);
+        self.all.count += 1;
         self.store(context);
         Ok(length + 1)
     }
@@ -514,42 +560,51 @@ impl<'r> LongList<'r> {
             context.delete(self.key);
             return Ok(());
         }
+
         let is_left = *last < self.len() - first;
         let changed = if is_left { 0..last + 1 } else { *first..self.len() };
         let moved_max = MOVED_MAX.max(ranks.len().saturating_mul(CLOSE));
-        let written =
-            if changed.len() - ranks.len() <= moved_max { changed.len() } else { ranks.len() } as u64;
+        let moves_few = changed.len() - ranks.len() <= moved_max;
+        let written = if moves_few { changed.len() } else { ranks.len() } as u64;
+
         if context.should_rebuild(written, self.all.count, written * LIST_ENTRY_BYTES) {
             self.rebuilt(context, self.key, ranks)?.store(context);
             return Ok(());
         }
-        let (entries, left) = (self.entries(), self.len() - ranks.len());
-        let mut gone = ranks.iter().copied().peekable();
-        let mut is_kept = |rank: usize| gone.next_if_eq(&rank).is_none();
+
+        let entries = self.entries();
+        let remaining = self.len() - ranks.len();
+        let mut removed = ranks.iter().copied().peekable();
+        let mut is_retained = |rank: usize| removed.next_if_eq(&rank).is_none();
+
         let start = match self.layout {
-            Layout::Dense(start) if changed.len() - ranks.len() <= moved_max => start,
-            Layout::Sparse(_) if left <= MOVED_MAX => {
+            Layout::Dense(start) if moves_few => start,
+            Layout::Sparse(_) if remaining <= MOVED_MAX => {
                 let all = self.range(context, 0..self.len())?;
-                let left = all.iter().enumerate().filter(|(rank, _)| is_kept(*rank));
-                return self.rewrite(context, left.map(|(_, element)| element));
+                let remaining = all.iter().enumerate().filter(|(rank, _)| is_retained(*rank));
+                return self.rewrite(context, remaining.map(|(_, element)| element));
             }
             layout => {
                 let mut sparse = layout.into_sparse(self.all.count);
                 sparse.remove(context, entries, ranks)?;
                 sparse.join(context, entries)?;
-                (self.layout, self.all.count) = (Layout::Sparse(sparse), left as u64);
+
+                self.layout = Layout::Sparse(sparse);
+                self.all.count = remaining as u64;
                 self.store(context);
                 return Ok(());
             }
         };
+
         let all = (changed.start..).zip(self.range(context, changed.clone())?);
-        let kept = all.filter(|(rank, _)| is_kept(*rank));
-        let to = if is_left { ranks.len() } else { changed.start };
-        for (to, (from, element)) in (to..).zip(kept) {
+        let retained = all.filter(|(rank, _)| is_retained(*rank));
+        let first_target = if is_left { ranks.len() } else { changed.start };
+        for (to, (from, element)) in (first_target..).zip(retained) {
             if to != from {
                 context.set_element(&entries.at(start.wrapping_add(to as u64)), Value::Owned(element));
             }
         }
+
         self.cut(context, if is_left { End::Left } else { End::Right }, ranks.len())?;
         self.store(context);
         Ok(())

@@ -95,12 +95,14 @@ impl Context<'_, '_> {
         let found = self.record(key)?.filter(|record| record.value_type == value_type);
         let all = found.and_then(|record| Expanded::read(&record.value, record.expires_at));
         let (Some(all), Some(shape)) = (all, Shape::of(value_type)) else { return Ok(None) };
+
         let due = self.count_expired_fields(key, value_type, &all)?;
         let members = Members { key, shape, incarnation: all.incarnation };
         // A small set of integers is returned sorted, which needs all members at once.
         if self.is_expanded_intset(&members, all.count)? {
             return Ok(None);
         }
+
         let reply = LongReply::new(&members.by_name(), items, size(all.count.saturating_sub(due)));
         Ok(Some(LongReply { timed: (due > 0).then_some(all), ..reply }))
     }
@@ -117,15 +119,17 @@ impl Context<'_, '_> {
         let Some(all) = found.and_then(|record| Expanded::read(&record.value, None)) else { return Ok(None) };
         let members = Members { key, shape: Shape::Sorted, incarnation: all.incarnation };
         let Some((range, selection)) = self.selection(&members, all.count, part)? else { return Ok(None) };
-        let Selection { is_reversed, skip: passed, count: most } = selection;
+
+        let Selection { is_reversed, skip: passed, count: count_max } = selection;
         let range = if is_reversed { range.backward() } else { range };
         let count = match part {
-            Part::Ranks { .. } => most,
+            Part::Ranks { .. } => count_max,
             _ => {
-                let wanted = range.clone().limit(passed.saturating_add(most));
+                let wanted = range.clone().limit(passed.saturating_add(count_max));
                 size(self.view().count(&wanted)?).saturating_sub(passed)
             }
         };
+
         if passed > SKIPPED_MIN.max(count.saturating_mul(SKIPPED_PER_RETURNED)) {
             return Ok(None);
         }
@@ -137,7 +141,8 @@ impl LongReply {
     /// Creates a reply with the first `left` elements of `range`.
     pub(crate) fn new(range: &ElementRange<'_>, items: PageItems, left: usize) -> LongReply {
         let ElementRange { owner, low, high, is_backward, .. } = range.clone();
-        let (key, further) = (owner.to_vec(), VecDeque::new());
+        let key = owner.to_vec();
+        let further = VecDeque::new();
         LongReply { key, low, high, further, is_backward, items, passed: 0, left, timed: None }
     }
 
@@ -149,12 +154,12 @@ impl LongReply {
 
     /// Begins the paged reply to a command. Returns `None` if the command must be evaluated normally.
     pub fn begin(
-        tell: LongReplyFn,
+        plan: LongReplyFn,
         args: Args<'_>,
         view: &dyn View,
         now_ms: u64,
     ) -> Result<Option<LongReply>, Stop> {
-        tell(&Context::reading(view, now_ms, &mut Effects::new()), args)
+        plan(&Context::reading(view, now_ms, &mut Effects::new()), args)
     }
 
     /// Returns the number of remaining elements. Pairs count once.
@@ -175,9 +180,11 @@ impl LongReply {
             found.extend(more);
             bytes += more_bytes;
         }
+
         if found.is_empty() && self.left > 0 {
             return Err(damaged(&self.key, "has lost elements"));
         }
+
         let page = self.page(view, now_ms, found)?;
         self.left = match length(&page) {
             items if items <= self.left => self.left - items,
@@ -195,37 +202,44 @@ impl LongReply {
         let mut last = Vec::new();
         let mut keys = BytesMut::with_capacity(KEY_BUFFER_BYTES);
         let reply_bytes_max = view.settings().reply_bytes_max;
+
         // Expired hash fields are still stored but do not count towards the reply's remaining elements, so
         // that number cannot limit the read.
-        let most = if self.timed.is_some() { usize::MAX } else { self.left };
-        let (passed, is_sorted) = (&mut self.passed, matches!(self.items, PageItems::Sorted { .. }));
+        let count_max = if self.timed.is_some() { usize::MAX } else { self.left };
+        let passed = &mut self.passed;
+        let is_sorted = matches!(self.items, PageItems::Sorted { .. });
         let mut range = ElementRange {
             owner: &self.key,
             low: self.low.clone(),
             high: self.high.clone(),
             is_backward: self.is_backward,
-            limit: most.saturating_add(*passed),
+            limit: count_max.saturating_add(*passed),
         };
+
         view.elements(&range, &mut |rest, stored| {
             let is_tied = is_sorted && tied_prefix(rest).is_some() && tied_prefix(rest) == tied_prefix(&last);
             let may_grow = is_tied && bytes < reply_bytes_max / TIED_PAGE_DIVISOR;
             if bytes > reply_bytes_max || bytes >= bytes_max && !may_grow {
                 return ControlFlow::Break(());
             }
+
             last.clear();
             last.extend_from_slice(rest);
             if *passed > 0 {
                 *passed -= 1;
                 return ControlFlow::Continue(());
             }
+
             bytes += (rest.len() + stored.len()) as u64 + ITEM_BYTES;
             keys.extend_from_slice(rest);
             found.push((keys.split().freeze(), stored.to_bytes()));
             ControlFlow::Continue(())
         })?;
+
         if !last.is_empty() {
             range = if self.is_backward { range.before(&last) } else { range.after(&last) };
-            (self.low, self.high) = (range.low, range.high);
+            self.low = range.low;
+            self.high = range.high;
         }
         Ok((found, bytes))
     }
@@ -236,8 +250,8 @@ impl LongReply {
             PageItems::Elements => {
                 Reply::Array(found.into_iter().map(|(_, element)| Reply::Bulk(element)).collect())
             }
-            PageItems::Each(tell) => {
-                let all = found.iter().map(|(rest, value)| tell(rest, value));
+            PageItems::Each(to_reply) => {
+                let all = found.iter().map(|(rest, value)| to_reply(rest, value));
                 Reply::Array(all.collect::<Option<_>>().ok_or_else(wrong)?)
             }
             PageItems::Sorted { has_scores } => {
@@ -267,9 +281,11 @@ impl LongReply {
         fields: &mut Vec<(Bytes, Bytes)>,
     ) -> Result<(), Stop> {
         let Some(all) = &self.timed else { return Ok(()) };
+
         let mut effects = Effects::new();
         let context = Context::reading(view, now_ms, &mut effects);
         let members = Members { key: &self.key, shape: Shape::Hash, incarnation: all.incarnation };
+
         let names: Vec<&[u8]> = fields.iter().map(|(name, _)| name.as_ref()).collect();
         let due = context.expired_field_names(&members, all, Some(&names))?;
         fields.retain(|(name, _)| !due.contains(name.as_ref()));
@@ -304,6 +320,7 @@ impl LongReply {
             Some((place, named(rest, stored, SCORE_BYTES)?.0))
         };
         let mut all: Vec<([u8; SCORE_BYTES], Bytes)> = found.iter().map(named).collect::<Option<_>>()?;
+
         if all.iter().any(|(_, name)| name.len() > NAME_BYTES_MAX) {
             // Storage keys contain only a prefix of long member names, so their order may differ from the
             // order of the names.
@@ -312,6 +329,7 @@ impl LongReply {
                 all.reverse();
             }
         }
+
         let scored = |(place, name): ([u8; SCORE_BYTES], Bytes)| {
             Some((Reply::Bulk(name), Reply::Double(score(&place)?)))
         };

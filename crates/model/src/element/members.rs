@@ -61,7 +61,10 @@ impl Shape {
         if self == Shape::Sorted {
             sort_by_score(&mut all);
         }
-        all.iter().for_each(|(name, value)| self.push(&mut packer, name, value));
+
+        for (name, value) in &all {
+            self.push(&mut packer, name, value);
+        }
         packer
     }
 
@@ -88,6 +91,7 @@ pub(super) fn sort_by_score(members: &mut [Member]) {
     if members.first().map(place) > members.last().map(place) {
         members.reverse();
     }
+
     members.sort_by(|one, other| place(one).cmp(&place(other)).then_with(|| one.0.cmp(&other.0)));
 }
 

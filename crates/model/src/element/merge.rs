@@ -31,20 +31,26 @@ pub fn merge_changes(
     if changes.is_empty() {
         return below(range, each);
     }
-    let (low, high) = (in_shard(shard, low), in_shard(shard, high));
+
+    let low = in_shard(shard, low);
+    let high = in_shard(shard, high);
     match changes.range(&low, &high).take(COUNTED_MAX).count() {
         0 => below(range, each),
         changed @ ..COUNTED_MAX => merge(shard, range, changes, changed + 1, each, &mut below),
         _ => {
             let (from, to) = changes.empty_ranges.skip(&low, &high, range.is_backward());
-            let (rest, mut first) = (range.within(tree_key(&from), tree_key(&to)), None);
+
+            let remaining = range.within(tree_key(&from), tree_key(&to));
+            let mut first = None;
             let mut note_first = |suffix: &[u8], value: &ElementValue<'_>| {
                 first.get_or_insert_with(|| in_shard(shard, &range.key(suffix)));
                 each(suffix, value)
             };
+
             if from < to {
-                merge(shard, &rest, changes, 1, &mut note_first, &mut below)?;
+                merge(shard, &remaining, changes, 1, &mut note_first, &mut below)?;
             }
+
             match (first, range.is_backward()) {
                 (None, _) => changes.empty_ranges.add(low, high),
                 (Some(first), false) => changes.empty_ranges.add(low, first),
@@ -66,25 +72,33 @@ fn merge(
     below: &mut impl FnMut(&ElementRange<'_>, Visit<'_>) -> Result<(), Stop>,
 ) -> Result<(), Stop> {
     let (low, high) = range.bounds();
-    let mut inside = changes.range(&in_shard(shard, low), &in_shard(shard, high));
-    let mut next_change = || if range.is_backward() { inside.next_back() } else { inside.next() };
+    let mut changes_in_range = changes.range(&in_shard(shard, low), &in_shard(shard, high));
+    let mut next_change =
+        || if range.is_backward() { changes_in_range.next_back() } else { changes_in_range.next() };
     let mut next = next_change();
+
     let mut visitor = Visitor { each, left: range.elements_max() };
     let mut unread = range.clone();
+
     loop {
-        let (limit, mut read, mut last) = (visitor.left.saturating_add(extra), 0, None);
+        let limit = visitor.left.saturating_add(extra);
+        let mut read_count = 0;
+        let mut last = None;
         unread = unread.limit(limit);
+
         below(&unread, &mut |rest, value| {
-            read += 1;
-            if read == limit {
+            read_count += 1;
+            if read_count == limit {
                 last = Some(TreeKey::from_slice(rest));
             }
+
             while let Some((key, change)) = next {
                 let order = rest_of(tree_key(key)).cmp(rest);
                 let order = if range.is_backward() { order.reverse() } else { order };
                 if order.is_gt() {
                     break;
                 }
+
                 next = next_change();
                 if let Some(value) = &change.value {
                     visitor.give(rest_of(tree_key(key)), &value.into())?;
@@ -93,17 +107,29 @@ fn merge(
                     return ControlFlow::Continue(());
                 }
             }
+
             visitor.give(rest, value)
         })?;
-        let Some(last) = last.filter(|_| visitor.left > 0) else { break };
-        (unread, extra) = (unread.beyond(&last), extra.saturating_mul(4));
+
+        let Some(last) = last else { break };
+        if visitor.left == 0 {
+            break;
+        }
+
+        unread = unread.beyond(&last);
+        extra = extra.saturating_mul(4);
     }
-    while let Some((key, change)) = next.filter(|_| visitor.left > 0) {
+
+    // The remaining changes lie beyond the last element that `below` has.
+    while visitor.left > 0
+        && let Some((key, change)) = next
+    {
         next = next_change();
         if let Some(value) = &change.value {
             _ = visitor.give(rest_of(tree_key(key)), &value.into());
         }
     }
+
     Ok(())
 }
 
@@ -119,6 +145,7 @@ impl Visitor<'_> {
         if self.left > 0 && (self.each)(rest, value).is_break() {
             self.left = 0;
         }
+
         self.left = self.left.saturating_sub(1);
         if self.left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }

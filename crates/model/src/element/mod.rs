@@ -98,9 +98,9 @@ impl Incarnation {
     /// Creates the id of the `index`th collection that the log entry `op_id` creates.
     pub fn new(op_id: u64, index: u16) -> Incarnation {
         let mut bytes = [0; INCARNATION_BYTES];
-        let (op, at) = bytes.split_at_mut(OP_ID_BYTES);
-        op.copy_from_slice(&op_id.to_be_bytes());
-        at.copy_from_slice(&index.to_be_bytes());
+        let (op_bytes, index_bytes) = bytes.split_at_mut(OP_ID_BYTES);
+        op_bytes.copy_from_slice(&op_id.to_be_bytes());
+        index_bytes.copy_from_slice(&index.to_be_bytes());
         Incarnation(bytes)
     }
 
@@ -276,7 +276,8 @@ impl<'k> ElementRange<'k> {
     /// Returns the range of all entries of one kind (`space`) in a collection, such as a sorted set's members
     /// by score.
     pub(crate) fn all(owner: &'k [u8], incarnation: Incarnation, space: Space) -> ElementRange<'k> {
-        let (low, high) = (first_key(incarnation, space), first_key(incarnation, Space(space.0 + 1)));
+        let low = first_key(incarnation, space);
+        let high = first_key(incarnation, Space(space.0 + 1));
         ElementRange { owner, low, high, is_backward: false, limit: usize::MAX }
     }
 

@@ -70,9 +70,12 @@ pub(super) fn with_name<'k>(
     before: &[u8],
     name: &[u8],
 ) -> ElementKey<'k> {
-    match name.get(..NAME_BYTES_MAX).filter(|_| name.len() > NAME_BYTES_MAX) {
-        None => ElementKey::new(owner, incarnation, space, &[before, name]),
-        Some(begin) => ElementKey::new(owner, incarnation, space, &[before, begin, &digest(name)]),
+    if name.len() > NAME_BYTES_MAX
+        && let Some(begin) = name.get(..NAME_BYTES_MAX)
+    {
+        ElementKey::new(owner, incarnation, space, &[before, begin, &digest(name)])
+    } else {
+        ElementKey::new(owner, incarnation, space, &[before, name])
     }
 }
 
@@ -108,6 +111,7 @@ pub(super) fn value<'r>(name: &[u8], value: Value<'r>) -> Value<'r> {
     if name.len() <= NAME_BYTES_MAX {
         return value;
     }
+
     let value = value.as_slice();
     let mut whole = Vec::with_capacity(10 + name.len() + value.len());
     put_varint(&mut whole, name.len() as u64);

@@ -32,7 +32,9 @@ impl ResultBound {
     pub(super) fn index_in(self, all: &[Operand]) -> Option<usize> {
         match self {
             ResultBound::None => None,
-            ResultBound::Smallest => (0..all.len()).min_by_key(|at| all.get(*at).map(|operand| operand.size)),
+            ResultBound::Smallest => {
+                (0..all.len()).min_by_key(|index| all.get(*index).map(|operand| operand.size))
+            }
             ResultBound::First => (0..all.len()).min(),
         }
     }
@@ -62,16 +64,21 @@ impl Context<'_, '_> {
     ) -> Result<Vec<Operand>, Stop> {
         let mut all = keys.iter().map(|key| self.unread(key, value_types)).collect::<Result<Vec<_>, _>>()?;
         let bound = within.index_in(&all);
+
         let mut bounding = None;
-        if let Some((key, operand)) = bound.and_then(|at| keys.get(at).zip(all.get_mut(at))) {
+        if let Some((key, operand)) = bound.and_then(|index| keys.get(index).zip(all.get_mut(index))) {
             operand.elements = self.all_members(key, operand)?;
             admit(operand)?;
             bounding = Some((operand.elements.clone(), operand.value_type));
         }
+
         let names: Option<Vec<&[u8]>> =
             bounding.as_ref().map(|(elements, value_type)| names(elements, *value_type).collect());
-        for (_, (key, operand)) in keys.iter().zip(&mut all).enumerate().filter(|(at, _)| Some(*at) != bound)
-        {
+        for (index, (key, operand)) in keys.iter().zip(&mut all).enumerate() {
+            if Some(index) == bound {
+                continue;
+            }
+
             let few =
                 names.as_ref().filter(|names| names.len().saturating_mul(LOOKUP_MEMBERS) < operand.size);
             operand.elements = match few.zip(operand.value_type).filter(|_| operand.is_expanded) {
@@ -97,7 +104,10 @@ impl Context<'_, '_> {
         let [(key, Operand { value_type: Some(value_type), size, .. }), others @ ..] = &sets[..] else {
             return Ok(false);
         };
-        let (mut cursor, mut count, mut found) = (0, wanted.max(SEARCHED_FIRST), 0);
+
+        let mut cursor = 0;
+        let mut count = wanted.max(SEARCHED_FIRST);
+        let mut found = 0;
         while count <= size / LOOKUP_MEMBERS {
             let Some((page, next)) = self.scanned(key, *value_type, cursor, count)? else { break };
             let mut common: Vec<&[u8]> = names(&page, Some(*value_type)).collect();
@@ -107,11 +117,13 @@ impl Context<'_, '_> {
                 let present: HashSet<&[u8]> = names(&part, set.value_type).collect();
                 common.retain(|name| present.contains(name));
             }
+
             found += common.len();
             if found >= wanted || next == 0 {
                 break;
             }
-            (cursor, count) = (next, 4 * count);
+            cursor = next;
+            count *= 4;
         }
         Ok(found >= wanted)
     }
@@ -124,14 +136,16 @@ impl Context<'_, '_> {
         if !value_types.contains(&value_type) {
             return Err(ErrorReply::wrong_type().into());
         }
+
         let (size, is_expanded) = self.size(key, value_type)?;
         Ok(Operand { elements: Packed::default(), value_type: Some(value_type), size, is_expanded })
     }
 
     fn all_members(&self, key: &[u8], operand: &Operand) -> Result<Packed, Stop> {
-        operand
-            .value_type
-            .map_or_else(|| Ok(Packed::default()), |value_type| self.collection(key, value_type))
+        match operand.value_type {
+            Some(value_type) => self.collection(key, value_type),
+            None => Ok(Packed::default()),
+        }
     }
 }
 

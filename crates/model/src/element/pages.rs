@@ -97,11 +97,13 @@ impl<'r> Context<'_, 'r> {
         if bytes.is_empty() {
             return Ok(Bytes::new());
         }
+
         let incarnation = match &text.kept {
             StringLayout::Absent => return Ok(Bytes::new()),
             StringLayout::Whole(value) => return Ok(value.slice(bytes)),
             StringLayout::InPages(incarnation) => *incarnation,
         };
+
         let bytes_max = self.reply_bytes_max();
         if bytes.len() as u64 > bytes_max {
             let text = format!(
@@ -109,18 +111,22 @@ impl<'r> Context<'_, 'r> {
             );
             return Err(ErrorReply::new(text).because_of(Cause::TooLarge).into());
         }
-        let (pages, mut is_damaged) = (pages(&bytes), false);
+
+        let pages = pages(&bytes);
+        let mut is_damaged = false;
         let mut part = BytesMut::zeroed(bytes.len());
         let number = |page: usize| u32::try_from(page).unwrap_or(u32::MAX).to_be_bytes();
         let range = ElementRange::all(key, incarnation, Space::PAGES)
             .from(&number(pages.start))
             .before(&number(pages.end));
+
         self.elements(&range, &mut |rest, page| {
             let begin =
                 rest.try_into().ok().and_then(|number| usize::try_from(u32::from_be_bytes(number)).ok());
             let begin = begin.and_then(|number| number.checked_mul(PAGE_BYTES));
-            let placed = begin.filter(|_| page.len() <= PAGE_BYTES).is_some_and(|begin| {
-                let (from, to) = (begin.max(bytes.start), (begin + page.len()).min(bytes.end));
+            let is_placed = begin.filter(|_| page.len() <= PAGE_BYTES).is_some_and(|begin| {
+                let from = begin.max(bytes.start);
+                let to = (begin + page.len()).min(bytes.end);
                 if from >= to {
                     return true;
                 }
@@ -128,9 +134,10 @@ impl<'r> Context<'_, 'r> {
                 let found = page.get(from - begin..to - begin);
                 place.zip(found).map(|(place, found)| place.copy_from_slice(found)).is_some()
             });
-            is_damaged |= !placed;
+            is_damaged |= !is_placed;
             if is_damaged { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
+
         if is_damaged { Err(damaged(key, "is damaged")) } else { Ok(part.freeze()) }
     }
 
@@ -160,9 +167,11 @@ impl<'r> Context<'_, 'r> {
         if length > text.length {
             self.view().settings().write_limits.check_value(length as u64)?;
         }
+
         let gap = bytes.start.saturating_sub(text.length);
         let is_short =
             text.length.max(gap) <= WHOLE_BYTES_MAX || self.view().settings().packed_limits.is_none();
+
         // A short string is read whole. Of a long one, read only the pages that contain the byte range, up to
         // the end of the string.
         let window = match &text.kept {
@@ -172,15 +181,18 @@ impl<'r> Context<'_, 'r> {
                 pages.start * PAGE_BYTES..(pages.end * PAGE_BYTES).min(length)
             }
         };
+
         let former = self.text_part(key, &text, window.clone())?;
         let mut new = BytesMut::with_capacity(window.len());
         new.extend_from_slice(&former);
         new.resize(window.len(), 0);
+
         let place = new.get_mut(bytes.start - window.start..bytes.end - window.start);
         let (outcome, is_changed) = change(place.unwrap_or_default());
         if !is_changed && length == text.length {
             return Ok((outcome, length));
         }
+
         let new = new.freeze();
         let incarnation = match text.kept {
             StringLayout::Absent | StringLayout::Whole(_) if is_short => {
@@ -191,6 +203,7 @@ impl<'r> Context<'_, 'r> {
             StringLayout::Whole(value) => self.put_pages(key, &value)?,
             StringLayout::InPages(incarnation) => incarnation,
         };
+
         for page in pages(&window) {
             let begin = page * PAGE_BYTES - window.start;
             let page_of = |all: &Bytes| all.slice(begin.min(all.len())..(begin + PAGE_BYTES).min(all.len()));
@@ -199,6 +212,7 @@ impl<'r> Context<'_, 'r> {
                 self.set_element(&at(key, incarnation, page), Value::Owned(changed));
             }
         }
+
         let all =
             Expanded { incarnation, count: length as u64, state: Bytes::new(), expires_at: text.expires_at };
         self.put_expanded(key, ValueType::PagedString, &all);

@@ -153,7 +153,7 @@ impl<'r> Context<'_, 'r> {
 
         let members = Members { key, shape, incarnation: all.incarnation };
         let named = if let Part::Named(names) = part { Some(*names) } else { None };
-        let gone = self.expired_field_names(&members, &all, named)?;
+        let expired = self.expired_field_names(&members, &all, named)?;
         let mut elements = match part {
             Part::Named(names) => self.named(&members, names)?,
             Part::Random(1) => self.pop_window(&members, all.count)?,
@@ -178,8 +178,8 @@ impl<'r> Context<'_, 'r> {
             },
         };
 
-        if !gone.is_empty() {
-            elements.retain(|(name, _)| !gone.contains(name));
+        if !expired.is_empty() {
+            elements.retain(|(name, _)| !expired.contains(name));
         }
         Ok(ReadPart::Elements(shape, elements, all.expires_at))
     }
@@ -213,21 +213,27 @@ impl<'r> Context<'_, 'r> {
         let (Some(all), Some(shape)) = (all, Shape::of(value_type)) else { return Ok(None) };
         let members = Members { key, shape, incarnation: all.incarnation };
         let Ok(from) = u32::try_from(cursor) else { return Ok(Some((Packed::default(), 0))) };
+
         let count = if self.is_scanned_whole(&members, all.count)? { usize::MAX } else { count };
         let mut found = self.members(&members, &members.by_name().from(&from.to_be_bytes()), 0, count)?;
-        let last =
-            found.last().filter(|_| found.len() == count).map(|(name, _)| (hash(name), members.key_of(name)));
+
+        // A full page is extended by the remaining elements with its last hash, because a cursor is a hash.
         let mut next = 0;
-        if let Some((hash, last)) = last {
-            let behind = u32::from_be_bytes(hash).checked_add(1);
+        if found.len() == count
+            && let Some((last_name, _)) = found.last()
+        {
+            let last_hash = hash(last_name);
+            let last = members.key_of(last_name);
+            let next_hash = u32::from_be_bytes(last_hash).checked_add(1);
             let range = members.by_name().after(rest_of(last.tree_key()));
-            let range = match behind {
-                Some(behind) => range.before(&behind.to_be_bytes()),
+            let range = match next_hash {
+                Some(next_hash) => range.before(&next_hash.to_be_bytes()),
                 None => range,
             };
             found.extend(self.members(&members, &range, 0, usize::MAX)?);
-            next = behind.unwrap_or(0);
+            next = next_hash.unwrap_or(0);
         }
+
         self.retain_unexpired(&members, &all, &mut found)?;
         Ok(Some((shape.pack(found).into_packed(all.expires_at)?, next.into())))
     }
@@ -236,6 +242,7 @@ impl<'r> Context<'_, 'r> {
         if count > SCANNED_WHOLE_MAX {
             return Ok(false);
         }
+
         let mut is_short = true;
         self.elements(&members.by_name(), &mut |rest, value| {
             is_short = rest.len() <= HASH_BYTES + SHORT_BYTES_MAX && value.len() <= SHORT_BYTES_MAX;
@@ -249,8 +256,8 @@ impl<'r> Context<'_, 'r> {
     pub(crate) fn rank(&self, key: &[u8], score: f64, name: &[u8]) -> Result<(usize, usize), Stop> {
         let Some((incarnation, count)) = self.seen(key) else { return Ok((0, 0)) };
         let members = Members { key, shape: Shape::Sorted, incarnation };
-        let own = self.boundary(&members, score, name, false)?;
-        let below = self.view().count(&members.by_score().before(&own))?;
+        let boundary = self.boundary(&members, score, name, false)?;
+        let below = self.view().count(&members.by_score().before(&boundary))?;
         let size = |count| usize::try_from(count).unwrap_or(usize::MAX);
         Ok((size(below), size(count)))
     }
@@ -264,16 +271,19 @@ impl<'r> Context<'_, 'r> {
             let count = all.count.saturating_sub(self.count_expired_fields(key, value_type, &all)?);
             return Ok((usize::try_from(count).unwrap_or(usize::MAX), true));
         }
+
         let width = Shape::of(value_type).map_or(1, Shape::width);
         Ok((self.collection_of(key, found, value_type)?.len() / width, false))
     }
 
     fn named(&self, members: &Members<'_>, names: &[&[u8]]) -> Result<Vec<Member>, Stop> {
-        let (mut found, mut is_cold) = (Vec::new(), false);
+        let mut found = Vec::new();
+        let mut is_cold = false;
         // An element that is named twice must appear only once.
         let mut names = SmallVec::<[&[u8]; 4]>::from_slice(names);
         names.sort_unstable();
         names.dedup();
+
         for name in names {
             match self.element(&members.key_of(name)) {
                 Ok(None) => {}
@@ -288,6 +298,7 @@ impl<'r> Context<'_, 'r> {
                 Err(error) => return Err(error),
             }
         }
+
         if is_cold { Err(Stop::WouldRead) } else { Ok(found) }
     }
 
@@ -300,38 +311,49 @@ impl<'r> Context<'_, 'r> {
         {
             return Ok(vec![(name, Vec::new())]);
         }
-        let (by_name, mut random) = (|| members.by_name(), self.random());
+
+        let by_name = || members.by_name();
+        let mut random = self.random();
         let before = self.view().read_part(&by_name());
         let expected = if before.is_some() { SHARED_WINDOW_MEMBERS } else { WINDOW_MEMBERS };
         let Ok(mut width) = u32::try_from((HASHES / all.max(1)).saturating_mul(expected as u64)) else {
             return self.members(members, &by_name(), 0, usize::MAX);
         };
+
         // Limit the read: if names were chosen so that their hashes collide, a range of hashes can contain
         // any number of elements.
-        let mut most = expected.saturating_mul(8);
+        let mut limit = expected.saturating_mul(8);
         if let Some((low, high)) = before {
-            let found = self.members(members, &by_name().within(&low, &high), 0, most)?;
+            let found = self.members(members, &by_name().within(&low, &high), 0, limit)?;
             if !found.is_empty() {
                 return Ok(found);
             }
         }
-        for tried in 1.. {
+
+        for attempt in 1.. {
             let from = random.u32(..);
-            let (to, is_cut) = from.overflowing_add(width);
-            let (from, to) = (by_name().from(&from.to_be_bytes()), to.to_be_bytes());
-            let mut found = self.members(members, &if is_cut { from } else { from.before(&to) }, 0, most)?;
-            if is_cut {
-                found.extend(self.members(members, &by_name().before(&to), 0, most)?);
+            let (to, wraps) = from.overflowing_add(width);
+            let from = by_name().from(&from.to_be_bytes());
+            let to = to.to_be_bytes();
+            let window = if wraps { from } else { from.before(&to) };
+            let mut found = self.members(members, &window, 0, limit)?;
+
+            if wraps {
+                found.extend(self.members(members, &by_name().before(&to), 0, limit)?);
             }
+
             if !found.is_empty() {
                 return Ok(found);
             }
-            if tried >= NARROW_WINDOWS {
+
+            if attempt >= NARROW_WINDOWS {
                 let Some(wider) = width.max(1).checked_mul(2) else { break };
-                (width, most) = (wider, most.max(RUN_MAX));
+                width = wider;
+                limit = limit.max(RUN_MAX);
             }
         }
-        self.members(members, &by_name(), 0, most)
+
+        self.members(members, &by_name(), 0, limit)
     }
 
     /// Returns a random member of a large set for a pop, or `None` if the storage layer offers none and the
@@ -349,6 +371,7 @@ impl<'r> Context<'_, 'r> {
                 Err(_) => window,
             }
         };
+
         let key = self.view().candidate(&members.by_name(), &window)?;
         Ok(key.and_then(|key| Some(rest_of(&key).get(HASH_BYTES..)?.to_vec())))
     }
@@ -364,9 +387,15 @@ impl<'r> Context<'_, 'r> {
     ) -> Result<Vec<Member>, Stop> {
         let range = range.clone().limit(skip.saturating_add(count).min(range.elements_max()));
         let mut found = Vec::with_capacity(count.min(RESERVED_MEMBERS_MAX));
-        self.visit_members(members, &range, |at| at >= skip, size_of::<Member>(), &mut |name, value| {
-            found.push((name.to_vec(), value.to_vec()));
-        })?;
+        self.visit_members(
+            members,
+            &range,
+            |index| index >= skip,
+            size_of::<Member>(),
+            &mut |name, value| {
+                found.push((name.to_vec(), value.to_vec()));
+            },
+        )?;
         Ok(found)
     }
 
@@ -380,8 +409,11 @@ impl<'r> Context<'_, 'r> {
         overhead_bytes: usize,
         each: &mut impl FnMut(&[u8], &[u8]),
     ) -> Result<(), Stop> {
-        let (mut seen, mut is_damaged, mut bytes) = (0, false, 0);
+        let mut seen = 0;
+        let mut is_damaged = false;
+        let mut bytes = 0;
         let bytes_max = self.reply_bytes_max();
+
         self.elements(range, &mut |rest, value| {
             seen += 1;
             if is_wanted(seen - 1) {
@@ -393,6 +425,7 @@ impl<'r> Context<'_, 'r> {
             }
             if is_damaged || bytes > bytes_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
+
         if is_damaged {
             return Err(damaged(members.key, "is damaged"));
         }
@@ -422,12 +455,14 @@ impl<'r> Context<'_, 'r> {
         let mut former: SmallVec<[_; 16]> =
             shape.unpack(old).map(|(name, value)| (name, Some(value))).collect();
         former.sort_unstable_by_key(|(name, _)| *name);
+
         let size = |part: &Packed| (part.len() / shape.width()) as u64;
         let bytes = || expanded_bytes_min(value_type, old).max(expanded_bytes_min(value_type, new));
         if self.is_long() && self.should_rebuild(size(old).max(size(new)), count, bytes()) {
-            let is_kept = |name: &[u8]| former.binary_search_by_key(&name, |(name, _)| *name).is_err();
-            return self.rebuild(&members, count, is_kept, new);
+            let is_retained = |name: &[u8]| former.binary_search_by_key(&name, |(name, _)| *name).is_err();
+            return self.rebuild(&members, count, is_retained, new);
         }
+
         let count = count + size(new) - size(old);
         for (name, value) in shape.unpack(new) {
             let place = former.binary_search_by_key(&name, |(name, _)| *name).ok();
@@ -437,33 +472,38 @@ impl<'r> Context<'_, 'r> {
                 self.check_written(0)?;
             }
         }
+
         if count == 0 {
             self.delete(key);
             return Ok(());
         }
-        let gone = former.iter().filter_map(|&(name, value)| Some((name, value?)));
-        for (name, value) in gone {
+
+        let removed = former.iter().filter_map(|&(name, value)| Some((name, value?)));
+        for (name, value) in removed {
             members.delete(self, name, value);
             self.check_written(0)?;
         }
-        let (state, expires_at) = (Bytes::new(), new.expires_at());
+
+        let state = Bytes::new();
+        let expires_at = new.expires_at();
         self.put_expanded(key, value_type, &Expanded { incarnation, count, state, expires_at });
         Ok(())
     }
 
-    /// Replaces a collection of `count` elements with one that has those for which `is_kept` returns true, and
+    /// Replaces a collection of `count` elements with one that has those that `is_retained` accepts, and
     /// the elements of `new`.
     fn rebuild(
         &mut self,
         members: &Members<'r>,
         count: u64,
-        is_kept: impl Fn(&[u8]) -> bool,
+        is_retained: impl Fn(&[u8]) -> bool,
         new: &Packed,
     ) -> Result<(), Stop> {
         let mut builder = Builder::new(members.key, members.shape);
-        if builder.add_range(self, members, &members.by_name(), |(name, _)| is_kept(name))? != count {
+        if builder.add_range(self, members, &members.by_name(), |(name, _)| is_retained(name))? != count {
             return Err(damaged(members.key, "has lost elements"));
         }
+
         for (name, value) in members.shape.unpack(new) {
             builder.add(self, (name.to_vec(), value.to_vec()))?;
         }

@@ -76,6 +76,7 @@ impl<'p> Patch<'p> {
         let kind = *[PatchKind::Delete, PatchKind::Replace, PatchKind::Update].get(usize::from(*kind))?;
         let (expires_at, mut entries) = varint(rest)?;
         let value = take_counted(&mut entries)?;
+
         Some(Patch {
             kind,
             expires_at: (expires_at > 0).then_some(expires_at),
@@ -161,12 +162,16 @@ impl PatchBuilder {
     /// Adds the write of an element, or its deletion.
     pub fn add_element(&mut self, name: &[u8], value: Option<&[u8]>) {
         self.0.push(if value.is_some() { PUT } else { DELETE });
-        [name].into_iter().chain(value).for_each(|bytes| self.put_counted(bytes));
+        self.put_counted(name);
+        if let Some(value) = value {
+            self.put_counted(value);
+        }
     }
 
     pub(super) fn add_purge(&mut self, name: &[u8], value: &[u8]) {
         self.0.push(PURGE);
-        [name, value].into_iter().for_each(|bytes| self.put_counted(bytes));
+        self.put_counted(name);
+        self.put_counted(value);
     }
 
     /// Returns the encoded patch.
@@ -186,26 +191,32 @@ impl<'r> Context<'_, 'r> {
         let malformed = || damaged(key, "has a malformed patch");
         let Patch { kind, expires_at, value_type, value, mut entries } =
             Patch::read(patch).ok_or_else(malformed)?;
+
         // Like `SET`, a string is written without a read, and leaves a former collection to the orphan sweep.
         let is_blind = value_type == ValueType::String && kind == PatchKind::Replace;
         if !is_blind {
             self.replace(key)?;
         }
+
         if kind == PatchKind::Delete {
             self.delete(key);
             return Ok(());
         }
+
         if incarnation_of_value(value_type, value).is_none() {
             self.put_value(key, Value::Borrowed(value), expires_at, value_type);
             return Ok(());
         }
+
         let incarnation = match kind {
             PatchKind::Update => self.base_of_update(key)?,
             _ => self.new_incarnation(key)?,
         };
+
         while !entries.is_empty() {
             self.apply_entry(key, incarnation, &mut entries).ok_or_else(malformed)?;
         }
+
         let all = Expanded::read(&Bytes::copy_from_slice(value), expires_at).ok_or_else(malformed)?;
         self.put_expanded(key, value_type, &Expanded { incarnation, ..all });
         Ok(())
@@ -219,6 +230,7 @@ impl<'r> Context<'_, 'r> {
         if has_expired && !self.has_owner(key, incarnation)? {
             return Err(no_base());
         }
+
         Ok(incarnation)
     }
 
@@ -226,6 +238,7 @@ impl<'r> Context<'_, 'r> {
         let kind = *entries.split_off_first()?;
         let (space, rest) = take_counted(entries)?.split_first().filter(|(space, _)| **space < u8::MAX)?;
         let element = ElementKey::new(key, incarnation, Space(*space), &[rest]);
+
         match kind {
             PUT => self.set_element(&element, Value::Borrowed(take_counted(entries)?)),
             DELETE => self.delete_element(&element),
@@ -248,10 +261,12 @@ impl<'r> Context<'_, 'r> {
     ) -> Result<(), Stop> {
         let record = self.record(from)?.ok_or_else(no_base)?;
         self.replace(to)?;
+
         if let Some((incarnation, _)) = self.seen(from) {
             self.keep_elements(from);
             self.set_owner(to, incarnation);
         }
+
         self.put_value(to, Value::Owned(record.value), expires_at, record.value_type);
         self.delete(from);
         Ok(())

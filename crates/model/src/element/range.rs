@@ -46,6 +46,7 @@ impl Context<'_, '_> {
     pub(crate) fn counted(&self, key: &[u8], part: &Part<'_>) -> Result<Option<usize>, Stop> {
         let found = self.record(key)?.filter(|record| record.value_type == ValueType::SortedSet);
         let Some(all) = found.and_then(|record| Expanded::read(&record.value, None)) else { return Ok(None) };
+
         let members = Members { key, shape: Shape::Sorted, incarnation: all.incarnation };
         let range = match part {
             Part::Scores { scores, .. } => Some(members.of_scores(*scores)),
@@ -112,7 +113,10 @@ impl Context<'_, '_> {
         members: &Members<'_>,
         ranges: &[ScoreRange],
     ) -> Result<Vec<Member>, Stop> {
-        let (mut found, mut bytes, mut is_cold) = (Vec::new(), 0, false);
+        let mut found = Vec::new();
+        let mut bytes = 0;
+        let mut is_cold = false;
+
         for scores in ranges {
             match self.members(members, &members.of_scores(*scores), 0, usize::MAX) {
                 // Continue after a cache miss, so that all missing entries are recorded and fetched from the
@@ -126,6 +130,7 @@ impl Context<'_, '_> {
                 }
             }
         }
+
         if is_cold { Err(Stop::WouldRead) } else { Ok(found) }
     }
 
@@ -141,9 +146,12 @@ impl Context<'_, '_> {
             let range = if is_reversed { range.backward() } else { range };
             return self.adjacent(members, &range, skip, count);
         }
-        let (whole, (low, _)) = (members.by_score(), range.bounds());
+
+        let whole = members.by_score();
+        let (low, _) = range.bounds();
         let before = size(self.view().count(&whole.within(whole.bounds().0, low))?);
         let behind = before.saturating_add(size(self.view().count(&range)?));
+
         let ranks = if is_reversed {
             let end = behind.saturating_sub(skip).max(before);
             end.saturating_sub(count).max(before)..end
@@ -164,13 +172,16 @@ impl Context<'_, '_> {
         if ranks.is_empty() {
             return Ok(Vec::new());
         }
-        let (range, behind) = (members.by_score(), all.saturating_sub(ranks.end));
+
+        let range = members.by_score();
+        let behind = all.saturating_sub(ranks.end);
         if self.is_far(ranks.start.min(behind))
             && let Some((from, before)) = self.view().anchor(&range, ranks.start as u64)?
         {
             let skip = ranks.start.saturating_sub(size(before));
             return self.adjacent(members, &range.from(&from), skip, ranks.len());
         }
+
         if ranks.start <= behind {
             self.adjacent(members, &range, ranks.start, ranks.len())
         } else {

@@ -110,16 +110,17 @@ impl Run {
     /// the start of its area (block of positions).
     fn prepend(&mut self) -> Option<u64> {
         let position = self.start.checked_sub(1).filter(|before| area(*before) == area(self.start))?;
-        (self.start, self.count) = (position, self.count + 1);
+        self.start = position;
+        self.count += 1;
         Some(position)
     }
 
     /// Splits this range of list positions into the elements before `offset` and those from offset `next` on.
     fn split(self, offset: u64, next: u64) -> (Run, Run) {
-        let left = self.count - next;
-        let before = Run { count: offset, is_free_after: self.is_free_after && left == 0, ..self };
+        let remaining = self.count - next;
+        let before = Run { count: offset, is_free_after: self.is_free_after && remaining == 0, ..self };
         let is_free_before = self.is_free_before && offset == 0;
-        (before, Run { start: self.start + next, count: left, is_free_before, ..self })
+        (before, Run { start: self.start + next, count: remaining, is_free_before, ..self })
     }
 }
 
@@ -130,13 +131,15 @@ pub(super) fn count(runs: &[Run]) -> u64 {
 
 /// Encodes a list's runs (ranges of consecutive positions) for storage.
 pub(super) fn encode(runs: &[Run]) -> Vec<u8> {
-    let (mut bytes, mut end) = (Vec::with_capacity(4 * runs.len()), MIDDLE);
+    let mut bytes = Vec::with_capacity(4 * runs.len());
+    let mut end = MIDDLE;
     for run in runs {
         let step = run.start.wrapping_sub(end).cast_signed();
         put_varint(&mut bytes, (step << 1 ^ step >> 63).cast_unsigned());
+
         let before = if run.is_free_before { FREE_BEFORE } else { 0 };
-        let behind = if run.is_free_after { FREE_AFTER } else { 0 };
-        put_varint(&mut bytes, run.count << FLAG_BITS | before | behind);
+        let after = if run.is_free_after { FREE_AFTER } else { 0 };
+        put_varint(&mut bytes, run.count << FLAG_BITS | before | after);
         end = run.end();
     }
     bytes
@@ -144,69 +147,90 @@ pub(super) fn encode(runs: &[Run]) -> Vec<u8> {
 
 /// Decodes a list's runs (ranges of consecutive positions). Returns `None` if they are damaged.
 pub(super) fn decode(mut bytes: &[u8]) -> Option<Vec<Run>> {
-    let (mut runs, mut end) = (Vec::new(), MIDDLE);
+    let mut runs = Vec::new();
+    let mut end = MIDDLE;
     while !bytes.is_empty() {
         let (step, rest) = varint(bytes)?;
         let (number, rest) = varint(rest)?;
-        let (start, count) = (end.wrapping_add(step >> 1 ^ (step & 1).wrapping_neg()), number >> FLAG_BITS);
-        start.checked_add(count).filter(|_| count > 0)?;
-        let (before, behind) = (number & FREE_BEFORE != 0, number & FREE_AFTER != 0);
-        runs.push(Run { start, count, is_free_before: before, is_free_after: behind });
-        (bytes, end) = (rest, start + count);
+        let start = end.wrapping_add(step >> 1 ^ (step & 1).wrapping_neg());
+        let count = number >> FLAG_BITS;
+        if count == 0 || start.checked_add(count).is_none() {
+            return None;
+        }
+
+        let is_free_before = number & FREE_BEFORE != 0;
+        let is_free_after = number & FREE_AFTER != 0;
+        runs.push(Run { start, count, is_free_before, is_free_after });
+        bytes = rest;
+        end = start + count;
     }
     Some(runs)
 }
 
 /// Removes the list elements at `ranks`, which must be in ascending order, and returns the remaining runs
-/// (ranges of consecutive positions). `rank` is the rank of the first element of `runs`. `gone` is called
+/// (ranges of consecutive positions). `rank` is the rank of the first element of `runs`. `on_removed` is called
 /// with the position of each removed element.
 pub(super) fn take_out(
     runs: Vec<Run>,
     mut rank: u64,
     ranks: &mut Peekable<impl Iterator<Item = u64>>,
-    mut gone: impl FnMut(u64),
+    mut on_removed: impl FnMut(u64),
 ) -> Vec<Run> {
-    let mut left = Vec::with_capacity(runs.len() + 1);
+    let mut retained = Vec::with_capacity(runs.len() + 1);
     for mut run in runs {
         let end = rank + run.count;
-        while let Some(at) = ranks.next_if(|at| *at < end) {
-            let offset = at - rank;
-            gone(run.start + offset);
-            let (before, behind) = run.split(offset, offset + 1);
-            left.extend(Some(before).filter(|run| run.count > 0));
-            (run, rank) = (behind, at + 1);
+        while let Some(removed_rank) = ranks.next_if(|removed_rank| *removed_rank < end) {
+            let offset = removed_rank - rank;
+            on_removed(run.start + offset);
+            let (before, after) = run.split(offset, offset + 1);
+            if before.count > 0 {
+                retained.push(before);
+            }
+            run = after;
+            rank = removed_rank + 1;
         }
-        left.extend(Some(run).filter(|run| run.count > 0));
+
+        if run.count > 0 {
+            retained.push(run);
+        }
         rank = end;
     }
-    left
+    retained
 }
 
 /// Removes `count` elements from one end of a list, and returns the ranges of positions that they occupied.
 pub(super) fn take_off(runs: &mut Vec<Run>, end: End, count: u64) -> Vec<Run> {
-    let (mut whole, mut left) = (0, count);
-    let next = |at: usize| if end == End::Left { Some(at) } else { runs.len().checked_sub(at + 1) };
-    while let Some(run) = next(whole).and_then(|at| runs.get(at))
-        && run.count <= left
+    let mut whole_runs = 0;
+    let mut remaining = count;
+    let next = |index: usize| if end == End::Left { Some(index) } else { runs.len().checked_sub(index + 1) };
+    while let Some(run) = next(whole_runs).and_then(|index| runs.get(index))
+        && run.count <= remaining
     {
-        (whole, left) = (whole + 1, left - run.count);
+        whole_runs += 1;
+        remaining -= run.count;
     }
+
     match end {
         End::Left => {
-            let mut gone: Vec<Run> = runs.drain(..whole).collect();
-            if let Some(first) = runs.first_mut().filter(|_| left > 0) {
-                gone.push(Run { count: left, ..*first });
-                (first.start, first.count) = (first.start + left, first.count - left);
+            let mut taken: Vec<Run> = runs.drain(..whole_runs).collect();
+            if remaining > 0
+                && let Some(first) = runs.first_mut()
+            {
+                taken.push(Run { count: remaining, ..*first });
+                first.start += remaining;
+                first.count -= remaining;
             }
-            gone
+            taken
         }
         End::Right => {
-            let mut gone = runs.split_off(runs.len() - whole);
-            if let Some(last) = runs.last_mut().filter(|_| left > 0) {
-                last.count -= left;
-                gone.insert(0, Run { start: last.end(), count: left, ..*last });
+            let mut taken = runs.split_off(runs.len() - whole_runs);
+            if remaining > 0
+                && let Some(last) = runs.last_mut()
+            {
+                last.count -= remaining;
+                taken.insert(0, Run { start: last.end(), count: remaining, ..*last });
             }
-            gone
+            taken
         }
     }
 }
@@ -214,29 +238,33 @@ pub(super) fn take_off(runs: &mut Vec<Run>, end: End, count: u64) -> Vec<Run> {
 /// Allocates and returns a position for a list element inserted before the one at `rank`: next to a
 /// neighbour, or in a new area (block of positions).
 pub(super) fn make_room(runs: &mut Vec<Run>, rank: u64, new_area: impl FnOnce() -> u64) -> u64 {
-    let (mut at, mut before) = (0, 0);
-    while let Some(run) = runs.get(at)
+    let mut index = 0;
+    let mut before = 0;
+    while let Some(run) = runs.get(index)
         && before + run.count <= rank
     {
-        (at, before) = (at + 1, before + run.count);
+        index += 1;
+        before += run.count;
     }
+
     let offset = rank - before;
     if offset == 0 {
         // Extend a neighbouring range of list positions if possible, so that repeated inserts at one point
         // form a single range.
-        let former = at.checked_sub(1).and_then(|former| runs.get_mut(former));
-        let behind = former.filter(|run| run.is_free_after).and_then(Run::append);
-        let found = behind.or_else(|| runs.get_mut(at).filter(|run| run.is_free_before)?.prepend());
+        let former = index.checked_sub(1).and_then(|former| runs.get_mut(former));
+        let appended = former.filter(|run| run.is_free_after).and_then(Run::append);
+        let found = appended.or_else(|| runs.get_mut(index).filter(|run| run.is_free_before)?.prepend());
         if let Some(position) = found {
             return position;
         }
     }
+
     let new = Run::in_area(new_area());
-    match runs.get(at) {
+    match runs.get(index) {
         Some(run) => {
-            let (before, behind) = run.split(offset, offset);
-            let parts = [before, new, behind].into_iter().filter(|run| run.count > 0);
-            runs.splice(at..=at, parts);
+            let (before, after) = run.split(offset, offset);
+            let parts = [before, new, after].into_iter().filter(|run| run.count > 0);
+            runs.splice(index..=index, parts);
         }
         None => runs.push(new),
     }
@@ -246,20 +274,24 @@ pub(super) fn make_room(runs: &mut Vec<Run>, rank: u64, new_area: impl FnOnce() 
 /// Allocates a position after all elements of a list and returns it. The rest of the last run's area (block
 /// of positions) is always free.
 pub(super) fn push_back(runs: &mut Vec<Run>, new_area: impl FnOnce() -> u64) -> u64 {
-    runs.last_mut().and_then(Run::append).unwrap_or_else(|| {
-        let new = Run::in_area(new_area());
-        runs.push(new);
-        new.start
-    })
+    if let Some(position) = runs.last_mut().and_then(Run::append) {
+        return position;
+    }
+
+    let new = Run::in_area(new_area());
+    runs.push(new);
+    new.start
 }
 
 /// Allocates a position before all elements of a list and returns it.
 pub(super) fn push_front(runs: &mut Vec<Run>, new_area: impl FnOnce() -> u64) -> u64 {
-    runs.first_mut().and_then(Run::prepend).unwrap_or_else(|| {
-        let new = Run::in_area(new_area());
-        runs.insert(0, new);
-        new.start
-    })
+    if let Some(position) = runs.first_mut().and_then(Run::prepend) {
+        return position;
+    }
+
+    let new = Run::in_area(new_area());
+    runs.insert(0, new);
+    new.start
 }
 
 #[cfg(test)]

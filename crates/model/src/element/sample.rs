@@ -107,6 +107,7 @@ impl Context<'_, '_> {
                 Err(stop) => return Err(stop),
             }
         }
+
         if cold_windows > 0 { Err(Stop::WouldRead) } else { Ok((drawn.len() == count).then_some(drawn)) }
     }
 
@@ -141,6 +142,7 @@ impl Context<'_, '_> {
                 ControlFlow::Continue(())
             }));
         }
+
         outcome?;
         chosen.map(|member| member.ok_or_else(|| damaged(members.key, "is damaged"))).transpose()
     }

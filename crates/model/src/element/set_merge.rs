@@ -51,15 +51,16 @@ impl<'k> SetMerge<'k> {
         let sets = keys.iter().map(|key| context.unread(key, value_types)).collect::<Result<Vec<_>, _>>()?;
         let first = bound.index_in(&sets);
         let scanned_max =
-            first.and_then(|at| sets.get(at)).map(|set| set.size.saturating_mul(LOOKUP_MEMBERS));
+            first.and_then(|index| sets.get(index)).map(|set| set.size.saturating_mul(LOOKUP_MEMBERS));
         let page_bytes = PAGE_BYTES * WHOLE_PAGES_MAX / keys.len().max(WHOLE_PAGES_MAX);
+
         let mut merge =
             SetMerge { inputs: Vec::new(), bound, first: first.unwrap_or(0), heads: BinaryHeap::new() };
-        for (at, (key, set)) in keys.iter().zip(&sets).enumerate() {
+        for (index, (key, set)) in keys.iter().zip(&sets).enumerate() {
             let is_scanned = scanned_max.is_none_or(|size| set.size <= size);
             let mut input = Input::open(context, key, is_scanned.then_some(page_bytes))?;
             if first.is_none() {
-                merge.heads.extend(input.next_key(context)?.map(|key| Reverse((key, at))));
+                merge.heads.extend(input.next_key(context)?.map(|key| Reverse((key, index))));
             }
             merge.inputs.push(input);
         }
@@ -74,18 +75,20 @@ impl<'k> SetMerge<'k> {
         'members: loop {
             let Some(first) = self.inputs.get_mut(self.first) else { return Ok(None) };
             let Some((key, (name, value))) = first.take(context)? else { return Ok(None) };
+
             let mut scores = Vec::new();
-            for (at, input) in self.inputs.iter_mut().enumerate() {
-                if at == self.first {
-                    scores.push((at, score_of(&value)));
+            for (index, input) in self.inputs.iter_mut().enumerate() {
+                if index == self.first {
+                    scores.push((index, score_of(&value)));
                     continue;
                 }
                 match (input.find(context, &key, &name)?, self.bound) {
-                    (Some(value), ResultBound::Smallest) => scores.push((at, score_of(&value))),
+                    (Some(value), ResultBound::Smallest) => scores.push((index, score_of(&value))),
                     (None, ResultBound::First) => {}
                     _ => continue 'members,
                 }
             }
+
             return Ok(Some(MergedMember { name, scores }));
         }
     }
@@ -101,15 +104,16 @@ impl<'k> SetMerge<'k> {
 
     fn next_of_union(&mut self, context: &Context<'_, '_>) -> Result<Option<MergedMember>, Stop> {
         let Some(Reverse((lowest, _))) = self.heads.peek().cloned() else { return Ok(None) };
+
         let mut member = MergedMember { name: Vec::new(), scores: Vec::new() };
-        while let Some(at) = self.heads.peek().filter(|head| head.0.0 == lowest).map(|head| head.0.1) {
+        while let Some(index) = self.heads.peek().filter(|head| head.0.0 == lowest).map(|head| head.0.1) {
             self.heads.pop();
-            let Some(input) = self.inputs.get_mut(at) else { continue };
+            let Some(input) = self.inputs.get_mut(index) else { continue };
             if let Some((_, (name, value))) = input.take(context)? {
                 member.name = name;
-                member.scores.push((at, score_of(&value)));
+                member.scores.push((index, score_of(&value)));
             }
-            self.heads.extend(input.next_key(context)?.map(|key| Reverse((key, at))));
+            self.heads.extend(input.next_key(context)?.map(|key| Reverse((key, index))));
         }
         Ok(Some(member))
     }
@@ -133,6 +137,7 @@ impl<'k> Input<'k> {
                 None => Input::LookedUp(members),
             });
         }
+
         // Only the part of a key after the incarnation is compared, so any incarnation will do.
         let with_key = |(name, value): (&[u8], &[u8])| {
             (
@@ -140,6 +145,7 @@ impl<'k> Input<'k> {
                 (name.to_vec(), value.to_vec()),
             )
         };
+
         let mut all: Vec<(TreeKey, Member)> =
             shape.unpack(&context.elements_of(key, record)?).map(with_key).collect();
         all.sort_unstable_by(|one, other| other.0.cmp(&one.0));
@@ -176,6 +182,7 @@ impl<'k> Input<'k> {
                 .map(Some)
                 .ok_or_else(|| damaged(members.key, "is damaged"));
         }
+
         while let Some(next) = self.next_key(context)?.filter(|next| **next <= *key) {
             let member = self.take(context)?;
             if *next == *key {

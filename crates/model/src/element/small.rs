@@ -31,6 +31,7 @@ pub(crate) fn in_reply_order(set: Packed) -> Result<Packed, ErrorReply> {
     if !is_intset(set.iter()) {
         return Ok(set);
     }
+
     let mut members: Vec<&[u8]> = set.iter().collect();
     members.sort_by_cached_key(|member| parse_i64(member));
     Packer::of(members.iter().copied()).into_packed(set.expires_at())

@@ -28,14 +28,17 @@ impl<'r> Context<'_, 'r> {
         if !self.is_long() {
             return Ok(None);
         }
+
         let found = self.record(key)?.filter(|record| record.value_type == ValueType::SortedSet);
         let Some(all) = found.and_then(|record| Expanded::read(&record.value, record.expires_at)) else {
             return Ok(None);
         };
+
         let members = Members { key, shape: Shape::Sorted, incarnation: all.incarnation };
         let Some((range, mut selection)) = self.selection(&members, all.count, part)? else {
             return Ok(None);
         };
+
         if matches!(part, Part::Ranks { .. }) {
             // Count ranks from the nearer end.
             let Selection { is_reversed, skip, count } = selection;
@@ -43,16 +46,22 @@ impl<'r> Context<'_, 'r> {
             selection =
                 Selection { is_reversed: is_reversed != (behind < skip), skip: skip.min(behind), count };
         }
+
         let mut cursor = Cursor::new(if selection.is_reversed { range.backward() } else { range });
-        let (mut first, mut last, mut count, mut bytes) = (None, None, 0, 0);
-        for at in 0..selection.skip.saturating_add(selection.count) {
+        let mut first = None;
+        let mut last = None;
+        let mut count = 0;
+        let mut bytes = 0;
+        for index in 0..selection.skip.saturating_add(selection.count) {
             let Some((rest, value)) = cursor.next(self)? else { break };
-            if at >= selection.skip {
-                (count, bytes) = (count + 1, bytes + (rest.len() + value.len()) as u64);
+            if index >= selection.skip {
+                count += 1;
+                bytes += (rest.len() + value.len()) as u64;
                 first.get_or_insert_with(|| rest.clone());
                 last = Some(rest);
             }
         }
+
         let (Some(first), Some(last)) = (first, last) else { return Ok(None) };
         let slice = self.slice(&members.by_score(), &first, &last)?;
         Ok(Some(Span { members, all, slice, count, bytes }))
@@ -74,20 +83,25 @@ impl<'r> Span<'r> {
         if !context.should_rebuild(self.count, self.all.count, written) {
             return Ok(None);
         }
-        let (whole, mut builder) = (self.members.by_score(), Builder::sorted_set(self.members.key));
-        let ((lowest, highest), (low, high)) = (whole.bounds(), self.slice.range.bounds());
+
+        let whole = self.members.by_score();
+        let mut builder = Builder::sorted_set(self.members.key);
+        let (lowest, highest) = whole.bounds();
+        let (low, high) = self.slice.range.bounds();
         let mut count = if self.slice.splits_run() {
-            let is_kept = |member: &_| !self.slice.contains(member);
-            builder.add_range(context, &self.members, &self.slice.range, is_kept)?
+            let is_retained = |member: &_| !self.slice.contains(member);
+            builder.add_range(context, &self.members, &self.slice.range, is_retained)?
         } else {
             self.count
         };
+
         for range in [whole.within(lowest, low), whole.within(high, highest)] {
             count += builder.add_range(context, &self.members, &range, |_| true)?;
         }
         if count != self.all.count {
             return Err(damaged(self.members.key, "has lost elements"));
         }
+
         builder.finish(context, self.all.expires_at)?;
         Ok(usize::try_from(self.count).ok())
     }

@@ -112,14 +112,16 @@ impl Sparse {
     /// Decodes the metadata state of a list with `elements` elements. Returns `None` if it is damaged.
     pub(super) fn read(state: &[u8], elements: u64) -> Option<Sparse> {
         let (next, mut rest) = varint(state.strip_prefix(&[SPARSE])?)?;
-        let (mut leaves, mut sum) = (Vec::new(), 0u64);
+        let mut leaves = Vec::new();
+        let mut sum = 0u64;
         while !rest.is_empty() {
-            let (number, behind) = varint(rest)?;
-            let (count, behind) = varint(behind)?;
+            let (number, after) = varint(rest)?;
+            let (count, after) = varint(after)?;
             sum = sum.checked_add(count).filter(|_| count > 0)?;
             leaves.push(Leaf { number, count, changed: None });
-            rest = behind;
+            rest = after;
         }
+
         (sum == elements).then_some(Sparse { next, leaves, emptied: Vec::new() })
     }
 
@@ -129,6 +131,7 @@ impl Sparse {
         if let Some(runs) = &leaf.changed {
             return Ok(runs.clone());
         }
+
         let stored = context.element(&entries.leaf(leaf.number))?.ok_or_else(|| entries.has_lost())?;
         let runs = runs::decode(&stored).filter(|runs| runs::count(runs) == leaf.count);
         runs.ok_or_else(|| damaged(entries.key, "is damaged"))
@@ -142,32 +145,41 @@ impl Sparse {
         entries: Entries<'_>,
         ranks: &Range<usize>,
     ) -> Result<Vec<Stretch>, Stop> {
-        let (mut found, mut rank, mut is_cold) = (Vec::<Stretch>::new(), 0, false);
-        let (low, high) = (ranks.start as u64, ranks.end as u64);
+        let mut found = Vec::<Stretch>::new();
+        let mut rank = 0;
+        let mut is_cold = false;
+        let low = ranks.start as u64;
+        let high = ranks.end as u64;
+
         for leaf in &self.leaves {
             let end = rank + leaf.count;
             if end <= low || rank >= high {
                 rank = end;
                 continue;
             }
+
             let runs = match self.runs(context, entries, leaf) {
                 // Continue after a cache miss, so that all missing entries are recorded and fetched from the
                 // disk together.
                 Err(Stop::WouldRead) => {
-                    (is_cold, rank) = (true, end);
+                    is_cold = true;
+                    rank = end;
                     continue;
                 }
                 runs => runs?,
             };
+
             for run in runs {
-                let (from, to) = (low.max(rank), high.min(rank + run.count));
+                let from = low.max(rank);
+                let to = high.min(rank + run.count);
                 if from < to {
                     let first = run.start + (from - rank);
-                    let (last, count) =
-                        (first + (to - from - 1), usize::try_from(to - from).unwrap_or(usize::MAX));
+                    let last = first + (to - from - 1);
+                    let count = usize::try_from(to - from).unwrap_or(usize::MAX);
                     match found.last_mut() {
                         Some(former) if run.follows(former.last) => {
-                            (former.last, former.count) = (last, former.count + count);
+                            former.last = last;
+                            former.count += count;
                         }
                         _ => found.push(Stretch { first, last, count }),
                     }
@@ -175,15 +187,16 @@ impl Sparse {
                 rank += run.count;
             }
         }
+
         if is_cold { Err(Stop::WouldRead) } else { Ok(found) }
     }
 
     /// Returns the index of the leaf (stored group of position ranges) that contains the list element at
     /// `rank`, and the element's rank within that leaf.
     fn leaf_of(&self, mut rank: u64) -> (usize, u64) {
-        for (at, leaf) in self.leaves.iter().enumerate() {
+        for (index, leaf) in self.leaves.iter().enumerate() {
             if rank < leaf.count {
-                return (at, rank);
+                return (index, rank);
             }
             rank -= leaf.count;
         }
@@ -195,21 +208,23 @@ impl Sparse {
         &mut self,
         context: &Context<'_, '_>,
         entries: Entries<'_>,
-        at: usize,
+        leaf_index: usize,
         change: impl FnOnce(&mut Vec<Run>, &mut u64) -> T,
     ) -> Result<T, Stop> {
-        let mut runs = match self.leaves.get_mut(at).and_then(|leaf| leaf.changed.take()) {
+        let mut runs = match self.leaves.get_mut(leaf_index).and_then(|leaf| leaf.changed.take()) {
             Some(runs) => runs,
             None => {
-                let leaf = self.leaves.get(at).ok_or_else(|| entries.has_lost())?;
+                let leaf = self.leaves.get(leaf_index).ok_or_else(|| entries.has_lost())?;
                 self.runs(context, entries, leaf)?
             }
         };
-        let done = change(&mut runs, &mut self.next);
-        if let Some(leaf) = self.leaves.get_mut(at) {
-            (leaf.count, leaf.changed) = (runs::count(&runs), Some(runs));
+
+        let outcome = change(&mut runs, &mut self.next);
+        if let Some(leaf) = self.leaves.get_mut(leaf_index) {
+            leaf.count = runs::count(&runs);
+            leaf.changed = Some(runs);
         }
-        Ok(done)
+        Ok(outcome)
     }
 
     /// Allocates a position for a new element at one end and returns it.
@@ -219,8 +234,8 @@ impl Sparse {
         entries: Entries<'_>,
         end: End,
     ) -> Result<u64, Stop> {
-        let at = if end == End::Left { 0 } else { self.leaves.len().saturating_sub(1) };
-        self.change(context, entries, at, |runs, next| match end {
+        let leaf_index = if end == End::Left { 0 } else { self.leaves.len().saturating_sub(1) };
+        self.change(context, entries, leaf_index, |runs, next| match end {
             End::Left => runs::push_front(runs, || take_number(next)),
             End::Right => runs::push_back(runs, || take_number(next)),
         })
@@ -234,23 +249,30 @@ impl Sparse {
         end: End,
         count: u64,
     ) -> Result<(), Stop> {
-        let (mut left, mut gone) = (count, BTreeMap::<u64, Vec<Run>>::new());
-        while left > 0 && !self.leaves.is_empty() {
-            let at = if end == End::Left { 0 } else { self.leaves.len() - 1 };
-            let taken = self.change(context, entries, at, |runs, _| runs::take_off(runs, end, left))?;
-            left -= runs::count(&taken);
+        let mut remaining = count;
+        let mut removed = BTreeMap::<u64, Vec<Run>>::new();
+        while remaining > 0 && !self.leaves.is_empty() {
+            let leaf_index = if end == End::Left { 0 } else { self.leaves.len() - 1 };
+            let taken =
+                self.change(context, entries, leaf_index, |runs, _| runs::take_off(runs, end, remaining))?;
+            remaining -= runs::count(&taken);
             self.drop_empty();
-            taken.into_iter().for_each(|run| gone.entry(runs::area(run.start)).or_default().push(run));
+            for run in taken {
+                removed.entry(runs::area(run.start)).or_default().push(run);
+            }
         }
-        for (area, mut runs) in gone {
+
+        for (area, mut runs) in removed {
             runs.sort_unstable_by_key(|run| run.start);
             let count = runs::count(&runs);
             let (Some(first), Some(last)) = (runs.first(), runs.last()) else { continue };
             if count < PURGED_MIN as u64 {
-                let positions = runs.iter().flat_map(|run| run.start..run.end());
-                positions.for_each(|position| context.delete_element(&entries.at(position)));
+                for position in runs.iter().flat_map(|run| run.start..run.end()) {
+                    context.delete_element(&entries.at(position));
+                }
                 continue;
             }
+
             // Extend the purge marker (range deletion) to the boundary of the area (block of positions), so
             // that a later marker supersedes an earlier one. The area has no other elements on that side.
             let (from, end) = match (end, runs::bounds(area)) {
@@ -284,18 +306,22 @@ impl Sparse {
         ranks: &[usize],
     ) -> Result<(), Stop> {
         let mut ranks = ranks.iter().map(|rank| *rank as u64).peekable();
-        let (mut first, mut gone) = (0, Vec::new());
-        for at in 0..self.leaves.len() {
-            let end = first + self.leaves.get(at).map_or(0, |leaf| leaf.count);
+        let mut first = 0;
+        let mut removed = Vec::new();
+        for leaf_index in 0..self.leaves.len() {
+            let end = first + self.leaves.get(leaf_index).map_or(0, |leaf| leaf.count);
             if ranks.peek().is_some_and(|rank| *rank < end) {
-                self.change(context, entries, at, |runs, _| {
+                self.change(context, entries, leaf_index, |runs, _| {
                     let all = std::mem::take(runs);
-                    *runs = runs::take_out(all, first, &mut ranks, |position| gone.push(position));
+                    *runs = runs::take_out(all, first, &mut ranks, |position| removed.push(position));
                 })?;
             }
             first = end;
         }
-        gone.into_iter().for_each(|position| context.delete_element(&entries.at(position)));
+
+        for position in removed {
+            context.delete_element(&entries.at(position));
+        }
         self.drop_empty();
         Ok(())
     }
@@ -308,9 +334,10 @@ impl Sparse {
         rank: u64,
         element: Value<'r>,
     ) -> Result<(), Stop> {
-        let (at, rank) = self.leaf_of(rank);
-        let position = self
-            .change(context, entries, at, |runs, next| runs::make_room(runs, rank, || take_number(next)))?;
+        let (leaf_index, rank) = self.leaf_of(rank);
+        let position = self.change(context, entries, leaf_index, |runs, next| {
+            runs::make_room(runs, rank, || take_number(next))
+        })?;
         context.set_element(&entries.at(position), element);
         Ok(())
     }
@@ -324,15 +351,18 @@ impl Sparse {
     ) -> Result<(), Stop> {
         let elements: u64 = self.leaves.iter().map(|leaf| leaf.count).sum();
         let short = (elements / SHORT_PART).clamp(SHORT, SHORT_MAX);
-        for at in 0..self.leaves.len() {
-            let Some(runs) = self.leaves.get_mut(at).and_then(|leaf| leaf.changed.take()) else { continue };
+
+        for leaf_index in 0..self.leaves.len() {
+            let Some(runs) = self.leaves.get_mut(leaf_index).and_then(|leaf| leaf.changed.take()) else {
+                continue;
+            };
             let mut joined: Vec<Run> = Vec::with_capacity(runs.len());
             for run in runs {
-                let former = joined.pop();
-                let Some(former) = former else {
+                let Some(former) = joined.pop() else {
                     joined.push(run);
                     continue;
                 };
+
                 if former.touches(&run) {
                     joined.push(former.with(run));
                 } else if former.count < short && run.count < short {
@@ -341,7 +371,8 @@ impl Sparse {
                     joined.extend([former, run]);
                 }
             }
-            if let Some(leaf) = self.leaves.get_mut(at) {
+
+            if let Some(leaf) = self.leaves.get_mut(leaf_index) {
                 leaf.changed = Some(joined);
             }
         }
@@ -364,6 +395,7 @@ impl Sparse {
                 one.with(entries.shift(context, next, one.end())?)
             });
         }
+
         let one = if one.has_room_for(next.count) {
             one
         } else {
@@ -371,6 +403,7 @@ impl Sparse {
             entries.shift(context, one, start)?;
             Run::only_in_area(start, one.count)
         };
+
         let next = entries.shift(context, next, one.end())?;
         Ok(one.with(Run { is_free_after: true, ..next }))
     }
@@ -378,7 +411,7 @@ impl Sparse {
     /// Writes the list's changed position ranges, and returns its encoded layout for the metadata under its
     /// key. If the list has no gaps any more, the layout for consecutive positions is returned.
     pub(super) fn store<'r>(mut self, context: &mut Context<'_, 'r>, entries: Entries<'r>) -> Bytes {
-        let mut gone = std::mem::take(&mut self.emptied);
+        let mut unused_leaves = std::mem::take(&mut self.emptied);
         let dense = match &self.leaves[..] {
             [Leaf { changed: Some(runs), number, .. }] => match runs[..] {
                 [run] if run.is_main() => Some((run.start, *number)),
@@ -386,11 +419,17 @@ impl Sparse {
             },
             _ => None,
         };
-        gone.extend(dense.map(|(_, number)| number));
-        gone.into_iter().for_each(|number| context.delete_element(&entries.leaf(number)));
+
+        if let Some((_, number)) = dense {
+            unused_leaves.push(number);
+        }
+        for number in unused_leaves {
+            context.delete_element(&entries.leaf(number));
+        }
         if let Some((first, _)) = dense {
             return LongList::state(first);
         }
+
         let mut leaves = Vec::new();
         for Leaf { number, count, changed } in std::mem::take(&mut self.leaves) {
             let Some(runs) = changed else {
@@ -398,6 +437,7 @@ impl Sparse {
                 put_varint(&mut leaves, count);
                 continue;
             };
+
             let size = if runs.len() > RUNS_MAX { RUNS_MAX / 2 } else { RUNS_MAX };
             for (part, runs) in runs.chunks(size).enumerate() {
                 let number = if part == 0 { number } else { take_number(&mut self.next) };
@@ -406,6 +446,7 @@ impl Sparse {
                 put_varint(&mut leaves, runs::count(runs));
             }
         }
+
         let mut state = vec![SPARSE];
         put_varint(&mut state, self.next);
         state.extend(leaves);
@@ -418,9 +459,12 @@ impl<'r> Entries<'r> {
     /// positions may overlap.
     fn shift(self, context: &mut Context<'_, 'r>, run: Run, start: u64) -> Result<Run, Stop> {
         let elements = self.current(context, run)?;
+
         let new = start..start + run.count;
         let old = (run.start..run.end()).filter(|position| !new.contains(position));
-        old.for_each(|position| context.delete_element(&self.at(position)));
+        for position in old {
+            context.delete_element(&self.at(position));
+        }
         for (position, element) in new.zip(elements) {
             context.set_element(&self.at(position), Value::Owned(element));
         }
@@ -431,11 +475,13 @@ impl<'r> Entries<'r> {
     fn current(self, context: &Context<'_, '_>, run: Run) -> Result<Vec<Bytes>, Stop> {
         let count = usize::try_from(run.count).unwrap_or(usize::MAX);
         let range = self.range(Stretch { first: run.start, last: run.end() - 1, count });
+
         let mut found = Vec::with_capacity(count);
         let mut each = |_: &[u8], element: &ElementValue<'_>| {
             found.push(element.to_bytes());
             ControlFlow::Continue(())
         };
+
         let shard = context.view().shard(self.key);
         merge_changes(shard, &range, context.changed_elements(), &mut each, |range, each| {
             context.elements(range, each)

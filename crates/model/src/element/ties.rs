@@ -117,6 +117,7 @@ impl Context<'_, '_> {
     ) -> Result<(), Stop> {
         let bytes_max = self.reply_bytes_max();
         let mut bytes = 0;
+
         self.visit_by_score(&slice.range, |entry| {
             if slice.contains_name(entry.place, entry.name) {
                 bytes += (size_of::<Member>() + entry.name.len()) as u64;
@@ -141,6 +142,7 @@ impl Context<'_, '_> {
         let key = |(name, value): &Member| by_score(members.key, members.incarnation, score(value), name);
         let slice =
             self.slice(&members.by_score(), rest_of(key(first).tree_key()), rest_of(key(last).tree_key()))?;
+
         if slice.splits_run() {
             found.clear();
             self.visit_slice(&slice, |entry| {
@@ -161,7 +163,9 @@ impl Context<'_, '_> {
     ) -> Result<Vec<u8>, Stop> {
         let mut rest = [&ordered(score)[..], name].concat();
         let Some(prefix) = tied_prefix(&rest) else {
-            rest.extend(includes_name.then_some(0));
+            if includes_name {
+                rest.push(0);
+            }
             return Ok(rest);
         };
 
@@ -171,6 +175,7 @@ impl Context<'_, '_> {
             below += usize::from(entry.name < name || includes_name && entry.name == name);
             ControlFlow::Continue(())
         })?;
+
         if below == 0 {
             return Ok(rest_of(&run.low).to_vec());
         }
@@ -225,8 +230,8 @@ impl Context<'_, '_> {
             // Each candidate counts towards the first pivot that is not below it.
             let mut counts = vec![0; pivots.len()];
             self.visit_by_score(run, |entry| {
-                let at = pivots.partition_point(|(_, pivot)| pivot.as_slice() < entry.name);
-                if let Some(count) = counts.get_mut(at) {
+                let index = pivots.partition_point(|(_, pivot)| pivot.as_slice() < entry.name);
+                if let Some(count) = counts.get_mut(index) {
                     *count += usize::from(is_candidate(entry.name));
                 }
                 ControlFlow::Continue(())

@@ -49,7 +49,9 @@ impl TreeKey {
     fn joined_on_heap(start: &[u8], rest: &[&[u8]], length: usize) -> TreeKey {
         let mut key = Vec::with_capacity(length);
         key.extend_from_slice(start);
-        rest.iter().for_each(|part| key.extend_from_slice(part));
+        for part in rest {
+            key.extend_from_slice(part);
+        }
         key.into()
     }
 

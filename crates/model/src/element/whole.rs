@@ -32,29 +32,35 @@ impl<'r> Context<'_, 'r> {
         if !Expanded::is(&record.value) {
             return read_packed(key, record);
         }
+
         let all =
             Expanded::read(&record.value, record.expires_at).filter(|_| is_expandable(record.value_type));
         let all = all.ok_or_else(|| damaged(key, "is damaged"))?;
         self.expect_work(usize::try_from(all.count).unwrap_or(usize::MAX))?;
+
         let Some(shape) = Shape::of(record.value_type) else { return self.gather_list(key, &all) };
         self.gather_members(&Members { key, shape, incarnation: all.incarnation }, &all)
     }
 
     fn gather_members(&self, members: &Members<'_>, all: &Expanded) -> Result<Packed, Stop> {
-        let (gone, range) = (self.expired_field_names(members, all, None)?, members.in_order());
+        let expired = self.expired_field_names(members, all, None)?;
+        let range = members.in_order();
         let mut packer = Packer::unlimited(0);
         let mut count = 0;
         let mut has_long_names = false;
+
         self.visit_members(members, &range, |_| true, 0, &mut |name, value| {
             count += 1;
             has_long_names |= name.len() > NAME_BYTES_MAX;
-            if gone.is_empty() || !gone.contains(name) {
+            if expired.is_empty() || !expired.contains(name) {
                 members.shape.push(&mut packer, name, value);
             }
         })?;
+
         if count != all.count {
             return Err(damaged(members.key, "has lost elements"));
         }
+
         let packed = packer.into_packed(all.expires_at)?;
         if members.shape != Shape::Sorted || !has_long_names {
             return Ok(packed);
@@ -69,6 +75,7 @@ impl<'r> Context<'_, 'r> {
         let mut packer = Packer::unlimited(0);
         let bytes_max = self.reply_bytes_max();
         let mut bytes = 0;
+
         for part in list.places(self, &(0..list.len()))? {
             self.elements(&part, &mut |_, element| {
                 packer.push(element);
@@ -76,6 +83,7 @@ impl<'r> Context<'_, 'r> {
                 if bytes > bytes_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })?;
         }
+
         self.check_read(bytes)?;
         if packer.len() as u64 != all.count {
             return Err(damaged(key, "has lost elements"));
@@ -96,15 +104,18 @@ impl<'r> Context<'_, 'r> {
             let new = elements.into_packed(expires_at)?;
             return self.put_part((key, shape, value_type), (&old, incarnation, count), &new);
         }
+
         let limits = self.view().settings().packed_limits.filter(|_| is_expandable(value_type));
         let width = Shape::of(value_type).map_or(1, Shape::width);
         let is_large = limits.is_some_and(|limits| {
             elements.exceeds(limits, width)
                 && !(value_type == ValueType::Hash && self.is_small_hash(&elements, limits))
         });
+
         if is_large && expired_since(expires_at, self.expiry_ms()).is_none() {
             return self.expand(key, value_type, &elements.into_packed(expires_at)?);
         }
+
         match elements.finish()? {
             Some(value) => self.put_value(key, Value::Owned(value), expires_at, value_type),
             None => self.delete(key),
@@ -123,11 +134,16 @@ impl<'r> Context<'_, 'r> {
         if !self.is_long() {
             self.check_written(expanded_bytes_min(value_type, elements))?;
         }
+
         let incarnation = self.new_incarnation(key)?;
         if let Some(shape) = Shape::of(value_type) {
             let members = Members { key, shape, incarnation };
-            shape.unpack(elements).for_each(|(name, value)| members.set(self, elements, name, value, None));
-            let (count, state) = ((elements.len() / shape.width()) as u64, Bytes::new());
+            for (name, value) in shape.unpack(elements) {
+                members.set(self, elements, name, value, None);
+            }
+
+            let count = (elements.len() / shape.width()) as u64;
+            let state = Bytes::new();
             self.put_expanded(
                 key,
                 value_type,
@@ -135,10 +151,13 @@ impl<'r> Context<'_, 'r> {
             );
             return Ok(());
         }
+
         for (rank, element) in (0..).zip(elements.iter()) {
-            let at = ElementKey::new(key, incarnation, Space::LIST, &[&position(rank).to_be_bytes()]);
-            self.set_element(&at, Value::Owned(elements.share(element)));
+            let element_key =
+                ElementKey::new(key, incarnation, Space::LIST, &[&position(rank).to_be_bytes()]);
+            self.set_element(&element_key, Value::Owned(elements.share(element)));
         }
+
         let all = Expanded {
             incarnation,
             count: elements.len() as u64,
@@ -159,8 +178,10 @@ impl<'r> Context<'_, 'r> {
     ) -> Result<(usize, usize), Stop> {
         let all = Expanded::read(&record.value, None).filter(|_| record.value_type != ValueType::String);
         let Some(all) = all else { return Ok((0, 0)) };
+
         let samples = if samples == 0 { usize::MAX } else { samples };
-        let (mut seen, mut bytes) = (0usize, 0usize);
+        let mut sampled = 0usize;
+        let mut bytes = 0usize;
         let range = match Shape::of(record.value_type) {
             Some(shape) => Members { key, shape, incarnation: all.incarnation }.by_name(),
             None if matches!(record.value_type, ValueType::PagedString | ValueType::Bloom) => {
@@ -168,14 +189,16 @@ impl<'r> Context<'_, 'r> {
             }
             None => ElementRange::all(key, all.incarnation, Space::LIST),
         };
+
         let range = range.limit(samples);
         self.elements(&range, &mut |rest, element| {
-            seen += 1;
+            sampled += 1;
             bytes = bytes.saturating_add(KEY_BYTES + rest.len() + element.len());
             ControlFlow::Continue(())
         })?;
+
         let count = if record.value_type == ValueType::PagedString { pages_of(all.count) } else { all.count };
-        Ok((usize::try_from(count).unwrap_or(usize::MAX), bytes / seen.max(1)))
+        Ok((usize::try_from(count).unwrap_or(usize::MAX), bytes / sampled.max(1)))
     }
 
     /// Reads a key that the command is about to overwrite or delete, so that, if it holds a collection whose

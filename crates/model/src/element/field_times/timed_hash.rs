@@ -36,7 +36,7 @@ impl<'r> TimedHash<'r> {
     /// Opens a stored hash whose fields have expiry times.
     pub(super) fn stored(key: &'r [u8], all: &Expanded, times: FieldTimes) -> TimedHash<'r> {
         // A hash that expires before its key does so with its last field.
-        let latest = all.expires_at.filter(|at| *at < times.key_expires_at.unwrap_or(NEVER));
+        let latest = all.expires_at.filter(|time_ms| *time_ms < times.key_expires_at.unwrap_or(NEVER));
         TimedHash {
             latest: latest.unwrap_or(NEVER),
             ..TimedHash::new(key, all.incarnation, all.count, times)
@@ -55,60 +55,68 @@ impl<'r> TimedHash<'r> {
     ) -> Result<(), Stop> {
         let mut former: HashMap<&[u8], &[u8]> = old.pairs().collect();
         let mut times = DueTimes::new();
-        let mut gone = BTreeMap::new();
+        let mut expired = BTreeMap::new();
+
         if self.times.count > 0 {
             let names = old.pairs().chain(new.pairs()).map(|(name, _)| name);
             times = context.times_of(&self.members, names)?;
         }
         if self.times.earliest < context.expiry_ms() {
             let Members { key, incarnation, .. } = self.members;
-            gone.extend(context.due_fields(key, incarnation, self.times.earliest, removed_max)?);
+            expired.extend(context.due_fields(key, incarnation, self.times.earliest, removed_max)?);
         }
+
         for (name, value) in new.pairs() {
-            let (before, mut at) = (former.remove(name), times.remove(name));
+            let before = former.remove(name);
+            let mut time_ms = times.remove(name);
             if before.is_none() {
                 // A hash field that has expired but is still stored is already in the field count. When it is
                 // set again, only its old expiry time must be removed.
-                match at.take() {
+                match time_ms.take() {
                     Some(due_at) => self.set_time(context, name, Some(due_at), None),
                     None => self.count += 1,
                 }
             }
+
             if before != Some(value) {
                 self.members.set(context, new, name, value, before);
             }
+
             let wanted = match due {
-                Due::Kept => at,
+                Due::Kept => time_ms,
                 Due::Never => None,
-                Due::Each(time) => time(name).or(at),
+                Due::Each(time) => time(name).or(time_ms),
             };
-            self.set_time(context, name, at, wanted);
-            gone.remove(name);
+            self.set_time(context, name, time_ms, wanted);
+            expired.remove(name);
         }
+
         for name in former.into_keys() {
             self.remove(context, name, times.get(name).copied());
         }
-        if !gone.is_empty() {
+
+        if !expired.is_empty() {
             context.record_event(self.members.key, "hexpired");
         }
-        for (name, at) in &gone {
-            self.remove(context, name, Some(*at));
+        for (name, time_ms) in &expired {
+            self.remove(context, name, Some(*time_ms));
         }
+
         self.save(context)
     }
 
-    fn remove(&mut self, context: &mut Context<'_, 'r>, name: &[u8], at: Option<u64>) {
+    fn remove(&mut self, context: &mut Context<'_, 'r>, name: &[u8], time_ms: Option<u64>) {
         self.members.delete(context, name, &[]);
-        self.set_time(context, name, at, None);
+        self.set_time(context, name, time_ms, None);
         self.count = self.count.saturating_sub(1);
     }
 
-    fn by_time(&self, at: u64, name: &[u8]) -> ElementKey<'r> {
+    fn by_time(&self, time_ms: u64, name: &[u8]) -> ElementKey<'r> {
         name::with_name(
             self.members.key,
             self.members.incarnation,
             Space::DUE_FIELDS,
-            &at.to_be_bytes(),
+            &time_ms.to_be_bytes(),
             name,
         )
     }
@@ -123,20 +131,22 @@ impl<'r> TimedHash<'r> {
         if before == after {
             return;
         }
+
         let by_name = name::by_name(self.members.key, self.members.incarnation, Space::FIELD_TIMES, name);
-        if let Some(at) = before {
-            context.delete_element(&self.by_time(at, name));
+        if let Some(time_ms) = before {
+            context.delete_element(&self.by_time(time_ms, name));
             self.times.count = self.times.count.saturating_sub(1);
         }
+
         match after {
             None => context.delete_element(&by_name),
-            Some(at) => {
-                let stored = Value::Owned(Bytes::copy_from_slice(&at.to_be_bytes()));
+            Some(time_ms) => {
+                let stored = Value::Owned(Bytes::copy_from_slice(&time_ms.to_be_bytes()));
                 context.set_element(&by_name, name::value(name, stored));
-                context.set_element(&self.by_time(at, name), name::value(name, Value::Borrowed(&[])));
+                context.set_element(&self.by_time(time_ms, name), name::value(name, Value::Borrowed(&[])));
                 self.times.count += 1;
-                self.times.earliest = self.times.earliest.min(at);
-                self.latest = self.latest.max(at);
+                self.times.earliest = self.times.earliest.min(time_ms);
+                self.latest = self.latest.max(time_ms);
             }
         }
     }
@@ -147,11 +157,13 @@ impl<'r> TimedHash<'r> {
         let end = self.latest.saturating_add(1).to_be_bytes();
         let range = by_time_from(key, incarnation, self.times.earliest).before(&end).limit(1);
         let range = if is_backward { range.backward() } else { range };
+
         let mut found = None;
         let mut note = |rest: &[u8], _: &ElementValue<'_>| {
             found = rest.get(..TIME_BYTES).and_then(time);
             ControlFlow::Break(())
         };
+
         merge_changes(
             context.view().shard(key),
             &range,
@@ -169,15 +181,18 @@ impl<'r> TimedHash<'r> {
             context.delete(key);
             return Ok(());
         }
-        let (mut expires_at, mut state) = (self.times.key_expires_at, Bytes::new());
+
+        let mut expires_at = self.times.key_expires_at;
+        let mut state = Bytes::new();
         if self.times.count > 0 {
             self.times.earliest = self.first_time(context, false)?;
             if self.times.count == self.count {
                 let last = self.first_time(context, true)?;
-                expires_at = Some(expires_at.map_or(last, |at| at.min(last)));
+                expires_at = Some(expires_at.map_or(last, |time_ms| time_ms.min(last)));
             }
             state = self.times.to_bytes();
         }
+
         context.put_expanded(
             key,
             ValueType::Hash,
