@@ -18,6 +18,7 @@ pub(crate) fn info(spec: &CommandSpec) -> Reply {
     // For a command without keys at fixed indexes, the first key, last key and key step are all reported as
     // 0.
     let place = |number: i32| Reply::Integer(if spec.first_key == 0 { 0 } else { number.into() });
+
     Reply::Array(vec![
         Reply::text(spec.name),
         Reply::Integer(spec.arity.into()),
@@ -55,6 +56,7 @@ fn key_specifications(spec: &CommandSpec) -> Vec<Reply> {
     if spec.first_key == 0 {
         return Vec::new();
     }
+
     vec![specification(
         spec.key_flags,
         at_index(spec.first_key),
@@ -66,12 +68,13 @@ fn key_specification(spec: &KeySpec) -> Reply {
     let keyword = |word: &'static str, from: usize| {
         typed("keyword", &[("keyword", Reply::text(word)), ("startfrom", Reply::count(from))])
     };
+
     let (begin, find) = match spec.place {
         KeyPlace::Range { first, last } => (at_index(first), in_range(first, last, 1, 0)),
         KeyPlace::Counted { count, step } => {
-            let behind = [("keynumidx", 0), ("firstkey", 1), ("keystep", step)];
+            let fields = [("keynumidx", 0), ("firstkey", 1), ("keystep", step)];
             let index = typed("index", &[("index", Reply::count(count))]);
-            (index, typed("keynum", &behind.map(|(name, number)| (name, Reply::count(number)))))
+            (index, typed("keynum", &fields.map(|(name, number)| (name, Reply::count(number)))))
         }
         KeyPlace::HalfAfter { word, from } => (keyword(word, from), in_range(1, -1, 1, 2)),
         KeyPlace::Option { word, from, .. } => (keyword(word, from), in_range(1, 1, 1, 0)),
@@ -109,6 +112,7 @@ pub(crate) fn docs(spec: &CommandSpec) -> Reply {
         (Reply::text("group"), Reply::text(spec.group.name())),
         (Reply::text("complexity"), Reply::text(spec.complexity)),
     ];
+
     if let Some((since, instead)) = spec.deprecated {
         fields.push((Reply::text("doc_flags"), Reply::Set(vec![simple("deprecated")])));
         fields.push((Reply::text("deprecated_since"), Reply::text(since)));
@@ -119,8 +123,8 @@ pub(crate) fn docs(spec: &CommandSpec) -> Reply {
         fields.push((Reply::text("arguments"), Reply::Array(arguments)));
     }
     if !spec.subcommands.is_empty() {
-        let each = spec.subcommands.iter().map(|sub| (Reply::text(sub.name), docs(sub)));
-        fields.push((Reply::text("subcommands"), Reply::Map(each.collect())));
+        let subcommands = spec.subcommands.iter().map(|sub| (Reply::text(sub.name), docs(sub)));
+        fields.push((Reply::text("subcommands"), Reply::Map(subcommands.collect())));
     }
     Reply::Map(fields)
 }
@@ -130,6 +134,7 @@ fn argument(argument: &Argument) -> Reply {
         (Reply::text("name"), Reply::text(argument.name)),
         (Reply::text("type"), Reply::text(argument.kind.name())),
     ];
+
     if !matches!(argument.kind, ArgumentKind::OneOf | ArgumentKind::Block) {
         fields.push((Reply::text("display_text"), Reply::text(argument.shown_name())));
     }
@@ -142,6 +147,7 @@ fn argument(argument: &Argument) -> Reply {
     if let Some(since) = argument.since {
         fields.push((Reply::text("since"), Reply::text(since)));
     }
+
     let flags = [
         (argument.optional, "optional"),
         (argument.multiple, "multiple"),
@@ -151,6 +157,7 @@ fn argument(argument: &Argument) -> Reply {
     if !flags.is_empty() {
         fields.push((Reply::text("flags"), Reply::Set(flags)));
     }
+
     if !argument.arguments.is_empty() {
         let inner = argument.arguments.iter().map(self::argument).collect();
         fields.push((Reply::text("arguments"), Reply::Array(inner)));

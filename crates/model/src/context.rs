@@ -97,13 +97,16 @@ fn run_command<'r>(
     effects.clear();
     let mut context = Context::reading(view, now_ms, effects);
     context.pace = pace;
+
     // An element takes at most two arguments, and even parsing very many of them takes too long.
     context.expect_work(args.len().saturating_sub(OTHER_ARGUMENTS) / 2)?;
+
     let mut outcome = run(&mut context, args);
     if context.staged.is_some() {
         context.store_piece();
         outcome = context.check_staging().and(outcome);
     }
+
     let is_kept = matches!(&outcome, Ok(reply) if context.keeps_effects || !reply.is_error());
     if !is_kept {
         effects.clear();
@@ -114,7 +117,8 @@ fn run_command<'r>(
 impl<'a, 'r> Context<'a, 'r> {
     /// Creates a context. Also used for reads outside the evaluation of a command.
     pub(crate) fn reading(view: &'a dyn View, now_ms: u64, effects: &'a mut Effects<'r>) -> Context<'a, 'r> {
-        let (seen, work) = (RefCell::default(), Cell::default());
+        let seen = RefCell::default();
+        let work = Cell::default();
         Context {
             view,
             now_ms,
@@ -168,6 +172,7 @@ impl<'r> Context<'_, 'r> {
     pub(crate) fn record(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         let found = self.view.get(key)?;
         let found = found.filter(|record| expired_since(record.expires_at, self.expiry_ms).is_none());
+
         if let Some(record) = &found
             && record.value_type != ValueType::String
             && let Some(all) = Expanded::read(&record.value, record.expires_at)
@@ -182,6 +187,7 @@ impl<'r> Context<'_, 'r> {
                 });
             }
         }
+
         Ok(found)
     }
 
@@ -189,10 +195,11 @@ impl<'r> Context<'_, 'r> {
     /// new `value` still refers to the same collection id (incarnation).
     fn release(&mut self, key: &'r [u8], value: &[u8]) {
         let seen = self.seen.get_mut();
-        let Some(place) = seen.iter().position(|seen| *seen.key == *key) else { return };
-        let incarnation = seen.get(place).map(|seen| seen.all.incarnation);
+        let Some(index) = seen.iter().position(|seen| *seen.key == *key) else { return };
+
+        let incarnation = seen.get(index).map(|seen| seen.all.incarnation);
         if incarnation != Expanded::incarnation(value) {
-            let ReadCollection { all, value_type, .. } = seen.swap_remove(place);
+            let ReadCollection { all, value_type, .. } = seen.swap_remove(index);
             let entries = if value_type == ValueType::PagedString { pages_of(all.count) } else { all.count };
             self.purge(key, all.incarnation, entries);
         }
@@ -208,7 +215,11 @@ impl<'r> Context<'_, 'r> {
 
     /// Records that the command's write replaces the whole collection, not only a part that it has read.
     pub(crate) fn forget_part(&self, key: &[u8]) {
-        self.seen.borrow_mut().iter_mut().filter(|seen| *seen.key == *key).for_each(|seen| seen.part = None);
+        for seen in self.seen.borrow_mut().iter_mut() {
+            if *seen.key == *key {
+                seen.part = None;
+            }
+        }
     }
 
     /// Returns the subset of a large collection's elements that the command has read and works on, with the
@@ -346,6 +357,7 @@ impl<'r> Context<'_, 'r> {
         if expired_since(expires_at, self.expiry_ms).is_some() {
             return self.delete(key);
         }
+
         self.release(key, value.as_slice());
         self.effects.push(Effect::Put { key: Value::Borrowed(key), value, expires_at, value_type });
     }
@@ -356,6 +368,7 @@ impl<'r> Context<'_, 'r> {
         if let Some(all) = self.hash_with_times(key) {
             return self.keep_hash(key, &all, expires_at);
         }
+
         self.put_value(key, Value::Owned(record.value), expires_at, record.value_type);
         Ok(())
     }
@@ -363,11 +376,13 @@ impl<'r> Context<'_, 'r> {
     /// Deletes the key if it exists; returns whether it did.
     pub(crate) fn delete_present(&mut self, key: &'r [u8]) -> Result<bool, Stop> {
         let Some(meta) = self.meta(key)? else { return Ok(false) };
+
         // Only a key that is not a plain string needs a second lookup, to purge its separately stored
         // elements.
         if meta.value_type != ValueType::String {
             self.replace(key)?;
         }
+
         self.delete(key);
         Ok(true)
     }
@@ -390,6 +405,7 @@ pub(crate) fn read_packed(key: &[u8], record: Record) -> Result<Packed, Stop> {
             format!("has the encoding {other}, which this release cannot read")
         }
     };
+
     Err(damaged(key, &wrong))
 }
 

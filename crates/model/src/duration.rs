@@ -13,18 +13,23 @@ const UNITS_MS: [(&str, u64); 7] = [
 /// Parses a duration such as `90s`, `1.5h` or `1h30m` into milliseconds, rounded up. A unit is required, except for 0.
 pub fn duration_ms(text: &str) -> Option<u64> {
     let is_numeric = |letter: char| letter.is_ascii_digit() || letter == '.';
-    let (mut rest, mut total) = (text.trim(), 0_u64);
+    let mut rest = text.trim();
+    let mut total = 0_u64;
     if rest == "0" {
         return Some(0);
     }
+
     loop {
         let (number, after) = rest.split_at(rest.find(|letter| !is_numeric(letter))?);
         let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
         let (_, unit_ms) = UNITS_MS.into_iter().find(|(name, _)| unit.trim().eq_ignore_ascii_case(name))?;
+
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
         let scaled = format!("{whole}{fraction}").parse::<u128>().ok()?.checked_mul(unit_ms.into())?;
         let part = scaled.div_ceil(10_u128.checked_pow(fraction.len().try_into().ok()?)?);
-        (rest, total) = (after, total.checked_add(part.try_into().ok()?)?);
+
+        rest = after;
+        total = total.checked_add(part.try_into().ok()?)?;
         if rest.is_empty() {
             return Some(total);
         }

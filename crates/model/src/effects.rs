@@ -172,12 +172,15 @@ impl<'r> Effects<'r> {
             }
             return;
         }
+
         if self.list.len() == SCANNED_EFFECTS_MAX {
-            self.places = self.list.iter().enumerate().map(|(at, each)| (each.owner().clone(), at)).collect();
+            self.places =
+                self.list.iter().enumerate().map(|(place, listed)| (listed.owner().clone(), place)).collect();
         }
         if self.list.len() >= SCANNED_EFFECTS_MAX {
             self.places.insert(effect.owner().clone(), self.list.len());
         }
+
         self.list.push(effect);
     }
 
@@ -243,6 +246,7 @@ impl<'r> Effects<'r> {
         if !self.events.is_empty() {
             self.events.clear();
         }
+
         self.clears = false;
         self.elements.clear();
         self.requested = 0;
@@ -280,7 +284,7 @@ impl<'r> Effects<'r> {
 
     /// Returns the events that the command has recorded for `key`.
     pub(crate) fn recorded_events(&self, key: &[u8]) -> impl Iterator<Item = &'static str> {
-        self.events.iter().filter(move |(of, _)| of.as_slice() == key).map(|(_, event)| *event)
+        self.events.iter().filter(move |(event_key, _)| event_key.as_slice() == key).map(|(_, event)| *event)
     }
 
     /// Returns the changes inside collections that are stored with one entry per element: to their elements,
@@ -324,11 +328,15 @@ impl<'r> Effects<'r> {
         if later.clears {
             self.clear_all();
         }
+
         self.elements.extend(&later.elements);
         self.requested = self.requested.saturating_add(later.requested);
         self.growth_bytes += later.growth_bytes;
         self.note_space_use(later.space_use);
-        later.list.into_iter().for_each(|effect| self.push(effect));
+
+        for effect in later.list {
+            self.push(effect);
+        }
     }
 
     /// Like [`extend`](Effects::extend), but copies the bytes that `later` borrows.
@@ -336,33 +344,41 @@ impl<'r> Effects<'r> {
         if later.clears {
             self.clear_all();
         }
+
         if !later.elements.is_empty() {
             self.elements.extend(&later.elements.into_owned());
         }
         self.requested = self.requested.saturating_add(later.requested);
         self.growth_bytes += later.growth_bytes;
         self.note_space_use(later.space_use);
-        later.list.into_iter().for_each(|effect| self.push(effect.into_owned()));
+
+        for effect in later.list {
+            self.push(effect.into_owned());
+        }
     }
 
     /// Copies the bytes borrowed from the client's request, so that the effects can outlive it.
     pub fn into_owned(self) -> Effects<'static> {
         let mut owned = Effects { clears: self.clears, requested: self.requested, ..Effects::default() };
+
         owned.growth_bytes = self.growth_bytes;
         owned.space_use = self.space_use;
         owned.elements = self.elements.into_owned();
         owned.events = self.events.into_iter().map(|(key, event)| (key.into_owned(), event)).collect();
-        self.list.into_iter().for_each(|effect| owned.push(effect.into_owned()));
+
+        for effect in self.list {
+            owned.push(effect.into_owned());
+        }
         owned
     }
 
     /// Replaces the expiry time `old` with `new` in all puts.
     pub fn replace_expiry(&mut self, old: u64, new: u64) {
         for effect in &mut self.list {
-            if let Effect::Put { expires_at: Some(at), .. } = effect
-                && *at == old
+            if let Effect::Put { expires_at: Some(expiry), .. } = effect
+                && *expiry == old
             {
-                *at = new;
+                *expiry = new;
             }
         }
     }
@@ -373,9 +389,11 @@ impl<'r> Effects<'r> {
         if self.requested == 0 {
             return;
         }
+
         let settle = |owner: &[u8], incarnation: Incarnation| {
             Incarnation::new(op_id(owner), before.wrapping_add(incarnation.index()))
         };
+
         for effect in &mut self.list {
             if let Effect::Put { key, value, value_type, .. } = effect
                 && *value_type != ValueType::String
@@ -385,6 +403,7 @@ impl<'r> Effects<'r> {
                 *value = Value::Owned(settled);
             }
         }
+
         self.elements.settle(settle);
         self.requested = 0;
     }

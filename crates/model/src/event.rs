@@ -94,8 +94,14 @@ impl fmt::Display for EventClasses {
         if has_all {
             to.write_str("A")?;
         }
-        let told = LETTERS.into_iter().filter(|(_, class)| self.has(*class) && !(has_all && ALL.has(*class)));
-        told.into_iter().try_for_each(|(letter, _)| write!(to, "{letter}"))
+
+        for (letter, class) in LETTERS {
+            let is_implied = has_all && ALL.has(class);
+            if self.has(class) && !is_implied {
+                write!(to, "{letter}")?;
+            }
+        }
+        Ok(())
     }
 }
 

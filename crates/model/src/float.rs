@@ -28,6 +28,7 @@ impl NumberText<'_> {
         if text.eq_ignore_ascii_case(b"inf") || text.eq_ignore_ascii_case(b"infinity") {
             return Some((is_negative, NumberText::Infinite));
         }
+
         let (is_hex, text) = match text {
             [b'0', b'x' | b'X', rest @ ..] => (true, rest),
             rest => (false, rest),
@@ -36,6 +37,7 @@ impl NumberText<'_> {
             let is_digit = |byte: &&u8| if is_hex { byte.is_ascii_hexdigit() } else { byte.is_ascii_digit() };
             text.iter().take_while(is_digit).count()
         };
+
         let (whole, rest) = text.split_at_checked(digits(text))?;
         let (fraction, rest) = match rest {
             [b'.', rest @ ..] => rest.split_at_checked(digits(rest))?,
@@ -44,6 +46,7 @@ impl NumberText<'_> {
         if whole.is_empty() && fraction.is_empty() {
             return None;
         }
+
         let exponent = match rest {
             [] => 0,
             [b'e' | b'E', rest @ ..] if !is_hex => power(rest)?,
@@ -76,6 +79,7 @@ fn power(text: &[u8]) -> Option<i64> {
     if digits.is_empty() {
         return None;
     }
+
     let size = digits.iter().try_fold(0i64, |sum, byte| {
         byte.is_ascii_digit().then(|| (sum * 10 + i64::from(byte - b'0')).min(POWER_MAX))
     })?;
@@ -85,15 +89,17 @@ fn power(text: &[u8]) -> Option<i64> {
 /// Converts hexadecimal digits to an integer and the power of 2 to multiply it by. The flag is set if
 /// non-zero trailing digits were dropped.
 pub(crate) fn hex(whole: &[u8], fraction: &[u8], exponent: i64) -> (u128, i64, bool) {
-    let (mut value, mut power, mut has_more) = (0u128, exponent, false);
-    for (at, byte) in whole.iter().chain(fraction).enumerate() {
+    let mut value = 0u128;
+    let mut power = exponent;
+    let mut has_more = false;
+    for (index, byte) in whole.iter().chain(fraction).enumerate() {
         let digit = char::from(*byte).to_digit(16).unwrap_or(0);
         if value >> 124 == 0 {
             value = value << 4 | u128::from(digit);
-            power -= if at < whole.len() { 0 } else { 4 };
+            power -= if index < whole.len() { 0 } else { 4 };
         } else {
             has_more |= digit != 0;
-            power += if at < whole.len() { 4 } else { 0 };
+            power += if index < whole.len() { 4 } else { 0 };
         }
     }
     (value, power, has_more)
@@ -156,25 +162,29 @@ pub fn double_text(number: f64) -> String {
     if number.is_infinite() {
         return if number > 0.0 { "inf" } else { "-inf" }.to_owned();
     }
+
     const WHOLE_MAX: f64 = (i64::MAX / 2) as f64;
     if number.abs() <= WHOLE_MAX && number.fract() == 0.0 {
         // Integers have no negative zero.
         return if number == 0.0 { number.to_string() } else { (number as i64).to_string() };
     }
+
     // Scientific notation: one digit, a point, the remaining digits, and the decimal exponent.
     let shortest = format!("{:e}", number.abs());
     let (digits, power) = shortest.split_once('e').unwrap_or((&shortest, "0"));
     let power: i32 = power.parse().unwrap_or(0);
     let digits = digits.replace('.', "");
-    let behind = i32::try_from(digits.len()).unwrap_or(0) - 1 - power;
-    let is_plain = if behind <= 0 {
+
+    let decimals = i32::try_from(digits.len()).unwrap_or(0) - 1 - power;
+    let is_plain = if decimals <= 0 {
         power.unsigned_abs() as usize <= digits.len() + 6
     } else {
-        behind < 7 || power.unsigned_abs() < 4
+        decimals < 7 || power.unsigned_abs() < 4
     };
     if is_plain {
         return format!("{number}");
     }
+
     let sign = if number < 0.0 { "-" } else { "" };
     let (first, others) = digits.split_at(1);
     let point = if others.is_empty() { "" } else { "." };
@@ -187,6 +197,7 @@ pub fn decimal_text(number: f64) -> String {
     if !number.is_finite() {
         return double_text(number);
     }
+
     let text = format!("{number:.17}");
     let text = text.trim_end_matches('0').trim_end_matches('.');
     if text == "-0" { "0".to_owned() } else { text.to_owned() }

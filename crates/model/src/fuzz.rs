@@ -25,7 +25,11 @@ pub const TARGETS: [Target; 2] = [("rdb", rdb), ("json", json)];
 
 /// Runs the target of this name.
 pub fn run(name: &str, bytes: &[u8]) {
-    TARGETS.iter().filter(|(target, _)| *target == name).for_each(|(_, run)| run(bytes));
+    for (target, run) in TARGETS {
+        if target == name {
+            run(bytes);
+        }
+    }
 }
 
 /// Parses the body of a payload. The correct checksum is added here, because the fuzzer would not
@@ -33,6 +37,7 @@ pub fn run(name: &str, bytes: &[u8]) {
 fn rdb(body: &[u8]) {
     _ = load_value(body, STRING_BYTES_MAX, WriteLimits::NONE);
     _ = crate::restored_libraries(&seal(body.to_vec()), STRING_BYTES_MAX);
+
     let Ok(first) = load_value(&seal(body.to_vec()), STRING_BYTES_MAX, WriteLimits::NONE) else { return };
     let payload = if first.value_type == ValueType::String {
         save_string(&first.value)
@@ -49,6 +54,7 @@ fn rdb(body: &[u8]) {
             false => save_hash_with_times(&all, &first.times),
         }
     };
+
     let again =
         load_value(&payload, STRING_BYTES_MAX, WriteLimits::NONE).unwrap_or_else(|error| panic!("{error}"));
     assert_eq!((again.value_type, again.times), (first.value_type, first.times));

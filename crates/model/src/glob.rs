@@ -19,36 +19,41 @@ pub fn glob_match(pattern: &[u8], text: &[u8], case: Case) -> bool {
     if text.is_empty() {
         return pattern.is_empty();
     }
-    let (mut at, mut read) = (0, 0);
+
+    let mut pattern_index = 0;
+    let mut text_index = 0;
     // Where to resume after a mismatch: the pattern index after the last `*`, and the index of the first byte
     // that this `*` has not consumed yet.
     let mut retry: Option<(usize, usize)> = None;
-    while let Some(byte) = text.get(read) {
-        let rest = pattern.get(at..).unwrap_or_default();
+
+    while let Some(byte) = text.get(text_index) {
+        let rest = pattern.get(pattern_index..).unwrap_or_default();
         let (fits, width) = match rest {
             [] => (false, 0),
-            [b'*', behind @ ..] => {
-                if behind.iter().all(|each| *each == b'*') {
+            [b'*', after @ ..] => {
+                if after.iter().all(|symbol| *symbol == b'*') {
                     return true;
                 }
-                at += 1;
-                retry = Some((at, read));
+                pattern_index += 1;
+                retry = Some((pattern_index, text_index));
                 continue;
             }
             _ => element(rest, *byte, case),
         };
+
         if fits {
-            at += width;
-            read += 1;
-        } else if let Some((behind, from)) = retry {
-            at = behind;
-            read = from + 1;
-            retry = Some((behind, read));
+            pattern_index += width;
+            text_index += 1;
+        } else if let Some((after_star, from)) = retry {
+            pattern_index = after_star;
+            text_index = from + 1;
+            retry = Some((after_star, text_index));
         } else {
             return false;
         }
     }
-    pattern.get(at..).unwrap_or_default().iter().all(|each| *each == b'*')
+
+    pattern.get(pattern_index..).unwrap_or_default().iter().all(|symbol| *symbol == b'*')
 }
 
 /// Returns the literal prefix that all texts matching `pattern` share.
@@ -58,9 +63,9 @@ pub fn literal_prefix(pattern: &[u8]) -> Vec<u8> {
     loop {
         rest = match rest {
             [b'*' | b'?' | b'[', ..] | [b'\\'] | [] => return prefix,
-            [b'\\', literal, behind @ ..] | [literal, behind @ ..] => {
+            [b'\\', literal, after @ ..] | [literal, after @ ..] => {
                 prefix.push(*literal);
-                behind
+                after
             }
         };
     }
@@ -85,24 +90,25 @@ fn element(pattern: &[u8], byte: u8, case: Case) -> (bool, usize) {
 /// length including the `]`.
 fn class_element(class: &[u8], byte: u8, case: Case) -> (bool, usize) {
     let negated = class.first() == Some(&b'^');
-    let mut at = usize::from(negated);
-    let mut has = false;
+    let mut index = usize::from(negated);
+    let mut is_listed = false;
     loop {
-        match class.get(at..).unwrap_or_default() {
-            [] => return (has != negated, at),
+        match class.get(index..).unwrap_or_default() {
+            [] => return (is_listed != negated, index),
             [b'\\', literal, ..] => {
-                has |= *literal == byte;
-                at += 2;
+                is_listed |= *literal == byte;
+                index += 2;
             }
-            [b']', ..] => return (has != negated, at + 1),
+            [b']', ..] => return (is_listed != negated, index + 1),
             [from, b'-', to, ..] => {
-                let (from, to) = (folded(*from, case), folded(*to, case));
-                has |= (from.min(to)..=from.max(to)).contains(&folded(byte, case));
-                at += 3;
+                let from = folded(*from, case);
+                let to = folded(*to, case);
+                is_listed |= (from.min(to)..=from.max(to)).contains(&folded(byte, case));
+                index += 3;
             }
             [literal, ..] => {
-                has |= same(*literal, byte, case);
-                at += 1;
+                is_listed |= same(*literal, byte, case);
+                index += 1;
             }
         }
     }

@@ -39,6 +39,7 @@ impl LongDouble {
         if text.len() > TEXT_BYTES_MAX {
             return None;
         }
+
         let (is_negative, spelled) = NumberText::read(text)?;
         let NumberText::Digits { is_hex, whole, fraction, exponent } = spelled else {
             return Some(LongDouble::Infinite { is_negative });
@@ -46,6 +47,7 @@ impl LongDouble {
         if whole.iter().chain(fraction).all(|digit| *digit == b'0') {
             return Some(LongDouble::ZERO);
         }
+
         let (value, power, has_more) =
             if is_hex { hex(whole, fraction, exponent) } else { decimal(whole, fraction, exponent)? };
         let power = i32::try_from(power.clamp(-100_000, 100_000)).ok()?;
@@ -69,17 +71,22 @@ impl LongDouble {
         else {
             return if self.is_finite() { other } else { self };
         };
+
         let (large, small) = if (left, a) >= (right, b) { (self, other) } else { (other, self) };
-        let (large, small) = (large.parts(), small.parts());
+        let (is_negative, large_mantissa, large_exponent) = large.parts();
+        let (is_small_negative, small_mantissa, small_exponent) = small.parts();
+
         // The top two bits stay free for the carry, and the low 62 bits determine the rounding.
         const SPARE_BITS: i32 = 62;
-        let high = u128::from(large.1) << SPARE_BITS;
-        let wide = u128::from(small.1) << SPARE_BITS;
-        let gap = (large.2 - small.2).unsigned_abs();
+        let high = u128::from(large_mantissa) << SPARE_BITS;
+        let wide = u128::from(small_mantissa) << SPARE_BITS;
+        let gap = (large_exponent - small_exponent).unsigned_abs();
         let low = wide.checked_shr(gap).unwrap_or(0);
         let has_more = low.checked_shl(gap).unwrap_or(0) != wide;
-        let sum = if large.0 == small.0 { high + low } else { high - low - u128::from(has_more) };
-        rounded(large.0, sum, large.2 - SPARE_BITS, has_more)
+
+        let sum =
+            if is_negative == is_small_negative { high + low } else { high - low - u128::from(has_more) };
+        rounded(is_negative, sum, large_exponent - SPARE_BITS, has_more)
     }
 
     fn parts(self) -> (bool, u64, i32) {
@@ -95,6 +102,7 @@ impl LongDouble {
         if !self.is_finite() {
             return if is_negative { "-inf" } else { "inf" }.to_owned();
         }
+
         let text = if exponent >= 0 {
             let mut whole = Large::new(mantissa);
             whole.shift_left(exponent.unsigned_abs());
@@ -115,11 +123,12 @@ fn round_off(value: u128, bits: u32, has_more: bool) -> u128 {
     if bits == 0 {
         return value;
     }
-    let kept = value.checked_shr(bits).unwrap_or(0);
+
+    let retained = value.checked_shr(bits).unwrap_or(0);
     let Some(half) = 1u128.checked_shl(bits - 1) else { return 0 };
-    let rest = value - kept.checked_shl(bits).unwrap_or(0);
-    let is_up = rest > half || rest == half && (has_more || kept & 1 == 1);
-    kept + u128::from(is_up)
+    let rest = value - retained.checked_shl(bits).unwrap_or(0);
+    let is_up = rest > half || rest == half && (has_more || retained & 1 == 1);
+    retained + u128::from(is_up)
 }
 
 /// `value` × 2^`exponent`, rounded to 64 bits.
@@ -127,18 +136,22 @@ fn rounded(is_negative: bool, value: u128, exponent: i32, has_more: bool) -> Lon
     let spare = (u128::BITS - value.leading_zeros()).saturating_sub(u64::BITS);
     let too_small = u32::try_from(EXPONENT_MIN.saturating_sub(exponent)).unwrap_or(0);
     let dropped = spare.max(too_small);
-    let mut kept = round_off(value, dropped, has_more);
+    let mut retained = round_off(value, dropped, has_more);
     let mut exponent = exponent.saturating_add_unsigned(dropped);
-    if kept >> u64::BITS != 0 {
-        (kept, exponent) = (kept >> 1, exponent + 1);
+    if retained >> u64::BITS != 0 {
+        retained >>= 1;
+        exponent += 1;
     }
-    let Ok(mantissa) = u64::try_from(kept) else { return LongDouble::Infinite { is_negative } };
+
+    let Ok(mantissa) = u64::try_from(retained) else { return LongDouble::Infinite { is_negative } };
     if mantissa == 0 {
         return LongDouble::ZERO;
     }
+
     let room = u32::try_from(exponent.saturating_sub(EXPONENT_MIN)).unwrap_or(0);
     let shift = mantissa.leading_zeros().min(room);
-    let (mantissa, exponent) = (mantissa << shift, exponent.saturating_sub_unsigned(shift));
+    let mantissa = mantissa << shift;
+    let exponent = exponent.saturating_sub_unsigned(shift);
     if exponent > EXPONENT_MAX {
         return LongDouble::Infinite { is_negative };
     }
@@ -154,6 +167,7 @@ fn decimal(whole: &[u8], fraction: &[u8], exponent: i64) -> Option<(u128, i64, b
     if !DECIMAL_EXPONENTS.contains(&power.checked_add(i64::try_from(digits.len()).ok()?)?) {
         return None;
     }
+
     let mut value = Large::new(0);
     for chunk in digits.chunks(NINE_DIGITS) {
         let number = chunk.iter().fold(0, |sum, digit| sum * 10 + u32::from(digit - b'0'));
@@ -164,6 +178,7 @@ fn decimal(whole: &[u8], fraction: &[u8], exponent: i64) -> Option<(u128, i64, b
         value.multiply_add(10u32.pow(u32::try_from(step).ok()?), 0);
         power -= step;
     }
+
     // Dividing by 10^n removes fewer than 10n/3 + 1 bits. Shift left first, so that the quotient keeps more
     // than 64 bits.
     let needed = power.unsigned_abs() * 10 / 3 + 100;
@@ -175,6 +190,7 @@ fn decimal(whole: &[u8], fraction: &[u8], exponent: i64) -> Option<(u128, i64, b
         has_more |= value.divide(10u32.pow(u32::try_from(step).ok()?)) != 0;
         power += step;
     }
+
     let (top, dropped, is_cut) = value.top();
     Some((top, i64::from(dropped) - i64::from(bits), has_more || is_cut))
 }
@@ -217,7 +233,8 @@ impl Large {
 
     /// Divides by `divisor` in place and returns the remainder.
     fn divide(&mut self, divisor: u32) -> u32 {
-        let (divisor, mut rest) = (u64::from(divisor), 0u64);
+        let divisor = u64::from(divisor);
+        let mut rest = 0u64;
         for place in self.0.iter_mut().rev() {
             let all = rest << u32::BITS | u64::from(*place);
             *place = (all / divisor) as u32;
@@ -248,6 +265,7 @@ impl Large {
         while !self.0.is_empty() {
             parts.push(self.divide(10u32.pow(9)));
         }
+
         let mut text = parts.pop().unwrap_or(0).to_string();
         for part in parts.iter().rev() {
             text.push_str(&format!("{part:09}"));

@@ -14,6 +14,7 @@ pub(crate) fn murmur_64a(element: &[u8], seed: u64) -> u64 {
         let word = shifted(u64::from_le_bytes(*word).wrapping_mul(FACTOR)).wrapping_mul(FACTOR);
         hash = (hash ^ word).wrapping_mul(FACTOR);
     }
+
     if !rest.is_empty() {
         let last = rest.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
         hash = (hash ^ last).wrapping_mul(FACTOR);

@@ -60,6 +60,7 @@ impl NotificationSettings<'_> {
         if reply.is_error() || spec.runs_scripts() {
             return Ok(reply);
         }
+
         let messages = self.messages(spec, args, view, now_ms, effects);
         if messages.is_err() {
             effects.clear();
@@ -76,36 +77,41 @@ impl NotificationSettings<'_> {
         effects: &Effects<'_>,
     ) -> Result<Vec<Publication>, Stop> {
         let mut messages = Vec::new();
-        let is_there = |key: &[u8]| -> Result<bool, Stop> {
+        let exists = |key: &[u8]| -> Result<bool, Stop> {
             Ok(view
                 .meta(key)?
                 .is_some_and(|meta| expired_since(meta.expires_at, view.expiry_time(now_ms)).is_none()))
         };
+
         if self.classes.reports_misses() && reports_key_misses(spec, args) {
             for key in spec.keys_of(args) {
-                if !is_there(key)? {
+                if !exists(key)? {
                     self.add_messages((EventClasses::MISSED, "keymiss"), key, &mut messages);
                 }
             }
         }
+
         for effect in in_order(spec.event_order, args, effects) {
             if self.classes.is_on() {
                 let is_put = matches!(effect, Effect::Put { .. });
-                if is_put && self.classes.has(EventClasses::NEW) && !is_there(effect.key())? {
+                if is_put && self.classes.has(EventClasses::NEW) && !exists(effect.key())? {
                     self.add_messages((EventClasses::NEW, "new"), effect.key(), &mut messages);
                 }
+
                 let events = events_of(spec, args, effect, effects);
                 // A command that stores an empty result deletes its destination key. Publish that `del` only
                 // if the key existed.
-                if events != [DELETED] || is_there(effect.key())? {
-                    events
-                        .into_iter()
-                        .for_each(|event| self.add_messages(event, effect.key(), &mut messages));
+                if events != [DELETED] || exists(effect.key())? {
+                    for event in events {
+                        self.add_messages(event, effect.key(), &mut messages);
+                    }
                 }
             }
+
             if self.is_cached || self.is_awaited && may_unblock_clients(spec, view, effect, self.listeners)? {
                 messages.push(Publication::written(effect.key(), &self.database));
             }
+
             if let Effect::Put { value, expires_at, value_type, .. } = effect
                 && (self.is_cached || self.classes.is_on())
             {
@@ -117,6 +123,7 @@ impl NotificationSettings<'_> {
                 self.await_expiry(effect.key(), *expires_at, of_fields);
             }
         }
+
         Ok(messages)
     }
 
@@ -124,8 +131,9 @@ impl NotificationSettings<'_> {
     fn await_expiry(&self, key: &[u8], expires_at: Option<u64>, of_fields: Option<u64>) {
         let of_hash = of_fields.is_some() && self.classes.reports_expired_fields();
         if self.is_cached || self.classes.reports_expired_keys() || of_hash {
-            let times = expires_at.into_iter().chain(of_fields);
-            times.for_each(|at| self.listeners.will_expire(&self.database, key, at));
+            for time_ms in expires_at.into_iter().chain(of_fields) {
+                self.listeners.will_expire(&self.database, key, time_ms);
+            }
         }
     }
 
@@ -140,6 +148,7 @@ impl NotificationSettings<'_> {
         if !self.classes.has(class) {
             return;
         }
+
         let database = self.database.as_bytes();
         let mut add = |prefix: &[u8], name: &[u8], message: &[u8]| {
             let channel = Bytes::from([prefix, database, b"__:", name].concat());
@@ -149,6 +158,7 @@ impl NotificationSettings<'_> {
                 messages.push(publication);
             }
         };
+
         if self.classes.has(EventClasses::BY_KEY) {
             add(b"__keyspace@", key, event.as_bytes());
         }

@@ -23,6 +23,7 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
     if !canonical {
         return None;
     }
+
     text.iter().try_fold(0u64, |sum, byte| {
         let digit = byte.is_ascii_digit().then(|| u64::from(byte - b'0'))?;
         sum.checked_mul(10)?.checked_add(digit)
@@ -57,7 +58,8 @@ pub(crate) fn count_option(options: &[&[u8]]) -> Result<usize, ErrorReply> {
 pub(crate) fn places(start: i64, stop: i64, length: usize) -> Range<usize> {
     let length = i64::try_from(length).unwrap_or(i64::MAX);
     let from_begin = |index: i64| if index < 0 { index + length } else { index };
-    let (first, last) = (from_begin(start).max(0), from_begin(stop).min(length - 1));
+    let first = from_begin(start).max(0);
+    let last = from_begin(stop).min(length - 1);
     match (usize::try_from(first), usize::try_from(last)) {
         (Ok(first), Ok(last)) if first <= last => first..last + 1,
         _ => 0..0,

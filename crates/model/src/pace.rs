@@ -89,11 +89,11 @@ impl<'r> Context<'_, 'r> {
     /// Visits a range of a collection's elements. `each` receives each element's storage key without the
     /// common prefix, and its value; it can end the visit by returning `Break`.
     pub(crate) fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
-        let visited = self.view().elements(&self.within_budget(range), &mut |rest, value| match self
-            .count_work(value.len())
-        {
-            Ok(()) => each(rest, value),
-            Err(_) => ControlFlow::Break(()),
+        let visited = self.view().elements(&self.within_budget(range), &mut |rest, value| {
+            if self.count_work(value.len()).is_err() {
+                return ControlFlow::Break(());
+            }
+            each(rest, value)
         });
         self.expect_work(self.work.get()).and(visited)
     }
@@ -141,6 +141,7 @@ impl<'r> Context<'_, 'r> {
                 staged.error = staging.write(key, &piece).err();
             }
         }
+
         staged.kept_bytes = self.changed_elements().batch_bytes();
         self.staged = Some(staged);
     }

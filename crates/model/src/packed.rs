@@ -91,17 +91,18 @@ impl Packed {
 
         // Nearly all lengths take one byte, and skipping such elements needs only one check of the bounds each.
         let mut count = 0;
-        let mut at = 0;
-        while let Some(&length @ ..MORE) = rest.get(at) {
+        let mut offset = 0;
+        while let Some(&length @ ..MORE) = rest.get(offset) {
             count += 1;
-            at += 1 + usize::from(length);
+            offset += 1 + usize::from(length);
         }
 
-        rest = rest.get(at..).ok_or(Unreadable::Damaged)?;
+        rest = rest.get(offset..).ok_or(Unreadable::Damaged)?;
         while !rest.is_empty() {
             (_, rest) = first_element(rest).ok_or(Unreadable::Damaged)?;
             count += 1;
         }
+
         // Empty collections are never stored, so a value without elements is damaged.
         if count == 0 { Err(Unreadable::Damaged) } else { Ok(Packed { value, count, expires_at }) }
     }
@@ -140,11 +141,13 @@ impl Packed {
     pub(crate) fn after_field(&self, field: &[u8]) -> Option<Elements<'_>> {
         let mut rest = self.value.get(1..)?;
         let mut left = self.count;
+
         loop {
             let (name, from_value) = first_element(rest)?;
             if is_same(name, field) {
                 return Some(Elements::new(from_value, left - 1));
             }
+
             (_, rest) = first_element(from_value)?;
             left -= 2;
         }
@@ -158,7 +161,8 @@ impl Packed {
 
     /// Returns `element` as `Bytes` for a reply, sharing the memory of the collection if possible.
     pub(crate) fn share(&self, element: &[u8]) -> Bytes {
-        let (all, part) = (self.value.as_ptr_range(), element.as_ptr_range());
+        let all = self.value.as_ptr_range();
+        let part = element.as_ptr_range();
         if all.start <= part.start && part.end <= all.end {
             self.value.slice_ref(element)
         } else {
@@ -250,10 +254,10 @@ fn first_element(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 #[cold]
 fn long_length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let mut length = 0u64;
-    for (at, byte) in bytes.iter().take(LENGTH_BYTES_MAX).enumerate() {
-        length |= u64::from(byte & !MORE) << (LENGTH_BITS * u32::try_from(at).ok()?);
+    for (index, byte) in bytes.iter().take(LENGTH_BYTES_MAX).enumerate() {
+        length |= u64::from(byte & !MORE) << (LENGTH_BITS * u32::try_from(index).ok()?);
         if byte & MORE == 0 {
-            return Some((usize::try_from(length).ok()?, bytes.get(at + 1..)?));
+            return Some((usize::try_from(length).ok()?, bytes.get(index + 1..)?));
         }
     }
     None
@@ -290,10 +294,12 @@ impl Packer {
 
     /// Creates a packer that contains `elements`.
     pub(crate) fn of<'e>(elements: impl Iterator<Item = &'e [u8]> + Clone) -> Packer {
-        let bytes = elements.clone().fold(0usize, |sum, each| sum.saturating_add(each.len() + 2));
-        let mut all = Packer::new(bytes);
-        elements.for_each(|element| all.push(element));
-        all
+        let bytes = elements.clone().fold(0usize, |sum, element| sum.saturating_add(element.len() + 2));
+        let mut packer = Packer::new(bytes);
+        for element in elements {
+            packer.push(element);
+        }
+        packer
     }
 
     /// Creates a packer that contains all elements of a collection.
@@ -311,9 +317,11 @@ impl Packer {
                 self.value.push(u8::try_from(length & usize::from(!MORE)).unwrap_or(0) | MORE);
                 length >>= LENGTH_BITS;
             }
+
             self.value.push(u8::try_from(length).unwrap_or(0));
             self.value.extend_from_slice(element);
         }
+
         self.count += 1;
     }
 

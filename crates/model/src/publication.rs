@@ -158,10 +158,11 @@ impl Reply {
                 *self = std::mem::replace(&mut publishing.reply, Reply::Nil);
             }
             Reply::Array(replies) => {
-                replies
-                    .iter_mut()
-                    .filter(|reply| matches!(reply, Reply::Publishing(_)))
-                    .for_each(|reply| reply.take_messages(messages));
+                for reply in replies {
+                    if matches!(reply, Reply::Publishing(_)) {
+                        reply.take_messages(messages);
+                    }
+                }
             }
             _ => {}
         }

@@ -98,17 +98,20 @@ impl Reply {
             Reply::Set(items) if items.len() >= COMPACTED_ITEMS_MIN => (Container::Set, items),
             _ => return self,
         };
+
         let bytes = self.value_bytes() as usize;
         // Both forms exist for a moment, which is only worthwhile if the items take more than their strings.
         if bytes > size_of_val(items.as_slice()) {
             return self;
         }
-        let mut all = Packer::new(bytes + items.len());
+
+        let mut packer = Packer::new(bytes + items.len());
         for item in items {
             let Reply::Bulk(string) = item else { return self };
-            all.push(string);
+            packer.push(string);
         }
-        all.into_packed(None).map_or(self, |all| Reply::strings(container, &all, all.iter().rest()))
+
+        packer.into_packed(None).map_or(self, |all| Reply::strings(container, &all, all.iter().rest()))
     }
 
     /// Returns the total size of the values in the reply, in bytes.

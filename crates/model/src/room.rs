@@ -39,6 +39,7 @@ impl ReplyBudget {
         if self.used <= self.bytes_max {
             return Ok(());
         }
+
         let error = ErrorReply::long_reply(self.bytes_max);
         if self.item_bytes == 0 {
             return Err(error);

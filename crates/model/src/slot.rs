@@ -70,6 +70,7 @@ pub fn hashed_part(key: &[u8]) -> &[u8] {
     if !has_brace(key) {
         return key;
     }
+
     let tag = key.iter().position(|byte| *byte == b'{').and_then(|open| {
         let rest = key.get(open + 1..)?;
         let close = rest.iter().position(|byte| *byte == b'}')?;

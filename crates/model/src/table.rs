@@ -68,16 +68,19 @@ const fn count() -> usize {
 
 const fn flatten() -> [CommandSpec; count()] {
     let mut all = [GROUPS[0][0]; count()];
-    let (mut group, mut filled) = (0, 0);
+    let mut group = 0;
+    let mut filled = 0;
+
     while group < GROUPS.len() {
-        let mut at = 0;
-        while at < GROUPS[group].len() {
-            all[filled] = GROUPS[group][at];
+        let mut position = 0;
+        while position < GROUPS[group].len() {
+            all[filled] = GROUPS[group][position];
             filled += 1;
-            at += 1;
+            position += 1;
         }
         group += 1;
     }
+
     all
 }
 
@@ -102,10 +105,10 @@ const fn ending(name: &[u8]) -> u64 {
     const HIGH_BITS: u64 = ONES << 7;
 
     let mut word = 0;
-    let mut at = 0;
-    while at < name.len() {
-        word = word << 8 | name[at] as u64;
-        at += 1;
+    let mut position = 0;
+    while position < name.len() {
+        word = word << 8 | name[position] as u64;
+        position += 1;
     }
 
     // These additions set the high bit of each byte from `A` on, and of each byte after `Z`.
@@ -119,10 +122,10 @@ const fn ending(name: &[u8]) -> u64 {
 const fn endings() -> [u64; count()] {
     let table = flatten();
     let mut endings = [0; count()];
-    let mut at = 0;
-    while at < table.len() {
-        endings[at] = ending(table[at].name.as_bytes());
-        at += 1;
+    let mut place = 0;
+    while place < table.len() {
+        endings[place] = ending(table[place].name.as_bytes());
+        place += 1;
     }
     endings
 }
@@ -135,14 +138,15 @@ const fn first_slot(ending: u64) -> usize {
 const fn index() -> [u16; INDEX_SLOTS] {
     let table = flatten();
     let mut index = [EMPTY; INDEX_SLOTS];
-    let mut at = 0;
-    while at < table.len() {
-        let mut slot = first_slot(ending(table[at].name.as_bytes()));
+    let mut place = 0;
+
+    while place < table.len() {
+        let mut slot = first_slot(ending(table[place].name.as_bytes()));
         while index[slot] != EMPTY {
             slot = (slot + 1) % INDEX_SLOTS;
         }
-        index[slot] = at as u16;
-        at += 1;
+        index[slot] = place as u16;
+        place += 1;
     }
     index
 }
@@ -171,9 +175,9 @@ pub fn place(name: &[u8]) -> Option<usize> {
     loop {
         let place = usize::from(*INDEX.get(slot)?);
         if *ENDINGS.get(place)? == ending {
-            let own = TABLE[place].name.as_bytes();
+            let candidate = TABLE[place].name.as_bytes();
             let start = ..name.len().saturating_sub(size_of::<u64>());
-            if own.len() == name.len() && own[start].eq_ignore_ascii_case(&name[start]) {
+            if candidate.len() == name.len() && candidate[start].eq_ignore_ascii_case(&name[start]) {
                 return Some(place);
             }
         }
@@ -188,10 +192,12 @@ pub fn resolve(args: Args<'_>) -> Result<&'static CommandSpec, ErrorReply> {
     if !matches!(spec.run, Run::Container) && spec.subcommands.is_empty() {
         return if spec.takes(args.len()) { Ok(spec) } else { Err(ErrorReply::wrong_arity(spec.name)) };
     }
+
     let Some(word) = args.get(1) else {
-        let alone = !matches!(spec.run, Run::Container) && spec.takes(args.len());
-        return if alone { Ok(spec) } else { Err(ErrorReply::wrong_arity(spec.name)) };
+        let is_valid_alone = !matches!(spec.run, Run::Container) && spec.takes(args.len());
+        return if is_valid_alone { Ok(spec) } else { Err(ErrorReply::wrong_arity(spec.name)) };
     };
+
     let sub = subcommand(spec, word).ok_or_else(|| unknown_subcommand(spec, word))?;
     if sub.takes(args.len()) { Ok(sub) } else { Err(ErrorReply::wrong_arity(sub.name)) }
 }
@@ -218,8 +224,8 @@ pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
 /// Looks up the subcommand `word` of a container, ignoring case.
 pub(crate) fn subcommand(spec: &CommandSpec, word: &[u8]) -> Option<&'static CommandSpec> {
     spec.subcommands.iter().find(|sub| {
-        let own = sub.name.split_once('|').map_or(sub.name, |(_, own)| own);
-        own.as_bytes().eq_ignore_ascii_case(word)
+        let short_name = sub.name.split_once('|').map_or(sub.name, |(_, short_name)| short_name);
+        short_name.as_bytes().eq_ignore_ascii_case(word)
     })
 }
 
@@ -240,6 +246,7 @@ fn unknown_command(args: Args<'_>) -> ErrorReply {
         list.push_str(&quoted(word, QUOTED_BYTES_MAX - (list.len() - 1)));
         list.push_str("' ");
     }
+
     let name = quoted(args.name(), QUOTED_BYTES_MAX);
     if name.eq_ignore_ascii_case("swapdb") {
         return ErrorReply::new(
@@ -247,10 +254,12 @@ fn unknown_command(args: Args<'_>) -> ErrorReply {
              be swapped atomically",
         );
     }
+
     ErrorReply::new(format!("ERR unknown command '{name}', with args beginning with: {list}"))
 }
 
 fn unknown_subcommand(spec: &CommandSpec, word: &[u8]) -> ErrorReply {
-    let (word, container) = (quoted(word, QUOTED_BYTES_MAX), spec.name.to_ascii_uppercase());
+    let word = quoted(word, QUOTED_BYTES_MAX);
+    let container = spec.name.to_ascii_uppercase();
     ErrorReply::new(format!("ERR unknown subcommand '{word}'. Try {container} HELP."))
 }

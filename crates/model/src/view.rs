@@ -165,6 +165,7 @@ impl dyn View + '_ {
         if let Some(count) = self.quick_count(range)? {
             return Ok(count);
         }
+
         let mut count = 0;
         self.elements(range, &mut |_, _| {
             count += 1;

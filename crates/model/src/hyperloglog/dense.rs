@@ -30,18 +30,23 @@ pub(super) fn from_registers(all: &Registers) -> Vec<u8> {
 
 /// Raises a register to `rank`. Returns whether it was lower.
 pub(super) fn raise(body: &mut [u8], register: usize, rank: u8) -> bool {
-    let (first, shift) = (register * BITS / 8, register * BITS % 8);
+    let first = register * BITS / 8;
+    let shift = register * BITS % 8;
     let bytes = body.get_mut(first..).unwrap_or_default();
     let pair = match bytes {
         [low, high, ..] => u16::from_le_bytes([*low, *high]),
         [low] => u16::from(*low),
         [] => return false,
     };
+
     let rank = u16::from(rank);
     if pair >> shift & MASK >= rank {
         return false;
     }
+
     let changed = (pair & !(MASK << shift) | rank << shift).to_le_bytes();
-    bytes.iter_mut().zip(changed).for_each(|(byte, new)| *byte = new);
+    for (byte, new) in bytes.iter_mut().zip(changed) {
+        *byte = new;
+    }
     true
 }

@@ -25,6 +25,7 @@ pub(super) fn histogram(registers: &Registers) -> Histogram {
 pub(super) fn count(with_rank: &Histogram) -> u64 {
     let [zeros, others @ .., highest] = with_rank;
     let m = REGISTERS as f64;
+
     let mut sum = m * tau((m - f64::from(*highest)) / m);
     for number in others.iter().rev() {
         sum = 0.5 * (sum + f64::from(*number));
@@ -39,14 +40,18 @@ fn sigma(x: f64) -> f64 {
     if x >= 1.0 {
         return f64::INFINITY;
     }
-    let (mut power, mut weight, mut sum) = (x, 1.0, x);
+
+    let mut power = x;
+    let mut weight = 1.0;
+    let mut sum = x;
     loop {
         power *= power;
         let next = sum + power * weight;
         if next == sum {
             return sum;
         }
-        (sum, weight) = (next, weight + weight);
+        sum = next;
+        weight += weight;
     }
 }
 
@@ -56,7 +61,10 @@ fn tau(x: f64) -> f64 {
     if x <= 0.0 || x >= 1.0 {
         return 0.0;
     }
-    let (mut root, mut weight, mut sum) = (x, 1.0, 1.0 - x);
+
+    let mut root = x;
+    let mut weight = 1.0;
+    let mut sum = 1.0 - x;
     loop {
         root = root.sqrt();
         weight *= 0.5;

@@ -171,7 +171,9 @@ pub(crate) fn count(registers: &Registers) -> u64 {
 
 /// Sets each register to its maximum with that of `other`, so that the result counts the union.
 pub(crate) fn merge(registers: &mut Registers, other: &Registers) {
-    registers.iter_mut().zip(other).for_each(|(register, other)| *register = (*register).max(*other));
+    for (register, other) in registers.iter_mut().zip(other) {
+        *register = (*register).max(*other);
+    }
 }
 
 #[cfg(test)]

@@ -58,21 +58,24 @@ pub(super) fn empty() -> Vec<u8> {
 
 /// Iterates over the runs with their byte offsets. Stops at a truncated run.
 fn walk(runs: &[u8]) -> impl Iterator<Item = (usize, Run)> {
-    let mut at = 0;
+    let mut offset = 0;
     std::iter::from_fn(move || {
-        let run = Run::read(runs.get(at..)?)?;
-        at += run.bytes;
-        Some((at - run.bytes, run))
+        let run = Run::read(runs.get(offset..)?)?;
+        offset += run.bytes;
+        Some((offset - run.bytes, run))
     })
 }
 
 /// Decodes all registers. Returns `None` if the runs do not add up to the number of registers.
 pub(super) fn registers(runs: &[u8]) -> Option<Registers> {
-    let (mut all, mut filled, mut read) = ([0; REGISTERS], 0, 0);
-    for (at, run) in walk(runs) {
+    let mut all = [0; REGISTERS];
+    let mut filled = 0;
+    let mut read = 0;
+    for (offset, run) in walk(runs) {
         let end = filled + run.registers;
         all.get_mut(filled..end)?.fill(run.rank);
-        (filled, read) = (end, at + run.bytes);
+        filled = end;
+        read = offset + run.bytes;
     }
     (filled == REGISTERS && read == runs.len()).then_some(all)
 }
@@ -82,13 +85,13 @@ pub(super) fn histogram(runs: &[u8]) -> Option<Histogram> {
     let mut with_rank = [0; RANKS];
     let mut registers = 0;
     let mut read = 0;
-    for (at, run) in walk(runs) {
+    for (offset, run) in walk(runs) {
         registers += run.registers;
         if registers > REGISTERS {
             return None;
         }
         *with_rank.get_mut(usize::from(run.rank))? += run.registers as u32;
-        read = at + run.bytes;
+        read = offset + run.bytes;
     }
     (registers == REGISTERS && read == runs.len()).then_some(with_rank)
 }
@@ -110,17 +113,21 @@ pub(super) fn raise(runs: &mut Vec<u8>, register: usize, rank: u8, bytes_max: us
     if rank > RANK_MAX {
         return Some(Raised::NoRoom);
     }
-    let (mut first, mut before) = (0, 0);
-    let (at, run) = walk(runs).find(|(at, run)| {
+
+    let mut first = 0;
+    let mut before = 0;
+    let (offset, run) = walk(runs).find(|(offset, run)| {
         let found = register < first + run.registers;
         if !found {
-            (first, before) = (first + run.registers, *at);
+            first += run.registers;
+            before = *offset;
         }
         found
     })?;
     if run.rank >= rank {
         return Some(Raised::No);
     }
+
     // Split the run in three: the registers before this one, the register itself, and those after it.
     let mut parts = Vec::with_capacity(5);
     Run::write(&mut parts, run.rank, register - first);
@@ -129,26 +136,27 @@ pub(super) fn raise(runs: &mut Vec<u8>, register: usize, rank: u8, bytes_max: us
     if parts.len() > run.bytes && runs.len() + parts.len() - run.bytes > bytes_max {
         return Some(Raised::NoRoom);
     }
-    runs.splice(at..at + run.bytes, parts);
+
+    runs.splice(offset..offset + run.bytes, parts);
     join(runs, before);
     Some(Raised::Yes)
 }
 
-/// Merges adjacent runs of equal registers, starting at offset `at`. It merges exactly as far as Redis does,
+/// Merges adjacent runs of equal registers, starting at `offset`. It merges exactly as far as Redis does,
 /// so that the same registers yield the same string.
-fn join(runs: &mut Vec<u8>, mut at: usize) {
+fn join(runs: &mut Vec<u8>, mut offset: usize) {
     for _ in 0..JOINED_RUNS_MAX {
-        let Some(run) = runs.get(at..).and_then(Run::read) else { return };
-        let next = runs.get(at + run.bytes..).and_then(Run::read);
+        let Some(run) = runs.get(offset..).and_then(Run::read) else { return };
+        let next = runs.get(offset + run.bytes..).and_then(Run::read);
         match next {
             Some(next)
                 if run.rank > 0 && next.rank == run.rank && run.registers + next.registers <= EQUAL_MAX =>
             {
                 let mut joined = Vec::with_capacity(1);
                 Run::write(&mut joined, run.rank, run.registers + next.registers);
-                runs.splice(at..at + run.bytes + next.bytes, joined);
+                runs.splice(offset..offset + run.bytes + next.bytes, joined);
             }
-            _ => at += run.bytes,
+            _ => offset += run.bytes,
         }
     }
 }

@@ -36,9 +36,13 @@ fn length(bytes: [u8; 4]) -> Read<usize> {
 
 /// Checks the end of a blob: no bytes may remain, and the number of elements read must equal the count in the
 /// header, unless that is `UNKNOWN`.
-fn ends(rest: &[u8], counted: u16, told: u16) -> Read<()> {
+fn ends(rest: &[u8], counted: u16, declared: u16) -> Read<()> {
     const UNKNOWN: u16 = u16::MAX;
-    if rest.is_empty() && (told == UNKNOWN || told == counted) { Ok(()) } else { Err(Unreadable::Damaged) }
+    if rest.is_empty() && (declared == UNKNOWN || declared == counted) {
+        Ok(())
+    } else {
+        Err(Unreadable::Damaged)
+    }
 }
 
 /// The terminator of listpacks, ziplists and zipmaps.
@@ -50,8 +54,10 @@ pub(super) fn listpack(blob: &[u8], each: Each<'_>) -> Read<()> {
     if length(*take(&mut rest)?)? != blob.len() {
         return Err(Unreadable::Damaged);
     }
-    let told = u16::from_le_bytes(*take(&mut rest)?);
+
+    let declared = u16::from_le_bytes(*take(&mut rest)?);
     let mut count = 0u16;
+
     loop {
         let element = rest;
         let [first] = *take(&mut rest)?;
@@ -76,13 +82,14 @@ pub(super) fn listpack(blob: &[u8], each: Each<'_>) -> Read<()> {
             0xf2 => integer(of_three(*take(&mut rest)?), each)?,
             0xf3 => integer(i32::from_le_bytes(*take(&mut rest)?).into(), each)?,
             0xf4 => integer(i64::from_le_bytes(*take(&mut rest)?), each)?,
-            END => return ends(rest, count, told),
+            END => return ends(rest, count, declared),
             _ => return Err(Unreadable::Damaged),
         }
+
         // Each element is followed by its length, for backward traversal.
-        let (behind, bytes) = listpack::encode_back_length(element.len() - rest.len());
-        let behind = behind.get(..bytes).expect_or_default();
-        if cut(&mut rest, bytes)? != behind {
+        let (back_length, bytes) = listpack::encode_back_length(element.len() - rest.len());
+        let back_length = back_length.get(..bytes).expect_or_default();
+        if cut(&mut rest, bytes)? != back_length {
             return Err(Unreadable::Damaged);
         }
         count = count.saturating_add(1);
@@ -96,16 +103,19 @@ pub(super) fn ziplist(blob: &[u8], each: Each<'_>) -> Read<()> {
     if length(*take(&mut rest)?)? != blob.len() {
         return Err(Unreadable::Damaged);
     }
+
     let _last: &[u8; 4] = take(&mut rest)?;
-    let told = u16::from_le_bytes(*take(&mut rest)?);
+    let declared = u16::from_le_bytes(*take(&mut rest)?);
     let mut count = 0u16;
+
     loop {
         // Skip the length of the previous element.
         match *take(&mut rest)? {
-            [END] => return ends(rest, count, told),
+            [END] => return ends(rest, count, declared),
             [0xfe] => _ = take::<4>(&mut rest)?,
             [_] => {}
         }
+
         let [first] = *take(&mut rest)?;
         let low = usize::from(first & 0x3f);
         match first {
@@ -137,18 +147,21 @@ pub(super) fn zipmap(blob: &[u8], each: Each<'_>) -> Read<()> {
     /// more.
     const LONG: u8 = 254;
     let mut rest = blob;
-    let [told] = *take(&mut rest)?;
-    let (mut fields, mut is_value) = (0u64, false);
+    let [declared] = *take(&mut rest)?;
+    let mut fields = 0u64;
+    let mut is_value = false;
+
     loop {
         let length = match *take(&mut rest)? {
             [END] if !is_value => {
-                let is_right = told >= LONG || u64::from(told) == fields;
-                return if is_right && rest.is_empty() { Ok(()) } else { Err(Unreadable::Damaged) };
+                let is_valid = declared >= LONG || u64::from(declared) == fields;
+                return if is_valid && rest.is_empty() { Ok(()) } else { Err(Unreadable::Damaged) };
             }
             [END] => return Err(Unreadable::Damaged),
             [LONG] => length(*take(&mut rest)?)?,
             [short] => short.into(),
         };
+
         let spare = if is_value { usize::from(take::<1>(&mut rest)?[0]) } else { 0 };
         each(cut(&mut rest, length)?)?;
         cut(&mut rest, spare)?;
@@ -160,10 +173,12 @@ pub(super) fn zipmap(blob: &[u8], each: Each<'_>) -> Read<()> {
 /// Reads an intset: bytes per integer (u32) · count (u32) · integers in ascending order.
 pub(super) fn intset(blob: &[u8], each: Each<'_>) -> Read<()> {
     let mut rest = blob;
-    let (width, count) = (length(*take(&mut rest)?)?, length(*take(&mut rest)?)?);
+    let width = length(*take(&mut rest)?)?;
+    let count = length(*take(&mut rest)?)?;
     if !matches!(width, 2 | 4 | 8) || count.checked_mul(width) != Some(rest.len()) {
         return Err(Unreadable::Damaged);
     }
+
     while !rest.is_empty() {
         let number = match width {
             2 => i16::from_le_bytes(*take(&mut rest)?).into(),

@@ -69,22 +69,28 @@ pub fn read_value(
     if kind == kind::MODULE {
         return read_module_value(from, each);
     }
+
     if has_times(kind, version) {
         with_times(kind, version, from, &mut |field, value, time| each(Element::Field(field, value, time)))?;
         return Ok(Decoded::Plain(ValueType::Hash));
     }
+
     if stream::is_stream(kind, version) {
         let state = stream::read(kind, from, &mut |(id, words)| each(Element::Entry(id, &words)))?;
         return Ok(Decoded::Stream(stream::without_unsupported(state)));
     }
+
     let Some(value_type) = type_of(kind) else {
         return foreign::skip(kind, version, from).map(Decoded::Unsupported);
     };
-    let (mut name, mut has_name) = (Vec::new(), false);
+
+    let mut name = Vec::new();
+    let mut has_name = false;
     collection(kind, from, &mut |word| {
         if matches!(value_type, ValueType::List | ValueType::Set) {
             return each(Element::Item(word));
         }
+
         has_name = !has_name;
         if has_name {
             word.clone_into(&mut name);

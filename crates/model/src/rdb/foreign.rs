@@ -30,7 +30,11 @@ pub(super) fn module_name(id: u64) -> String {
 
 /// Skips what modules have attached to the next key: for each, a class and tagged items.
 pub fn skip_key_metadata(from: &mut Reader<'_>) -> Read<()> {
-    (0..from.length()?).try_for_each(|_| from.fixed::<4>().and_then(|_| skip_module_items(from)))
+    for _ in 0..from.length()? {
+        from.fixed::<4>()?;
+        skip_module_items(from)?;
+    }
+    Ok(())
 }
 
 pub(super) fn skip_module_items(from: &mut Reader<'_>) -> Read<()> {
@@ -52,6 +56,7 @@ fn skip_array(from: &mut Reader<'_>) -> Read<()> {
     if from.length()? != 0 {
         from.length()?;
     }
+
     for _ in 0..count {
         from.length()?;
         match from.length()? {

@@ -24,6 +24,7 @@ pub(crate) fn save_hash_with_times(all: &Packed, times: &DueTimes) -> Bytes {
     let is_small = is_small_hash(all);
     body.push(if is_small { kind::HASH_LISTPACK_WITH_TIMES } else { kind::HASH_WITH_TIMES });
     body.extend(earliest.to_le_bytes());
+
     let time = |field: &[u8]| times.get(field).copied();
     if is_small {
         let mut fields: Vec<_> = all.pairs().collect();
@@ -38,12 +39,13 @@ pub(crate) fn save_hash_with_times(all: &Packed, times: &DueTimes) -> Bytes {
     } else {
         length(&mut body, all.len() / 2);
         for (field, value) in all.pairs() {
-            let since = time(field).map_or(0, |at| at - earliest + 1);
+            let since = time(field).map_or(0, |time_ms| time_ms - earliest + 1);
             length(&mut body, usize::try_from(since).unwrap_or(usize::MAX));
             string(&mut body, field);
             string(&mut body, value);
         }
     }
+
     seal_as(body, VERSION_WITH_TIMES)
 }
 
@@ -62,14 +64,17 @@ type EachField<'e> = &'e mut dyn FnMut(&[u8], &[u8], Option<u64>) -> Read<()>;
 pub(super) fn with_times(kind: u8, version: u16, from: &mut Reader<'_>, each: EachField<'_>) -> Read<()> {
     if is_of_valkey(version) {
         for _ in 0..from.length()? {
-            let (field, value) = (from.string()?, from.string()?);
+            let field = from.string()?;
+            let value = from.string()?;
             // Valkey allows times after the year 4199, which is the limit in Redis and in Kvorum.
             let time = u64::try_from(i64::from_le_bytes(from.fixed()?)).ok();
-            each(&field, &value, time.map(|at| at.min(FIELD_TIME_MAX)))?;
+            each(&field, &value, time.map(|time_ms| time_ms.min(FIELD_TIME_MAX)))?;
         }
         return Ok(());
     }
-    let checked = |time: Option<u64>| time.filter(|at| *at <= FIELD_TIME_MAX).ok_or(Unreadable::Damaged);
+
+    let checked =
+        |time: Option<u64>| time.filter(|time_ms| *time_ms <= FIELD_TIME_MAX).ok_or(Unreadable::Damaged);
     // The release candidates of Redis 7.4 stored no earliest time, and absolute times.
     let is_early = matches!(kind, kind::EARLY_HASH_WITH_TIMES | kind::EARLY_HASH_LISTPACK_WITH_TIMES);
     let earliest = if is_early { 1 } else { u64::from_le_bytes(from.fixed()?) };
@@ -80,13 +85,16 @@ pub(super) fn with_times(kind: u8, version: u16, from: &mut Reader<'_>, each: Ea
         }
         return Ok(());
     }
-    let (mut index, mut field, mut value) = (0, Vec::new(), Vec::new());
+
+    let mut index = 0;
+    let mut field = Vec::new();
+    let mut value = Vec::new();
     listpack(&from.string()?, &mut |element| {
         index = (index + 1) % 3;
         match index {
             1 => element.clone_into(&mut field),
             2 => element.clone_into(&mut value),
-            _ => each(&field, &value, Some(checked(parse_u64(element))?).filter(|at| *at > 0))?,
+            _ => each(&field, &value, Some(checked(parse_u64(element))?).filter(|time_ms| *time_ms > 0))?,
         }
         Ok(())
     })?;

@@ -24,6 +24,7 @@ pub fn restored_libraries(payload: &[u8], bytes_max: usize) -> Result<Vec<Bytes>
         if reader.byte().ok() != Some(kind::LIBRARY) {
             return Err(ErrorReply::new("ERR given type is not a function"));
         }
+
         let text = reader.string().map_err(|why| why.into_error("ERR Failed loading library data"))?;
         texts.push(Bytes::from(text.into_owned()));
     }

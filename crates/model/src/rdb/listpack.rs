@@ -25,12 +25,13 @@ pub(super) fn encode_back_length(bytes: usize) -> ([u8; LENGTH_BYTES_MAX], usize
         2_097_151..268_435_455 => 4,
         _ => LENGTH_BYTES_MAX,
     };
-    let mut behind = [0; LENGTH_BYTES_MAX];
-    for (at, byte) in behind.iter_mut().take(width).enumerate() {
-        let seven = (bytes >> (7 * (width - 1 - at)) & 0x7f) as u8;
-        *byte = if at == 0 { seven } else { seven | 0x80 };
+
+    let mut back_length = [0; LENGTH_BYTES_MAX];
+    for (index, byte) in back_length.iter_mut().take(width).enumerate() {
+        let seven = (bytes >> (7 * (width - 1 - index)) & 0x7f) as u8;
+        *byte = if index == 0 { seven } else { seven | 0x80 };
     }
-    (behind, width)
+    (back_length, width)
 }
 
 impl Listpack {
@@ -54,8 +55,9 @@ impl Listpack {
             Some(number) => self.number(number),
             None => self.text(element),
         }
-        let (behind, width) = encode_back_length(self.bytes.len() - begin);
-        self.bytes.extend(behind.iter().take(width));
+
+        let (back_length, width) = encode_back_length(self.bytes.len() - begin);
+        self.bytes.extend(back_length.iter().take(width));
         self.count += 1;
     }
 
@@ -70,6 +72,7 @@ impl Listpack {
             -2_147_483_648..=2_147_483_647 => (0xf3, 4),
             _ => (0xf4, 8),
         };
+
         self.bytes.push(kind);
         self.bytes.extend(bytes.iter().take(width));
     }
@@ -93,7 +96,9 @@ impl Listpack {
         self.bytes.push(0xff);
         let bytes = u32::try_from(self.bytes.len()).unwrap_or(u32::MAX).to_le_bytes();
         let count = u16::try_from(self.count).unwrap_or(u16::MAX).to_le_bytes();
-        self.bytes.iter_mut().zip(bytes.into_iter().chain(count)).for_each(|(byte, told)| *byte = told);
+        for (byte, header_byte) in self.bytes.iter_mut().zip(bytes.into_iter().chain(count)) {
+            *byte = header_byte;
+        }
         self.bytes
     }
 }

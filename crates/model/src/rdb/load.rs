@@ -74,9 +74,11 @@ fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits)
             Err(Unreadable::Damaged)
         };
     }
+
     if *kind == kind::MODULE {
         return module_value(rest, string_bytes_max);
     }
+
     let mut reader = Reader::new(rest, COLLECTION_BYTES_MAX.max(string_bytes_max));
     if is_stream(*kind, version) {
         let stream = Some(stream(*kind, &mut reader)?).filter(|_| reader.is_at_end());
@@ -86,12 +88,16 @@ fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits)
         }
         return Ok(Loaded { stream: Some(stream), ..Loaded::new(Bytes::new(), ValueType::Stream) });
     }
-    let (mut all, mut times) = (Packer::new(rest.len()), DueTimes::new());
+
+    let mut all = Packer::new(rest.len());
+    let mut times = DueTimes::new();
     let value_type = if has_times(*kind, version) {
         with_times(*kind, version, &mut reader, &mut |field, value, time| {
             all.push(field);
             all.push(value);
-            times.extend(time.map(|at| (field.to_vec(), at)));
+            if let Some(time_ms) = time {
+                times.insert(field.to_vec(), time_ms);
+            }
             Ok(())
         })?;
         ValueType::Hash
@@ -106,14 +112,17 @@ fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits)
             foreign::skip(*kind, version, &mut reader).map_or(Unreadable::Damaged, |name| unsupported(&name))
         );
     };
+
     if !reader.is_at_end() {
         return Err(Unreadable::Damaged);
     }
+
     // An empty collection is not valid.
     let all = all.into_packed(None).map_err(Unreadable::Refused)?;
     let value = Some(all.value()).filter(|_| !all.is_empty()).ok_or(Unreadable::Damaged)?;
     limits.check_batch(expanded_bytes_min(value_type, &all)).map_err(Unreadable::Refused)?;
-    let is_right = match value_type {
+
+    let is_valid = match value_type {
         ValueType::List => true,
         ValueType::Set => are_distinct(all.iter()),
         ValueType::Hash => all.len().is_multiple_of(2) && are_distinct(all.pairs().map(|(field, _)| field)),
@@ -127,7 +136,7 @@ fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits)
         | ValueType::Bloom
         | ValueType::Unknown(_) => false,
     };
-    if is_right { Ok(Loaded { times, ..Loaded::new(value, value_type) }) } else { Err(Unreadable::Damaged) }
+    if is_valid { Ok(Loaded { times, ..Loaded::new(value, value_type) }) } else { Err(Unreadable::Damaged) }
 }
 
 fn module_value(body: &[u8], bytes_max: usize) -> Read<Loaded> {
@@ -216,6 +225,7 @@ fn scored(kind: u8, from: &mut Reader<'_>, push: Each<'_>) -> Read<()> {
             None => push(element),
         }
     };
+
     match kind {
         kind::SORTED_SET_ZIPLIST => ziplist(&from.string()?, &mut either),
         kind::SORTED_SET_LISTPACK => listpack(&from.string()?, &mut either),
@@ -238,14 +248,18 @@ fn scored(kind: u8, from: &mut Reader<'_>, push: Each<'_>) -> Read<()> {
 fn sorted(all: &Packed) -> Read<Bytes> {
     let mut entries: Vec<Entry<'_>> =
         all.pairs().map(|(member, score)| Entry::read((score, member))).collect();
-    let is_right = all.len().is_multiple_of(2)
+
+    let is_valid = all.len().is_multiple_of(2)
         && entries.iter().all(|entry| !entry.score.is_nan())
         && are_distinct(entries.iter().map(|entry| entry.member));
-    if !is_right {
+    if !is_valid {
         return Err(Unreadable::Damaged);
     }
+
     entries.sort_unstable_by(Entry::place);
     let mut set = Packer::new(all.bytes());
-    entries.iter().for_each(|entry| entry.pack(&mut set));
+    for entry in &entries {
+        entry.pack(&mut set);
+    }
     set.into_packed(None).map(|set| set.value()).map_err(Unreadable::Refused)
 }

@@ -19,6 +19,7 @@ pub(super) fn decompress(mut input: &[u8], length: usize) -> Option<Vec<u8>> {
         } else {
             input = repeat(&mut output, usize::from(*control), rest)?;
         }
+
         if output.len() > length {
             return None;
         }
@@ -33,10 +34,12 @@ fn repeat<'i>(output: &mut Vec<u8>, control: usize, mut rest: &'i [u8]) -> Optio
         rest = others;
         Some(usize::from(*first))
     };
+
     let mut count = (control >> 5) + 2;
     if control >> 5 == LONG {
         count += next()?;
     }
+
     let distance = ((control & 0x1f) << 8) + next()? + 1;
     let from = output.len().checked_sub(distance)?;
     while count > 0 {

@@ -188,10 +188,10 @@ impl BloomWriter {
                 None => self.begin_layer(body)?,
             };
 
-            let (own, rest) = bits.split_at(missing.min(bits.len() as u64) as usize);
-            body.extend_from_slice(own);
+            let (layer_bits, rest) = bits.split_at(missing.min(bits.len() as u64) as usize);
+            body.extend_from_slice(layer_bits);
             bits = rest;
-            match missing - own.len() as u64 {
+            match missing - layer_bits.len() as u64 {
                 0 => write_unsigned(body, layer.items),
                 missing => self.current = Some((layer, missing)),
             }

@@ -68,6 +68,7 @@ impl<'p> Reader<'p> {
             let mut bytes = [0; N];
             return input.read_exact(&mut bytes).map(|()| bytes).map_err(|_| Unreadable::Damaged);
         }
+
         let (first, rest) = self.rest.split_first_chunk().ok_or(Unreadable::Damaged)?;
         self.rest = rest;
         Ok(*first)
@@ -79,6 +80,7 @@ impl<'p> Reader<'p> {
             if length > self.bytes_max {
                 return Err(too_large(self.bytes_max));
             }
+
             let mut bytes = vec![0; length.min(EAGER_BYTES_MAX)];
             input.read_exact(&mut bytes).map_err(|_| Unreadable::Damaged)?;
             if length > bytes.len() {
@@ -89,6 +91,7 @@ impl<'p> Reader<'p> {
             }
             return if bytes.len() == length { Ok(Cow::Owned(bytes)) } else { Err(Unreadable::Damaged) };
         }
+
         let (first, rest) = self.rest.split_at_checked(length).ok_or(Unreadable::Damaged)?;
         self.rest = rest;
         Ok(Cow::Borrowed(first))
@@ -133,6 +136,7 @@ impl<'p> Reader<'p> {
             },
             Length::Special(kind) => return self.integer(kind).map(Some),
         };
+
         for start in (0..stored_bytes).step_by(EAGER_BYTES_MAX) {
             self.bytes((stored_bytes - start).min(EAGER_BYTES_MAX as u64))?;
         }
@@ -155,6 +159,7 @@ impl<'p> Reader<'p> {
         if self.input.is_none() || length > self.bytes_max {
             self.spend(length)?;
         }
+
         if length > input.len().saturating_mul(EXPANSION_MAX) {
             return Err(Unreadable::Damaged);
         }

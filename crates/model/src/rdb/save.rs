@@ -88,6 +88,7 @@ pub(super) fn string(body: &mut Vec<u8>, value: &[u8]) {
         length(body, value.len());
         return body.extend_from_slice(value);
     };
+
     let (kind, width) = match number {
         -128..=127 => (special::INT8, 1),
         -32_768..=32_767 => (special::INT16, 2),
@@ -102,19 +103,25 @@ fn hash(body: &mut Vec<u8>, all: &Packed) {
         body.push(kind::HASH_LISTPACK);
         return one_piece(body, all.iter());
     }
+
     body.push(kind::HASH);
     length(body, all.len() / 2);
-    all.iter().for_each(|element| string(body, element));
+    for element in all.iter() {
+        string(body, element);
+    }
 }
 
 fn one_piece<'e>(body: &mut Vec<u8>, elements: impl Iterator<Item = &'e [u8]>) {
     let mut piece = Listpack::new();
-    elements.for_each(|element| piece.push(element));
+    for element in elements {
+        piece.push(element);
+    }
     string(body, &piece.finish());
 }
 
 fn list(body: &mut Vec<u8>, all: &Packed) {
-    let (mut pieces, mut piece) = (Vec::new(), Listpack::new());
+    let mut pieces = Vec::new();
+    let mut piece = Listpack::new();
     for element in all.iter() {
         if !piece.is_empty() && piece.len() + element.len() > PIECE_BYTES_MAX {
             pieces.push(std::mem::replace(&mut piece, Listpack::new()).finish());
@@ -122,6 +129,7 @@ fn list(body: &mut Vec<u8>, all: &Packed) {
         piece.push(element);
     }
     pieces.push(piece.finish());
+
     body.push(kind::LIST_OF_LISTPACKS);
     length(body, pieces.len());
     for piece in pieces {
@@ -137,14 +145,17 @@ fn set(body: &mut Vec<u8>, all: &Packed) {
         body.push(kind::SET_INTSET);
         return string(body, &intset(integers));
     }
+
     body.push(kind::SET);
     length(body, all.len());
-    all.iter().for_each(|element| string(body, element));
+    for element in all.iter() {
+        string(body, element);
+    }
 }
 
 fn intset(mut integers: Vec<i64>) -> Vec<u8> {
     integers.sort_unstable();
-    let fits = |least: i64, most: i64| integers.iter().all(|each| (least..=most).contains(each));
+    let fits = |least: i64, most: i64| integers.iter().all(|integer| (least..=most).contains(integer));
     let width = if fits(i16::MIN.into(), i16::MAX.into()) {
         2
     } else if fits(i32::MIN.into(), i32::MAX.into()) {
@@ -152,6 +163,7 @@ fn intset(mut integers: Vec<i64>) -> Vec<u8> {
     } else {
         8
     };
+
     let mut blob = vec![width, 0, 0, 0];
     blob.extend(u32::try_from(integers.len()).unwrap_or(u32::MAX).to_le_bytes());
     for integer in integers {
@@ -168,6 +180,7 @@ fn sorted_set(body: &mut Vec<u8>, all: &Packed) {
         let pairs = entries(all).zip(&scores).flat_map(|(entry, score)| [entry.member, score.as_bytes()]);
         return one_piece(body, pairs);
     }
+
     body.push(kind::SORTED_SET);
     length(body, all.len() / 2);
     // Write the highest score first, so that Redis can insert each member at the front.

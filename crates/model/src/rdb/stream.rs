@@ -109,16 +109,20 @@ fn number(body: &mut Vec<u8>, number: u64) {
 }
 
 fn id(body: &mut Vec<u8>, id: EntryId) {
-    halves(id).into_iter().for_each(|half| number(body, half));
+    for half in halves(id) {
+        number(body, half);
+    }
 }
 
 /// The payload of a stream.
 pub fn save_stream(stream: &DumpedStream) -> Bytes {
     let mut body = room_for(64);
     body.push(kind::STREAM);
+
     let pieces = pieces(&stream.entries);
     length(&mut body, pieces.len());
     write_pieces(&mut body, &pieces);
+
     let first_id = stream.entries.first().map_or(0, |(first, _)| *first);
     write_stream_state(&mut body, stream, stream.entries.len() as u64, first_id);
     seal(body)
@@ -138,8 +142,11 @@ pub fn write_stream_state(body: &mut Vec<u8>, stream: &DumpedStream, count: u64,
     id(body, first_id);
     id(body, stream.max_deleted_id);
     number(body, stream.entries_added);
+
     length(body, stream.groups.len());
-    stream.groups.iter().for_each(|each| group(body, each));
+    for dumped_group in &stream.groups {
+        group(body, dumped_group);
+    }
 }
 
 fn string_of_id(body: &mut Vec<u8>, id: EntryId) {
@@ -152,28 +159,36 @@ fn group(body: &mut Vec<u8>, group: &DumpedGroup) {
     id(body, group.last_id);
     // An unknown count is stored as −1.
     number(body, group.entries_read.unwrap_or(u64::MAX));
+
     length(body, group.pending.len());
     for pending in &group.pending {
         body.extend(pending.id.to_be_bytes());
         body.extend(pending.delivered_at.to_le_bytes());
         number(body, pending.deliveries);
     }
-    let mut own = vec![Vec::new(); group.consumers.len()];
+
+    let mut ids_by_consumer = vec![Vec::new(); group.consumers.len()];
     for pending in &group.pending {
-        own.get_mut(pending.consumer).into_iter().for_each(|ids| ids.push(pending.id));
+        if let Some(ids) = ids_by_consumer.get_mut(pending.consumer) {
+            ids.push(pending.id);
+        }
     }
+
     length(body, group.consumers.len());
-    for (consumer, ids) in group.consumers.iter().zip(own) {
+    for (consumer, ids) in group.consumers.iter().zip(ids_by_consumer) {
         string(body, &consumer.name);
         body.extend(consumer.seen_at.to_le_bytes());
         length(body, ids.len());
-        ids.into_iter().for_each(|id| body.extend(id.to_be_bytes()));
+        for id in ids {
+            body.extend(id.to_be_bytes());
+        }
     }
 }
 
 /// Packs the entries into listpacks, and returns each with the id of its first entry.
 pub(super) fn pieces(entries: &[StreamEntry]) -> Vec<(EntryId, Vec<u8>)> {
-    let (mut pieces, mut rest) = (Vec::new(), entries);
+    let mut pieces = Vec::new();
+    let mut rest = entries;
     while let Some((first, _)) = rest.first() {
         let mut bytes = 0;
         let size = |words: &[Vec<u8>]| words.iter().map(|word| word.len() + 2).sum::<usize>();
@@ -181,10 +196,11 @@ pub(super) fn pieces(entries: &[StreamEntry]) -> Vec<(EntryId, Vec<u8>)> {
             bytes += size(words);
             bytes <= PIECE_BYTES_MAX
         });
+
         // An entry that exceeds the size limit gets a listpack of its own.
-        let (these, behind) = rest.split_at(fitting.count().max(1));
-        pieces.push((*first, piece(these)));
-        rest = behind;
+        let (piece_entries, after) = rest.split_at(fitting.count().max(1));
+        pieces.push((*first, piece(piece_entries)));
+        rest = after;
     }
     pieces
 }
@@ -192,24 +208,36 @@ pub(super) fn pieces(entries: &[StreamEntry]) -> Vec<(EntryId, Vec<u8>)> {
 fn piece(entries: &[StreamEntry]) -> Vec<u8> {
     let mut piece = Listpack::new();
     let Some((first, words)) = entries.first() else { return piece.finish() };
+
     let integer = |piece: &mut Listpack, number: i64| piece.push(number.to_string().as_bytes());
     let count = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
+
     let fields: Vec<&Vec<u8>> = words.iter().step_by(2).collect();
-    [count(entries.len()), 0, count(fields.len())].into_iter().for_each(|each| integer(&mut piece, each));
-    fields.iter().for_each(|field| piece.push(field));
+    for number in [count(entries.len()), 0, count(fields.len())] {
+        integer(&mut piece, number);
+    }
+    for field in &fields {
+        piece.push(field);
+    }
     integer(&mut piece, 0);
+
     for (id, words) in entries {
-        let is_same = words.iter().step_by(2).eq(fields.iter().copied());
-        integer(&mut piece, if is_same { SAME_FIELDS } else { 0 });
-        for (own, base) in halves(*id).into_iter().zip(halves(*first)) {
-            integer(&mut piece, own.wrapping_sub(base).cast_signed());
+        let has_same_fields = words.iter().step_by(2).eq(fields.iter().copied());
+        integer(&mut piece, if has_same_fields { SAME_FIELDS } else { 0 });
+        for (half, base) in halves(*id).into_iter().zip(halves(*first)) {
+            integer(&mut piece, half.wrapping_sub(base).cast_signed());
         }
-        if is_same {
-            words.iter().skip(1).step_by(2).for_each(|value| piece.push(value));
+
+        if has_same_fields {
+            for value in words.iter().skip(1).step_by(2) {
+                piece.push(value);
+            }
             integer(&mut piece, count(fields.len() + 3));
         } else {
             integer(&mut piece, count(words.len() / 2));
-            words.iter().for_each(|word| piece.push(word));
+            for word in words {
+                piece.push(word);
+            }
             integer(&mut piece, count(words.len() + 4));
         }
     }
@@ -234,32 +262,42 @@ pub(super) fn stream(kind: u8, from: &mut Reader<'_>) -> Read<DumpedStream> {
 
 /// Like [`stream`], but passes the entries to `each` instead of returning them.
 pub(super) fn read(kind: u8, from: &mut Reader<'_>, each: EachEntry<'_>) -> Read<DumpedStream> {
-    let (mut seen, mut top_id) = (0, 0);
+    let mut seen = 0;
+    let mut top_id = 0;
     let mut in_order = |entry: StreamEntry| {
         if entry.0 <= top_id {
             return Err(Unreadable::Damaged);
         }
-        (seen, top_id) = (seen + 1, entry.0);
+        seen += 1;
+        top_id = entry.0;
         each(entry)
     };
+
     for _ in 0..from.length()? {
         let first = from.string()?.as_ref().try_into().map_err(|_| Unreadable::Damaged)?;
         read_piece(EntryId::from_be_bytes(first), &from.string()?, &mut in_order)?;
     }
-    let (count, last_id) = (from.length()?, read_id(from)?);
+
+    let count = from.length()?;
+    let last_id = read_id(from)?;
     let is_newer = kind != kind::STREAM_OF_5;
-    let (mut max_deleted_id, mut entries_added) = (0, count);
+    let mut max_deleted_id = 0;
+    let mut entries_added = count;
     if is_newer {
         // Skip the first id: it equals the id of the first entry.
         read_id(from)?;
-        (max_deleted_id, entries_added) = (read_id(from)?, from.length()?);
+        max_deleted_id = read_id(from)?;
+        entries_added = from.length()?;
     }
+
     // Some releases of Redis have saved a wrong length, and all load it. The checksum of a file shows real damage.
     if seen != count && !from.is_of_file() || top_id > last_id {
         return Err(Unreadable::Damaged);
     }
     entries_added = entries_added.max(seen);
-    let (mut groups, mut unsupported) = (Vec::new(), None);
+
+    let mut groups = Vec::new();
+    let mut unsupported = None;
     for _ in 0..from.length()? {
         groups.push(read_group(kind, from, &mut unsupported)?);
     }
@@ -267,10 +305,13 @@ pub(super) fn read(kind: u8, from: &mut Reader<'_>, each: EachEntry<'_>) -> Read
     if !groups.is_sorted_by(|one, next| one.name < next.name) {
         return Err(Unreadable::Damaged);
     }
+
     if kind >= kind::STREAM_OF_8_6 && skip_producers(from)? {
         unsupported = Some("idempotent producers (XADD IDMP)");
     }
-    let (entries, lacks_read_counts) = (Vec::new(), !is_newer);
+
+    let entries = Vec::new();
+    let lacks_read_counts = !is_newer;
     Ok(DumpedStream {
         entries,
         last_id,
@@ -303,7 +344,8 @@ pub(super) fn without_unsupported(mut stream: DumpedStream) -> DumpedStream {
 
 /// Skips the state of idempotent producers, and returns whether it remembers any message.
 fn skip_producers(from: &mut Reader<'_>) -> Read<bool> {
-    let (_duration, _size_max) = (from.length()?, from.length()?);
+    let _duration = from.length()?;
+    let _size_max = from.length()?;
     let mut has_messages = false;
     for _ in 0..from.length()? {
         from.string()?;
@@ -313,7 +355,8 @@ fn skip_producers(from: &mut Reader<'_>) -> Read<bool> {
             has_messages = true;
         }
     }
-    let (_added, _duplicates) = (from.length()?, from.length()?);
+    let _added = from.length()?;
+    let _duplicates = from.length()?;
     Ok(has_messages)
 }
 
@@ -322,9 +365,11 @@ fn read_id(from: &mut Reader<'_>) -> Read<EntryId> {
 }
 
 fn read_group(kind: u8, from: &mut Reader<'_>, unsupported: &mut Option<&'static str>) -> Read<DumpedGroup> {
-    let (name, last_id) = (from.string()?.into_owned(), read_id(from)?);
+    let name = from.string()?.into_owned();
+    let last_id = read_id(from)?;
     let entries_read = if kind == kind::STREAM_OF_5 { u64::MAX } else { from.length()? };
     from.retain(size_of::<DumpedGroup>() + name.len())?;
+
     let mut pending = Vec::new();
     for _ in 0..from.length()? {
         from.retain(size_of::<DumpedPending>())?;
@@ -334,9 +379,11 @@ fn read_group(kind: u8, from: &mut Reader<'_>, unsupported: &mut Option<&'static
         // read.
         pending.push(DumpedPending { id, consumer: usize::MAX, delivered_at, deliveries: from.length()? });
     }
+
     let mut consumers = Vec::new();
     for place in 0..usize::try_from(from.length()?).map_err(|_| Unreadable::Damaged)? {
-        let (name, seen_at) = (from.string()?.into_owned(), u64::from_le_bytes(from.fixed()?));
+        let name = from.string()?.into_owned();
+        let seen_at = u64::from_le_bytes(from.fixed()?);
         // Payloads from before Redis 7.2 have no active time for a consumer. Use its seen time instead, as
         // Redis 7.2 does.
         let active_at = if kind >= kind::STREAM_OF_7_2 {
@@ -346,26 +393,31 @@ fn read_group(kind: u8, from: &mut Reader<'_>, unsupported: &mut Option<&'static
         };
         from.retain(size_of::<DumpedConsumer>() + name.len())?;
         consumers.push(DumpedConsumer { name, seen_at, active_at: u64::try_from(active_at).ok() });
+
         for _ in 0..from.length()? {
             let id = EntryId::from_be_bytes(from.fixed()?);
             let found = pending.binary_search_by_key(&id, |pending| pending.id).ok();
-            let own = found.and_then(|at| pending.get_mut(at)).filter(|own| own.consumer == usize::MAX);
-            own.ok_or(Unreadable::Damaged)?.consumer = place;
+            let entry =
+                found.and_then(|index| pending.get_mut(index)).filter(|entry| entry.consumer == usize::MAX);
+            entry.ok_or(Unreadable::Damaged)?.consumer = place;
         }
     }
+
     let released = if kind == kind::STREAM_OF_8_8 { from.length()? } else { 0 };
     for _ in 0..released {
         from.fixed::<16>()?;
         *unsupported = Some("released entries (XNACK)");
     }
+
     let names: std::collections::BTreeSet<&[u8]> =
-        consumers.iter().map(|each| each.name.as_slice()).collect();
-    let is_right = names.len() == consumers.len()
+        consumers.iter().map(|consumer| consumer.name.as_slice()).collect();
+    let is_valid = names.len() == consumers.len()
         && pending.iter().filter(|pending| pending.consumer == usize::MAX).count() as u64 == released
         && pending.is_sorted_by(|one, next| one.id < next.id);
-    if !is_right {
+    if !is_valid {
         return Err(Unreadable::Damaged);
     }
+
     let entries_read = Some(entries_read).filter(|read| *read != u64::MAX);
     Ok(DumpedGroup { name, last_id, entries_read, consumers, pending })
 }
@@ -395,18 +447,24 @@ fn read_piece(first: EntryId, piece: &[u8], each: EachEntry<'_>) -> Read<()> {
         all.push(element.to_vec());
         Ok(())
     })?;
+
     let mut all = Elements(all.into_iter());
-    let [count, deleted] = [all.integer()?, all.integer()?];
+    let count = all.integer()?;
+    let deleted = all.integer()?;
     let fields = (0..all.count()?).map(|_| all.text()).collect::<Read<Vec<_>>>()?;
     if all.integer()? != 0 {
         return Err(Unreadable::Damaged);
     }
-    let mut seen = [0, 0];
+
+    let mut seen_live = 0;
+    let mut seen_deleted = 0;
     while all.0.len() > 0 {
-        let left = all.0.len();
+        let remaining = all.0.len();
         let flags = all.integer()?;
         let [ms, sequence] = halves(first);
-        let own = [ms.wrapping_add_signed(all.integer()?), sequence.wrapping_add_signed(all.integer()?)];
+        let id_halves =
+            [ms.wrapping_add_signed(all.integer()?), sequence.wrapping_add_signed(all.integer()?)];
+
         let mut words = Vec::new();
         if flags & SAME_FIELDS != 0 {
             for field in &fields {
@@ -417,16 +475,19 @@ fn read_piece(first: EntryId, piece: &[u8], each: EachEntry<'_>) -> Read<()> {
                 words.extend([all.text()?, all.text()?]);
             }
         }
-        let read = left - all.0.len();
+
+        let read_count = remaining - all.0.len();
         let is_deleted = flags & DELETED != 0;
-        if usize::try_from(all.integer()?) != Ok(read) || words.is_empty() {
+        if usize::try_from(all.integer()?) != Ok(read_count) || words.is_empty() {
             return Err(Unreadable::Damaged);
         }
-        let [live, gone] = &mut seen;
-        *(if is_deleted { gone } else { live }) += 1;
-        if !is_deleted {
-            each((from_halves(own), words))?;
+
+        if is_deleted {
+            seen_deleted += 1;
+        } else {
+            seen_live += 1;
+            each((from_halves(id_halves), words))?;
         }
     }
-    if seen == [count, deleted] { Ok(()) } else { Err(Unreadable::Damaged) }
+    if seen_live == count && seen_deleted == deleted { Ok(()) } else { Err(Unreadable::Damaged) }
 }

@@ -32,7 +32,8 @@ impl Templates {
 
     /// Reads a template.
     pub fn define(&mut self, from: &mut Reader<'_>) -> Read<()> {
-        let (id, mut fields) = (from.length()?, Vec::new());
+        let id = from.length()?;
+        let mut fields = Vec::new();
         for _ in 0..from.length()? {
             let field = from.string()?.into_owned();
             self.bytes += field.len() + OVERHEAD_BYTES;
@@ -41,6 +42,7 @@ impl Templates {
             }
             fields.push(field);
         }
+
         if fields.is_empty() || self.fields.insert(id, fields).is_some() {
             Err(Unreadable::Damaged)
         } else {
@@ -57,17 +59,20 @@ impl Templates {
     ) -> Read<Decoded> {
         let fields_of = |id: Option<u64>| id.and_then(|id| self.fields.get(&id)).ok_or(Unreadable::Damaged);
         if kind == kind::TEMPLATE_ARRAY {
-            fields_of(Some(from.length()?))?
-                .iter()
-                .try_for_each(|field| each(Element::Field(field, &from.string()?, None)))?;
+            for field in fields_of(Some(from.length()?))? {
+                each(Element::Field(field, &from.string()?, None))?;
+            }
             return Ok(Decoded::Plain(ValueType::Hash));
         }
-        let mut left: Option<std::slice::Iter<'_, Vec<u8>>> = None;
-        listpack(&from.string()?, &mut |word| match &mut left {
-            None => fields_of(parse_u64(word)).map(|fields| left = Some(fields.iter())),
+
+        let mut remaining: Option<std::slice::Iter<'_, Vec<u8>>> = None;
+        listpack(&from.string()?, &mut |word| match &mut remaining {
+            None => fields_of(parse_u64(word)).map(|fields| remaining = Some(fields.iter())),
             Some(fields) => each(Element::Field(fields.next().ok_or(Unreadable::Damaged)?, word, None)),
         })?;
-        left.filter(|fields| fields.len() == 0)
+
+        remaining
+            .filter(|fields| fields.len() == 0)
             .map(|_| Decoded::Plain(ValueType::Hash))
             .ok_or(Unreadable::Damaged)
     }

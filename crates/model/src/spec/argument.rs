@@ -176,6 +176,7 @@ impl Argument {
             ArgumentKind::Block => self.arguments.iter().map(Argument::syntax).collect::<Vec<_>>().join(" "),
             _ => self.shown_name().to_owned(),
         };
+
         let several = |inner: String| if self.multiple { format!("{inner} [{inner} ...]") } else { inner };
         let inner = match self.token {
             Some(token) if self.multiple_token => several(format!("{token} {inner}")),

@@ -108,6 +108,7 @@ impl<'r> BlockingCall<'r> {
         let reply = if let Reply::Publishing(publishing) = reply { &publishing.reply } else { reply };
         let Reply::Array(items) = reply else { return None };
         let (Reply::Bulk(key), popped) = items.split_first()? else { return None };
+
         let Undo { command, arguments } = (spec.blocking?.undo?)(args, popped)?;
         Some([Bytes::from_static(command.as_bytes()), key.clone()].into_iter().chain(arguments).collect())
     }
@@ -117,15 +118,17 @@ impl<'r> BlockingCall<'r> {
         let args = self.args;
         if self.value_type == ValueType::Stream {
             let options = args.len().saturating_sub(2 * self.keys.len());
-            let at = self.keys.iter().position(|each| *each == key).unwrap_or(0);
-            let id = args.at(options + self.keys.len() + at);
+            let key_index = self.keys.iter().position(|listed| *listed == key).unwrap_or(0);
+            let id = args.at(options + self.keys.len() + key_index);
             return args.words().iter().take(options).copied().chain([key, id]).collect();
         }
+
         let is_counted = args.len() > self.keys.len() + 2;
         if is_counted {
             let head = [args.name(), args.at(1), b"1", key];
             return head.iter().chain(args.from(3 + self.keys.len())).copied().collect();
         }
+
         vec![args.name(), key, args.at(args.len() - 1)]
     }
 
@@ -134,9 +137,10 @@ impl<'r> BlockingCall<'r> {
         if self.value_type != ValueType::Stream {
             return Vec::new();
         }
-        let ids = self.args.len().saturating_sub(self.keys.len());
-        let is_last = |(at, _): &(usize, &'r [u8])| self.args.at(*at) == b"$";
-        (ids..).zip(self.keys.iter().copied()).filter(is_last).collect()
+
+        let first_id = self.args.len().saturating_sub(self.keys.len());
+        let is_last = |(index, _): &(usize, &'r [u8])| self.args.at(*index) == b"$";
+        (first_id..).zip(self.keys.iter().copied()).filter(is_last).collect()
     }
 
     /// Returns a command that records that the consumer of an `XREADGROUP` is reading this stream. It is

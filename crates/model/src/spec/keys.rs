@@ -90,6 +90,7 @@ impl KeySpec {
             KeyPlace::Unknown(find) => one(find(args)),
             KeyPlace::Made(_) => one(None),
         };
+
         let step = if let KeyPlace::Counted { step, .. } = self.place { step } else { 1 };
         all.get(first..end).unwrap_or_default().iter().copied().step_by(step)
     }
@@ -97,19 +98,20 @@ impl KeySpec {
 
 /// Returns the index after the keyword of a stream read, or the number of arguments if it has none.
 fn after_keyword(args: Args<'_>, word: &str) -> usize {
-    let mut at = 1;
-    while let Some(option) = args.get(at) {
+    let mut index = 1;
+    while let Some(option) = args.get(index) {
         if option.eq_ignore_ascii_case(word.as_bytes()) {
-            return at + 1;
+            return index + 1;
         }
+
         // A group or a consumer may be named like the keyword.
-        at += if option.eq_ignore_ascii_case(b"GROUP") { 3 } else { 1 };
+        index += if option.eq_ignore_ascii_case(b"GROUP") { 3 } else { 1 };
     }
     args.len()
 }
 
 fn one(place: Option<usize>) -> (usize, usize) {
-    place.map_or((0, 0), |at| (at, at + 1))
+    place.map_or((0, 0), |index| (index, index + 1))
 }
 
 /// Converts the fixed key indexes `first` and `last` to a half-open range, for a command of `words` words.
@@ -132,13 +134,16 @@ pub(crate) fn option_value(
     word: &str,
     valued: &[(&str, usize)],
 ) -> Option<usize> {
-    let (mut at, mut found) = (from, None);
-    while let Some(option) = args.get(at) {
-        let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
-        if is(word) && at + 1 < args.len() {
-            found = Some(at + 1);
+    let mut index = from;
+    let mut found = None;
+    while let Some(option) = args.get(index) {
+        let is_option = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
+        if is_option(word) && index + 1 < args.len() {
+            found = Some(index + 1);
         }
-        at += 1 + valued.iter().find(|(name, _)| is(name)).map_or(0, |(_, values)| *values);
+
+        let value_count = valued.iter().find(|(name, _)| is_option(name)).map_or(0, |(_, values)| *values);
+        index += 1 + value_count;
     }
     found
 }
@@ -175,6 +180,7 @@ impl<'r> Keys<'r> {
             if let Some(key) = self.movable.as_mut().and_then(Iterator::next) {
                 return Some(key);
             }
+
             let (spec, rest) = self.rest.split_first()?;
             self.rest = rest;
             if spec.is_movable() {
@@ -193,6 +199,7 @@ impl<'r> Iterator for Keys<'r> {
             self.fixed = self.fixed.get(self.step..).unwrap_or_default();
             return Some(key);
         }
+
         if self.rest.is_empty() && self.movable.is_none() { None } else { self.next_movable() }
     }
 }

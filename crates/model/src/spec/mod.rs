@@ -219,19 +219,25 @@ impl CommandSpec {
     /// fixed indexes must come first and be contiguous.
     pub(crate) const fn key_specs(mut self, specs: &'static [KeySpec]) -> CommandSpec {
         self.key_specs = specs;
+
         // Start with `last_key` different from `first_key`, which marks a command that may have several keys.
         // The specifications with fixed indexes override these values below.
-        (self.first_key, self.last_key, self.key_step) = (0, -1, 0);
-        let mut at = 0;
-        while at < specs.len() {
-            if let KeyPlace::Range { first, last } = specs[at].place {
+        self.first_key = 0;
+        self.last_key = -1;
+        self.key_step = 0;
+
+        let mut index = 0;
+        while index < specs.len() {
+            if let KeyPlace::Range { first, last } = specs[index].place {
                 if self.first_key == 0 {
                     self.first_key = first;
                 }
-                (self.last_key, self.key_step) = (last, 1);
+                self.last_key = last;
+                self.key_step = 1;
             }
-            at += 1;
+            index += 1;
         }
+
         self
     }
 
@@ -404,6 +410,7 @@ impl CommandSpec {
                 all = all.with(category);
             }
         };
+
         add(self.flags.has(Flags::WRITE), Categories::WRITE);
         add(self.flags.has(Flags::READONLY) && !self.runs_scripts(), Categories::READ);
         add(self.flags.has(Flags::ADMIN), Categories::ADMIN.with(Categories::DANGEROUS));
@@ -430,10 +437,10 @@ impl CommandSpec {
         &'static self,
         args: Args<'r>,
     ) -> impl Iterator<Item = (&'static [&'static str], &'r [u8])> + use<'r> {
-        let alike = self.key_specs.is_empty().then(|| self.keys_of(args));
-        let alike = alike.into_iter().flatten().map(move |key| (self.key_flags, key));
+        let uniform = self.key_specs.is_empty().then(|| self.keys_of(args));
+        let uniform = uniform.into_iter().flatten().map(move |key| (self.key_flags, key));
         let listed = move |spec: &'static KeySpec| spec.words(args).map(move |key| (spec.access, key));
-        alike.chain(self.key_specs.iter().flat_map(listed))
+        uniform.chain(self.key_specs.iter().flat_map(listed))
     }
 
     /// Returns whether the command reads keys that [`keys_of`](CommandSpec::keys_of) does not return, because
