@@ -29,12 +29,12 @@ pub(super) fn set<'r>(
     if let [field, value] = pairs
         && let Some(mut rest) = hash.after_field(field)
     {
-        let mut new = Packer::new(hash.bytes().saturating_add(value.len() + LENGTH_BYTES));
-        new.run(hash.iter().until(&rest));
-        new.push(value);
+        let mut packer = Packer::new(hash.bytes().saturating_add(value.len() + LENGTH_BYTES));
+        packer.run(hash.iter().until(&rest));
+        packer.push(value);
         rest.next();
-        new.run(rest.rest());
-        context.put_hash(key, new, hash.expires_at(), due)?;
+        packer.run(rest.rest());
+        context.put_hash(key, packer, hash.expires_at(), due)?;
         return Ok(0);
     }
 
@@ -47,28 +47,33 @@ pub(super) fn set<'r>(
             None => values.push(*value),
         }
     }
+
     let value_at = |place: usize| values.get(place).copied().unwrap_or_default();
     let bytes =
         pairs.iter().map(|word| word.len().saturating_add(LENGTH_BYTES)).fold(0, usize::saturating_add);
-    let mut new = Packer::new(hash.bytes().saturating_add(bytes));
-    let (mut kept_from, mut here) = (hash.iter(), hash.iter());
+    let mut packer = Packer::new(hash.bytes().saturating_add(bytes));
+
+    let mut uncopied = hash.iter();
+    let mut cursor = hash.iter();
     while fields.left() > 0
-        && let Some(field) = here.next()
+        && let Some(field) = cursor.next()
     {
-        let before_value = here.clone();
-        here.next();
+        let before_value = cursor.clone();
+        cursor.next();
         if let Some(place) = fields.find(field) {
-            new.run(kept_from.until(&before_value));
-            new.push(value_at(place));
-            kept_from = here.clone();
+            packer.run(uncopied.until(&before_value));
+            packer.push(value_at(place));
+            uncopied = cursor.clone();
         }
     }
-    new.run(kept_from.rest());
+
+    packer.run(uncopied.rest());
     for (place, field) in fields.missing() {
-        new.push(field);
-        new.push(value_at(place));
+        packer.push(field);
+        packer.push(value_at(place));
     }
-    context.put_hash(key, new, hash.expires_at(), due)?;
+
+    context.put_hash(key, packer, hash.expires_at(), due)?;
     Ok(fields.left())
 }
 
@@ -82,6 +87,7 @@ fn set_all<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, name: &str) -> Res
     if !pairs.len().is_multiple_of(2) {
         return Err(ErrorReply::wrong_arity(name).into());
     }
+
     match context.by_name(args.at(1), ValueType::Hash, pairs.iter().step_by(2).copied())? {
         ByName::Packed(hash) => set(context, args.at(1), &hash, pairs, &Due::Never),
         ByName::Expanded(hash) => {
@@ -103,6 +109,7 @@ pub(super) fn hsetnx<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     if value(&hash, args.at(2)).is_some() {
         return Ok(Reply::Integer(0));
     }
+
     set(context, args.at(1), &hash, args.from(2), &Due::Never).map(Reply::count)
 }
 
@@ -115,9 +122,11 @@ pub(super) fn hincrby<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resu
             number::parse_i64(text).ok_or_else(|| ErrorReply::new("ERR hash value is not an integer"))?
         }
     };
+
     let sum = current
         .checked_add(increment)
         .ok_or_else(|| ErrorReply::new("ERR increment or decrement would overflow"))?;
+
     set(context, args.at(1), &hash, &[args.at(2), sum.to_string().as_bytes()], &Due::Kept)?;
     Ok(Reply::Integer(sum))
 }
@@ -127,6 +136,7 @@ pub(super) fn hincrbyfloat<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) ->
     if !increment.is_finite() {
         return Err(ErrorReply::new("ERR value is NaN or Infinity").into());
     }
+
     let hash = context.part(args.at(1), ValueType::Hash, &Part::Named(&[args.at(2)]))?;
     let current = match value(&hash, args.at(2)) {
         None => LongDouble::ZERO,
@@ -134,10 +144,12 @@ pub(super) fn hincrbyfloat<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) ->
             LongDouble::parse(text).ok_or_else(|| ErrorReply::new("ERR hash value is not a float"))?
         }
     };
+
     let sum = current.plus(increment);
     if !sum.is_finite() {
         return Err(ErrorReply::new("ERR increment would produce NaN or Infinity").into());
     }
+
     let text = sum.text();
     set(context, args.at(1), &hash, &[args.at(2), text.as_bytes()], &Due::Kept)?;
     Ok(Reply::bulk(text))

@@ -67,15 +67,18 @@ fn expire_at<'r>(
             }
             Ok(true)
         })?;
+
     let key = args.at(1);
     let hash = context.part(key, ValueType::Hash, &Part::Named(fields))?;
     let times = context.due_times(key, fields)?;
     let is_past = context.is_past(Some(wanted));
-    let mut left: BTreeMap<&[u8], Option<u64>> =
+
+    let mut remaining: BTreeMap<&[u8], Option<u64>> =
         hash.pairs().map(|(field, _)| (field, times.get(field).copied())).collect();
-    let (mut changed, mut replies) = (BTreeSet::new(), Vec::with_capacity(fields.len()));
+    let mut changed = BTreeSet::new();
+    let mut replies = Vec::with_capacity(fields.len());
     for field in fields {
-        replies.push(Reply::Integer(match left.get_mut(field) {
+        let status = match remaining.get_mut(field) {
             None => NO_FIELD,
             Some(current) if condition.is_some_and(|condition| !condition.allows(*current, wanted)) => {
                 REFUSED
@@ -84,12 +87,16 @@ fn expire_at<'r>(
                 *current = Some(wanted);
                 changed.insert(*field);
                 if is_past {
-                    left.remove(field);
+                    remaining.remove(field);
+                    DELETED
+                } else {
+                    DONE
                 }
-                if is_past { DELETED } else { DONE }
             }
-        }));
+        };
+        replies.push(Reply::Integer(status));
     }
+
     if changed.is_empty() {
         return Ok(Reply::Array(replies));
     }
@@ -124,15 +131,18 @@ pub(super) fn hpexpireat<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
 }
 
 pub(super) fn hpersist<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (key, fields) = (args.at(1), only_fields(args.from(2))?);
+    let key = args.at(1);
+    let fields = only_fields(args.from(2))?;
     let hash = context.part(key, ValueType::Hash, &Part::Named(fields))?;
     let mut times = context.due_times(key, fields)?;
+
     let reply = |field: &&[u8]| match value(&hash, field) {
         None => NO_FIELD,
         Some(_) if times.remove(*field).is_none() => NO_TIME,
         Some(_) => DONE,
     };
     let replies: Vec<i64> = fields.iter().map(reply).collect();
+
     if replies.contains(&DONE) {
         context.record_event(key, "hpersist");
         context.put_hash(key, Packer::copy(&hash), hash.expires_at(), &Due::Never)?;
@@ -141,16 +151,19 @@ pub(super) fn hpersist<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Res
 }
 
 /// Returns, for each field, −2 if it is absent, −1 if it has no expiry of its own, and otherwise
-/// `told(expires_at, now)`.
-fn lifetimes(context: &Context<'_, '_>, args: Args<'_>, told: fn(u64, u64) -> u64) -> Result<Reply, Stop> {
-    let (key, fields) = (args.at(1), only_fields(args.from(2))?);
+/// `convert(expires_at, now)`.
+fn lifetimes(context: &Context<'_, '_>, args: Args<'_>, convert: fn(u64, u64) -> u64) -> Result<Reply, Stop> {
+    let key = args.at(1);
+    let fields = only_fields(args.from(2))?;
     let hash = context.part(key, ValueType::Hash, &Part::Named(fields))?;
-    let (times, now_ms) = (context.due_times(key, fields)?, context.now_ms());
+    let times = context.due_times(key, fields)?;
+    let now_ms = context.now_ms();
+
     let reply = |field: &&[u8]| {
         Reply::Integer(match (value(&hash, field), times.get(*field)) {
             (None, _) => NO_FIELD,
             (_, None) => NO_TIME,
-            (_, Some(at)) => i64::try_from(told(*at, now_ms)).unwrap_or(i64::MAX),
+            (_, Some(expires_at)) => i64::try_from(convert(*expires_at, now_ms)).unwrap_or(i64::MAX),
         })
     };
     Ok(Reply::Array(fields.iter().map(reply).collect()))
@@ -162,7 +175,7 @@ fn seconds(milliseconds: u64) -> u64 {
 }
 
 pub(super) fn httl<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    lifetimes(context, args, |at, now| seconds(at.saturating_sub(now)))
+    lifetimes(context, args, |expires_at, now| seconds(expires_at.saturating_sub(now)))
 }
 
 pub(super) fn hpttl<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
@@ -170,9 +183,9 @@ pub(super) fn hpttl<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result
 }
 
 pub(super) fn hexpiretime<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    lifetimes(context, args, |at, _| seconds(at))
+    lifetimes(context, args, |expires_at, _| seconds(expires_at))
 }
 
 pub(super) fn hpexpiretime<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    lifetimes(context, args, |at, _| at)
+    lifetimes(context, args, |expires_at, _| expires_at)
 }

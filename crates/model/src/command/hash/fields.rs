@@ -26,14 +26,19 @@ fn counted<'r>(
     let (count, words) = words.split_first().ok_or_else(missing)?;
     let count = parse_i64(count).filter(|count| *count > 0);
     let count = count.ok_or_else(|| ErrorReply::new(bad_count))?;
+
     let wanted = usize::try_from(count).ok().and_then(|count| count.checked_mul(width));
     wanted.and_then(|wanted| words.split_at_checked(wanted)).ok_or_else(wrong_number)
 }
 
 /// Parses the fields of a command that has no options.
 pub(super) fn only_fields<'r>(words: &'r [&'r [u8]]) -> Result<&'r [&'r [u8]], ErrorReply> {
-    let words = words.split_first().filter(|(first, _)| first.eq_ignore_ascii_case(b"FIELDS"));
-    match counted(words.ok_or_else(missing)?.1, 1, "ERR Number of fields must be a positive integer")? {
+    let (keyword, words) = words.split_first().ok_or_else(missing)?;
+    if !keyword.eq_ignore_ascii_case(b"FIELDS") {
+        return Err(missing());
+    }
+
+    match counted(words, 1, "ERR Number of fields must be a positive integer")? {
         (fields, []) => Ok(fields),
         _ => Err(wrong_number()),
     }
@@ -48,17 +53,19 @@ pub(super) fn fields_among<'r>(
     mut option: impl FnMut(&'r [u8], &mut std::slice::Iter<'r, &'r [u8]>) -> Result<bool, ErrorReply>,
 ) -> Result<&'r [&'r [u8]], ErrorReply> {
     let mut fields = None;
-    while let Some((word, behind)) = words.split_first() {
+    while let Some((word, rest)) = words.split_first() {
         if fields.is_none() && word.eq_ignore_ascii_case(b"FIELDS") {
-            let (found, behind) = counted(behind, width, bad_count)?;
-            (fields, words) = (Some(found), behind);
+            let (found, rest) = counted(rest, width, bad_count)?;
+            fields = Some(found);
+            words = rest;
             continue;
         }
-        let mut behind = behind.iter();
-        if !option(word, &mut behind)? {
+
+        let mut rest = rest.iter();
+        if !option(word, &mut rest)? {
             return Err(if fields.is_some() { wrong_number() } else { missing() });
         }
-        words = behind.as_slice();
+        words = rest.as_slice();
     }
     fields.ok_or_else(missing)
 }
@@ -75,6 +82,7 @@ pub(super) fn due_time(
     if time < 0 {
         return Err(ErrorReply::new("ERR invalid expire time, must be >= 0"));
     }
-    let at = absolute(time, unit, since_ms).and_then(|at| u64::try_from(at).ok());
-    at.filter(|at| *at <= FIELD_TIME_MAX).ok_or_else(|| invalid(name))
+
+    let expires_at = absolute(time, unit, since_ms).and_then(|ms| u64::try_from(ms).ok());
+    expires_at.filter(|expires_at| *expires_at <= FIELD_TIME_MAX).ok_or_else(|| invalid(name))
 }

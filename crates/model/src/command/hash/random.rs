@@ -16,13 +16,16 @@ pub(super) fn hrandfield<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
         let field = hash.pairs().nth(place);
         return Ok(field.map_or(Reply::Nil, |(field, _)| Reply::Bulk(hash.share(field))));
     }
+
     let (wanted, with_values) = count_of_pairs(args.from(2), b"WITHVALUES")?;
     let Sample { elements: hash, population } = context.sample(args.at(1), ValueType::Hash, wanted.size())?;
+
     let mut room = context.room();
     let chosen = chosen(hash.pairs().collect(), population, wanted, context.random(), &mut room)?;
     for (field, value) in &chosen {
         room.take(field.len() + if with_values { value.len() } else { 0 })?;
     }
+
     let share = |word| Reply::Bulk(hash.share(word));
     Ok(if with_values {
         Reply::Pairs(chosen.into_iter().map(|(field, value)| (share(field), share(value))).collect())

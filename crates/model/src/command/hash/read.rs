@@ -30,6 +30,7 @@ pub(super) fn values(
         None => Ok(Reply::Nil),
         Some(value) => room.take(value.len()).map(|()| Reply::Bulk(hash.share(value))),
     };
+
     if fields.len() <= SEARCHED_FIELDS_MAX {
         return fields.iter().map(|field| reply(value(hash, field))).collect();
     }
@@ -45,6 +46,7 @@ pub(super) fn values(
             }
         }
     }
+
     places.into_iter().map(|place| reply(found.get(place).copied().flatten())).collect()
 }
 
@@ -122,6 +124,6 @@ pub(super) fn hscan<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result
         if options.no_values {
             return wanted.map(|(field, _)| Reply::Bulk(hash.share(field))).collect();
         }
-        wanted.flat_map(|(field, value)| [field, value]).map(|each| Reply::Bulk(hash.share(each))).collect()
+        wanted.flat_map(|(field, value)| [field, value]).map(|word| Reply::Bulk(hash.share(word))).collect()
     })
 }

@@ -27,14 +27,14 @@ enum Lifetime {
     Until(u64),
 }
 
-/// Parses `EX`, `PX`, `EXAT`, `PXAT`, or the option `other`, which takes no time. Returns `false` if the word
-/// is none of these.
+/// Parses `EX`, `PX`, `EXAT`, `PXAT`, or the option `other`, which takes no time and stands for
+/// `other_lifetime`. Returns `false` if the word is none of these.
 fn take<'r>(
     lifetime: &mut Option<Lifetime>,
     word: &[u8],
-    behind: &mut std::slice::Iter<'r, &'r [u8]>,
+    rest: &mut std::slice::Iter<'r, &'r [u8]>,
     other: &'static str,
-    means: Lifetime,
+    other_lifetime: Lifetime,
     now_ms: u64,
     name: &str,
 ) -> Result<bool, ErrorReply> {
@@ -47,38 +47,44 @@ fn take<'r>(
         () if !is(other.as_bytes()) => return Ok(false),
         () => (Unit::Seconds, None),
     };
+
     if lifetime.is_some() {
         let text = format!("ERR Only one of EX, PX, EXAT, PXAT or {other} arguments can be specified");
         return Err(ErrorReply::new(text));
     }
+
     *lifetime = Some(if is(other.as_bytes()) {
-        means
+        other_lifetime
     } else {
-        let time = behind.next().ok_or_else(ErrorReply::syntax)?;
+        let time = rest.next().ok_or_else(ErrorReply::syntax)?;
         Lifetime::Until(due_time(time, unit, since_ms, name)?)
     });
     Ok(true)
 }
 
 pub(super) fn hgetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (key, mut lifetime, now_ms) = (args.at(1), None, context.now_ms());
-    let fields = fields_among(args.from(2), 1, BAD_COUNT, |word, behind| {
-        take(&mut lifetime, word, behind, "PERSIST", Lifetime::Endless, now_ms, "hgetex")
+    let key = args.at(1);
+    let mut lifetime = None;
+    let now_ms = context.now_ms();
+    let fields = fields_among(args.from(2), 1, BAD_COUNT, |word, rest| {
+        take(&mut lifetime, word, rest, "PERSIST", Lifetime::Endless, now_ms, "hgetex")
     })?;
+
     let hash = context.part(key, ValueType::Hash, &Part::Named(fields))?;
-    let is_past = matches!(lifetime, Some(Lifetime::Until(at)) if context.is_past(Some(at)));
+    let is_past = matches!(lifetime, Some(Lifetime::Until(expires_at)) if context.is_past(Some(expires_at)));
     let replies =
         if is_past { last_values(context, &hash, fields)? } else { values(context, &hash, fields)? };
+
     let has_any = || fields.iter().any(|field| value(&hash, field).is_some());
     match lifetime {
-        Some(Lifetime::Until(at)) if has_any() => {
+        Some(Lifetime::Until(expires_at)) if has_any() => {
             if is_past {
                 context.record_event(key, "hdel");
                 delete(context, key, &hash, fields)?;
             } else {
                 context.record_event(key, "hexpire");
                 let named = Distinct::of(fields.iter().copied());
-                let time = |field: &[u8]| named.place(field).map(|_| at);
+                let time = |field: &[u8]| named.place(field).map(|_| expires_at);
                 context.put_hash(key, Packer::copy(&hash), hash.expires_at(), &Due::Each(&time))?;
             }
         }
@@ -96,9 +102,11 @@ pub(super) fn hgetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
 
 /// Sets all given fields, or none if the condition `FNX` or `FXX` is not satisfied.
 pub(super) fn hsetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (key, mut lifetime, now_ms) = (args.at(1), None, context.now_ms());
+    let key = args.at(1);
+    let mut lifetime = None;
+    let now_ms = context.now_ms();
     let mut must_exist = None;
-    let pairs = fields_among(args.from(2), 2, BAD_COUNT, |word, behind| {
+    let pairs = fields_among(args.from(2), 2, BAD_COUNT, |word, rest| {
         let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
         if is(b"FNX") || is(b"FXX") {
             if must_exist.replace(is(b"FXX")).is_some() {
@@ -106,8 +114,9 @@ pub(super) fn hsetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
             }
             return Ok(true);
         }
-        take(&mut lifetime, word, behind, "KEEPTTL", Lifetime::Kept, now_ms, "hsetex")
+        take(&mut lifetime, word, rest, "KEEPTTL", Lifetime::Kept, now_ms, "hsetex")
     })?;
+
     let names = fields_of(pairs);
     let hash = context.part(key, ValueType::Hash, &Part::Named(&names))?;
     let mut fields = Distinct::of(names.iter().copied());
@@ -120,15 +129,16 @@ pub(super) fn hsetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     if !is_satisfied {
         return Ok(Reply::Integer(0));
     }
+
     context.record_event(key, "hset");
     match lifetime {
-        Some(Lifetime::Until(at)) if context.is_past(Some(at)) => {
+        Some(Lifetime::Until(expires_at)) if context.is_past(Some(expires_at)) => {
             context.record_event(key, "hdel");
             delete(context, key, &hash, &names)?;
         }
-        Some(Lifetime::Until(at)) => {
+        Some(Lifetime::Until(expires_at)) => {
             context.record_event(key, "hexpire");
-            set(context, key, &hash, pairs, &Due::Each(&|field| fields.place(field).map(|_| at)))?;
+            set(context, key, &hash, pairs, &Due::Each(&|field| fields.place(field).map(|_| expires_at)))?;
         }
         Some(Lifetime::Kept) => _ = set(context, key, &hash, pairs, &Due::Kept)?,
         _ => _ = set(context, key, &hash, pairs, &Due::Never)?,

@@ -37,11 +37,14 @@ pub(super) fn last_values(
     hash: &Packed,
     fields: &[&[u8]],
 ) -> Result<Vec<Reply>, ErrorReply> {
-    let (mut values, mut named) = (values(context, hash, fields)?, Distinct::default());
+    let mut values = values(context, hash, fields)?;
+    let mut named = Distinct::default();
+
     for (field, value) in fields.iter().zip(&mut values) {
-        let known = named.len();
+        let known_before = named.len();
         named.insert(field);
-        if named.len() == known {
+        let is_repeated = named.len() == known_before;
+        if is_repeated {
             *value = Reply::Nil;
         }
     }

@@ -136,9 +136,9 @@ fn pop_one<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, end: End) -> Resul
 fn blmpop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let (keys, end, count) = parse_several(args.from(2))?;
     timeout(args.at(1))?;
-    let taken = first_of(context, keys, end, count)?;
-    Ok(taken
-        .map_or(Reply::NilArray, |(key, taken)| Reply::Array(vec![Reply::bulk(key), Reply::Array(taken)])))
+
+    let Some((key, taken)) = first_of(context, keys, end, count)? else { return Ok(Reply::NilArray) };
+    Ok(Reply::Array(vec![Reply::bulk(key), Reply::Array(taken)]))
 }
 
 fn blmove<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {

@@ -13,13 +13,16 @@ use crate::reply::Reply;
 use crate::value_type::ValueType;
 
 pub(super) fn lset<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (key, element) = (args.at(1), args.at(3));
+    let key = args.at(1);
+    let element = args.at(3);
     let list = context.list(key)?;
     if list.is_empty() {
         return Err(ErrorReply::new("ERR no such key").into());
     }
+
     let place = place(number::integer(args.at(2))?, list.len())
         .ok_or_else(|| ErrorReply::new("ERR index out of range"))?;
+
     let list = match list {
         List::Packed(list) => list,
         List::Long(list) => {
@@ -29,107 +32,129 @@ pub(super) fn lset<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
             return Ok(Reply::Ok);
         }
     };
+
     let old = from(&list, place);
-    let mut behind = old.clone();
-    if behind.next() == Some(element) {
+    let mut rest = old.clone();
+    if rest.next() == Some(element) {
         return Ok(Reply::Ok);
     }
+
     let mut changed = Packer::new(list.bytes().saturating_add(element.len()));
     changed.run(list.iter().until(&old));
     changed.push(element);
-    changed.run(behind.rest());
+    changed.run(rest.rest());
     context.put_collection(key, ValueType::List, changed, list.expires_at())?;
     Ok(Reply::Ok)
 }
 
 pub(super) fn linsert<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (key, side, pivot, element) = (args.at(1), args.at(2), args.at(3), args.at(4));
-    let is_behind = side.eq_ignore_ascii_case(b"AFTER");
-    if !is_behind && !side.eq_ignore_ascii_case(b"BEFORE") {
+    let key = args.at(1);
+    let side = args.at(2);
+    let pivot = args.at(3);
+    let element = args.at(4);
+    let is_after = side.eq_ignore_ascii_case(b"AFTER");
+    if !is_after && !side.eq_ignore_ascii_case(b"BEFORE") {
         return Err(ErrorReply::syntax().into());
     }
+
     let list = match context.list(key)? {
         List::Packed(list) => list,
         List::Long(list) => {
             let found = list.search(context, pivot, false, usize::MAX, 1)?;
             let Some(found) = found.first() else { return Ok(Reply::Integer(-1)) };
-            let rank = found + usize::from(is_behind);
+            let rank = found + usize::from(is_after);
             return Ok(Reply::count(list.insert(context, rank, Value::Borrowed(element))?));
         }
     };
+
     if list.is_empty() {
         return Ok(Reply::Integer(0));
     }
-    let Some(found) = list.iter().position(|each| each == pivot) else { return Ok(Reply::Integer(-1)) };
-    let gap = from(&list, found + usize::from(is_behind));
+    let Some(found) = list.iter().position(|candidate| candidate == pivot) else {
+        return Ok(Reply::Integer(-1));
+    };
+    let gap = from(&list, found + usize::from(is_after));
+
     let mut longer = Packer::new(list.bytes().saturating_add(element.len() + 1));
     longer.run(list.iter().until(&gap));
     longer.push(element);
     longer.run(gap.rest());
+
     let length = longer.len();
     context.put_collection(key, ValueType::List, longer, list.expires_at())?;
     Ok(Reply::count(length))
 }
 
 pub(super) fn lrem<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (key, wanted) = (args.at(1), args.at(3));
+    let key = args.at(1);
+    let wanted = args.at(3);
     let count = number::integer(args.at(2))?;
+
     let list = match context.list(key)? {
         List::Packed(list) => list,
         List::Long(list) => {
-            let enough = usize::try_from(count.unsigned_abs()).ok().filter(|most| *most > 0);
-            let enough = enough.unwrap_or(usize::MAX);
-            let mut found = list.search(context, wanted, count < 0, usize::MAX, enough)?;
+            let matches_max = usize::try_from(count.unsigned_abs()).ok().filter(|most| *most > 0);
+            let matches_max = matches_max.unwrap_or(usize::MAX);
+            let mut found = list.search(context, wanted, count < 0, usize::MAX, matches_max)?;
             found.sort_unstable();
             list.remove(context, &found)?;
             return Ok(Reply::count(found.len()));
         }
     };
-    let all = list.iter().filter(|element| *element == wanted).count();
+
+    let match_count = list.iter().filter(|element| *element == wanted).count();
     let removed = match usize::try_from(count.unsigned_abs()) {
-        Ok(most) if most > 0 => all.min(most),
-        _ => all,
+        Ok(most) if most > 0 => match_count.min(most),
+        _ => match_count,
     };
     if removed == 0 {
         return Ok(Reply::Integer(0));
     }
+
     // With a negative count, `LREM` removes the last matches, so skip this many matches first.
-    let first = if count < 0 { all - removed } else { 0 };
-    let mut left = Packer::new(list.bytes());
-    let (mut kept, mut here, mut seen) = (list.iter(), list.iter(), 0);
+    let first = if count < 0 { match_count - removed } else { 0 };
+    let mut remaining = Packer::new(list.bytes());
+    let mut uncopied = list.iter();
+    let mut cursor = list.iter();
+    let mut match_index = 0;
     loop {
-        let before = here.clone();
-        let Some(element) = here.next() else { break };
+        let before = cursor.clone();
+        let Some(element) = cursor.next() else { break };
         if element != wanted {
             continue;
         }
-        if (first..first + removed).contains(&seen) {
-            left.run(kept.until(&before));
-            kept = here.clone();
+        if (first..first + removed).contains(&match_index) {
+            remaining.run(uncopied.until(&before));
+            uncopied = cursor.clone();
         }
-        seen += 1;
+        match_index += 1;
     }
-    left.run(kept.rest());
-    context.put_collection(key, ValueType::List, left, list.expires_at())?;
+
+    remaining.run(uncopied.rest());
+    context.put_collection(key, ValueType::List, remaining, list.expires_at())?;
     Ok(Reply::count(removed))
 }
 
 pub(super) fn ltrim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
-    let (start, stop) = (number::integer(args.at(2))?, number::integer(args.at(3))?);
+    let start = number::integer(args.at(2))?;
+    let stop = number::integer(args.at(3))?;
+
     let list = context.list(key)?;
-    let kept = number::places(start, stop, list.len());
-    if kept.len() < list.len() {
-        let list = match list {
-            List::Packed(list) => list,
-            List::Long(list) => {
-                list.trim(context, &kept)?;
-                return Ok(Reply::Ok);
-            }
-        };
-        let mut left = Packer::new(list.bytes());
-        left.run(from(&list, kept.start).until(&from(&list, kept.end)));
-        context.put_collection(key, ValueType::List, left, list.expires_at())?;
+    let retained = number::places(start, stop, list.len());
+    if retained.len() >= list.len() {
+        return Ok(Reply::Ok);
+    }
+
+    match list {
+        List::Packed(list) => {
+            let mut remaining = Packer::new(list.bytes());
+            remaining.run(from(&list, retained.start).until(&from(&list, retained.end)));
+            context.put_collection(key, ValueType::List, remaining, list.expires_at())?;
+        }
+        List::Long(list) => {
+            list.trim(context, &retained)?;
+        }
     }
     Ok(Reply::Ok)
 }

@@ -37,31 +37,41 @@ fn push<'r>(
     end: End,
     only_present: bool,
 ) -> Result<Reply, Stop> {
-    let (key, new) = (args.at(1), args.from(2));
+    let key = args.at(1);
+    let elements = args.from(2);
+
     let list = match context.list(key)? {
         List::Packed(list) => list,
         List::Long(list) => {
-            let new = new.iter().map(|element| Value::Borrowed(element));
-            return Ok(Reply::count(list.push(context, new, end)?));
+            let elements = elements.iter().map(|element| Value::Borrowed(element));
+            return Ok(Reply::count(list.push(context, elements, end)?));
         }
     };
+
     if only_present && list.is_empty() {
         return Ok(Reply::Integer(0));
     }
-    let bytes = new.iter().fold(list.bytes(), |sum, each| sum.saturating_add(each.len() + LENGTH_BYTES));
-    let mut all = Packer::new(bytes);
+
+    let bytes =
+        elements.iter().fold(list.bytes(), |sum, element| sum.saturating_add(element.len() + LENGTH_BYTES));
+    let mut packer = Packer::new(bytes);
     match end {
         End::Left => {
-            new.iter().rev().for_each(|element| all.push(element));
-            all.run(list.iter().rest());
+            for element in elements.iter().rev() {
+                packer.push(element);
+            }
+            packer.run(list.iter().rest());
         }
         End::Right => {
-            all.run(list.iter().rest());
-            new.iter().for_each(|element| all.push(element));
+            packer.run(list.iter().rest());
+            for element in elements {
+                packer.push(element);
+            }
         }
     }
-    let length = all.len();
-    context.put_collection(key, ValueType::List, all, list.expires_at())?;
+
+    let length = packer.len();
+    context.put_collection(key, ValueType::List, packer, list.expires_at())?;
     Ok(Reply::count(length))
 }
 
@@ -102,17 +112,19 @@ fn take<'r>(
     count: usize,
 ) -> Result<Vec<Reply>, Stop> {
     context.room().take_items(count.min(list.len()))?;
+
     let mut replies: Vec<Reply> = match list {
         List::Long(list) => list.take(context, end, count)?.into_iter().map(Reply::Bulk).collect(),
         List::Packed(list) => {
             let (taken, others) = split(&list, end, count);
             let replies = taken.map(|element| Reply::Bulk(list.share(element))).collect();
-            let mut left = Packer::new(list.bytes());
-            left.run(others);
-            context.put_collection(key, ValueType::List, left, list.expires_at())?;
+            let mut remaining = Packer::new(list.bytes());
+            remaining.run(others);
+            context.put_collection(key, ValueType::List, remaining, list.expires_at())?;
             replies
         }
     };
+
     if end == End::Right {
         replies.reverse();
     }
@@ -126,6 +138,7 @@ fn pop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, end: End, name: &str) 
         [count] => Some(at_least(0, count, "ERR value is out of range, must be positive")?),
         _ => return Err(ErrorReply::wrong_arity(name).into()),
     };
+
     match (count, context.list(key)?) {
         (None, list) if list.is_empty() => Ok(Reply::Nil),
         (None, List::Long(list)) => Ok(Reply::Bulk(list.pop(context, end)?)),
@@ -146,9 +159,10 @@ pub(super) fn rpop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
 
 /// Parses `numkeys key … LEFT | RIGHT [COUNT count]`.
 pub(super) fn parse_several<'r>(words: &'r [&'r [u8]]) -> Result<(&'r [&'r [u8]], End, usize), ErrorReply> {
-    let (keys, words) = words.split_first().ok_or_else(ErrorReply::syntax)?;
-    let keys = at_least(1, keys, "ERR numkeys should be greater than 0")?;
-    let (keys, options) = words.split_at_checked(keys).ok_or_else(ErrorReply::syntax)?;
+    let (key_count, words) = words.split_first().ok_or_else(ErrorReply::syntax)?;
+    let key_count = at_least(1, key_count, "ERR numkeys should be greater than 0")?;
+    let (keys, options) = words.split_at_checked(key_count).ok_or_else(ErrorReply::syntax)?;
+
     let (end, options) = options.split_first().ok_or_else(ErrorReply::syntax)?;
     let end = End::read(end)?;
     Ok((keys, end, count_option(options)?))
@@ -172,9 +186,8 @@ pub(super) fn first_of<'r>(
 
 pub(super) fn lmpop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let (keys, end, count) = parse_several(args.from(1))?;
-    let taken = first_of(context, keys, end, count)?;
-    Ok(taken
-        .map_or(Reply::NilArray, |(key, taken)| Reply::Array(vec![Reply::bulk(key), Reply::Array(taken)])))
+    let Some((key, taken)) = first_of(context, keys, end, count)? else { return Ok(Reply::NilArray) };
+    Ok(Reply::Array(vec![Reply::bulk(key), Reply::Array(taken)]))
 }
 
 /// Moves one element between two lists, or within one list.
@@ -183,42 +196,47 @@ pub(super) fn move_between<'r>(
     args: Args<'r>,
     ends: (End, End),
 ) -> Result<Reply, Stop> {
-    let (source, destination, (off, to)) = (args.at(1), args.at(2), ends);
+    let source = args.at(1);
+    let destination = args.at(2);
+    let (source_end, destination_end) = ends;
+
     let list = context.list(source)?;
     if list.is_empty() {
         return Ok(Reply::Nil);
     }
+
     if source != destination {
         let target = context.list(destination)?;
-        let Some(Reply::Bulk(element)) = take(context, source, list, off, 1)?.pop() else {
+        let Some(Reply::Bulk(element)) = take(context, source, list, source_end, 1)?.pop() else {
             return Ok(Reply::Nil);
         };
+
         match target {
             List::Packed(target) => {
-                let longer = with(&element, to, target.iter().rest(), target.bytes());
+                let longer = with(&element, destination_end, target.iter().rest(), target.bytes());
                 context.put_collection(destination, ValueType::List, longer, target.expires_at())?;
             }
             List::Long(target) => {
-                target.push(context, std::iter::once(Value::Owned(element.clone())), to)?;
+                target.push(context, std::iter::once(Value::Owned(element.clone())), destination_end)?;
             }
         }
         return Ok(Reply::Bulk(element));
     }
+
     let list = match list {
         List::Packed(list) => list,
-        List::Long(list) if off == to => return Ok(Reply::Bulk(list.end(context, off)?)),
-        List::Long(list) => return Ok(Reply::Bulk(list.rotate(context, off)?)),
+        List::Long(list) if source_end == destination_end => {
+            return Ok(Reply::Bulk(list.end(context, source_end)?));
+        }
+        List::Long(list) => return Ok(Reply::Bulk(list.rotate(context, source_end)?)),
     };
-    let (mut taken, others) = split(&list, off, 1);
+
+    let (mut taken, others) = split(&list, source_end, 1);
     let Some(element) = taken.next() else { return Ok(Reply::Nil) };
     let moved = Reply::Bulk(list.share(element));
-    if off != to && list.len() > 1 {
-        context.put_collection(
-            source,
-            ValueType::List,
-            with(element, to, others, list.bytes()),
-            list.expires_at(),
-        )?;
+    if source_end != destination_end && list.len() > 1 {
+        let rotated = with(element, destination_end, others, list.bytes());
+        context.put_collection(source, ValueType::List, rotated, list.expires_at())?;
     }
     Ok(moved)
 }
@@ -226,18 +244,18 @@ pub(super) fn move_between<'r>(
 /// Encodes `others`, with `element` added at one end, as a single list value. `bytes` is the size of the list
 /// without the element.
 fn with(element: &[u8], end: End, others: Run<'_>, bytes: usize) -> Packer {
-    let mut all = Packer::new(bytes.saturating_add(element.len() + LENGTH_BYTES));
+    let mut packer = Packer::new(bytes.saturating_add(element.len() + LENGTH_BYTES));
     match end {
         End::Left => {
-            all.push(element);
-            all.run(others);
+            packer.push(element);
+            packer.run(others);
         }
         End::Right => {
-            all.run(others);
-            all.push(element);
+            packer.run(others);
+            packer.push(element);
         }
     }
-    all
+    packer
 }
 
 /// Parses the ends of the source and the destination of `LMOVE` or `BLMOVE`.
@@ -275,11 +293,15 @@ pub(super) fn rpoplpush_events(change: &KeyChange<'_>) -> Vec<Event> {
 }
 
 fn move_events(change: &KeyChange<'_>, from: End, to: End) -> Vec<Event> {
-    let (source, destination) = (change.args.at(1), change.args.at(2));
+    let source = change.args.at(1);
+    let destination = change.args.at(2);
     if change.key != destination {
         return pop_events(change, from);
     }
+
     let mut events = change.written(EventClasses::LIST, if to == End::Left { "lpush" } else { "rpush" });
-    events.extend((source == destination).then_some((EventClasses::LIST, pop_event(from))));
+    if source == destination {
+        events.push((EventClasses::LIST, pop_event(from)));
+    }
     events
 }

@@ -20,6 +20,7 @@ pub(super) fn lindex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
         // As in Redis, `LINDEX` on a missing key returns nil without validating the index argument.
         return Ok(Reply::Nil);
     }
+
     let Some(place) = place(number::integer(args.at(2))?, list.len()) else { return Ok(Reply::Nil) };
     Ok(match list {
         List::Long(list) => Reply::Bulk(list.get(context, place)?),
@@ -30,15 +31,19 @@ pub(super) fn lindex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
 }
 
 pub(super) fn lrange<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (start, stop) = (number::integer(args.at(2))?, number::integer(args.at(3))?);
+    let start = number::integer(args.at(2))?;
+    let stop = number::integer(args.at(3))?;
+
     let list = context.list(args.at(1))?;
     let wanted = number::places(start, stop, list.len());
     let mut room = context.room();
     room.take_items(wanted.len())?;
+
     let list = match list {
         List::Packed(list) => list,
         List::Long(list) => {
-            let (mut elements, mut fits) = (StringArray::new(wanted.len()), Ok(()));
+            let mut elements = StringArray::new(wanted.len());
+            let mut fits = Ok(());
             list.visit(context, wanted, false, |element| {
                 fits = room.take(element.len());
                 elements.push(element);
@@ -48,14 +53,16 @@ pub(super) fn lrange<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
             return Ok(elements.finish()?);
         }
     };
+
     let first = from(&list, wanted.start);
-    let mut behind = first.clone();
-    behind.by_ref().take(wanted.len()).for_each(drop);
-    Ok(Reply::strings(Container::Array, &list, first.until(&behind)))
+    let mut after_last = first.clone();
+    after_last.by_ref().take(wanted.len()).for_each(drop);
+    Ok(Reply::strings(Container::Array, &list, first.until(&after_last)))
 }
 
 pub(super) fn paged_range<'r>(context: &Context<'_, 'r>, args: Args<'r>) -> Result<Option<LongReply>, Stop> {
-    let (start, stop) = (number::integer(args.at(2))?, number::integer(args.at(3))?);
+    let start = number::integer(args.at(2))?;
+    let stop = number::integer(args.at(3))?;
     let List::Long(list) = context.list(args.at(1))? else { return Ok(None) };
     let wanted = number::places(start, stop, list.len());
     if wanted.is_empty() { Ok(None) } else { list.paged_reply(context, &wanted).map(Some) }
@@ -91,18 +98,19 @@ impl Search {
 
     /// Returns the indexes of the requested matches, in the order in which they are found.
     fn places(&self, context: &Context<'_, '_>, list: &List<'_>, wanted: &[u8]) -> Result<Vec<usize>, Stop> {
-        let looked_at = if self.length_max == 0 { list.len() } else { self.length_max.min(list.len()) };
+        let examined = if self.length_max == 0 { list.len() } else { self.length_max.min(list.len()) };
         let skipped = usize::try_from(self.rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
         let count = match self.count {
             None => 1,
             Some(0) => usize::MAX,
             Some(count) => count,
         };
+
         match list {
-            List::Packed(list) => Ok(self.packed_places(list, wanted, looked_at, skipped, count)),
+            List::Packed(list) => Ok(self.packed_places(list, wanted, examined, skipped, count)),
             List::Long(list) => {
                 let mut found =
-                    list.search(context, wanted, self.rank < 0, looked_at, skipped.saturating_add(count))?;
+                    list.search(context, wanted, self.rank < 0, examined, skipped.saturating_add(count))?;
                 found.drain(..skipped.min(found.len()));
                 Ok(found)
             }
@@ -113,13 +121,14 @@ impl Search {
         &self,
         list: &Packed,
         wanted: &[u8],
-        looked_at: usize,
+        examined: usize,
         skipped: usize,
         count: usize,
     ) -> Vec<usize> {
-        let first = if self.rank > 0 { 0 } else { list.len() - looked_at };
-        let elements = from(list, first).take(looked_at).enumerate();
-        let matches = elements.filter(|(_, element)| *element == wanted).map(|(at, _)| first + at);
+        let first = if self.rank > 0 { 0 } else { list.len() - examined };
+        let elements = from(list, first).take(examined).enumerate();
+        let matches = elements.filter(|(_, element)| *element == wanted).map(|(offset, _)| first + offset);
+
         if self.rank > 0 {
             return matches.skip(skipped).take(count).collect();
         }
@@ -145,6 +154,7 @@ pub(super) fn lpos<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     let search = Search::read(args.from(3))?;
     let list = context.list(args.at(1))?;
     let places = search.places(context, &list, args.at(2))?;
+
     if search.count.is_none() {
         return Ok(places.first().map_or(Reply::Nil, |place| Reply::count(*place)));
     }

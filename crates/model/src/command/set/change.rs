@@ -27,14 +27,18 @@ fn add<'r>(
         }
         members.find(member);
     }
+
     if members.left() == 0 {
         return Ok(0);
     }
+
     let lengths = members.missing().map(|(_, member)| member.len().saturating_add(LENGTH_BYTES));
-    let mut new = Packer::new(lengths.fold(set.bytes(), usize::saturating_add));
-    new.run(set.iter().rest());
-    members.missing().for_each(|(_, member)| new.push(member));
-    context.put_collection(key, ValueType::Set, new, set.expires_at())?;
+    let mut packer = Packer::new(lengths.fold(set.bytes(), usize::saturating_add));
+    packer.run(set.iter().rest());
+    for (_, member) in members.missing() {
+        packer.push(member);
+    }
+    context.put_collection(key, ValueType::Set, packer, set.expires_at())?;
     Ok(members.left())
 }
 
@@ -53,7 +57,9 @@ fn remove<'r>(
 }
 
 pub(super) fn sadd<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (key, members) = (args.at(1), args.from(2));
+    let key = args.at(1);
+    let members = args.from(2);
+
     let added = match context.by_name(key, ValueType::Set, members.iter().copied())? {
         ByName::Packed(set) => add(context, key, &set, members),
         ByName::Expanded(set) => set.add(context, members.iter().map(|member| (*member, &[][..]))),
@@ -67,15 +73,19 @@ pub(super) fn srem<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
 }
 
 pub(super) fn smove<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (from, to, member) = (args.at(1), args.at(2), args.from(3));
+    let from = args.at(1);
+    let to = args.at(2);
+    let member = args.from(3);
     if context.meta(from)?.is_none() {
         return Ok(Reply::Integer(0));
     }
+
     let source = context.part(from, ValueType::Set, &Part::Named(member))?;
     let destination = context.part(to, ValueType::Set, &Part::Named(member))?;
     if from == to {
-        return Ok(Reply::Integer(i64::from(source.iter().any(|each| each == args.at(3)))));
+        return Ok(Reply::Integer(i64::from(source.iter().any(|candidate| candidate == args.at(3)))));
     }
+
     let moved = remove(context, from, &source, member)?;
     if moved > 0 {
         add(context, to, &destination, member)?;

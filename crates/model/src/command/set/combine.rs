@@ -24,7 +24,8 @@ const DIFFERENCE: Combine = (difference, ResultBound::First);
 /// Reads the relevant members of the sets under `keys`; absent sets are empty. All are in memory at once, so
 /// their total size is bounded by the reply limit.
 fn sets(context: &Context<'_, '_>, keys: &[&[u8]], within: ResultBound) -> Result<Vec<Packed>, Stop> {
-    let (mut bytes, bytes_max) = (0u64, context.reply_bytes_max());
+    let mut bytes = 0u64;
+    let bytes_max = context.reply_bytes_max();
     let all = context.operands(keys, &[ValueType::Set], within, &mut |set| {
         bytes = bytes.saturating_add(set.elements.bytes() as u64);
         if bytes > bytes_max {
@@ -40,6 +41,7 @@ fn sets(context: &Context<'_, '_>, keys: &[&[u8]], within: ResultBound) -> Resul
 fn intersection(sets: &[Packed]) -> Vec<Found<'_>> {
     let Some(smallest) = sets.iter().min_by_key(|set| set.len()) else { return Vec::new() };
     let candidates = Distinct::of(smallest.iter());
+
     // For each member of the smallest set, the number of consecutive input sets, from the first on, that
     // contain it.
     let mut found_in = vec![0; candidates.len()];
@@ -56,12 +58,14 @@ fn intersection(sets: &[Packed]) -> Vec<Found<'_>> {
             return Vec::new();
         }
     }
+
     let all = candidates.words().zip(found_in).filter(|(_, times)| *times == sets.len());
     all.map(|(member, _)| (smallest, member)).collect()
 }
 
 fn union(sets: &[Packed]) -> Vec<Found<'_>> {
-    let (mut members, mut all) = (Distinct::default(), Vec::new());
+    let mut members = Distinct::default();
+    let mut all = Vec::new();
     for set in sets {
         for member in set.iter() {
             if members.insert(member) == all.len() {
@@ -93,9 +97,11 @@ fn reply(context: &Context<'_, '_>, args: Args<'_>, (combine, within): Combine) 
             room.take(member.name.len())?;
             result.push(&member.name);
         }
+
         let result = in_reply_order(result.into_packed(None)?)?;
         return Ok(Reply::strings(Container::Set, &result, result.iter().rest()));
     }
+
     let sets = sets(context, args.from(1), within)?;
     let mut members = combine(&sets);
     sort_if_intset(&mut members, |(_, member)| member);
@@ -115,6 +121,7 @@ fn store<'r>(
         }
         return result.finish(context, None).map(Reply::count);
     }
+
     let sets = sets(context, args.from(2), within)?;
     let members = combine(&sets);
     if members.is_empty() {
@@ -156,23 +163,30 @@ pub(super) fn sintercard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
         return Err(ErrorReply::new("ERR Number of keys can't be greater than number of args").into());
     };
     let limit = intersection_limit(options)?;
+
     if context.is_long() {
         let merge = SetMerge::new(context, keys, &[ValueType::Set], ResultBound::Smallest)?;
         return merge.count(context, limit).map(Reply::count);
     }
+
     if context.finds_common_members(keys, &[ValueType::Set], limit)? {
         return Ok(Reply::count(limit));
     }
-    Ok(Reply::count(intersection(&sets(context, keys, ResultBound::Smallest)?).len().min(limit)))
+
+    let operands = sets(context, keys, ResultBound::Smallest)?;
+    let common = intersection(&operands).len();
+    Ok(Reply::count(common.min(limit)))
 }
 
 /// Parses the options of `SINTERCARD` or `ZINTERCARD`, and returns the maximum number of members to count.
 pub(crate) fn intersection_limit(mut options: &[&[u8]]) -> Result<usize, ErrorReply> {
     let mut limit = 0;
     while let Some((word, rest)) = options.split_first() {
-        let Some((value, rest)) = rest.split_first().filter(|_| word.eq_ignore_ascii_case(b"LIMIT")) else {
+        let Some((value, rest)) = rest.split_first() else { return Err(ErrorReply::syntax()) };
+        if !word.eq_ignore_ascii_case(b"LIMIT") {
             return Err(ErrorReply::syntax());
-        };
+        }
+
         limit = at_least(0, value, "ERR LIMIT can't be negative")?;
         options = rest;
     }

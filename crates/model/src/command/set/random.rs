@@ -30,13 +30,16 @@ pub(super) fn srandmember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> 
         [count] => Some(Count::parse(count)?),
         _ => return Err(ErrorReply::syntax().into()),
     };
+
     let count = wanted.map_or(1, Count::size);
     let Sample { elements: set, population } = context.sample(args.at(1), ValueType::Set, count)?;
     let share = |member| Reply::Bulk(set.share(member));
+
     let Some(wanted) = wanted else {
         let place = if set.is_empty() { 0 } else { context.random().usize(..set.len()) };
         return Ok(set.iter().nth(place).map_or(Reply::Nil, share));
     };
+
     let mut room = context.room();
     let chosen = chosen(set.iter().collect(), population, wanted, context.random(), &mut room)?;
     for member in &chosen {
@@ -51,7 +54,8 @@ fn part_to_pop(context: &Context<'_, '_>, key: &[u8], wanted: usize) -> Result<P
     let before = context.view().crossed();
     let part = context.part(key, ValueType::Set, &Part::Random(wanted));
     let crossed = context.view().crossed() - before;
-    let is_worth = match context.whole_read(key, REWRITTEN_MAX) {
+
+    let should_rewrite = match context.whole_read(key, REWRITTEN_MAX) {
         None => false,
         Some(WholeRead::None) => {
             crossed >= CROSSED_MIN || context.whole_read(key, crossed / CROSSED_FOR_MEMBER_MIN).is_some()
@@ -59,7 +63,8 @@ fn part_to_pop(context: &Context<'_, '_>, key: &[u8], wanted: usize) -> Result<P
         Some(WholeRead::Awaited) => crossed >= CROSSED_TO_JOIN_MIN,
         Some(WholeRead::Done) => true,
     };
-    if !is_worth || matches!(part, Err(Stop::Error(_))) {
+
+    if !should_rewrite || matches!(part, Err(Stop::Error(_))) {
         return part;
     }
     context.forget_part(key);
@@ -72,6 +77,7 @@ pub(super) fn spop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
         [count] => Some(at_least(0, count, "ERR value is out of range, must be positive")?),
         _ => return Err(ErrorReply::syntax().into()),
     };
+
     let set = part_to_pop(context, args.at(1), wanted.unwrap_or(1))?;
     let mut choice = Choice::new(context.random(), wanted.unwrap_or(1), set.len());
     let mut popped = Vec::new();
@@ -82,6 +88,7 @@ pub(super) fn spop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
         }
         is_taken
     });
+
     if let Some(rest) = rest {
         context.put_collection(args.at(1), ValueType::Set, rest, set.expires_at())?;
     }

@@ -25,14 +25,16 @@ pub(super) fn sismember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Re
 
 pub(super) fn smismember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let set = context.part(args.at(1), ValueType::Set, &Part::Named(args.from(2)))?;
-    let mut asked = Distinct::default();
-    let places: Vec<usize> = args.from(2).iter().map(|member| asked.insert(member)).collect();
-    let mut is_member = vec![0; asked.len()];
+    let mut named = Distinct::default();
+    let places: Vec<usize> = args.from(2).iter().map(|member| named.insert(member)).collect();
+
+    let mut is_member = vec![0; named.len()];
     for member in set.iter() {
-        if let Some(slot) = asked.find(member).and_then(|place| is_member.get_mut(place)) {
+        if let Some(slot) = named.find(member).and_then(|place| is_member.get_mut(place)) {
             *slot = 1;
         }
     }
+
     let reply = |place: usize| Reply::Integer(is_member.get(place).copied().unwrap_or(0));
     Ok(Reply::Array(places.into_iter().map(reply).collect()))
 }

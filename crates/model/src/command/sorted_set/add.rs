@@ -111,12 +111,14 @@ impl AddOptions {
         if self.only_new {
             return Ok(None);
         }
+
         let new = if self.increments { current + given } else { given };
         if new.is_nan() {
             return Err(ErrorReply::new("ERR resulting score is not a number (NaN)"));
         }
-        let stays = self.only_greater && new <= current || self.only_less && new >= current;
-        Ok((!stays).then_some(new))
+
+        let is_refused = (self.only_greater && new <= current) || (self.only_less && new >= current);
+        Ok((!is_refused).then_some(new))
     }
 }
 
@@ -140,12 +142,13 @@ fn add_words<'r>(
     args: Args<'r>,
     mut options: AddOptions,
 ) -> Result<Reply, Stop> {
-    let taken = options.take_all(args);
-    let pairs = args.from(2 + taken);
+    let option_count = options.take_all(args);
+    let pairs = args.from(2 + option_count);
     if pairs.is_empty() || !pairs.len().is_multiple_of(2) {
         return Err(ErrorReply::syntax().into());
     }
     options.check(pairs.len() / 2)?;
+
     let entry = |pair: &[&'r [u8]]| match pair {
         [score, member] => Ok(Entry { score: float::number(score)?, member }),
         _ => Err(ErrorReply::syntax()),
@@ -164,20 +167,25 @@ pub(crate) fn add<'r>(
     let named = Named::read(context, key, given.iter().map(|entry| entry.member))?;
     let mut scores = named.scores();
 
-    let (mut added, mut changed, mut last) = (0, 0, None);
+    let mut added = 0;
+    let mut changed = 0;
+    let mut last_score = None;
+
     for entry in given {
-        let Some(current) = named.place(entry.member).and_then(|at| scores.get_mut(at)) else { continue };
-        last = options.score(*current, entry.score)?;
-        match (*current, last) {
+        let Some(current) = named.place(entry.member).and_then(|index| scores.get_mut(index)) else {
+            continue;
+        };
+        last_score = options.score(*current, entry.score)?;
+        match (*current, last_score) {
             (None, Some(_)) => added += 1,
             (Some(old), Some(new)) if old != new => changed += 1,
             _ => continue,
         }
-        *current = last;
+        *current = last_score;
     }
     named.store(context, scores)?;
 
-    Ok(match last {
+    Ok(match last_score {
         Some(score) if options.increments => Reply::Double(score),
         None if options.increments => Reply::Nil,
         _ => Reply::Integer(added + if options.counts_changes { changed } else { 0 }),

@@ -100,20 +100,23 @@ impl<'r> Bounds<'r> {
 }
 
 fn by_name(names: &[&[u8]], min: NameEnd<'_>, max: NameEnd<'_>, is_reversed: bool) -> Range<usize> {
-    let (is_low_enough, is_high_enough) =
-        (|name: &&[u8]| max.is_above(name), |name: &&[u8]| min.is_below(name));
+    let is_low_enough = |name: &&[u8]| max.is_above(name);
+    let is_high_enough = |name: &&[u8]| min.is_below(name);
+
     // If scores differ, the names are not sorted. Like Redis, check both ends first and then scan from one of
     // them.
     if !names.last().is_some_and(is_high_enough) || !names.first().is_some_and(is_low_enough) {
         return 0..0;
     }
+
     if is_reversed {
         let end = names.iter().rposition(is_low_enough).map_or(0, |last| last + 1);
         let inside = names.iter().take(end).rev().take_while(|name| is_high_enough(name)).count();
         end - inside..end
     } else {
         let start = names.iter().take_while(|name| !is_high_enough(name)).count();
-        start..start + names.iter().skip(start).take_while(|name| is_low_enough(name)).count()
+        let inside = names.iter().skip(start).take_while(|name| is_low_enough(name)).count();
+        start..start + inside
     }
 }
 

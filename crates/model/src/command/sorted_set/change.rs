@@ -9,22 +9,24 @@ use crate::reply::Reply;
 use crate::value_type::ValueType;
 use std::ops::Range;
 
-/// Returns `old` without the members for which `goes` returns true, merged with `new`. The new entries must
-/// be sorted and distinct from the remaining members.
-pub(super) fn rewritten(old: &Packed, new: &[Entry<'_>], goes: impl Fn(&[u8]) -> bool) -> Packer {
+/// Returns `old` without the members for which `is_removed` returns true, merged with `new`. The new entries
+/// must be sorted and distinct from the remaining members.
+pub(super) fn rewritten(old: &Packed, new: &[Entry<'_>], is_removed: impl Fn(&[u8]) -> bool) -> Packer {
     let added = new.iter().fold(0usize, |sum, entry| sum.saturating_add(entry.packed_bytes()));
     let mut packer = Packer::new(old.bytes().saturating_add(added));
     let mut new = new.iter().peekable();
     let mut elements = old.iter();
     let mut uncopied = elements.clone();
+
     loop {
         let before = elements.clone();
         let (Some(score), Some(member)) = (elements.next(), elements.next()) else { break };
-        if goes(member) {
+        if is_removed(member) {
             packer.run(uncopied.until(&before));
             uncopied = elements.clone();
             continue;
         }
+
         let entry = Entry::read((score, member));
         let is_before = |next: &&Entry<'_>| next.place(&entry).is_lt();
         if new.peek().is_some_and(is_before) {
@@ -35,8 +37,11 @@ pub(super) fn rewritten(old: &Packed, new: &[Entry<'_>], goes: impl Fn(&[u8]) ->
             }
         }
     }
+
     packer.run(uncopied.rest());
-    new.for_each(|entry| entry.pack(&mut packer));
+    for entry in new {
+        entry.pack(&mut packer);
+    }
     packer
 }
 
@@ -63,9 +68,12 @@ pub(crate) fn store<'r>(
         context.delete_present(key)?;
         return Ok(Reply::Integer(0));
     }
+
     let bytes = entries.iter().fold(0usize, |sum, entry| sum.saturating_add(entry.packed_bytes()));
     let mut packer = Packer::new(bytes);
-    entries.iter().for_each(|entry| entry.pack(&mut packer));
+    for entry in entries {
+        entry.pack(&mut packer);
+    }
     context.put_result(key, ValueType::SortedSet, packer)?;
     Ok(Reply::count(entries.len()))
 }

@@ -169,17 +169,17 @@ enum Outcome {
 }
 
 impl<'r> Request<'r> {
-    /// Parses the words starting with the number of keys at index `at`, and reads the keys. As in Redis, the
-    /// keys are checked before the options that follow them.
+    /// Parses the words starting with the number of keys at `numkeys_index`, and reads the keys. As in Redis,
+    /// the keys are checked before the options that follow them.
     fn read(
         context: &Context<'_, 'r>,
         args: Args<'r>,
-        at: usize,
+        numkeys_index: usize,
         operation: Operation,
         outcome: Outcome,
     ) -> Result<Request<'r>, Stop> {
-        let keys = input_keys(args, at)?;
-        let options = args.from(at + 1 + keys.len());
+        let keys = input_keys(args, numkeys_index)?;
+        let options = args.from(numkeys_index + 1 + keys.len());
         let inputs = read_inputs(context, keys, operation)?;
         let mut request = Request { inputs, aggregate: Aggregate::Sum, has_scores: false };
         request.take_options(options, operation != Operation::Diff, outcome)?;
@@ -194,6 +194,7 @@ impl<'r> Request<'r> {
     ) -> Result<(), ErrorReply> {
         while let [word, rest @ ..] = options {
             let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
+
             options = match rest {
                 _ if has_weights && is(b"WEIGHTS") && rest.len() >= self.inputs.len() => {
                     let (weights, rest) = rest.split_at(self.inputs.len());
@@ -240,7 +241,7 @@ impl<'r> Request<'r> {
     /// Returns the score of a member that [`merge`](Self::merge) has found.
     fn score_of(&self, member: &MergedMember, operation: Operation) -> f64 {
         let weighted =
-            |(at, score): &(usize, f64)| self.inputs.get(*at).map_or(1.0, |input| input.weight) * score;
+            |(index, score): &(usize, f64)| self.inputs.get(*index).map_or(1.0, |input| input.weight) * score;
         let mut scores = member.scores.iter().map(weighted);
         let first = number_or_zero(scores.next().unwrap_or_default());
         let is_union = operation == Operation::Union;
@@ -253,13 +254,15 @@ impl<'r> Request<'r> {
     fn combine(&mut self, operation: Operation) -> Vec<(&Packed, Entry<'_>)> {
         self.order_inputs(operation);
         let Some((first, others)) = self.inputs.split_first() else { return Vec::new() };
+
         let mut found: HashMap<&[u8], Found<'_>> = HashMap::with_capacity(first.size);
         let weight = if operation == Operation::Diff { 1.0 } else { first.weight };
         for entry in first.entries() {
             let score = number_or_zero(weight * entry.score);
             found.insert(entry.member, Found { score, from: &first.elements, also_in: 0 });
         }
-        for (before, input) in others.iter().enumerate() {
+
+        for (sets_before, input) in others.iter().enumerate() {
             for entry in input.entries() {
                 let score = input.weight * entry.score;
                 match operation {
@@ -271,8 +274,8 @@ impl<'r> Request<'r> {
                             .or_insert(Found { score, from: &input.elements, also_in: 0 });
                     }
                     Operation::Inter => {
-                        if let Some(known) =
-                            found.get_mut(entry.member).filter(|known| known.also_in == before)
+                        if let Some(known) = found.get_mut(entry.member)
+                            && known.also_in == sets_before
                         {
                             known.score = self.aggregate.join(known.score, score);
                             known.also_in += 1;
@@ -284,6 +287,7 @@ impl<'r> Request<'r> {
                 }
             }
         }
+
         let in_all = if operation == Operation::Inter { others.len() } else { 0 };
         let mut result: Vec<_> = found
             .into_iter()
@@ -295,14 +299,17 @@ impl<'r> Request<'r> {
     }
 }
 
-/// Returns the keys that follow their number, which is at index `at`.
-fn input_keys<'r>(args: Args<'r>, at: usize) -> Result<&'r [&'r [u8]], ErrorReply> {
-    let count = number::integer(args.at(at))?;
+/// Returns the keys that follow their number, which is at `numkeys_index`.
+fn input_keys<'r>(args: Args<'r>, numkeys_index: usize) -> Result<&'r [&'r [u8]], ErrorReply> {
+    let count = number::integer(args.at(numkeys_index))?;
     if count < 1 {
         let name = String::from_utf8_lossy(args.name()).to_ascii_lowercase();
         return Err(ErrorReply::new(format!("ERR at least 1 input key is needed for '{name}' command")));
     }
-    args.from(at + 1).get(..usize::try_from(count).unwrap_or(usize::MAX)).ok_or_else(ErrorReply::syntax)
+
+    args.from(numkeys_index + 1)
+        .get(..usize::try_from(count).unwrap_or(usize::MAX))
+        .ok_or_else(ErrorReply::syntax)
 }
 
 fn read_inputs<'r>(
@@ -313,7 +320,9 @@ fn read_inputs<'r>(
     if context.is_long() {
         return keys.iter().map(|key| Ok(Input::of(key, context.unread(key, OPERAND_TYPES)?))).collect();
     }
-    let (mut bytes, bytes_max) = (0u64, context.reply_bytes_max());
+
+    let mut bytes = 0u64;
+    let bytes_max = context.reply_bytes_max();
     let all = context.operands(keys, OPERAND_TYPES, operation.bound(), &mut |set| {
         let members = set.elements.len() / if set.value_type == Some(ValueType::Set) { 1 } else { 2 };
         bytes = bytes.saturating_add(set.elements.bytes() as u64 + ITEM_BYTES * members as u64);
@@ -332,13 +341,16 @@ fn answer<'r>(context: &Context<'_, 'r>, args: Args<'r>, operation: Operation) -
     if !context.is_long() {
         return Ok(reply(request.combine(operation).into_iter(), has_scores));
     }
-    let (mut merge, mut result, mut room) =
-        (request.merge(context, operation)?, Packer::unlimited(0), context.room());
+
+    let mut merge = request.merge(context, operation)?;
+    let mut result = Packer::unlimited(0);
+    let mut room = context.room();
     while let Some(member) = merge.next(context)? {
         room.take_items(1)?;
         room.take(member.name.len())?;
         Entry { score: request.score_of(&member, operation), member: &member.name }.pack(&mut result);
     }
+
     let result = result.into_packed(None)?;
     let mut sorted: Vec<_> = entries(&result).collect();
     sorted.sort_unstable_by(Entry::place);
@@ -348,13 +360,15 @@ fn answer<'r>(context: &Context<'_, 'r>, args: Args<'r>, operation: Operation) -
 fn keep<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, operation: Operation) -> Result<Reply, Stop> {
     let mut request = Request::read(context, args, 2, operation, Outcome::Stored)?;
     if context.is_long() {
-        let (mut merge, mut result) = (request.merge(context, operation)?, Builder::sorted_set(args.at(1)));
+        let mut merge = request.merge(context, operation)?;
+        let mut result = Builder::sorted_set(args.at(1));
         while let Some(member) = merge.next(context)? {
             let score = float::score_bytes(request.score_of(&member, operation) + 0.0);
             result.add(context, (member.name, score.to_vec()))?;
         }
         return result.finish(context, None).map(Reply::count);
     }
+
     let entries: Vec<_> = request.combine(operation).into_iter().map(|(_, entry)| entry).collect();
     store(context, args.at(1), &entries)
 }
@@ -375,16 +389,20 @@ fn zintercard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply
     let keys = input_keys(args, 1)?;
     // As in Redis, a key of the wrong type is reported before an invalid option.
     let limit = intersection_limit(args.from(2 + keys.len()));
+
     if context.is_long() {
         let merge = SetMerge::new(context, keys, OPERAND_TYPES, ResultBound::Smallest)?;
         return merge.count(context, limit?).map(Reply::count);
     }
+
     if let Ok(limit) = limit
         && context.finds_common_members(keys, OPERAND_TYPES, limit)?
     {
         return Ok(Reply::count(limit));
     }
-    let (inputs, limit) = (read_inputs(context, keys, Operation::Inter)?, limit?);
+
+    let inputs = read_inputs(context, keys, Operation::Inter)?;
+    let limit = limit?;
     let mut request = Request { inputs, aggregate: Aggregate::Sum, has_scores: false };
     Ok(Reply::count(request.combine(Operation::Inter).len().min(limit)))
 }

@@ -96,6 +96,7 @@ fn rank_of<'r>(
         [_] => return Err(ErrorReply::syntax().into()),
         _ => return Err(ErrorReply::wrong_arity(name).into()),
     };
+
     Ok(match locate(context, args.at(1), args.at(2))? {
         None if has_score => Reply::NilArray,
         None => Reply::Nil,

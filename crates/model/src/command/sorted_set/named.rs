@@ -44,6 +44,7 @@ impl<'r> Named<'r> {
         if scores == self.scores {
             return Ok(());
         }
+
         let Named { key, set, members, scores: former } = self;
         let all = members.words().zip(former.iter().copied()).zip(scores.iter().copied());
         let changes = all.filter(|((_, old), new)| old != new);
@@ -63,7 +64,7 @@ impl<'r> Named<'r> {
             changes.filter_map(|((member, _), new)| Some(Entry { score: new?, member })).collect();
         new.sort_unstable_by(Entry::place);
         let is_removed_or_moved =
-            |member: &[u8]| members.place(member).is_some_and(|at| scores.get(at) != former.get(at));
+            |member: &[u8]| members.place(member).is_some_and(|index| scores.get(index) != former.get(index));
         let changed = rewritten(&set, &new, is_removed_or_moved);
 
         // Storing many members fills the write buffers, so free the lookup tables first.

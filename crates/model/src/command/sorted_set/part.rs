@@ -69,6 +69,7 @@ fn count<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, bounds: Bounds<'r>) 
     if let Some(count) = context.counted(args.at(1), &part)? {
         return Ok(Reply::count(count));
     }
+
     let set = context.part(args.at(1), ValueType::SortedSet, &part)?;
     Ok(Reply::count(places(context, args.at(1), &set, bounds).len()))
 }
@@ -92,6 +93,7 @@ fn remove<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, bounds: Bounds<'r>)
     {
         return Ok(Reply::count(removed));
     }
+
     let set = context.part(args.at(1), ValueType::SortedSet, &part)?;
     let places = places(context, args.at(1), &set, bounds);
     if !places.is_empty() {

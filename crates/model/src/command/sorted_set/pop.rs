@@ -119,9 +119,11 @@ fn pop_one_key<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, end: End) -> R
         [count] => Some(at_least(0, count, "ERR value is out of range, must be positive")?),
         _ => return Err(ErrorReply::syntax().into()),
     };
+
     let set = context.part(args.at(1), ValueType::SortedSet, &end.part(wanted.unwrap_or(1)))?;
     let taken = take(context, args.at(1), &set, end, wanted.unwrap_or(1))?;
     let pairs = taken.iter().map(|entry| (Reply::Bulk(set.share(entry.member)), Reply::Double(entry.score)));
+
     // Without a count, the reply is a flat array, even in RESP3.
     Ok(match wanted {
         Some(_) => Reply::Pairs(pairs.collect()),
@@ -138,13 +140,15 @@ fn take<'v, 'r>(
     end: End,
     wanted: usize,
 ) -> Result<Vec<Entry<'v>>, Stop> {
-    let all = count(set);
-    let taken = wanted.min(all);
+    let member_count = count(set);
+    let taken = wanted.min(member_count);
     if taken == 0 {
         return Ok(Vec::new());
     }
-    let places = if end == End::Lowest { 0..taken } else { all - taken..all };
+
+    let places = if end == End::Lowest { 0..taken } else { member_count - taken..member_count };
     context.put_collection(key, ValueType::SortedSet, without(set, &places), set.expires_at())?;
+
     let mut entries: Vec<_> = entries(set).skip(places.start).take(taken).collect();
     if end == End::Highest {
         entries.reverse();
@@ -154,9 +158,10 @@ fn take<'v, 'r>(
 
 /// Parses `numkeys key … MIN | MAX [COUNT count]`.
 fn parse_several<'r>(words: &'r [&'r [u8]]) -> Result<(&'r [&'r [u8]], End, usize), ErrorReply> {
-    let (keys, words) = words.split_first().ok_or_else(ErrorReply::syntax)?;
-    let keys = at_least(1, keys, "ERR numkeys should be greater than 0")?;
-    let (keys, options) = words.split_at_checked(keys).ok_or_else(ErrorReply::syntax)?;
+    let (key_count, words) = words.split_first().ok_or_else(ErrorReply::syntax)?;
+    let key_count = at_least(1, key_count, "ERR numkeys should be greater than 0")?;
+    let (keys, options) = words.split_at_checked(key_count).ok_or_else(ErrorReply::syntax)?;
+
     let (end, options) = match options {
         [end, rest @ ..] if end.eq_ignore_ascii_case(b"MIN") => (End::Lowest, rest),
         [end, rest @ ..] if end.eq_ignore_ascii_case(b"MAX") => (End::Highest, rest),
@@ -201,6 +206,7 @@ fn pop_several<'r>(
         if set.is_empty() {
             continue;
         }
+
         let pair = |entry: &Entry<'_>| {
             Reply::Array(vec![Reply::Bulk(set.share(entry.member)), Reply::Double(entry.score)])
         };

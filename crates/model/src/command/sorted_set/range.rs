@@ -121,8 +121,10 @@ impl<'r> Query<'r> {
         mut is_reversed: Option<bool>,
         stores: bool,
     ) -> Result<Query<'r>, ErrorReply> {
-        let (mut limit, mut has_scores) = ((0, -1), false);
+        let mut limit = (0, -1);
+        let mut has_scores = false;
         let mut words = args.from(key + 3);
+
         while let [word, rest @ ..] = words {
             words = rest;
             let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
@@ -138,7 +140,9 @@ impl<'r> Query<'r> {
                 _ => return Err(ErrorReply::syntax()),
             }
         }
-        let (by, is_reversed) = (by.unwrap_or(By::Rank), is_reversed.unwrap_or(false));
+
+        let by = by.unwrap_or(By::Rank);
+        let is_reversed = is_reversed.unwrap_or(false);
         if limit.1 != -1 && by == By::Rank {
             return Err(ErrorReply::new(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
@@ -149,8 +153,11 @@ impl<'r> Query<'r> {
                 "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
         }
-        let (first, second) = (args.at(key + 1), args.at(key + 2));
+
+        let first = args.at(key + 1);
+        let second = args.at(key + 2);
         let (min, max) = if is_reversed { (second, first) } else { (first, second) };
+
         let bounds = match by {
             By::Rank => Bounds::ranks(first, second)?,
             By::Score => Bounds::scores(min, max)?,
@@ -171,19 +178,22 @@ impl<'r> Query<'r> {
         if is_part {
             return entries(set).collect();
         }
-        let all = self.bounds.places(set, self.is_reversed);
-        let places = if matches!(self.bounds, Bounds::Ranks(..)) { all } else { self.limited(&all) };
+
+        let in_bounds = self.bounds.places(set, self.is_reversed);
+        let places =
+            if matches!(self.bounds, Bounds::Ranks(..)) { in_bounds } else { self.limited(&in_bounds) };
         entries(set).skip(places.start).take(places.len()).collect()
     }
 
-    fn limited(&self, all: &Range<usize>) -> Range<usize> {
+    /// Narrows the indexes of the members within the bounds to those that `LIMIT` selects.
+    fn limited(&self, in_bounds: &Range<usize>) -> Range<usize> {
         // A negative offset skips all members, as in Redis.
-        let offset = usize::try_from(self.limit.0).unwrap_or(usize::MAX).min(all.len());
-        let count = usize::try_from(self.limit.1).unwrap_or(usize::MAX).min(all.len() - offset);
+        let offset = usize::try_from(self.limit.0).unwrap_or(usize::MAX).min(in_bounds.len());
+        let count = usize::try_from(self.limit.1).unwrap_or(usize::MAX).min(in_bounds.len() - offset);
         if self.is_reversed {
-            all.end - offset - count..all.end - offset
+            in_bounds.end - offset - count..in_bounds.end - offset
         } else {
-            all.start + offset..all.start + offset + count
+            in_bounds.start + offset..in_bounds.start + offset + count
         }
     }
 }
@@ -208,6 +218,7 @@ fn answer<'r>(
             if query.is_reversed {
                 found.reverse();
             }
+
             let found =
                 found.into_iter().map(|(name, score)| (Reply::Bulk(name.into()), float::score(&score)));
             Ok(match query.has_scores {
@@ -257,6 +268,7 @@ fn zrangestore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Repl
     if let Some(span) = context.span(args.at(2), &query.part())? {
         return span.store(context, args.at(1)).map(Reply::count);
     }
+
     let set = context.part(args.at(2), ValueType::SortedSet, &query.part())?;
     let found = query.select(&set, context.is_part(args.at(2)));
     store(context, args.at(1), &found)

@@ -47,15 +47,20 @@ fn zrandmember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Repl
         let found = entries(&set).nth(place);
         return Ok(found.map_or(Reply::Nil, |entry| Reply::Bulk(set.share(entry.member))));
     }
+
     let (wanted, has_scores) = count_of_pairs(args.from(2), b"WITHSCORES")?;
     let Sample { elements: set, population } =
         context.sample(args.at(1), ValueType::SortedSet, wanted.size())?;
+
     let mut room = context.room();
     let mut chosen = chosen(entries(&set).collect(), population, wanted, context.random(), &mut room)?;
     for entry in &chosen {
         room.take(entry.member.len())?;
     }
-    if matches!(wanted, Count::Different(wanted) if wanted >= chosen.len() && chosen.len() == population) {
+
+    let is_whole_set =
+        matches!(wanted, Count::Different(wanted) if wanted >= chosen.len() && chosen.len() == population);
+    if is_whole_set {
         // As in Redis, a whole set is returned in descending order of score.
         chosen.reverse();
     }
