@@ -28,7 +28,9 @@ pub(super) fn distance(one: Position, other: Position) -> f64 {
     if across == 0.0 {
         return distance_north(one.latitude, other.latitude);
     }
-    let (south, north) = (one.latitude.to_radians(), other.latitude.to_radians());
+
+    let south = one.latitude.to_radians();
+    let north = other.latitude.to_radians();
     let along = ((north - south) / 2.0).sin();
     let part = along * along + south.cos() * north.cos() * across * across;
     2.0 * EARTH_RADIUS_METRES * part.sqrt().min(1.0).asin()
@@ -46,6 +48,7 @@ impl Area {
             Shape::Circle(radius) => (radius, f64::INFINITY),
             Shape::Box(width, height) => (height / 2.0, width / 2.0),
         };
+
         let north = distance_north(position.latitude, self.centre.latitude);
         // Most positions can be excluded cheaply by latitude. For a circle, allow some slack, so that
         // rounding here does not override the exact test below.
@@ -53,12 +56,14 @@ impl Area {
         if north > metres_north + slack {
             return None;
         }
+
         if metres_east.is_finite() {
             let abeam = Position { longitude: self.centre.longitude, latitude: position.latitude };
             if distance(position, abeam) > metres_east {
                 return None;
             }
         }
+
         let found = distance(self.centre, position);
         match self.shape {
             Shape::Circle(radius) if found > radius => None,

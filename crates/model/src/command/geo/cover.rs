@@ -26,33 +26,37 @@ pub(super) fn scores(area: &Area) -> Vec<Range<u64>> {
         let columns = *columns.start()..=(*columns.end()).min(columns.start() + last);
         (columns, (*rows.start()).max(0)..=(*rows.end()).min(last))
     };
+
     let are_few = |lines: &RangeInclusive<i64>| lines.end() - lines.start() < FIELDS_MAX;
     let fits = |steps: &u32| {
         let (columns, rows) = lines(*steps);
         are_few(&columns) && are_few(&rows)
     };
     let steps = (1..=STEPS_MAX).rfind(fits).unwrap_or(1);
-    let ((columns, rows), shift) = (lines(steps), 2 * (STEPS_MAX - steps));
+    let (columns, rows) = lines(steps);
+    let shift = 2 * (STEPS_MAX - steps);
+
     let cell =
         |column: i64, row: i64| Cell { column: column.rem_euclid(1 << steps) as u32, row: row as u32, steps };
-    let mut all: Vec<u64> =
+    let mut cells: Vec<u64> =
         columns.flat_map(|column| rows.clone().map(move |row| cell(column, row).bits())).collect();
-    all.sort_unstable();
+    cells.sort_unstable();
+
     let mut ranges = Vec::<Range<u64>>::new();
-    for range in all.into_iter().map(|bits| bits << shift..(bits + 1) << shift).chain([EDGES]) {
-        match ranges.last_mut().filter(|last| last.end == range.start) {
-            Some(last) => last.end = range.end,
-            None => ranges.push(range),
+    for range in cells.into_iter().map(|bits| bits << shift..(bits + 1) << shift).chain([EDGES]) {
+        match ranges.last_mut() {
+            Some(last) if last.end == range.start => last.end = range.end,
+            _ => ranges.push(range),
         }
     }
     ranges
 }
 
-/// Returns the geohash grid's columns or rows within `apart` degrees of a coordinate, as if the map continued
-/// beyond its edges at `max` degrees.
-fn fields(degrees: f64, apart: f64, max: f64, steps: u32) -> RangeInclusive<i64> {
+/// Returns the geohash grid's columns or rows within `radius` degrees of a coordinate, as if the map
+/// continued beyond its edges at `max` degrees.
+fn fields(degrees: f64, radius: f64, max: f64, steps: u32) -> RangeInclusive<i64> {
     let place = |degrees: f64| ((degrees + max) / (max + max) * f64::from(1u32 << steps)).floor() as i64;
-    place(degrees - apart - MARGIN_DEGREES)..=place(degrees + apart + MARGIN_DEGREES)
+    place(degrees - radius - MARGIN_DEGREES)..=place(degrees + radius + MARGIN_DEGREES)
 }
 
 #[cfg(test)]

@@ -52,7 +52,8 @@ impl Cell {
     pub(super) fn edges(self) -> [f64; 4] {
         let fields = f64::from(1u32 << self.steps);
         let degrees = |place: f64, max: f64| place / fields * (max + max) - max;
-        let (column, row) = (f64::from(self.column), f64::from(self.row));
+        let column = f64::from(self.column);
+        let row = f64::from(self.row);
         [
             degrees(column, LONGITUDE_MAX),
             degrees(column + 1.0, LONGITUDE_MAX),

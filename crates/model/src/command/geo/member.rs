@@ -58,8 +58,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
 
 fn geoadd<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let mut options = AddOptions::default();
-    let mut at = 2;
-    while let Some(word) = args.get(at) {
+    let mut index = 2;
+    while let Some(word) = args.get(index) {
         if word.eq_ignore_ascii_case(b"NX") {
             options.only_new = true;
         } else if word.eq_ignore_ascii_case(b"XX") {
@@ -69,14 +69,17 @@ fn geoadd<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
         } else {
             break;
         }
-        at += 1;
+        index += 1;
     }
-    let members = args.len() - at;
-    if members == 0 || !members.is_multiple_of(3) || options.only_new && options.only_present {
+
+    let member_words = args.len() - index;
+    if member_words == 0 || !member_words.is_multiple_of(3) || (options.only_new && options.only_present) {
         return Err(ErrorReply::syntax().into());
     }
-    let entry = |at: usize| Ok(Entry { score: score(super::position(args, at)?), member: args.at(at + 2) });
-    let given = (at..args.len()).step_by(3).map(entry).collect::<Result<Vec<_>, ErrorReply>>()?;
+
+    let entry =
+        |index: usize| Ok(Entry { score: score(super::position(args, index)?), member: args.at(index + 2) });
+    let given = (index..args.len()).step_by(3).map(entry).collect::<Result<Vec<_>, ErrorReply>>()?;
     add(context, args.at(1), options, &given)
 }
 
@@ -106,6 +109,7 @@ fn hash_text(score: f64) -> String {
     const DIGITS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
     const POLE: f64 = 90.0;
     let bits = Cell::of(position(score), STEPS_MAX, POLE).bits();
+
     let digit = |place: u32| {
         let digit = bits >> (2 * STEPS_MAX - 5 * place) & 31;
         usize::try_from(digit)
@@ -123,6 +127,7 @@ fn geodist<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
         [word] => unit(word)?,
         _ => return Err(ErrorReply::syntax().into()),
     };
+
     let named = Named::read(context, args.at(1), [args.at(2), args.at(3)])?;
     Ok(match (named.score(args.at(2)), named.score(args.at(3))) {
         (Some(one), Some(other)) => distance_reply(area::distance(position(one), position(other)) / metres),

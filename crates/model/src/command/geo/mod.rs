@@ -46,9 +46,10 @@ fn unit(word: &[u8]) -> Result<f64, ErrorReply> {
     found.map(|(_, metres)| *metres).ok_or_else(|| ErrorReply::new(text))
 }
 
-/// Parses the longitude and latitude in the words at `at` and `at + 1`.
-fn position(args: Args<'_>, at: usize) -> Result<Position, ErrorReply> {
-    let (longitude, latitude) = (float::number(args.at(at))?, float::number(args.at(at + 1))?);
+/// Parses the longitude and latitude in the words at `index` and `index + 1`.
+fn position(args: Args<'_>, index: usize) -> Result<Position, ErrorReply> {
+    let longitude = float::number(args.at(index))?;
+    let latitude = float::number(args.at(index + 1))?;
     if longitude.abs() > LONGITUDE_MAX || latitude.abs() > LATITUDE_MAX {
         let text = format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
         return Err(ErrorReply::new(text));

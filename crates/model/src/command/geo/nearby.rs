@@ -18,8 +18,8 @@ pub(super) struct CoveringCells([Cell; 9]);
 impl CoveringCells {
     pub(super) fn around(area: &Area) -> CoveringCells {
         let steps = steps(area.reach(), area.centre.latitude);
-        let fields = CoveringCells::with(area, steps);
-        if steps > 1 && !fields.reach_over(area) { CoveringCells::with(area, steps - 1) } else { fields }
+        let cells = CoveringCells::with(area, steps);
+        if steps > 1 && !cells.reach_over(area) { CoveringCells::with(area, steps - 1) } else { cells }
     }
 
     fn with(area: &Area, steps: u32) -> CoveringCells {
@@ -51,15 +51,17 @@ impl CoveringCells {
 }
 
 /// Returns how often to halve the map so that a cell and its neighbours cover `metres` in each direction.
-fn steps(metres: f64, latitude: f64) -> u32 {
+fn steps(mut metres: f64, latitude: f64) -> u32 {
     if metres == 0.0 {
         return STEPS_MAX;
     }
-    let (mut metres, mut steps) = (metres, 1i32);
+
+    let mut steps = 1i32;
     while metres < MAP_METRES {
         metres *= 2.0;
         steps += 1;
     }
+
     // Cells are narrower near the poles, so halve the map fewer times there.
     let narrower = i32::from(latitude.abs() > 66.0) + i32::from(latitude.abs() > 80.0);
     u32::try_from((steps - 2 - narrower).max(1)).unwrap_or(1).min(STEPS_MAX)

@@ -87,8 +87,8 @@ pub(super) fn centres(args: Args<'_>, form: Form) -> Vec<&[u8]> {
         return vec![args.at(2)];
     }
     (2..args.len())
-        .filter(|at| args.at(at - 1).eq_ignore_ascii_case(b"FROMMEMBER"))
-        .map(|at| args.at(at))
+        .filter(|index| args.at(index - 1).eq_ignore_ascii_case(b"FROMMEMBER"))
+        .map(|index| args.at(index))
         .collect()
 }
 
@@ -111,7 +111,8 @@ impl<'r> Request<'r> {
     /// Parses a search in `set`, validating the arguments in the same order as Redis.
     pub(super) fn parse(args: Args<'r>, form: Form, set: &Source) -> Result<Request<'r>, ErrorReply> {
         let mut request = Request { unit: 1.0, ..Request::default() };
-        let options = match form {
+
+        let first_option = match form {
             Form::Radius { .. } => {
                 request.from = Some(From::Place(position(args, 2)?));
                 request.take_radius(args, 4)?;
@@ -131,23 +132,25 @@ impl<'r> Request<'r> {
                 3
             }
         };
-        let mut at = options;
-        while at < args.len() {
-            at = match request.take_option(args, at)? {
+
+        let mut index = first_option;
+        while index < args.len() {
+            index = match request.take_option(args, index)? {
                 Some(next) => next,
-                None if form.is_search() => request.take_search(args, at, form, set)?,
-                None if form.may_store() => request.take_store(args, at)?,
+                None if form.is_search() => request.take_search(args, index, form, set)?,
+                None if form.may_store() => request.take_store(args, index)?,
                 None => return Err(ErrorReply::syntax()),
             };
         }
+
         request.check(args, form)?;
         Ok(request)
     }
 
     /// Parses an option common to all searches and returns the index after it, or `None` if the word is not
     /// such an option.
-    fn take_option(&mut self, args: Args<'r>, at: usize) -> Result<Option<usize>, ErrorReply> {
-        let is = |name: &[u8]| args.at(at).eq_ignore_ascii_case(name);
+    fn take_option(&mut self, args: Args<'r>, index: usize) -> Result<Option<usize>, ErrorReply> {
+        let is = |name: &[u8]| args.at(index).eq_ignore_ascii_case(name);
         if is(b"WITHDIST") {
             self.has_distances = true;
         } else if is(b"WITHHASH") {
@@ -160,27 +163,30 @@ impl<'r> Request<'r> {
             self.order = Some(Order::NearestFirst);
         } else if is(b"DESC") {
             self.order = Some(Order::FarthestFirst);
-        } else if is(b"COUNT") && at + 1 < args.len() {
-            let count = number::integer(args.at(at + 1))?;
+        } else if is(b"COUNT") && index + 1 < args.len() {
+            let count = number::integer(args.at(index + 1))?;
             if count <= 0 {
                 return Err(ErrorReply::new("ERR COUNT must be > 0"));
             }
             self.count = usize::try_from(count).ok();
-            return Ok(Some(at + 2));
+            return Ok(Some(index + 2));
         } else {
             return Ok(None);
         }
-        Ok(Some(at + 1))
+        Ok(Some(index + 1))
     }
 
     /// Parses the option `STORE` or `STOREDIST` of `GEORADIUS` and `GEORADIUSBYMEMBER`, and returns the index
     /// of the word after its destination key.
-    fn take_store(&mut self, args: Args<'r>, at: usize) -> Result<usize, ErrorReply> {
-        let has_distances = args.at(at).eq_ignore_ascii_case(b"STOREDIST");
-        let is_store = has_distances || args.at(at).eq_ignore_ascii_case(b"STORE");
-        let key = args.get(at + 1).filter(|_| is_store).ok_or_else(ErrorReply::syntax)?;
+    fn take_store(&mut self, args: Args<'r>, index: usize) -> Result<usize, ErrorReply> {
+        let has_distances = args.at(index).eq_ignore_ascii_case(b"STOREDIST");
+        if !has_distances && !args.at(index).eq_ignore_ascii_case(b"STORE") {
+            return Err(ErrorReply::syntax());
+        }
+
+        let key = args.get(index + 1).ok_or_else(ErrorReply::syntax)?;
         self.store = Some(Store { key, has_distances });
-        Ok(at + 2)
+        Ok(index + 2)
     }
 
     /// Parses an option specific to `GEOSEARCH` and `GEOSEARCHSTORE`, and returns the index of the word after
@@ -188,47 +194,50 @@ impl<'r> Request<'r> {
     fn take_search(
         &mut self,
         args: Args<'r>,
-        at: usize,
+        index: usize,
         form: Form,
         set: &Source,
     ) -> Result<usize, ErrorReply> {
-        let is =
-            |name: &[u8], values: usize| args.at(at).eq_ignore_ascii_case(name) && at + values < args.len();
+        let is = |name: &[u8], values: usize| {
+            args.at(index).eq_ignore_ascii_case(name) && index + values < args.len()
+        };
+
         if form == Form::SearchStore && is(b"STOREDIST", 0) {
             self.store = Some(Store { key: args.at(1), has_distances: true });
-            return Ok(at + 1);
+            return Ok(index + 1);
         }
         if is(b"FROMMEMBER", 1) && !matches!(self.from, Some(From::Place(_))) {
-            self.from = Some(From::Member(from_member(set, args.at(at + 1))?));
-            return Ok(at + 2);
+            self.from = Some(From::Member(from_member(set, args.at(index + 1))?));
+            return Ok(index + 2);
         }
         if is(b"FROMLONLAT", 2) && !matches!(self.from, Some(From::Member(_))) {
-            self.from = Some(From::Place(position(args, at + 1)?));
-            return Ok(at + 3);
+            self.from = Some(From::Place(position(args, index + 1)?));
+            return Ok(index + 3);
         }
         if is(b"BYRADIUS", 2) && !matches!(self.shape, Some(Shape::Box(..))) {
-            self.take_radius(args, at + 1)?;
-            return Ok(at + 3);
+            self.take_radius(args, index + 1)?;
+            return Ok(index + 3);
         }
         if is(b"BYBOX", 3) && !matches!(self.shape, Some(Shape::Circle(_))) {
-            let width = length(args.at(at + 1), "ERR need numeric width")?;
-            let height = length(args.at(at + 2), "ERR need numeric height")?;
+            let width = length(args.at(index + 1), "ERR need numeric width")?;
+            let height = length(args.at(index + 2), "ERR need numeric height")?;
             if width < 0.0 || height < 0.0 {
                 return Err(ErrorReply::new("ERR height or width cannot be negative"));
             }
-            self.unit = unit(args.at(at + 3))?;
+            self.unit = unit(args.at(index + 3))?;
             self.shape = Some(Shape::Box(width * self.unit, height * self.unit));
-            return Ok(at + 4);
+            return Ok(index + 4);
         }
         Err(ErrorReply::syntax())
     }
 
-    fn take_radius(&mut self, args: Args<'r>, at: usize) -> Result<(), ErrorReply> {
-        let radius = length(args.at(at), "ERR need numeric radius")?;
+    fn take_radius(&mut self, args: Args<'r>, index: usize) -> Result<(), ErrorReply> {
+        let radius = length(args.at(index), "ERR need numeric radius")?;
         if radius < 0.0 {
             return Err(ErrorReply::new("ERR radius cannot be negative"));
         }
-        self.unit = unit(args.at(at + 1))?;
+
+        self.unit = unit(args.at(index + 1))?;
         self.shape = Some(Shape::Circle(radius * self.unit));
         Ok(())
     }

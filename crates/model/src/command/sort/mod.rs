@@ -98,23 +98,28 @@ fn answer<'r>(context: &mut Context<'_, 'r>, key: &'r [u8], options: &Options<'r
         );
         return Err(ErrorReply::new(text).into());
     }
+
     let (collection, value_type) = source(context, key)?;
     let elements: Vec<&[u8]> = match value_type {
         ValueType::SortedSet => collection.pairs().map(|(_, member)| member).collect(),
         _ => collection.iter().collect(),
     };
-    let mut allowance = LookupBudget::new(context);
-    let ordered = order::ordered(context, elements, value_type, options, &mut allowance)?;
+
+    let mut budget = LookupBudget::new(context);
+    let ordered = order::ordered(context, elements, value_type, options, &mut budget)?;
     let chosen = ordered.get(options.chosen(ordered.len())).unwrap_or_default();
+
     // Without `GET`, the elements themselves are returned.
     let patterns = if options.get.is_empty() { &[Pattern::Element][..] } else { &options.get };
     if options.store.is_none() {
         context.room().take_items(chosen.len().saturating_mul(patterns.len()))?;
     }
+
     let mut columns = Vec::with_capacity(patterns.len());
     for pattern in patterns {
-        columns.push(pattern.look_up(context, chosen, &mut allowance)?);
+        columns.push(pattern.look_up(context, chosen, &mut budget)?);
     }
+
     let values =
         chosen.iter().flat_map(|element| columns.iter().map(|column| column.of(element, &collection)));
     match options.store {
@@ -124,7 +129,8 @@ fn answer<'r>(context: &mut Context<'_, 'r>, key: &'r [u8], options: &Options<'r
 }
 
 fn reply(context: &Context<'_, '_>, values: impl Iterator<Item = Option<Bytes>>) -> Result<Reply, Stop> {
-    let (mut room, mut replies) = (context.room(), Vec::new());
+    let mut room = context.room();
+    let mut replies = Vec::new();
     for value in values {
         room.take(value.as_ref().map_or(0, Bytes::len))?;
         replies.push(value.map_or(Reply::Nil, Reply::Bulk));
@@ -140,7 +146,10 @@ fn store<'r>(
     let mut list = Packer::new(0);
     // Stop early: each element takes at least one byte, so a list of `COPIED_BYTES_MAX` elements already
     // exceeds the size limit.
-    values.take(COPIED_BYTES_MAX).for_each(|value| list.push(&value.unwrap_or_default()));
+    for value in values.take(COPIED_BYTES_MAX) {
+        list.push(&value.unwrap_or_default());
+    }
+
     let length = list.len();
     if length == 0 {
         context.delete_present(key)?;

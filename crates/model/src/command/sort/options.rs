@@ -35,6 +35,7 @@ impl<'r> Options<'r> {
             limit: (0, -1),
         };
         let mut words = args.from(2);
+
         while let Some((word, values)) = words.split_first() {
             let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
             words = match values {
@@ -66,6 +67,7 @@ impl<'r> Options<'r> {
                 _ => return Err(ErrorReply::syntax()),
             };
         }
+
         Ok(options)
     }
 

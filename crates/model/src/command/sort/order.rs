@@ -16,7 +16,7 @@ pub(super) fn ordered<'l>(
     mut elements: Vec<&'l [u8]>,
     value_type: ValueType,
     options: &Options<'_>,
-    allowance: &mut LookupBudget,
+    budget: &mut LookupBudget,
 ) -> Result<Vec<&'l [u8]>, Stop> {
     let is_descending = options.is_descending;
     if options.keeps_order {
@@ -30,8 +30,9 @@ pub(super) fn ordered<'l>(
         }
         return Ok(elements);
     }
+
     let weights = match &options.by {
-        Some(pattern) => pattern.look_up(context, &elements, allowance)?,
+        Some(pattern) => pattern.look_up(context, &elements, budget)?,
         None => Column::Elements,
     };
     if options.is_alpha {
@@ -42,6 +43,7 @@ pub(super) fn ordered<'l>(
         sort(&mut elements, is_descending, |left, right| text(left).cmp(&text(right)));
         return Ok(elements);
     }
+
     let mut weighed = Vec::with_capacity(elements.len());
     for element in elements {
         let weight = match &weights {
@@ -50,6 +52,7 @@ pub(super) fn ordered<'l>(
         };
         weighed.push((weight?, element));
     }
+
     sort(&mut weighed, is_descending, |left, right| {
         left.0.partial_cmp(&right.0).unwrap_or(Ordering::Equal).then_with(|| left.1.cmp(right.1))
     });
@@ -71,6 +74,7 @@ fn weight(text: &[u8]) -> Result<f64, ErrorReply> {
     if text.is_empty() {
         return Ok(0.0);
     }
+
     let spaces = text.iter().take_while(|byte| matches!(byte, b' ' | b'\t'..=b'\r')).count();
     float::parse(text.get(spaces..).expect_or_default())
         .ok_or_else(|| ErrorReply::new("ERR One or more scores can't be converted into double"))

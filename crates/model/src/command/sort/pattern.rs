@@ -30,15 +30,17 @@ impl<'r> Pattern<'r> {
         if text == b"#" {
             return Pattern::Element;
         }
+
         let Some(star) = text.iter().position(|byte| *byte == b'*') else { return Pattern::Nothing };
-        let (before, behind) =
-            (text.get(..star).expect_or_default(), text.get(star + 1..).expect_or_default());
-        let arrow = behind.windows(2).position(|two| two == b"->").filter(|at| at + 2 < behind.len());
+        let before = text.get(..star).expect_or_default();
+        let behind = text.get(star + 1..).expect_or_default();
+
+        let arrow = behind.windows(2).position(|pair| pair == b"->").filter(|index| index + 2 < behind.len());
         match arrow {
             None => Pattern::Key { before, behind, field: None },
-            Some(at) => {
-                let field = behind.get(at + 2..);
-                Pattern::Key { before, behind: behind.get(..at).expect_or_default(), field }
+            Some(index) => {
+                let field = behind.get(index + 2..);
+                Pattern::Key { before, behind: behind.get(..index).expect_or_default(), field }
             }
         }
     }
@@ -57,19 +59,22 @@ impl<'r> Pattern<'r> {
         &self,
         context: &Context<'_, '_>,
         elements: &[&'l [u8]],
-        allowance: &mut LookupBudget,
+        budget: &mut LookupBudget,
     ) -> Result<Column<'l>, Stop> {
         let (before, behind, field) = match *self {
             Pattern::Element => return Ok(Column::Elements),
             Pattern::Nothing => return Ok(Column::Nothing),
             Pattern::Key { before, behind, field } => (before, behind, field),
         };
-        let (mut values, mut is_complete) = (HashMap::new(), true);
+
+        let mut values = HashMap::new();
+        let mut is_complete = true;
         for element in elements {
             if values.contains_key(element) {
                 continue;
             }
-            allowance.take_key()?;
+
+            budget.take_key()?;
             let value = match value(context, &[before, element, behind].concat(), field) {
                 Err(Stop::WouldRead) => {
                     is_complete = false;
@@ -77,9 +82,10 @@ impl<'r> Pattern<'r> {
                 }
                 found => found?,
             };
-            allowance.values.take(value.as_ref().map_or(0, Bytes::len))?;
+            budget.values.take(value.as_ref().map_or(0, Bytes::len))?;
             values.insert(*element, value);
         }
+
         if is_complete { Ok(Column::Values(values)) } else { Err(Stop::WouldRead) }
     }
 }

@@ -12,12 +12,15 @@ use crate::reply::Reply;
 pub(super) fn xadd<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let (options, fields) = trim::options(args.from(2), true)?;
-    let Some(new_id) = options.id.filter(|_| !fields.is_empty() && fields.len().is_multiple_of(2)) else {
-        return Err(ErrorReply::wrong_arity("xadd").into());
+    let has_pairs = !fields.is_empty() && fields.len().is_multiple_of(2);
+    let new_id = match options.id {
+        Some(new_id) if has_pairs => new_id,
+        _ => return Err(ErrorReply::wrong_arity("xadd").into()),
     };
     if new_id == NewId::Given(StreamId::ZERO) {
         return Err(ErrorReply::new("ERR The ID specified in XADD must be greater than 0-0").into());
     }
+
     let mut stream = match Stream::open(context, key)? {
         Some(stream) => stream,
         None if options.only_present => return Ok(Reply::Nil),
@@ -31,6 +34,7 @@ pub(super) fn xadd<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
         let text = "ERR The ID specified in XADD is equal or smaller than the target stream top item";
         return Err(ErrorReply::new(text).into());
     };
+
     stream.append(context, id, fields);
     context.record_event(key, "xadd");
     if let Some(trim) = options.trim
@@ -38,6 +42,7 @@ pub(super) fn xadd<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     {
         context.record_event(key, "xtrim");
     }
+
     stream.save(context);
     Ok(id.reply())
 }
@@ -48,6 +53,7 @@ pub(super) fn xtrim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result
     let (Some(mut stream), Some(trim)) = (Stream::open(context, key)?, options.trim) else {
         return Ok(Reply::Integer(0));
     };
+
     let removed = trim.apply(context, &mut stream)?;
     if stream.save(context) {
         context.record_event(key, "xtrim");
@@ -63,14 +69,17 @@ pub(super) fn ids(words: &[&[u8]]) -> Result<Vec<StreamId>, ErrorReply> {
 pub(super) fn xdel<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let Some(mut stream) = Stream::open(context, key)? else { return Ok(Reply::Integer(0)) };
+
     let first = stream.state.first_id;
-    let (mut deleted, mut has_lost_first) = (0, false);
+    let mut deleted = 0;
+    let mut has_lost_first = false;
     for id in ids(args.from(2))? {
         if stream.delete(context, id)? {
             deleted += 1;
             has_lost_first |= id == first;
         }
     }
+
     if has_lost_first {
         stream.find_first(context)?;
     }
@@ -89,8 +98,8 @@ struct Given {
 
 fn given(last_id: StreamId, mut words: &[&[u8]]) -> Result<Given, ErrorReply> {
     let mut given = Given::default();
-    while let [option, value, behind @ ..] = words {
-        words = behind;
+    while let [option, value, rest @ ..] = words {
+        words = rest;
         if option.eq_ignore_ascii_case(b"ENTRIESADDED") {
             let added = u64::try_from(integer(value)?);
             let added = added.map_err(|_| ErrorReply::new("ERR entries_added must be positive"))?;
@@ -109,11 +118,13 @@ fn given(last_id: StreamId, mut words: &[&[u8]]) -> Result<Given, ErrorReply> {
 }
 
 pub(super) fn xsetid<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (key, last_id) = (args.at(1), StreamId::parse(args.at(2), 0)?);
+    let key = args.at(1);
+    let last_id = StreamId::parse(args.at(2), 0)?;
     let given = given(last_id, args.from(3))?;
     let Some(mut stream) = Stream::open(context, key)? else {
         return Err(ErrorReply::new("ERR no such key").into());
     };
+
     let state = stream.state;
     let refused = |text: &'static str| Err(ErrorReply::new(text).into());
     if last_id < state.max_deleted_id {
@@ -131,11 +142,14 @@ pub(super) fn xsetid<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     } else if last_id < state.last_id {
         stream.delete_remains_after(context, last_id)?;
     }
+
     let state = stream.state_mut();
     state.last_id = last_id;
     state.entries_added = given.entries_added.unwrap_or(state.entries_added);
-    state.max_deleted_id =
-        if given.max_deleted_id > StreamId::ZERO { given.max_deleted_id } else { state.max_deleted_id };
+    if given.max_deleted_id > StreamId::ZERO {
+        state.max_deleted_id = given.max_deleted_id;
+    }
+
     stream.save(context);
     context.record_event(key, "xsetid");
     Ok(Reply::Ok)

@@ -55,9 +55,13 @@ impl<'r> Claim<'r> {
     /// Opens the stream and the consumer group that an `XCLAIM` or `XAUTOCLAIM` names in `key group consumer
     /// …`.
     fn open(context: &Context<'_, 'r>, args: Args<'r>) -> Result<Claim<'r>, Stop> {
-        let (key, name) = (args.at(1), args.at(2));
+        let key = args.at(1);
+        let name = args.at(2);
         let stream = Stream::open(context, key)?;
-        let group = stream.as_ref().map(|stream| stream.group(context, name)).transpose()?.flatten();
+        let group = match &stream {
+            Some(stream) => stream.group(context, name)?,
+            None => None,
+        };
         let (stream, group) = stream.zip(group).ok_or_else(|| no_group(key, name, ""))?;
         Ok(Claim {
             stream,
@@ -79,15 +83,23 @@ impl<'r> Claim<'r> {
             self.stream.release(context, &mut self.group, id, &former);
             return Ok(Claimed::Deleted);
         };
-        let is_recent = |former: &Pending| former.idle_ms(context.now_ms()) < self.idle_ms_min;
-        if former.as_ref().map_or(!self.is_forced, is_recent) {
+
+        let is_claimable = match &former {
+            Some(former) => former.idle_ms(context.now_ms()) >= self.idle_ms_min,
+            None => self.is_forced,
+        };
+        if !is_claimable {
             return Ok(Claimed::No);
         }
-        let before = former.as_ref().map_or(1, |former| former.deliveries);
-        let deliveries = self.deliveries.unwrap_or(before.saturating_add(u64::from(!self.only_ids)));
-        let now = Pending { consumer: self.consumer.to_vec(), delivered_at: self.delivered_at, deliveries };
-        self.stream.assign(context, &mut self.group, id, former.as_ref(), &now);
+
+        let former_deliveries = former.as_ref().map_or(1, |former| former.deliveries);
+        let deliveries =
+            self.deliveries.unwrap_or(former_deliveries.saturating_add(u64::from(!self.only_ids)));
+        let updated =
+            Pending { consumer: self.consumer.to_vec(), delivered_at: self.delivered_at, deliveries };
+        self.stream.assign(context, &mut self.group, id, former.as_ref(), &updated);
         self.group.activate(self.consumer, true);
+
         if self.only_ids {
             self.room.take_items(1)?;
             return Ok(Claimed::Yes(id.reply()));
@@ -108,12 +120,15 @@ impl<'r> Claim<'r> {
 pub(super) fn xclaim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let mut claim = Claim::open(context, args)?;
     claim.idle_ms_min = idle_ms_min(args, "XCLAIM")?;
-    let (mut ids, mut words) = (Vec::new(), args.from(5));
-    while let Some((word, behind)) = words.split_first() {
+
+    let mut ids = Vec::new();
+    let mut words = args.from(5);
+    while let Some((word, rest)) = words.split_first() {
         let Ok(id) = StreamId::parse(word, 0) else { break };
         ids.push(id);
-        words = behind;
+        words = rest;
     }
+
     claim.read_options(context.now_ms(), words)?;
     let mut replies = Vec::new();
     for id in ids {
@@ -121,6 +136,7 @@ pub(super) fn xclaim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
             replies.push(reply);
         }
     }
+
     claim.end(context)?;
     Ok(Reply::Array(replies))
 }
@@ -133,17 +149,18 @@ impl Claim<'_> {
         let past = |time: Option<i64>| {
             time.and_then(|time| u64::try_from(time).ok()).filter(|time| *time <= now_ms).unwrap_or(now_ms)
         };
-        while let Some((option, behind)) = words.split_first() {
+
+        while let Some((option, rest)) = words.split_first() {
             let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
-            words = behind;
+            words = rest;
             if is(b"FORCE") {
                 self.is_forced = true;
             } else if is(b"JUSTID") {
                 self.only_ids = true;
-            } else if let Some((value, behind)) = behind.split_first()
+            } else if let Some((value, rest)) = rest.split_first()
                 && [&b"IDLE"[..], b"TIME", b"RETRYCOUNT", b"LASTID"].into_iter().any(is)
             {
-                words = behind;
+                words = rest;
                 if is(b"IDLE") {
                     let idle_ms = number(value, "IDLE option", "XCLAIM")?;
                     self.delivered_at = past(now_ms.cast_signed().checked_sub(idle_ms));
@@ -166,14 +183,17 @@ impl Claim<'_> {
 /// Parses the options of `XAUTOCLAIM`, which follow the start id. Returns the number of entries to claim, and
 /// whether only their ids are returned.
 fn auto_options(mut words: &[&[u8]]) -> Result<(usize, bool), ErrorReply> {
-    let (mut count, mut only_ids) = (COUNT, false);
-    while let Some((option, behind)) = words.split_first() {
-        words = behind;
-        if let Some((number, behind)) = behind.split_first().filter(|_| option.eq_ignore_ascii_case(b"COUNT"))
+    let mut count = COUNT;
+    let mut only_ids = false;
+    while let Some((option, rest)) = words.split_first() {
+        words = rest;
+        if option.eq_ignore_ascii_case(b"COUNT")
+            && let Some((number, rest)) = rest.split_first()
         {
             let number = parse_i64(number).and_then(|number| usize::try_from(number).ok());
             let number = number.filter(|number| (1..=usize::MAX / 32).contains(number));
-            (count, words) = (number.ok_or_else(|| ErrorReply::new("ERR COUNT must be > 0"))?, behind);
+            count = number.ok_or_else(|| ErrorReply::new("ERR COUNT must be > 0"))?;
+            words = rest;
         } else if option.eq_ignore_ascii_case(b"JUSTID") {
             only_ids = true;
         } else {
@@ -187,10 +207,18 @@ pub(super) fn xautoclaim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
     let idle_ms_min = idle_ms_min(args, "XAUTOCLAIM")?;
     let mut next = Some(StreamId::parse_start(args.at(5))?);
     let (count, only_ids) = auto_options(args.from(6))?;
+
     let mut claim = Claim::open(context, args)?;
-    (claim.idle_ms_min, claim.only_ids) = (idle_ms_min, only_ids);
-    let (mut claimed, mut deleted, mut attempts) = (Vec::new(), Vec::new(), count.saturating_mul(ATTEMPTS));
-    while let Some(first) = next.filter(|_| attempts > 0 && claimed.len() + deleted.len() < count) {
+    claim.idle_ms_min = idle_ms_min;
+    claim.only_ids = only_ids;
+
+    let mut claimed = Vec::new();
+    let mut deleted = Vec::new();
+    let mut attempts = count.saturating_mul(ATTEMPTS);
+    while attempts > 0
+        && claimed.len() + deleted.len() < count
+        && let Some(first) = next
+    {
         let limit = attempts.min(READ_TOGETHER);
         let found = claim.stream.all_pending(context, &claim.group, None, first, StreamId::MAX, limit)?;
         next = None;
@@ -207,12 +235,14 @@ pub(super) fn xautoclaim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
             }
         }
     }
+
     // Find the cursor for the next call, which is 0-0 at the end.
     let rest = match next {
         Some(next) => claim.stream.all_pending(context, &claim.group, None, next, StreamId::MAX, 1)?,
         None => Vec::new(),
     };
     let cursor = rest.first().map_or(StreamId::ZERO, |(id, _)| *id);
+
     claim.end(context)?;
     Ok(Reply::Array(vec![cursor.reply(), Reply::Array(claimed), Reply::Array(deleted)]))
 }

@@ -10,6 +10,7 @@ pub(crate) fn copy<'r>(context: &mut Context<'_, 'r>, from: &'r [u8], to: &'r [u
     let Some(stream) = Stream::open(context, from)? else { return Ok(()) };
     context.expect_work(usize::try_from(stream.state.length).unwrap_or(usize::MAX))?;
     let copy = Stream::create_like(context, to, &stream)?;
+
     // Skip trimmed entries that are still stored: those below the first id, or all of them if the stream is
     // empty.
     let entries = stream.all(ENTRIES).from(&stream.state.first_id.to_bytes());
@@ -17,6 +18,7 @@ pub(crate) fn copy<'r>(context: &mut Context<'_, 'r>, from: &'r [u8], to: &'r [u
     for (space, range) in SPACES.map(|space| (space, stream.all(space))).into_iter().chain(entries) {
         copy.copy_range(context, space, range)?;
     }
+
     copy.save(context);
     Ok(())
 }

@@ -21,15 +21,20 @@ enum Outcome {
 
 /// Parses a policy and `IDS count id …`, in either order. Returns the ids unparsed.
 fn options<'r>(mut words: &'r [&'r [u8]]) -> Result<(Policy, &'r [&'r [u8]]), ErrorReply> {
-    let (mut policy, mut ids) = (None, None);
+    let mut policy = None;
+    let mut ids = None;
     while let [word, rest @ ..] = words {
         match (Policy::named(word), rest) {
-            (Some(named), _) if policy.is_none() => (policy, words) = (Some(named), rest),
+            (Some(named), _) if policy.is_none() => {
+                policy = Some(named);
+                words = rest;
+            }
             (None, [count, rest @ ..]) if word.eq_ignore_ascii_case(b"IDS") => {
                 let count = at_least(1, count, "ERR Number of IDs must be a positive integer")?;
                 let too_few = "ERR The `numids` parameter must match the number of arguments";
                 let (listed, rest) = rest.split_at_checked(count).ok_or_else(|| ErrorReply::new(too_few))?;
-                (ids, words) = (Some(listed), rest);
+                ids = Some(listed);
+                words = rest;
             }
             _ => return Err(ErrorReply::syntax()),
         }
@@ -41,11 +46,13 @@ pub(super) fn xdelex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     let stream = Stream::open(context, args.at(1))?;
     let (policy, words) = options(args.from(2))?;
     let Some(stream) = stream else { return Ok(none_found(words.len())) };
+
     let mut deletion = Deletion::new(context, stream, policy)?;
     let mut replies = Vec::with_capacity(words.len());
     for id in ids(words)? {
         replies.push(Reply::Integer(deletion.delete(context, id)? as i64));
     }
+
     deletion.save(context)?;
     Ok(Reply::Array(replies))
 }
@@ -55,8 +62,10 @@ pub(super) fn xackdel<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resu
     let (policy, words) = options(args.from(3))?;
     let Some(stream) = stream else { return Ok(none_found(words.len())) };
     let Some(mut group) = stream.group(context, args.at(2))? else { return Ok(none_found(words.len())) };
+
     let mut deletion = Deletion::new(context, stream, policy)?;
     deletion.groups.retain(|other| other.name != group.name);
+
     let mut replies = Vec::with_capacity(words.len());
     for id in ids(words)? {
         let outcome = if !deletion.stream.acknowledge(context, &mut group, id)? {
@@ -69,6 +78,7 @@ pub(super) fn xackdel<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resu
         };
         replies.push(Reply::Integer(outcome as i64));
     }
+
     deletion.groups.push(group);
     deletion.save(context)?;
     Ok(Reply::Array(replies))
@@ -101,6 +111,7 @@ impl<'r> Deletion<'r> {
         if self.policy == Policy::Acked && id > self.read_by_all {
             return Ok(Outcome::StillReferenced);
         }
+
         for group in &mut self.groups {
             if self.policy == Policy::DelRef {
                 self.stream.acknowledge(context, group, id)?;
@@ -108,6 +119,7 @@ impl<'r> Deletion<'r> {
                 return Ok(Outcome::StillReferenced);
             }
         }
+
         if !self.stream.delete(context, id)? {
             return Ok(Outcome::NotFound);
         }
@@ -119,12 +131,14 @@ impl<'r> Deletion<'r> {
         for group in self.groups {
             self.stream.save_group(context, group)?;
         }
+
         if let Some(lowest) = self.lowest_deleted {
             if lowest == self.stream.state.first_id {
                 self.stream.find_first(context)?;
             }
             context.record_event(self.stream.key, "xdel");
         }
+
         self.stream.save(context);
         Ok(())
     }

@@ -12,20 +12,25 @@ use std::ops::ControlFlow;
 /// Returns the complete contents of the stream under `key`, or `None` if it does not exist.
 pub(crate) fn dumped<'r>(context: &Context<'_, 'r>, key: &'r [u8]) -> Result<Option<DumpedStream>, Stop> {
     let Some(stream) = Stream::open(context, key)? else { return Ok(None) };
-    let (mut entries, mut room) = (Vec::new(), context.room());
+
+    let mut entries = Vec::new();
+    let mut room = context.room();
     stream.entries(context, EntrySelection::from(StreamId::ZERO), |id, fields| {
         room.take(fields.len())?;
-        let (mut from, mut words) = (Reader::new(fields), Vec::new());
-        while !from.is_empty() {
-            words.push(from.words().ok_or_else(|| stream.damaged())?.to_vec());
+        let mut reader = Reader::new(fields);
+        let mut words = Vec::new();
+        while !reader.is_empty() {
+            words.push(reader.words().ok_or_else(|| stream.damaged())?.to_vec());
         }
         entries.push((id.number(), words));
         Ok(ControlFlow::Continue(()))
     })?;
+
     let mut groups = Vec::new();
     for group in stream.groups(context)? {
         groups.push(dumped_group(context, &stream, &group)?);
     }
+
     Ok(Some(DumpedStream {
         lacks_read_counts: false,
         unsupported: None,
@@ -44,13 +49,15 @@ fn dumped_group<'r>(
 ) -> Result<DumpedGroup, Stop> {
     let consumers = stream.consumers(context, group)?;
     let all = stream.all_pending(context, group, None, StreamId::ZERO, StreamId::MAX, usize::MAX)?;
+
     let mut pending = Vec::with_capacity(all.len());
     for (id, Pending { consumer, delivered_at, deliveries }) in all {
         // The consumers are sorted by name.
-        let consumer = consumers.binary_search_by(|each| each.name.cmp(&consumer));
+        let consumer = consumers.binary_search_by(|known| known.name.cmp(&consumer));
         let consumer = consumer.map_err(|_| stream.damaged())?;
         pending.push(DumpedPending { id: id.number(), consumer, delivered_at, deliveries });
     }
+
     let consumers = consumers.into_iter().map(|Consumer { name, seen_at, active_at, .. }| DumpedConsumer {
         name,
         seen_at,
@@ -74,14 +81,17 @@ pub(crate) fn restore<'r>(
 ) -> Result<(), Stop> {
     let mut stream = Stream::create(context, key)?;
     stream.expires_at = expires_at;
+
     for (id, words) in &dumped.entries {
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         stream.append(context, StreamId::from_number(*id), &words);
     }
+
     let state = stream.state_mut();
     state.last_id = StreamId::from_number(dumped.last_id);
     state.max_deleted_id = StreamId::from_number(dumped.max_deleted_id);
     state.entries_added = dumped.entries_added;
+
     for group in &dumped.groups {
         let mut consumers: Vec<Consumer> = group
             .consumers
@@ -93,17 +103,19 @@ pub(crate) fn restore<'r>(
                 pending: 0,
             })
             .collect();
+
         let mut pending = Vec::with_capacity(group.pending.len());
         for DumpedPending { id, consumer, delivered_at, deliveries } in &group.pending {
             let Some(consumer) = consumers.get_mut(*consumer) else { continue };
             consumer.pending += 1;
-            let own = Pending {
+            let entry = Pending {
                 consumer: consumer.name.clone(),
                 delivered_at: *delivered_at,
                 deliveries: *deliveries,
             };
-            pending.push((StreamId::from_number(*id), own));
+            pending.push((StreamId::from_number(*id), entry));
         }
+
         let last_id = StreamId::from_number(group.last_id);
         let entries_read = match dumped.lacks_read_counts {
             true => stream.state_mut().added_up_to(last_id),
@@ -111,6 +123,7 @@ pub(crate) fn restore<'r>(
         };
         stream.add_group(context, Group::new(&group.name, last_id, entries_read), &consumers, &pending);
     }
+
     stream.state_mut().groups = dumped.groups.len() as u64;
     stream.save(context);
     Ok(())

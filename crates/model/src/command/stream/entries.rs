@@ -96,7 +96,8 @@ impl<'r> Stream<'r> {
     /// Writes the stream's metadata under its key if the stream has changed. Returns whether it has.
     pub(super) fn save(&self, context: &mut Context<'_, 'r>) -> bool {
         if self.is_changed {
-            let (count, state) = (self.state.length, self.state.to_bytes().into());
+            let count = self.state.length;
+            let state = self.state.to_bytes().into();
             let all = Expanded { incarnation: self.incarnation, count, state, expires_at: self.expires_at };
             context.put_expanded(self.key, ValueType::Stream, &all);
         }
@@ -198,6 +199,7 @@ impl<'r> Stream<'r> {
         if self.state.length == 0 || first > wanted.last {
             return None;
         }
+
         let range = self.all(ENTRIES).from(&first.to_bytes()).up_to(&wanted.last.to_bytes());
         let range = range.limit(wanted.limit);
         Some(if wanted.is_backward { range.backward() } else { range })
@@ -213,7 +215,9 @@ impl<'r> Stream<'r> {
         let is_whole = wanted.first <= self.state.first_id && wanted.last >= self.state.last_id;
         let count = if is_whole { self.state.length } else { context.view().count(&range)? };
         let count = usize::try_from(count).unwrap_or(usize::MAX).min(wanted.limit);
-        let entry = |rest: &[u8], fields: &Bytes| Some(told(StreamId::read(rest)?.0, words(&fields.into())?));
+
+        let entry =
+            |rest: &[u8], fields: &Bytes| Some(entry_reply(StreamId::read(rest)?.0, words(&fields.into())?));
         Ok((count > 0).then(|| LongReply::new(&range, PageItems::Each(entry), count)))
     }
 
@@ -276,20 +280,24 @@ impl<'r> Stream<'r> {
         room.take(fields.len())?;
         let words = words(fields).ok_or_else(|| self.damaged())?;
         room.take_items(words.len() + 2)?;
-        Ok(told(id, words))
+        Ok(entry_reply(id, words))
     }
 
     /// Adds an entry with an id that is greater than the last one.
     pub(super) fn append(&mut self, context: &mut Context<'_, 'r>, id: StreamId, words: &[&[u8]]) {
         let bytes = words.iter().fold(0usize, |sum, word| sum.saturating_add(word.len() + 2));
         let mut fields = Vec::with_capacity(bytes);
-        words.iter().for_each(|word| put_words(&mut fields, word));
+        for word in words {
+            put_words(&mut fields, word);
+        }
         self.set(context, ENTRIES, &[&id.to_bytes()], fields);
+
         let state = self.state_mut();
         if state.length == 0 {
             state.first_id = id;
         }
-        (state.last_id, state.length) = (id, state.length + 1);
+        state.last_id = id;
+        state.length += 1;
         state.entries_added = state.entries_added.saturating_add(1);
     }
 
@@ -299,6 +307,7 @@ impl<'r> Stream<'r> {
         if self.entry(context, id)?.is_none() {
             return Ok(false);
         }
+
         self.remove(context, ENTRIES, &[&id.to_bytes()]);
         let state = self.state_mut();
         state.length = state.length.saturating_sub(1);
@@ -315,15 +324,16 @@ impl<'r> Stream<'r> {
 
     /// Removes the first `count` entries. The stream must have at least that many.
     pub(super) fn remove_first(&mut self, context: &mut Context<'_, 'r>, count: u64) -> Result<(), Stop> {
-        let left = self.state.length.saturating_sub(count);
+        let remaining = self.state.length.saturating_sub(count);
         let number = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
         let all = EntrySelection::from(StreamId::ZERO);
-        let first = if left == 0 && count >= PURGED_MIN {
+
+        let first = if remaining == 0 && count >= PURGED_MIN {
             None
-        } else if left < count && count >= PURGED_MIN {
+        } else if remaining < count && count >= PURGED_MIN {
             // Fewer entries remain than are removed, so find the new first entry by scanning from the end.
-            let kept = EntrySelection { is_backward: true, ..all.limit(number(left)) };
-            self.ids(context, kept)?.last().copied()
+            let retained = EntrySelection { is_backward: true, ..all.limit(number(remaining)) };
+            self.ids(context, retained)?.last().copied()
         } else {
             let removed = self.ids(context, all.limit(number(count.saturating_add(1))))?;
             if count < PURGED_MIN {
@@ -333,13 +343,16 @@ impl<'r> Stream<'r> {
             }
             removed.get(number(count)).copied()
         };
+
         if count >= PURGED_MIN {
             let end = first.map(StreamId::to_bytes);
             let end = end.as_ref().map(<[u8; ID_BYTES]>::as_slice);
             context.purge_range(self.key, self.incarnation, ENTRIES, &[], end, count);
         }
+
         let state = self.state_mut();
-        (state.length, state.first_id) = (left, first.unwrap_or(StreamId::ZERO));
+        state.length = remaining;
+        state.first_id = first.unwrap_or(StreamId::ZERO);
         Ok(())
     }
 
@@ -351,26 +364,30 @@ impl<'r> Stream<'r> {
         context: &mut Context<'_, 'r>,
         id: StreamId,
     ) -> Result<(), Stop> {
-        let mut left = Vec::new();
+        let mut suffixes = Vec::new();
         self.visit(context, &self.all(ENTRIES).after(&id.to_bytes()), |rest, _| {
-            left.push(rest.to_vec());
+            suffixes.push(rest.to_vec());
             Ok(ControlFlow::Continue(()))
         })?;
-        left.iter().for_each(|rest| self.remove(context, ENTRIES, &[rest]));
+
+        for rest in &suffixes {
+            self.remove(context, ENTRIES, &[rest]);
+        }
         Ok(())
     }
 }
 
 /// Decodes the fields and values of an entry. Returns `None` if the entry is damaged.
 fn words(fields: &ElementValue<'_>) -> Option<Vec<Reply>> {
-    let (mut from, mut words) = (Reader::new(fields), Vec::new());
-    while !from.is_empty() {
-        words.push(Reply::Bulk(fields.share(from.words()?)));
+    let mut reader = Reader::new(fields);
+    let mut words = Vec::new();
+    while !reader.is_empty() {
+        words.push(Reply::Bulk(fields.share(reader.words()?)));
     }
     Some(words)
 }
 
 /// Formats an entry for a reply.
-fn told(id: StreamId, words: Vec<Reply>) -> Reply {
+fn entry_reply(id: StreamId, words: Vec<Reply>) -> Reply {
     Reply::Array(vec![id.reply(), Reply::Array(words)])
 }

@@ -40,8 +40,11 @@ fn in_key(name: &[u8]) -> Vec<u8> {
     let mut put = |parts: [&[u8]; 2]| {
         let length = u16::try_from(parts.iter().map(|part| part.len()).sum::<usize>()).unwrap_or(u16::MAX);
         key.extend_from_slice(&length.to_be_bytes());
-        parts.iter().for_each(|part| key.extend_from_slice(part));
+        for part in parts {
+            key.extend_from_slice(part);
+        }
     };
+
     match name.split_at_checked(NAME_BYTES_MAX) {
         Some((begin, rest)) if !rest.is_empty() => {
             let digest = Sha256::digest(name);
@@ -117,14 +120,14 @@ impl Group {
     }
 
     fn read(value: &Bytes) -> Option<Group> {
-        let mut from = Reader::new(value);
-        let name = from.words()?;
+        let mut reader = Reader::new(value);
+        let name = reader.words()?;
         Some(Group {
-            last_id: from.id()?,
-            pending_max: from.id()?,
-            entries_read: from.maybe()?,
-            pending: from.number()?,
-            consumers: from.number()?,
+            last_id: reader.id()?,
+            pending_max: reader.id()?,
+            entries_read: reader.maybe()?,
+            pending: reader.number()?,
+            consumers: reader.number()?,
             stored: value.clone(),
             ..Group::new(name, StreamId::ZERO, None)
         })
@@ -154,18 +157,19 @@ impl Group {
     /// result.
     pub(super) fn activate(&mut self, consumer: &[u8], are_own: bool) {
         let change = self.change(consumer);
-        (change.is_served, change.is_active) = (true, change.is_active || are_own);
+        change.is_served = true;
+        change.is_active |= are_own;
     }
 }
 
 impl Consumer {
     fn read(value: &[u8]) -> Option<Consumer> {
-        let mut from = Reader::new(value);
+        let mut reader = Reader::new(value);
         Some(Consumer {
-            name: from.words()?.to_vec(),
-            seen_at: from.number()?,
-            active_at: from.maybe()?,
-            pending: from.number()?,
+            name: reader.words()?.to_vec(),
+            seen_at: reader.number()?,
+            active_at: reader.maybe()?,
+            pending: reader.number()?,
         })
     }
 
@@ -181,11 +185,11 @@ impl Consumer {
 
 impl Pending {
     fn read(value: &[u8]) -> Option<Pending> {
-        let mut from = Reader::new(value);
+        let mut reader = Reader::new(value);
         Some(Pending {
-            consumer: from.words()?.to_vec(),
-            delivered_at: from.number()?,
-            deliveries: from.number()?,
+            consumer: reader.words()?.to_vec(),
+            delivered_at: reader.number()?,
+            deliveries: reader.number()?,
         })
     }
 
@@ -235,7 +239,8 @@ impl<'r> Stream<'r> {
         context: &mut Context<'_, 'r>,
         mut group: Group,
     ) -> Result<u64, Stop> {
-        let (now_ms, before) = (context.now_ms(), group.consumers);
+        let now_ms = context.now_ms();
+        let former_consumers = group.consumers;
         for (name, change) in std::mem::take(&mut group.changes) {
             let key = in_key(&name);
             let stored = self.element(context, CONSUMERS, &[&group.key, &key])?;
@@ -246,24 +251,27 @@ impl<'r> Stream<'r> {
                     Consumer { name, seen_at: now_ms, active_at: None, pending: 0 }
                 }
             };
+
             consumer.pending = consumer.pending.saturating_add_signed(change.pending);
             if change.is_active {
                 consumer.active_at = Some(now_ms);
             }
             let is_due = now_ms.abs_diff(consumer.seen_at) >= SEEN_EVERY_MS;
-            if change.is_served || change.is_seen && is_due {
+            if change.is_served || (change.is_seen && is_due) {
                 consumer.seen_at = now_ms;
             }
+
             let value = consumer.to_bytes();
             if stored.is_none_or(|stored| stored != value) {
                 self.set(context, CONSUMERS, &[&group.key, &key], value);
             }
         }
+
         let value = group.to_bytes();
         if group.stored != value {
             self.set(context, GROUPS, &[&group.key], value);
         }
-        Ok(group.consumers - before)
+        Ok(group.consumers - former_consumers)
     }
 
     /// Writes a new group with its consumers and pending entries. The last of `pending` must have the highest
@@ -278,12 +286,16 @@ impl<'r> Stream<'r> {
         for consumer in consumers {
             self.set(context, CONSUMERS, &[&group.key, &in_key(&consumer.name)], consumer.to_bytes());
         }
+
         for (id, pending) in pending {
-            let (id, consumer) = (id.to_bytes(), in_key(&pending.consumer));
+            let id = id.to_bytes();
+            let consumer = in_key(&pending.consumer);
             self.set(context, PENDING_BY_CONSUMER, &[&group.key, &consumer, &id], Vec::new());
             self.set(context, PENDING, &[&group.key, &id], pending.to_bytes());
         }
-        (group.consumers, group.pending) = (consumers.len() as u64, pending.len() as u64);
+
+        group.consumers = consumers.len() as u64;
+        group.pending = pending.len() as u64;
         group.pending_max = pending.last().map_or(StreamId::ZERO, |(id, _)| *id);
         self.set(context, GROUPS, &[&group.key], group.to_bytes());
     }
@@ -304,6 +316,7 @@ impl<'r> Stream<'r> {
         // whose first byte is far lower.
         let end = [&group.key[..], &[u8::MAX]].concat();
         let range = self.all(CONSUMERS).from(&group.key).before(&end);
+
         let mut consumers = Vec::new();
         self.visit(context, &range, |_, value| {
             consumers.push(Consumer::read(value).ok_or_else(|| self.damaged())?);
@@ -343,6 +356,7 @@ impl<'r> Stream<'r> {
         if group.pending == 0 || first > last {
             return Ok(Vec::new());
         }
+
         let [from, to] = [first, last].map(|id| [&prefix[..], &id.to_bytes()].concat());
         let range = self.all(space).from(&from).up_to(&to).limit(limit);
         let mut found = Vec::new();
@@ -351,6 +365,7 @@ impl<'r> Stream<'r> {
             found.push((id.ok_or_else(|| self.damaged())?.0, value.to_bytes()));
             Ok(ControlFlow::Continue(()))
         })?;
+
         let read = |(id, value): (StreamId, Bytes)| {
             let pending = match consumer {
                 None => Pending::read(&value),
@@ -372,6 +387,7 @@ impl<'r> Stream<'r> {
         if group.pending == 0 {
             return Ok(());
         }
+
         let key = |id: StreamId| [&group.key[..], &id.to_bytes()].concat();
         self.visit(context, &self.all(PENDING).from(&key(first)).up_to(&key(StreamId::MAX)), |rest, value| {
             let id = rest.get(group.key.len()..).and_then(StreamId::read);
@@ -389,6 +405,7 @@ impl<'r> Stream<'r> {
     ) -> Result<Option<StreamId>, Stop> {
         let end = [&group.key[..], &[u8::MAX; ID_BYTES]].concat();
         let range = self.all(PENDING).from(&group.key).up_to(&end).backward().limit(1);
+
         let mut last = None;
         self.visit(context, &range, |rest, _| {
             last = rest.get(group.key.len()..).and_then(StreamId::read).map(|(id, _)| id);
@@ -404,20 +421,21 @@ impl<'r> Stream<'r> {
         group: &mut Group,
         id: StreamId,
         former: Option<&Pending>,
-        now: &Pending,
+        updated: &Pending,
     ) {
         let id_bytes = id.to_bytes();
-        if former.is_none_or(|former| former.consumer != now.consumer) {
+        if former.is_none_or(|former| former.consumer != updated.consumer) {
             match former {
                 Some(former) => self.take_from(context, group, id, &former.consumer),
                 None => group.pending += 1,
             }
-            group.change(&now.consumer).pending += 1;
-            let key: [&[u8]; 3] = [&group.key, &in_key(&now.consumer), &id_bytes];
+            group.change(&updated.consumer).pending += 1;
+            let key: [&[u8]; 3] = [&group.key, &in_key(&updated.consumer), &id_bytes];
             self.set(context, PENDING_BY_CONSUMER, &key, Vec::new());
         }
+
         group.pending_max = group.pending_max.max(id);
-        self.set(context, PENDING, &[&group.key, &id_bytes], now.to_bytes());
+        self.set(context, PENDING, &[&group.key, &id_bytes], updated.to_bytes());
     }
 
     fn take_from(&mut self, context: &mut Context<'_, 'r>, group: &mut Group, id: StreamId, consumer: &[u8]) {
@@ -469,6 +487,7 @@ impl<'r> Stream<'r> {
         for (id, pending) in &pending {
             self.release(context, group, *id, pending);
         }
+
         group.changes.remove(&consumer.name);
         group.consumers = group.consumers.saturating_sub(1);
         self.remove(context, CONSUMERS, &[&group.key, &in_key(&consumer.name)]);
@@ -484,6 +503,7 @@ impl<'r> Stream<'r> {
         for consumer in self.consumers(context, &group)? {
             self.delete_consumer(context, &mut group, &consumer)?;
         }
+
         self.remove(context, GROUPS, &[&group.key]);
         let state = self.state_mut();
         state.groups = state.groups.saturating_sub(1);

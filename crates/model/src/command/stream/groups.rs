@@ -32,19 +32,21 @@ struct Options {
 }
 
 fn options(args: Args<'_>, may_make: bool) -> Result<Options, ErrorReply> {
-    let (mut options, mut words) = (Options::default(), args.from(5));
-    while let Some((option, behind)) = words.split_first() {
-        words = behind;
+    let mut options = Options::default();
+    let mut words = args.from(5);
+    while let Some((option, rest)) = words.split_first() {
+        words = rest;
         if may_make && option.eq_ignore_ascii_case(b"MKSTREAM") {
             options.makes_stream = true;
-        } else if let Some((number, behind)) =
-            behind.split_first().filter(|_| option.eq_ignore_ascii_case(b"ENTRIESREAD"))
+        } else if option.eq_ignore_ascii_case(b"ENTRIESREAD")
+            && let Some((number, rest)) = rest.split_first()
         {
             let read = integer(number)?;
             if read < -1 {
                 return Err(ErrorReply::new("ERR value for ENTRIESREAD must be positive or -1"));
             }
-            (options.entries_read, words) = (u64::try_from(read).ok(), behind);
+            options.entries_read = u64::try_from(read).ok();
+            words = rest;
         } else {
             return Err(wrong_words("XGROUP", args));
         }
@@ -62,15 +64,19 @@ fn no_stream() -> Stop {
 
 /// The stream and the group that a subcommand needs.
 fn opened<'r>(context: &Context<'_, 'r>, args: Args<'r>) -> Result<(Stream<'r>, Group), Stop> {
-    let (key, name) = (args.at(2), args.at(3));
+    let key = args.at(2);
+    let name = args.at(3);
     let stream = Stream::open(context, key)?.ok_or_else(no_stream)?;
     let group = stream.group(context, name)?.ok_or_else(|| no_group(key, name))?;
     Ok((stream, group))
 }
 
 pub(super) fn create<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (key, name, id) = (args.at(2), args.at(3), args.at(4));
+    let key = args.at(2);
+    let name = args.at(3);
+    let id = args.at(4);
     let options = options(args, true)?;
+
     let found = Stream::open(context, key)?;
     if found.is_none() && !options.makes_stream {
         return Err(no_stream());
@@ -79,6 +85,7 @@ pub(super) fn create<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     if args.len() > 8 {
         return Err(wrong_words("XGROUP", args).into());
     }
+
     let last_id = match (id, &found) {
         (b"$", found) => found.as_ref().map_or(StreamId::ZERO, |stream| stream.state.last_id),
         _ => StreamId::parse(id, 0)?,
@@ -90,6 +97,7 @@ pub(super) fn create<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     if stream.group(context, name)?.is_some() {
         return Err(ErrorReply::new("BUSYGROUP Consumer Group name already exists").into());
     }
+
     stream.state_mut().groups += 1;
     stream.save_group(context, Group::new(name, last_id, options.entries_read))?;
     stream.save(context);
@@ -103,11 +111,13 @@ pub(super) fn set_id<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     if args.len() > 7 {
         return Err(wrong_words("XGROUP", args).into());
     }
+
     group.last_id = match args.at(4) {
         b"$" => stream.state.last_id,
         id => StreamId::parse_bound(id, 0)?,
     };
     group.entries_read = options.entries_read;
+
     stream.save_group(context, group)?;
     stream.save(context);
     context.record_event(stream.key, "xgroup-setid");
@@ -117,6 +127,7 @@ pub(super) fn set_id<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
 pub(super) fn destroy<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let mut stream = Stream::open(context, args.at(2))?.ok_or_else(no_stream)?;
     let Some(group) = stream.group(context, args.at(3))? else { return Ok(Reply::Integer(0)) };
+
     stream.delete_group(context, group)?;
     stream.save(context);
     context.record_event(stream.key, "xgroup-destroy");
@@ -128,6 +139,7 @@ pub(super) fn create_consumer<'r>(context: &mut Context<'_, 'r>, args: Args<'r>)
     if stream.consumer(context, &group, args.at(4))?.is_some() {
         return Ok(Reply::Integer(0));
     }
+
     group.see(args.at(4));
     stream.save_group(context, group)?;
     stream.save(context);
@@ -138,6 +150,7 @@ pub(super) fn create_consumer<'r>(context: &mut Context<'_, 'r>, args: Args<'r>)
 pub(super) fn delete_consumer<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let (mut stream, mut group) = opened(context, args)?;
     let Some(consumer) = stream.consumer(context, &group, args.at(4))? else { return Ok(Reply::Integer(0)) };
+
     let pending = stream.delete_consumer(context, &mut group, &consumer)?;
     stream.save_group(context, group)?;
     stream.save(context);

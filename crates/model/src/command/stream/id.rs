@@ -68,6 +68,7 @@ impl StreamId {
         if text.len() > TEXT_BYTES_MAX {
             return Err(invalid());
         }
+
         let mut parts = text.splitn(2, |byte| *byte == b'-');
         let ms = parts.next().and_then(unsigned).ok_or_else(invalid)?;
         match parts.next() {

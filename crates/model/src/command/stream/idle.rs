@@ -39,8 +39,8 @@ pub(super) fn claim_idle<'r>(
         replies.push(reply);
 
         let deliveries = former.deliveries.saturating_add(1);
-        let now = Pending { consumer: consumer.to_vec(), delivered_at: now_ms, deliveries };
-        stream.assign(context, group, id, Some(&former), &now);
+        let updated = Pending { consumer: consumer.to_vec(), delivered_at: now_ms, deliveries };
+        stream.assign(context, group, id, Some(&former), &updated);
         group.activate(consumer, true);
     }
     Ok(replies)
@@ -70,30 +70,30 @@ fn claimable<'r>(
     idle_ms_min: u64,
     limit: usize,
 ) -> Result<Vec<StreamId>, Stop> {
-    let mut kept_max = limit.saturating_add(SPARE_ENTRIES);
+    let mut candidates_max = limit.saturating_add(SPARE_ENTRIES);
     loop {
-        let oldest = longest_idle(context, stream, group, idle_ms_min, kept_max)?;
+        let oldest = longest_idle(context, stream, group, idle_ms_min, candidates_max)?;
         let mut ids = Vec::new();
-        let mut cold = 0;
+        let mut cache_misses = 0;
         for &(_, id) in &oldest {
             // Continue after a cache miss, so that everything that a claim reads is fetched together.
             match stream.pending(context, group, id).and(stream.entry(context, id)) {
                 Ok(fields) => ids.extend(fields.map(|_| id)),
-                Err(Stop::WouldRead) => cold += 1,
+                Err(Stop::WouldRead) => cache_misses += 1,
                 Err(stop) => return Err(stop),
             }
-            if ids.len() + cold == limit {
+            if ids.len() + cache_misses == limit {
                 break;
             }
         }
 
-        if cold > 0 {
+        if cache_misses > 0 {
             return Err(Stop::WouldRead);
         }
-        if ids.len() == limit || oldest.len() < kept_max {
+        if ids.len() == limit || oldest.len() < candidates_max {
             return Ok(ids);
         }
-        kept_max = kept_max.saturating_mul(8);
+        candidates_max = candidates_max.saturating_mul(8);
     }
 }
 

@@ -43,10 +43,12 @@ pub(super) fn stream<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
             if full.eq_ignore_ascii_case(b"FULL") && option.eq_ignore_ascii_case(b"COUNT") =>
         {
             let is_negative = number.first() == Some(&b'-');
-            Some(count(number)?).map(|count| if is_negative { SHOWN } else { count })
+            let count = count(number)?;
+            Some(if is_negative { SHOWN } else { count })
         }
         _ => return Err(wrong_words("XINFO", args).into()),
     };
+
     let state = stream.state;
     let nodes = state.length.div_ceil(NODE_ENTRIES);
     let mut fields = vec![
@@ -58,6 +60,7 @@ pub(super) fn stream<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
         field("entries-added", number(state.entries_added)),
         field("recorded-first-entry-id", state.first_id.reply()),
     ];
+
     let mut room = context.room();
     match limit {
         None => {
@@ -98,9 +101,11 @@ fn whole_group<'r>(
     };
     let pending = stream.all_pending(context, group, None, StreamId::ZERO, StreamId::MAX, limit)?;
     room.take_items(5 * pending.len())?;
+
     let consumers = stream.consumers(context, group)?.into_iter();
     let consumers = consumers.map(|consumer| whole_consumer(context, room, stream, group, &consumer, limit));
     let consumers = consumers.collect::<Result<_, _>>()?;
+
     Ok(Reply::Map(vec![
         field("name", Reply::bulk(&group.name)),
         field("last-delivered-id", group.last_id.reply()),
@@ -123,6 +128,7 @@ fn whole_consumer<'r>(
     let pending =
         stream.all_pending(context, group, Some(&consumer.name), StreamId::ZERO, StreamId::MAX, limit)?;
     room.take_items(4 * pending.len() + 10)?;
+
     let entry = |(id, pending): (StreamId, Pending)| {
         Reply::Array(vec![id.reply(), number(pending.delivered_at), number(pending.deliveries)])
     };
@@ -152,9 +158,12 @@ pub(super) fn groups<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
 }
 
 pub(super) fn consumers<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (key, name, now_ms) = (args.at(2), args.at(3), context.now_ms());
+    let key = args.at(2);
+    let name = args.at(3);
+    let now_ms = context.now_ms();
     let stream = opened(context, key)?;
     let group = stream.group(context, name)?.ok_or_else(|| no_group(key, name))?;
+
     let since = |time: u64| now_ms.saturating_sub(time).cast_signed();
     let consumer = |consumer: Consumer| -> Fields {
         vec![

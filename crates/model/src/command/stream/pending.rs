@@ -14,10 +14,12 @@ use crate::reply::Reply;
 pub(super) fn xack<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let Some(mut stream) = Stream::open(context, args.at(1))? else { return Ok(Reply::Integer(0)) };
     let Some(mut group) = stream.group(context, args.at(2))? else { return Ok(Reply::Integer(0)) };
+
     let mut acknowledged = 0;
     for id in ids(args.from(3))? {
         acknowledged += i64::from(stream.acknowledge(context, &mut group, id)?);
     }
+
     if acknowledged > 0 {
         stream.save_group(context, group)?;
     }
@@ -38,9 +40,10 @@ impl<'r> PendingFilter<'r> {
     fn parse(words: &'r [&'r [u8]]) -> Result<PendingFilter<'r>, ErrorReply> {
         // The idle time is parsed before the other arguments.
         let (idle_ms_min, words) = match words {
-            [idle, ms, behind @ ..] if idle.eq_ignore_ascii_case(b"IDLE") => (integer(ms)?, behind),
+            [idle, ms, rest @ ..] if idle.eq_ignore_ascii_case(b"IDLE") => (integer(ms)?, rest),
             _ => (0, words),
         };
+
         let [start, end, number, consumer @ ..] = words else { return Err(ErrorReply::syntax()) };
         let count = count(number)?;
         let range = (StreamId::parse_start(start)?, StreamId::parse_end(end)?);
@@ -50,18 +53,24 @@ impl<'r> PendingFilter<'r> {
 }
 
 pub(super) fn xpending<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (key, name) = (args.at(1), args.at(2));
-    let listed = match args.len() {
+    let key = args.at(1);
+    let name = args.at(2);
+    let filter = match args.len() {
         3 => None,
         6..=9 => Some(PendingFilter::parse(args.from(3))?),
         _ => return Err(ErrorReply::syntax().into()),
     };
+
     let stream = Stream::open(context, key)?;
-    let group = stream.as_ref().map(|stream| stream.group(context, name)).transpose()?.flatten();
+    let group = match &stream {
+        Some(stream) => stream.group(context, name)?,
+        None => None,
+    };
     let (Some(stream), Some(group)) = (stream, group) else { return Err(no_group(key, name, "").into()) };
-    match listed {
+
+    match filter {
         None => summary(context, &stream, &group),
-        Some(listed) => list(context, &stream, &group, &listed),
+        Some(filter) => list(context, &stream, &group, &filter),
     }
 }
 
@@ -76,6 +85,7 @@ fn summary<'r>(context: &Context<'_, 'r>, stream: &Stream<'r>, group: &Group) ->
     let (Some((first, _)), Some(last)) = (first.first(), stream.last_pending(context, group)?) else {
         return Ok(none());
     };
+
     let consumers = stream.consumers(context, group)?.into_iter().filter(|consumer| consumer.pending > 0);
     let consumers = consumers.map(|consumer| {
         Reply::Array(vec![Reply::Bulk(consumer.name.into()), Reply::bulk(consumer.pending.to_string())])
@@ -88,22 +98,29 @@ fn list<'r>(
     context: &Context<'_, 'r>,
     stream: &Stream<'r>,
     group: &Group,
-    listed: &PendingFilter<'r>,
+    filter: &PendingFilter<'r>,
 ) -> Result<Reply, Stop> {
-    if let Some(name) = listed.consumer
+    if let Some(name) = filter.consumer
         && stream.consumer(context, group, name)?.is_none()
     {
         return Ok(Reply::Array(Vec::new()));
     }
-    let (now_ms, mut room, mut replies) = (context.now_ms(), context.room(), Vec::new());
-    let (first, last) = listed.range;
+
+    let now_ms = context.now_ms();
+    let mut room = context.room();
+    let mut replies = Vec::new();
+    let (first, last) = filter.range;
     let mut next = Some(first);
-    while let Some(first) = next.filter(|_| replies.len() < listed.count) {
-        let limit = if listed.idle_ms_min == 0 { listed.count } else { READ_TOGETHER };
-        let found = stream.all_pending(context, group, listed.consumer, first, last, limit)?;
-        next = found.last().filter(|_| found.len() == limit).and_then(|(id, _)| id.next());
-        let old = found.into_iter().filter(|(_, pending)| pending.idle_ms(now_ms) >= listed.idle_ms_min);
-        for (id, pending) in old.take(listed.count - replies.len()) {
+    while replies.len() < filter.count
+        && let Some(first) = next
+    {
+        let limit = if filter.idle_ms_min == 0 { filter.count } else { READ_TOGETHER };
+        let found = stream.all_pending(context, group, filter.consumer, first, last, limit)?;
+        let is_full_page = found.len() == limit;
+        next = if is_full_page { found.last().and_then(|(id, _)| id.next()) } else { None };
+
+        let idle = found.into_iter().filter(|(_, pending)| pending.idle_ms(now_ms) >= filter.idle_ms_min);
+        for (id, pending) in idle.take(filter.count - replies.len()) {
             room.take_items(4)?;
             room.take(pending.consumer.len())?;
             let idle_ms = pending.idle_ms(now_ms);

@@ -53,15 +53,21 @@ fn wanted(
     (start, end): (&[u8], &[u8]),
     is_backward: bool,
 ) -> Result<EntrySelection, ErrorReply> {
-    let (first, last) = (StreamId::parse_start(start)?, StreamId::parse_end(end)?);
-    let (mut limit, mut words) = (usize::MAX, args.from(4));
-    while let Some((option, behind)) = words.split_first() {
-        let Some((number, behind)) = behind.split_first().filter(|_| option.eq_ignore_ascii_case(b"COUNT"))
-        else {
+    let first = StreamId::parse_start(start)?;
+    let last = StreamId::parse_end(end)?;
+    let mut limit = usize::MAX;
+    let mut words = args.from(4);
+
+    while let Some((option, rest)) = words.split_first() {
+        let Some((number, rest)) = rest.split_first() else { return Err(ErrorReply::syntax()) };
+        if !option.eq_ignore_ascii_case(b"COUNT") {
             return Err(ErrorReply::syntax());
-        };
-        (limit, words) = (count(number)?, behind);
+        }
+
+        limit = count(number)?;
+        words = rest;
     }
+
     Ok(EntrySelection { first, last, is_backward, limit })
 }
 

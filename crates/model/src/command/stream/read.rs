@@ -22,7 +22,9 @@ pub(super) fn xread<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result
         let after = last_seen(context, stream.as_ref(), id)?;
         streams.push((stream, after));
     }
-    let (mut room, mut replies) = (context.room(), Vec::new());
+
+    let mut room = context.room();
+    let mut replies = Vec::new();
     for (stream, after) in &streams {
         let (Some(stream), Some(first)) = (stream, after.next()) else { continue };
         if stream.state.last_id > *after {
@@ -74,9 +76,10 @@ impl GroupReadStart {
             )),
             // Like Redis, treat the highest possible id as `>`, which requests entries that were never
             // delivered.
-            _ => Ok(Some(StreamId::parse(id, 0)?)
-                .filter(|id| *id < StreamId::MAX)
-                .map_or(GroupReadStart::New, GroupReadStart::History)),
+            _ => {
+                let id = StreamId::parse(id, 0)?;
+                Ok(if id < StreamId::MAX { GroupReadStart::History(id) } else { GroupReadStart::New })
+            }
         }
     }
 }
@@ -90,18 +93,25 @@ struct Opened<'r> {
 pub(super) fn xreadgroup<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let call = ReadCall::parse(args, true)?;
     let Some([group_name, consumer]) = call.reader else { return Err(ErrorReply::syntax().into()) };
+
     // The command may name the same key twice, so keep one open stream per key.
-    let (mut opened, mut parts) = (BTreeMap::new(), Vec::with_capacity(call.keys.len()));
+    let mut opened = BTreeMap::new();
+    let mut parts = Vec::with_capacity(call.keys.len());
     for (key, id) in call.keys.iter().zip(call.ids) {
         let stream = Stream::open(context, key)?;
-        let group = stream.as_ref().map(|stream| stream.group(context, group_name)).transpose()?.flatten();
+        let group = match &stream {
+            Some(stream) => stream.group(context, group_name)?,
+            None => None,
+        };
         let (Some(stream), Some(group)) = (stream, group) else {
             return Err(no_group(key, group_name, " in XREADGROUP with GROUP option").into());
         };
         parts.push((*key, GroupReadStart::parse(id)?));
         opened.entry(*key).or_insert(Opened { stream, group });
     }
-    let (mut room, mut replies) = (context.room(), Vec::new());
+
+    let mut room = context.room();
+    let mut replies = Vec::new();
     for (key, part) in parts {
         let Some(Opened { stream, group }) = opened.get_mut(key) else { continue };
         group.see(consumer);
@@ -116,13 +126,17 @@ pub(super) fn xreadgroup<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
                 Some(history(context, &mut room, stream, group, &call, consumer, after)?)
             }
         };
-        replies.extend(entries.map(|entries| (Reply::bulk(key), Reply::Array(entries))));
+        if let Some(entries) = entries {
+            replies.push((Reply::bulk(key), Reply::Array(entries)));
+        }
     }
+
     if replies.is_empty() && call.block.is_some() {
         // Return before saving the groups: a blocked client retries this command repeatedly, and must not
         // cause a write each time.
         return Ok(Reply::NilArray);
     }
+
     for (key, Opened { mut stream, group }) in opened {
         if stream.save_group(context, group)? > 0 {
             context.record_event(key, "xgroup-createconsumer");
@@ -141,9 +155,13 @@ fn new_entries<'r>(
     call: &ReadCall<'r>,
     consumer: &[u8],
 ) -> Result<Vec<Reply>, Stop> {
-    let first = group.last_id.next().filter(|_| group.last_id < stream.state.last_id);
-    let Some(first) = first else { return Ok(Vec::new()) };
-    let (mut ids, mut replies) = (Vec::new(), Vec::new());
+    if group.last_id >= stream.state.last_id {
+        return Ok(Vec::new());
+    }
+    let Some(first) = group.last_id.next() else { return Ok(Vec::new()) };
+
+    let mut ids = Vec::new();
+    let mut replies = Vec::new();
     stream.entries(context, EntrySelection::from(first).limit(call.limit), |id, fields| {
         ids.push(id);
         let mut reply = stream.reply(room, id, fields)?;
@@ -153,16 +171,18 @@ fn new_entries<'r>(
         replies.push(reply);
         Ok(ControlFlow::Continue(()))
     })?;
-    let now = Pending { consumer: consumer.to_vec(), delivered_at: context.now_ms(), deliveries: 1 };
+
+    let delivery = Pending { consumer: consumer.to_vec(), delivered_at: context.now_ms(), deliveries: 1 };
     for id in &ids {
         group.entries_read = stream.state.read_up_to(group.last_id, group.entries_read, *id);
         group.last_id = *id;
         if !call.no_ack {
             // After `XGROUP SETID`, the entry may already be pending.
             let former = stream.pending(context, group, *id)?;
-            stream.assign(context, group, *id, former.as_ref(), &now);
+            stream.assign(context, group, *id, former.as_ref(), &delivery);
         }
     }
+
     if ids.is_empty() {
         return Ok(Vec::new());
     }
@@ -188,6 +208,7 @@ fn history<'r>(
         StreamId::MAX,
         call.limit,
     )?;
+
     let mut replies = Vec::with_capacity(pending.len());
     for (id, former) in pending {
         let Some(fields) = stream.entry(context, id)? else {
@@ -196,10 +217,12 @@ fn history<'r>(
             continue;
         };
         replies.push(stream.reply(room, id, &ElementValue::from(&fields))?);
+
         let deliveries = former.deliveries.saturating_add(1);
-        let now = Pending { delivered_at: context.now_ms(), deliveries, ..former.clone() };
-        stream.assign(context, group, id, Some(&former), &now);
+        let updated = Pending { delivered_at: context.now_ms(), deliveries, ..former.clone() };
+        stream.assign(context, group, id, Some(&former), &updated);
     }
+
     group.activate(consumer, false);
     Ok(replies)
 }

@@ -60,34 +60,41 @@ impl<'r> ReadCall<'r> {
             ids: &[],
         };
         let mut words = args.from(1);
-        while let Some((option, behind)) = words.split_first() {
+
+        while let Some((option, rest)) = words.split_first() {
             let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
-            words = behind;
-            match behind {
-                [time, behind @ ..] if is(b"BLOCK") => (call.block, words) = (Some(block(time)?), behind),
-                [number, behind @ ..] if is(b"COUNT") => {
+            words = rest;
+            match rest {
+                [time, rest @ ..] if is(b"BLOCK") => {
+                    call.block = Some(block(time)?);
+                    words = rest;
+                }
+                [number, rest @ ..] if is(b"COUNT") => {
                     // `COUNT 0` means no limit, as in Redis.
                     let limit = Some(count(number)?).filter(|count| *count > 0);
-                    (call.limit, words) = (limit.unwrap_or(usize::MAX), behind);
+                    call.limit = limit.unwrap_or(usize::MAX);
+                    words = rest;
                 }
                 [_, ..] if is(b"STREAMS") => {
-                    (call.keys, call.ids) = streams(behind, is_group)?;
+                    (call.keys, call.ids) = streams(rest, is_group)?;
                     break;
                 }
                 [_, _, ..] if is(b"GROUP") && !is_group => return Err(only_group("GROUP")),
-                [group, consumer, behind @ ..] if is(b"GROUP") => {
-                    (call.reader, words) = (Some([*group, *consumer]), behind);
+                [group, consumer, rest @ ..] if is(b"GROUP") => {
+                    call.reader = Some([*group, *consumer]);
+                    words = rest;
                 }
                 [_, ..] if is(b"CLAIM") && !is_group => return Err(only_group("CLAIM")),
-                [time, behind @ ..] if is(b"CLAIM") => {
+                [time, rest @ ..] if is(b"CLAIM") => {
                     call.claim_idle_ms = Some(idle_ms(time)?);
-                    words = behind;
+                    words = rest;
                 }
                 _ if is(b"NOACK") && !is_group => return Err(only_group("NOACK")),
                 _ if is(b"NOACK") => call.no_ack = true,
                 _ => return Err(ErrorReply::syntax()),
             }
         }
+
         if call.keys.is_empty() {
             return Err(ErrorReply::syntax());
         }
@@ -108,7 +115,8 @@ impl<'r> ReadCall<'r> {
 pub(super) fn blocking_call(args: Args<'_>, is_group: bool) -> Result<BlockingCall<'_>, ErrorReply> {
     let read = ReadCall::parse(args, is_group)?;
     let mut call = BlockingCall::new(args, read.keys, ValueType::Stream, read.block.flatten());
-    (call.reader, call.may_wait) = (read.reader, read.may_wait());
+    call.reader = read.reader;
+    call.may_wait = read.may_wait();
     call.claim_idle = read.claim_idle_ms.map(Duration::from_millis);
     Ok(call)
 }

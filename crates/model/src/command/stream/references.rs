@@ -38,6 +38,7 @@ impl<'r> Stream<'r> {
     ) -> Result<(), Stop> {
         let first = EntrySelection::from(StreamId::ZERO).limit(usize::try_from(count).unwrap_or(usize::MAX));
         let removed = self.ids(context, first)?;
+
         for mut group in self.groups(context)? {
             let mut pending = self.all_pending(
                 context,
@@ -49,6 +50,7 @@ impl<'r> Stream<'r> {
             )?;
             // References to entries that were deleted earlier remain, as in Redis.
             pending.retain(|(id, _)| removed.binary_search(id).is_ok());
+
             for (id, _) in &pending {
                 self.acknowledge(context, &mut group, *id)?;
             }
@@ -56,6 +58,7 @@ impl<'r> Stream<'r> {
                 self.save_group(context, group)?;
             }
         }
+
         self.remove_first(context, count)
     }
 
@@ -69,17 +72,21 @@ impl<'r> Stream<'r> {
     ) -> Result<u64, Stop> {
         let groups = self.groups(context)?;
         let last = last.min(read_by_all(&groups));
-        let (mut leading, mut later, mut skipped) = (0, Vec::new(), 0);
+
+        let mut leading = 0;
+        let mut later = Vec::new();
+        let mut skipped = 0;
         let mut next = Some(StreamId::ZERO);
         while let Some(first) = next {
-            let left = usize::try_from(count - leading).unwrap_or(usize::MAX) - later.len();
-            if left == 0 {
+            let remaining = usize::try_from(count - leading).unwrap_or(usize::MAX) - later.len();
+            if remaining == 0 {
                 break;
             }
-            let page = left.saturating_add(skipped).min(READ_TOGETHER);
+            let page = remaining.saturating_add(skipped).min(READ_TOGETHER);
             let ids =
                 self.ids(context, EntrySelection { last, ..EntrySelection::from(first).limit(page) })?;
             next = ids.last().and_then(|id| id.next());
+
             for id in ids {
                 if leading + later.len() as u64 == count {
                     break;
@@ -92,12 +99,14 @@ impl<'r> Stream<'r> {
                 }
             }
         }
+
         // As in Redis, trimming does not count as a deletion in `XINFO STREAM`.
         let max_deleted_id = self.state.max_deleted_id;
         for id in &later {
             self.delete(context, *id)?;
         }
         self.state.max_deleted_id = max_deleted_id;
+
         if leading > 0 {
             self.remove_first(context, leading)?;
         }

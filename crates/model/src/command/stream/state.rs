@@ -27,20 +27,22 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn read(length: u64, bytes: &[u8]) -> Option<State> {
-        let mut from = Reader::new(bytes);
+        let mut reader = Reader::new(bytes);
         Some(State {
             length,
-            last_id: from.id()?,
-            first_id: from.id()?,
-            max_deleted_id: from.id()?,
-            entries_added: from.number()?,
-            groups: from.number()?,
+            last_id: reader.id()?,
+            first_id: reader.id()?,
+            max_deleted_id: reader.id()?,
+            entries_added: reader.number()?,
+            groups: reader.number()?,
         })
     }
 
     pub(super) fn to_bytes(self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(60);
-        [self.last_id, self.first_id, self.max_deleted_id].iter().for_each(|id| put_id(&mut bytes, *id));
+        for id in [self.last_id, self.first_id, self.max_deleted_id] {
+            put_id(&mut bytes, id);
+        }
         put_varint(&mut bytes, self.entries_added);
         put_varint(&mut bytes, self.groups);
         bytes
@@ -59,13 +61,15 @@ impl State {
         if self.entries_added == 0 {
             return Some(0);
         }
-        if id == self.last_id || self.length == 0 && id < self.last_id {
+        if id == self.last_id || (self.length == 0 && id < self.last_id) {
             return Some(self.entries_added);
         }
+
         let has_gap = self.max_deleted_id > StreamId::ZERO && self.max_deleted_id >= self.first_id;
         if id > self.first_id || id > self.last_id || has_gap {
             return None;
         }
+
         let before = self.entries_added.saturating_sub(self.length);
         Some(before.saturating_add(u64::from(id == self.first_id)))
     }

@@ -52,21 +52,29 @@ pub(super) fn options<'w>(
     mut words: &'w [&'w [u8]],
     is_add: bool,
 ) -> Result<(Options, &'w [&'w [u8]]), ErrorReply> {
-    let (mut options, mut limit, mut policy) = (Options::default(), None, None);
-    while let Some((word, behind)) = words.split_first() {
-        words = behind;
+    let mut options = Options::default();
+    let mut limit = None;
+    let mut policy = None;
+
+    while let Some((word, rest)) = words.split_first() {
+        words = rest;
         let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
-        if (is("MAXLEN") || is("MINID")) && !behind.is_empty() {
+        if (is("MAXLEN") || is("MINID")) && !rest.is_empty() {
             if options.trim.is_some() {
                 let text = "ERR syntax error, MAXLEN and MINID options at the same time are not compatible";
                 return Err(ErrorReply::new(text));
             }
-            let (trim, behind) = threshold(behind, is("MAXLEN"))?;
-            (options.trim, words) = (Some(trim), behind);
-        } else if let Some((number, behind)) = behind.split_first().filter(|_| is("LIMIT")) {
+            let (trim, rest) = threshold(rest, is("MAXLEN"))?;
+            options.trim = Some(trim);
+            words = rest;
+        } else if is("LIMIT")
+            && let Some((number, rest)) = rest.split_first()
+        {
             limit = Some(at_least_zero(number, "ERR The LIMIT argument must be >= 0.")?);
-            words = behind;
-        } else if let Some(named) = Policy::named(word).filter(|_| policy.is_none()) {
+            words = rest;
+        } else if policy.is_none()
+            && let Some(named) = Policy::named(word)
+        {
             policy = Some(named);
         } else if is_add && is("NOMKSTREAM") {
             options.only_present = true;
@@ -77,6 +85,7 @@ pub(super) fn options<'w>(
             return Err(ErrorReply::syntax());
         }
     }
+
     check_limit(&mut options, limit, is_add)?;
     if let (Some(trim), Some(policy)) = (&mut options.trim, policy) {
         trim.policy = policy;
@@ -87,20 +96,20 @@ pub(super) fn options<'w>(
 /// Parses `[= | ~] threshold`.
 fn threshold<'w>(words: &'w [&'w [u8]], is_length: bool) -> Result<(Trim, &'w [&'w [u8]]), ErrorReply> {
     let (is_approximate, words) = match words {
-        [b"~", behind @ ..] if !behind.is_empty() => (true, behind),
-        [b"=", behind @ ..] if !behind.is_empty() => (false, behind),
+        [b"~", rest @ ..] if !rest.is_empty() => (true, rest),
+        [b"=", rest @ ..] if !rest.is_empty() => (false, rest),
         _ => (false, words),
     };
-    let (word, behind) = words.split_first().ok_or_else(ErrorReply::syntax)?;
+
+    let (word, rest) = words.split_first().ok_or_else(ErrorReply::syntax)?;
     let kept = if is_length {
         TrimStrategy::Last(at_least_zero(word, "ERR The MAXLEN argument must be >= 0.")?)
     } else {
         TrimStrategy::From(StreamId::parse(word, 0)?)
     };
-    Ok((
-        Trim { kept, is_approximate, limit: if is_approximate { LIMIT } else { 0 }, policy: Policy::KeepRef },
-        behind,
-    ))
+
+    let limit = if is_approximate { LIMIT } else { 0 };
+    Ok((Trim { kept, is_approximate, limit, policy: Policy::KeepRef }, rest))
 }
 
 fn at_least_zero(word: &[u8], error: &'static str) -> Result<u64, ErrorReply> {
@@ -139,6 +148,7 @@ impl Trim {
             Policy::KeepRef if self.is_approximate => self.whole_nodes(excess, length),
             _ => self.limited(excess),
         };
+
         match self.policy {
             _ if removed == 0 => {}
             Policy::KeepRef => stream.remove_first(context, removed)?,
@@ -168,10 +178,11 @@ impl Trim {
             return Ok(stream.state.length);
         }
         let Some(last) = first.previous() else { return Ok(0) };
+
         let limit =
             if self.limit == 0 { usize::MAX } else { usize::try_from(self.limit).unwrap_or(usize::MAX) };
-        let (wanted, mut count) =
-            (EntrySelection { last, ..EntrySelection::from(StreamId::ZERO).limit(limit) }, 0);
+        let wanted = EntrySelection { last, ..EntrySelection::from(StreamId::ZERO).limit(limit) };
+        let mut count = 0;
         stream.entries(context, wanted, |_, _| {
             count += 1;
             Ok(ControlFlow::Continue(()))
