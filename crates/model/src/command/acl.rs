@@ -115,6 +115,7 @@ fn categories(args: Args<'_>) -> Result<Reply, ErrorReply> {
             return Err(ErrorReply::new(text));
         }
     };
+
     let all = table().iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
     let names = all.filter(|spec| spec.all_categories().has(wanted)).map(|spec| Reply::text(spec.name));
     Ok(Reply::Array(names.collect()))

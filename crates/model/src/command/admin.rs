@@ -191,18 +191,23 @@ fn usage<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
         }
         _ => return Err(ErrorReply::syntax().into()),
     };
+
     let key = args.at(2);
     let Some(record) = context.record(key)? else { return Ok(Reply::Nil) };
-    let own = key.len() + record.value.len() + ENTRY_OVERHEAD_BYTES;
+
+    let entry_bytes = key.len() + record.value.len() + ENTRY_OVERHEAD_BYTES;
     let (count, mean) = context.sampled(key, &record, samples)?;
-    Ok(Reply::count(own.saturating_add(count.saturating_mul(mean + ENTRY_OVERHEAD_BYTES))))
+    let element_bytes = count.saturating_mul(mean + ENTRY_OVERHEAD_BYTES);
+    Ok(Reply::count(entry_bytes.saturating_add(element_bytes)))
 }
 
 fn describe<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let Some(record) = context.record(args.at(2))? else {
         return Err(ErrorReply::new("ERR no such key").into());
     };
-    let (bytes, version) = (record.value.len(), record.version);
+
+    let bytes = record.value.len();
+    let version = record.version;
     let name = encoding::name_of(context, args.at(2), record)?;
     let text = format!("Value refcount:1 encoding:{name} serializedlength:{bytes} version:{version}");
     Ok(Reply::Simple(text.into()))

@@ -22,6 +22,7 @@ pub(super) fn command_info(args: Args<'_>) -> Result<Reply, ErrorReply> {
     if args.len() == 2 {
         return command(args);
     }
+
     let describe = |name: &&[u8]| find(name).map_or(Reply::Nil, catalogue::info);
     Ok(Reply::Array(args.from(2).iter().map(describe).collect()))
 }
@@ -52,6 +53,7 @@ pub(super) fn command_list(args: Args<'_>) -> Result<Reply, ErrorReply> {
         }
         _ => return Err(ErrorReply::syntax()),
     };
+
     let all = table().iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
     Ok(Reply::Array(all.filter(|spec| wanted(spec)).map(|spec| Reply::text(spec.name)).collect()))
 }
@@ -59,18 +61,20 @@ pub(super) fn command_list(args: Args<'_>) -> Result<Reply, ErrorReply> {
 /// Resolves the command that begins at word 2, and returns its specification and its words.
 fn called<'r>(args: Args<'r>) -> Result<(&'static CommandSpec, Args<'r>), ErrorReply> {
     let words = Args::new(args.from(2));
-    let known = lookup(words.name()).is_some_and(|spec| {
+    let is_known = lookup(words.name()).is_some_and(|spec| {
         spec.subcommands.is_empty()
             || words.get(1).is_none_or(|sub| crate::table::subcommand(spec, sub).is_some())
     });
-    if !known {
+    if !is_known {
         return Err(ErrorReply::new("ERR Invalid command specified"));
     }
+
     let spec = resolve(words)
         .map_err(|_| ErrorReply::new("ERR Invalid number of arguments specified for command"))?;
     if !spec.takes_keys() {
         return Err(ErrorReply::new("ERR The command has no key arguments"));
     }
+
     let has_wrong_count =
         |keys: &KeySpec| matches!(keys.place, KeyPlace::Counted { .. }) && keys.words(words).next().is_none();
     let lacks_keys = spec.keys_of(words).next().is_none() || spec.key_specs.iter().any(has_wrong_count);
@@ -87,12 +91,13 @@ pub(super) fn command_getkeys(args: Args<'_>) -> Result<Reply, ErrorReply> {
 
 pub(super) fn command_getkeysandflags(args: Args<'_>) -> Result<Reply, ErrorReply> {
     let (spec, words) = called(args)?;
-    let each = |key, access| Reply::Array(vec![Reply::bulk(key), catalogue::key_flags(access)]);
+    let describe = |key, access| Reply::Array(vec![Reply::bulk(key), catalogue::key_flags(access)]);
     Ok(Reply::Array(if spec.key_specs.is_empty() {
         let access = spec.key_access.map_or(spec.key_flags, |access| access(words));
-        spec.keys_of(words).map(|key| each(key, access)).collect()
+        spec.keys_of(words).map(|key| describe(key, access)).collect()
     } else {
-        let keys = |of: &'static KeySpec| of.words(words).map(|key| each(key, of.access));
+        let keys =
+            |key_spec: &'static KeySpec| key_spec.words(words).map(|key| describe(key, key_spec.access));
         spec.key_specs.iter().flat_map(keys).collect()
     }))
 }

@@ -76,7 +76,7 @@ pub(super) fn not_an_offset() -> ErrorReply {
 
 /// Parses a bit offset. Bit 0 is the most significant bit of the first byte.
 fn offset(text: &[u8]) -> Result<u64, ErrorReply> {
-    number::parse_u64(text).filter(|at| *at < STRING_BITS_MAX).ok_or_else(not_an_offset)
+    number::parse_u64(text).filter(|bit| *bit < STRING_BITS_MAX).ok_or_else(not_an_offset)
 }
 
 /// Returns the index of the byte that contains a bit.
@@ -94,17 +94,19 @@ fn is_set(value: &[u8], bit: u64) -> bool {
 }
 
 fn setbit<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (key, at) = (args.at(1), offset(args.at(2))?);
+    let key = args.at(1);
+    let bit = offset(args.at(2))?;
     let wanted = match args.at(3) {
         b"0" => false,
         b"1" => true,
         _ => return Err(ErrorReply::new("ERR bit is not an integer or out of range").into()),
     };
+
     let text = context.text(key)?;
-    let (former, _) = context.change_text(key, text, byte_of(at)..byte_of(at) + 1, |bytes| {
-        let former = is_set(bytes, at % 8);
+    let (former, _) = context.change_text(key, text, byte_of(bit)..byte_of(bit) + 1, |bytes| {
+        let former = is_set(bytes, bit % 8);
         if let Some(byte) = bytes.first_mut() {
-            *byte = if wanted { *byte | mask_of(at) } else { *byte & !mask_of(at) };
+            *byte = if wanted { *byte | mask_of(bit) } else { *byte & !mask_of(bit) };
         }
         (former, former != wanted)
     })?;
@@ -112,10 +114,10 @@ fn setbit<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
 }
 
 fn getbit<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let at = offset(args.at(2))?;
+    let bit = offset(args.at(2))?;
     let text = context.text(args.at(1))?;
-    let byte = context.text_part(args.at(1), &text, byte_of(at)..byte_of(at) + 1)?;
-    Ok(Reply::Integer(i64::from(is_set(&byte, at % 8))))
+    let byte = context.text_part(args.at(1), &text, byte_of(bit)..byte_of(bit) + 1)?;
+    Ok(Reply::Integer(i64::from(is_set(&byte, bit % 8))))
 }
 
 /// The unit of a range's indexes.
@@ -141,29 +143,34 @@ impl Unit {
         let (units_each, bits_each) = if self == Unit::Bytes { (1, 8) } else { (8, 1) };
         let length = i64::try_from(bytes).ok()?.checked_mul(units_each)?;
         let from_start = |place: i64| if place < 0 { (place + length).max(0) } else { place };
-        let (start, end) = (from_start(start), from_start(end).min(length - 1));
+        let start = from_start(start);
+        let end = from_start(end).min(length - 1);
+
         let place = |unit: i64| u64::try_from(unit).ok();
         if start > end { None } else { Some(place(start)? * bits_each..(place(end)? + 1) * bits_each) }
     }
 }
 
 fn bitcount<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let asked = match args.from(2) {
+    let indexes = match args.from(2) {
         [] => None,
         [start, end, unit @ ..] if unit.len() < 2 => {
-            let (start, end) = (number::integer(start)?, number::integer(end)?);
+            let start = number::integer(start)?;
+            let end = number::integer(end)?;
             Some((start, end, Unit::parse(unit.first().copied())?))
         }
         _ => return Err(ErrorReply::syntax().into()),
     };
+
     let text = context.text(args.at(1))?;
-    let range = match asked {
+    let range = match indexes {
         None => Unit::Bytes.range(text.length, 0, -1),
         // Both indexes may lie before the first byte and be clamped to it, but a reversed range must still
         // count nothing.
         Some((start, end, _)) if start < 0 && end < 0 && start > end => None,
         Some((start, end, unit)) => unit.range(text.length, start, end),
     };
+
     let Some(range) = range else { return Ok(Reply::Integer(0)) };
     let (bytes, range) = bytes_with(context, args.at(1), &text, range)?;
     Ok(Reply::Integer(count(&bytes, range)))
@@ -185,12 +192,15 @@ fn bytes_with(
 fn count(value: &[u8], range: Range<u64>) -> i64 {
     let last = range.end - 1;
     let bytes = value.get(byte_of(range.start)..=byte_of(last)).unwrap_or_default();
+
     let (words, rest) = bytes.as_chunks::<8>();
     let in_words: i64 = words.iter().map(|word| i64::from(u64::from_ne_bytes(*word).count_ones())).sum();
     let in_rest: i64 = rest.iter().map(|byte| i64::from(byte.count_ones())).sum();
+
+    // The first and the last byte may have set bits outside the range.
     let before = bytes.first().map_or(0, |byte| (byte & !(0xff >> (range.start % 8))).count_ones());
-    let behind = bytes.last().map_or(0, |byte| (byte & (0x7f >> (last % 8))).count_ones());
-    in_words + in_rest - i64::from(before + behind)
+    let after = bytes.last().map_or(0, |byte| (byte & (0x7f >> (last % 8))).count_ones());
+    in_words + in_rest - i64::from(before + after)
 }
 
 fn bitpos<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
@@ -199,6 +209,7 @@ fn bitpos<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
         1 => true,
         _ => return Err(ErrorReply::new("ERR The bit argument must be 1 or 0.").into()),
     };
+
     let (start, end, unit) = match args.from(3) {
         [] => (0, None, Unit::Bytes),
         [start, rest @ ..] if rest.len() < 3 => {
@@ -208,22 +219,27 @@ fn bitpos<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
         }
         _ => return Err(ErrorReply::syntax().into()),
     };
+
     let text = context.text(args.at(1))?;
     if !text.exists() {
         return Ok(Reply::Integer(if wanted { -1 } else { 0 }));
     }
-    let Some(mut left) = unit.range(text.length, start, end.unwrap_or(-1)) else {
+
+    let Some(mut remaining) = unit.range(text.length, start, end.unwrap_or(-1)) else {
         return Ok(Reply::Integer(-1));
     };
+
     let mut step = SEARCHED_FIRST_BITS;
-    while !left.is_empty() {
-        let part = left.start..left.end.min(left.start + step);
+    while !remaining.is_empty() {
+        let part = remaining.start..remaining.end.min(remaining.start + step);
         let (bytes, range) = bytes_with(context, args.at(1), &text, part.clone())?;
-        if let Some(at) = first(&bytes, wanted, range) {
-            return Ok(Reply::Integer((part.start / 8 * 8 + at).cast_signed()));
+        if let Some(bit) = first(&bytes, wanted, range) {
+            return Ok(Reply::Integer((part.start / 8 * 8 + bit).cast_signed()));
         }
-        (left.start, step) = (part.end, step * 4);
+        remaining.start = part.end;
+        step *= 4;
     }
+
     // No bit matched. A search for a 0 bit without an end index treats the string as padded with zeros, and
     // returns the first bit after it.
     Ok(Reply::Integer(if wanted || end.is_some() { -1 } else { 8 * i64::try_from(text.length).unwrap_or(0) }))
@@ -232,17 +248,19 @@ fn bitpos<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
 /// Returns the offset of the first bit in `range` that equals `wanted`.
 fn first(value: &[u8], wanted: bool, range: Range<u64>) -> Option<u64> {
     // The value of a byte that contains no matching bit.
-    let without = if wanted { 0x00 } else { 0xff };
+    let no_match = if wanted { 0x00 } else { 0xff };
     let bytes = value.get(byte_of(range.start)..=byte_of(range.end - 1))?;
     let (head, tail) = bytes.split_first()?;
-    let in_head = (head ^ without) & (0xff >> (range.start % 8));
+
+    let in_head = (head ^ no_match) & (0xff >> (range.start % 8));
     let (byte, bits) = if in_head == 0 {
-        let skipped = 8 * tail.as_chunks::<8>().0.iter().take_while(|word| **word == [without; 8]).count();
+        let skipped = 8 * tail.as_chunks::<8>().0.iter().take_while(|word| **word == [no_match; 8]).count();
         let mut rest = tail.iter().enumerate().skip(skipped);
-        rest.find(|(_, byte)| **byte != without).map(|(at, byte)| (at + 1, byte ^ without))?
+        rest.find(|(_, byte)| **byte != no_match).map(|(index, byte)| (index + 1, byte ^ no_match))?
     } else {
         (0, in_head)
     };
-    let at = 8 * (range.start / 8 + byte as u64) + u64::from(bits.leading_zeros());
-    Some(at).filter(|at| *at < range.end)
+
+    let bit = 8 * (range.start / 8 + byte as u64) + u64::from(bits.leading_zeros());
+    (bit < range.end).then_some(bit)
 }

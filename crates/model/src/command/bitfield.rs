@@ -83,9 +83,11 @@ impl Encoding {
             [b'u', bits @ ..] => (false, bits),
             _ => (false, &text[..0]),
         };
-        let most = if signed { 64 } else { 63 };
+
+        let bits_max = if signed { 64 } else { 63 };
         let bits = number::parse_u64(bits).and_then(|bits| u32::try_from(bits).ok());
-        bits.filter(|bits| (1..=most).contains(bits)).map(|bits| Encoding { signed, bits }).ok_or_else(|| {
+        let bits = bits.filter(|bits| (1..=bits_max).contains(bits));
+        bits.map(|bits| Encoding { signed, bits }).ok_or_else(|| {
             ErrorReply::new(
                 "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
             )
@@ -104,9 +106,12 @@ impl Encoding {
         let values = 1i128 << self.bits;
         let least = if self.signed { -values / 2 } else { 0 };
         let most = least + values - 1;
-        if let Some(fits) = i64::try_from(exact).ok().filter(|_| (least..=most).contains(&exact)) {
+        if (least..=most).contains(&exact)
+            && let Ok(fits) = i64::try_from(exact)
+        {
             return Some(fits);
         }
+
         match overflow {
             Overflow::Wrap => Some(self.decode(exact as u64)),
             Overflow::Saturate => i64::try_from(exact.clamp(least, most)).ok(),
@@ -140,6 +145,7 @@ impl Operation {
             }
             offset => number::parse_u64(offset),
         };
+
         let at = at.filter(|at| *at < STRING_BITS_MAX).ok_or_else(not_an_offset)?;
         Ok(Operation { encoding, at, change: Change::None })
     }
@@ -160,9 +166,10 @@ impl Operation {
         let mask = u128::from(u64::MAX >> (64 - self.encoding.bits));
         let bits = (u128::from(integer.cast_unsigned()) & mask) << self.below();
         let mask = mask << self.below();
+
         let window = value.get_mut(byte_of(self.at)..).unwrap_or_default().iter_mut().take(WINDOW_BYTES);
-        for (byte, right) in window.zip((0..8 * WINDOW_BYTES).step_by(8).rev()) {
-            *byte = (*byte & !((mask >> right) as u8)) | (bits >> right) as u8;
+        for (byte, shift) in window.zip((0..8 * WINDOW_BYTES).step_by(8).rev()) {
+            *byte = (*byte & !((mask >> shift) as u8)) | (bits >> shift) as u8;
         }
     }
 
@@ -175,7 +182,7 @@ impl Operation {
     /// Reads or changes the integer. Returns the reply and whether `value` was written.
     fn run(&self, value: &mut [u8]) -> (Reply, bool) {
         let former = self.read(value);
-        let (new, tells_new) = match self.change {
+        let (new, returns_new) = match self.change {
             Change::None => return (Reply::Integer(former), false),
             Change::Add(by, overflow) => {
                 (self.encoding.fit(i128::from(former) + i128::from(by), overflow), true)
@@ -187,9 +194,10 @@ impl Operation {
                 (self.encoding.fit(exact, overflow), false)
             }
         };
+
         let Some(new) = new else { return (Reply::Nil, false) };
         self.write(value, new);
-        (Reply::Integer(if tells_new { new } else { former }), new != former)
+        (Reply::Integer(if returns_new { new } else { former }), new != former)
     }
 }
 
@@ -197,8 +205,10 @@ impl Operation {
 const WINDOW_BYTES: usize = 9;
 
 fn parse(args: Args<'_>) -> Result<Vec<Operation>, ErrorReply> {
-    let (mut operations, mut overflow) = (Vec::new(), Overflow::Wrap);
+    let mut operations = Vec::new();
+    let mut overflow = Overflow::Wrap;
     let mut rest = args.from(2);
+
     while let [name, words @ ..] = rest {
         let is = |known: &[u8]| name.eq_ignore_ascii_case(known);
         rest = match words {
@@ -224,6 +234,7 @@ fn parse(args: Args<'_>) -> Result<Vec<Operation>, ErrorReply> {
             _ => return Err(ErrorReply::syntax()),
         };
     }
+
     Ok(operations)
 }
 
@@ -257,17 +268,22 @@ fn bitfield<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, 
     if bits == 0 {
         return read(context, args.at(1), &operations);
     }
+
     let text = context.text(args.at(1))?;
     // Compute the range of all bytes that are read or written. As in Redis, the value grows to the last bit
     // to be written, even if that write fails.
-    let written = byte_of(bits - 1) + 1;
-    let start = operations.iter().map(|each| byte_of(each.at)).min().unwrap_or(0).min(written - 1);
-    let read = operations.iter().map(|each| byte_of(each.at) + WINDOW_BYTES).max().unwrap_or(0);
-    let end = written.max(read.min(text.length));
+    let written_end = byte_of(bits - 1) + 1;
+    let start =
+        operations.iter().map(|operation| byte_of(operation.at)).min().unwrap_or(0).min(written_end - 1);
+    let read_end = operations.iter().map(|operation| byte_of(operation.at) + WINDOW_BYTES).max().unwrap_or(0);
+    let end = written_end.max(read_end.min(text.length));
+
     let (replies, _) = context.change_text(args.at(1), text, start..end, |bytes| {
-        let (mut changed, mut replies) = (false, Vec::with_capacity(operations.len()));
+        let mut changed = false;
+        let mut replies = Vec::with_capacity(operations.len());
         for operation in &operations {
-            let (reply, written) = Operation { at: operation.at - 8 * start as u64, ..*operation }.run(bytes);
+            let relative = Operation { at: operation.at - 8 * start as u64, ..*operation };
+            let (reply, written) = relative.run(bytes);
             changed |= written;
             replies.push(reply);
         }
@@ -286,10 +302,12 @@ fn bitfield_ro<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Repl
 
 fn read(context: &Context<'_, '_>, key: &[u8], operations: &[Operation]) -> Result<Reply, Stop> {
     let text = context.text(key)?;
-    let read = |each: &Operation| {
-        let window = context.text_part(key, &text, byte_of(each.at)..byte_of(each.at) + WINDOW_BYTES)?;
-        Ok(Reply::Integer(Operation { at: each.at % 8, ..*each }.read(&window)))
+    let read = |operation: &Operation| {
+        let window =
+            context.text_part(key, &text, byte_of(operation.at)..byte_of(operation.at) + WINDOW_BYTES)?;
+        Ok(Reply::Integer(Operation { at: operation.at % 8, ..*operation }.read(&window)))
     };
+
     // Try all reads before checking for errors, so that the view can fetch the missing pages together.
     let replies: Vec<Result<_, Stop>> = operations.iter().map(read).collect();
     Ok(Reply::Array(replies.into_iter().collect::<Result<_, _>>()?))

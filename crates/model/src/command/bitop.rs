@@ -71,7 +71,9 @@ fn parse(word: &[u8]) -> Result<Operation, ErrorReply> {
 }
 
 fn bitop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (operation, destination, sources) = (parse(args.at(1))?, args.at(2), args.from(3));
+    let operation = parse(args.at(1))?;
+    let destination = args.at(2);
+    let sources = args.from(3);
     if operation == Operation::Not && sources.len() != 1 {
         return Err(ErrorReply::new("ERR BITOP NOT must be called with a single source key.").into());
     }
@@ -80,6 +82,7 @@ fn bitop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
         let text = format!("ERR BITOP {name} must be called with at least two source keys.");
         return Err(ErrorReply::new(text).into());
     }
+
     let result = combine(context, operation, sources)?;
     let length = result.len();
     if length > 0 {
@@ -97,10 +100,12 @@ fn combine(context: &Context<'_, '_>, operation: Operation, sources: &[&[u8]]) -
         length = length.max(context.text(key)?.length);
     }
     context.view().settings().write_limits.check_value(length as u64)?;
+
     let mut result =
         vec![if matches!(operation, Operation::And | Operation::Not) { u8::MAX } else { 0 }; length];
     // For `ONE`, the bits that are set in more than one source.
     let mut repeated = vec![0; if operation == Operation::One { length } else { 0 }];
+
     // The first source comes last, because some operations combine it with the union of the others.
     for (index, key) in sources.iter().enumerate().rev() {
         let value = context.string(key)?.map(|record| record.value).unwrap_or_default();
@@ -117,13 +122,20 @@ fn combine(context: &Context<'_, '_>, operation: Operation, sources: &[&[u8]]) -
             _ => fold_in(&mut result, &value, |seen, new| seen | new),
         }
     }
-    result.iter_mut().zip(&repeated).for_each(|(seen, repeated)| *seen &= !repeated);
+
+    for (seen, repeated) in result.iter_mut().zip(&repeated) {
+        *seen &= !repeated;
+    }
     Ok(result)
 }
 
 /// Combines `value`, padded with zeros, into `result`, which is at least as long.
 fn fold_in(result: &mut [u8], value: &[u8], combine: impl Fn(u8, u8) -> u8) {
     let (head, tail) = result.split_at_mut(value.len().min(result.len()));
-    head.iter_mut().zip(value).for_each(|(byte, other)| *byte = combine(*byte, *other));
-    tail.iter_mut().for_each(|byte| *byte = combine(*byte, 0));
+    for (byte, other) in head.iter_mut().zip(value) {
+        *byte = combine(*byte, *other);
+    }
+    for byte in tail {
+        *byte = combine(*byte, 0);
+    }
 }

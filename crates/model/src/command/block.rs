@@ -71,7 +71,8 @@ pub(super) fn function_in_block(spec: &CommandSpec, args: Args<'_>) -> Option<Da
 
 /// Returns whether the commands of a transaction can be sent as a block.
 pub fn can_be_block<'r>(commands: impl Iterator<Item = (&'static CommandSpec, Args<'r>)>) -> bool {
-    let (mut words, mut bytes) = (0, 0);
+    let mut words = 0;
+    let mut bytes = 0;
     for (spec, args) in commands {
         words += args.len();
         bytes += args.words().iter().map(|word| word.len()).sum::<usize>();
@@ -79,6 +80,7 @@ pub fn can_be_block<'r>(commands: impl Iterator<Item = (&'static CommandSpec, Ar
             return false;
         }
     }
+
     words > 0
 }
 
@@ -95,9 +97,11 @@ pub fn as_block<'r>(
         (false, true) => writing,
         (false, false) => reading,
     };
+
     let keys = || commands.clone().flat_map(|(spec, args)| spec.keys_of(args));
     let mut words = vec![spec.name.as_bytes(), number(keys().count())];
     words.extend(keys());
+
     for (_, args) in commands.clone() {
         words.push(number(args.len()));
         words.extend(args.words());

@@ -17,12 +17,15 @@ pub fn commands_of_block(
     let (_keys, mut rest) = split_counted(block.from(1))?;
     let mut commands = Vec::new();
     while !rest.is_empty() {
-        let words;
-        (words, rest) = split_counted(rest)?;
+        let (words, following) = split_counted(rest)?;
+        rest = following;
+
         let args = Args::new(words);
         let spec = resolve(args)?;
-        commands.push((spec, function_in_block(spec, args).ok_or_else(ErrorReply::syntax)?, args));
+        let run = function_in_block(spec, args).ok_or_else(ErrorReply::syntax)?;
+        commands.push((spec, run, args));
     }
+
     Ok(commands)
 }
 

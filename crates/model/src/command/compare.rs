@@ -89,6 +89,7 @@ impl Comparison {
     pub(super) fn holds(self, value: Option<&[u8]>, wanted: &[u8]) -> Result<bool, ErrorReply> {
         let wants_equal = matches!(self, Comparison::Equal | Comparison::DigestEqual);
         let Some(value) = value else { return Ok(!wants_equal) };
+
         let equal = match self {
             Comparison::Equal | Comparison::Unequal => value == wanted,
             Comparison::DigestEqual | Comparison::DigestUnequal if wanted.len() == DIGEST_BYTES => {
@@ -116,7 +117,7 @@ fn is_blind_delete(args: Args<'_>) -> bool {
 
 fn delex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
-    let holds = match args.from(2) {
+    let should_delete = match args.from(2) {
         [] => context.meta(key)?.is_some(),
         [option, version] if option.eq_ignore_ascii_case(b"IFVERSION") => {
             let wanted = number::parse_u64(version).ok_or_else(ErrorReply::not_an_integer)?;
@@ -129,10 +130,11 @@ fn delex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
         [option, wanted] => compare(context, key, option, wanted)?,
         _ => return Err(ErrorReply::wrong_arity("delex").into()),
     };
-    if holds {
+
+    if should_delete {
         context.delete(key);
     }
-    Ok(Reply::Integer(i64::from(holds)))
+    Ok(Reply::Integer(i64::from(should_delete)))
 }
 
 /// Whether the key contains a string that satisfies the condition. As in Redis, the reply for an
@@ -142,6 +144,7 @@ fn compare(context: &Context<'_, '_>, key: &[u8], option: &[u8], wanted: &[u8]) 
     if record.value_type != ValueType::String {
         return Err(ErrorReply::new("ERR Key should be of string type if conditions are specified").into());
     }
+
     let comparison = Comparison::named(option)
         .ok_or_else(|| ErrorReply::new("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE"))?;
     Ok(comparison.holds(Some(&record.value), wanted)?)

@@ -46,10 +46,14 @@ pub(crate) const SPECS: &[CommandSpec] = &[
 /// Adds to the integer stored at `key`, preserving its time to live.
 fn add<'r>(context: &mut Context<'_, 'r>, key: &'r [u8], increment: i64) -> Result<Reply, Stop> {
     let found = context.string(key)?;
-    let current = found.as_ref().map_or(Ok(0), |record| number::integer(&record.value))?;
+    let current = match &found {
+        Some(record) => number::integer(&record.value)?,
+        None => 0,
+    };
     let sum = current
         .checked_add(increment)
         .ok_or_else(|| ErrorReply::new("ERR increment or decrement would overflow"))?;
+
     let expires_at = found.and_then(|record| record.expires_at);
     context.put_owned(key, Bytes::from(sum.to_string()), expires_at);
     Ok(Reply::Integer(sum))
@@ -76,13 +80,19 @@ fn decrby<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
 
 fn incrbyfloat<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let found = context.string(args.at(1))?;
-    let current = found.as_ref().map_or(Some(LongDouble::ZERO), |record| LongDouble::parse(&record.value));
-    let current = current.ok_or_else(not_a_float)?;
-    let sum = current.plus(LongDouble::parse(args.at(2)).ok_or_else(not_a_float)?);
+    let current = match &found {
+        Some(record) => LongDouble::parse(&record.value).ok_or_else(not_a_float)?,
+        None => LongDouble::ZERO,
+    };
+    let increment = LongDouble::parse(args.at(2)).ok_or_else(not_a_float)?;
+
+    let sum = current.plus(increment);
     if !sum.is_finite() {
         return Err(ErrorReply::new("ERR increment would produce NaN or Infinity").into());
     }
+
     let text = Bytes::from(sum.text());
-    context.put_owned(args.at(1), text.clone(), found.and_then(|record| record.expires_at));
+    let expires_at = found.and_then(|record| record.expires_at);
+    context.put_owned(args.at(1), text.clone(), expires_at);
     Ok(Reply::Bulk(text))
 }

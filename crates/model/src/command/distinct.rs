@@ -20,9 +20,9 @@ pub(super) struct Distinct<'w> {
 impl<'w> Distinct<'w> {
     pub(super) fn of(words: impl IntoIterator<Item = &'w [u8]>) -> Distinct<'w> {
         let mut all = Distinct::default();
-        words.into_iter().for_each(|word| {
+        for word in words {
             all.insert(word);
-        });
+        }
         all
     }
 
@@ -31,13 +31,15 @@ impl<'w> Distinct<'w> {
         if let Some(place) = self.place(word) {
             return place;
         }
+
         let place = self.words.len();
         if place == COMPARED_WORDS_MAX {
-            self.places = self.words.iter().enumerate().map(|(at, (each, _))| (*each, at)).collect();
+            self.places = self.words.iter().enumerate().map(|(index, (known, _))| (*known, index)).collect();
         }
         if place >= COMPARED_WORDS_MAX {
             self.places.insert(word, place);
         }
+
         self.words.push((word, false));
         self.left += 1;
         place
@@ -48,7 +50,7 @@ impl<'w> Distinct<'w> {
         if self.words.len() > COMPARED_WORDS_MAX {
             return self.places.get(word).copied();
         }
-        self.words.iter().position(|(each, _)| is_same(each, word))
+        self.words.iter().position(|(known, _)| is_same(known, word))
     }
 
     /// Marks a word as found and returns its index. Returns `None` if it is not in the set or was already
@@ -93,18 +95,22 @@ pub(super) fn without<'v>(
     mut drops: impl FnMut(&'v [u8]) -> bool,
 ) -> Option<Packer> {
     let mut rest = Packer::new(all.bytes());
-    let (mut kept_from, mut here) = (all.iter(), all.iter());
+    let mut uncopied = all.iter();
+    let mut cursor = all.iter();
+
     loop {
-        let before = here.clone();
-        let Some(element) = here.next() else { break };
-        (1..width).for_each(|_| {
-            here.next();
-        });
+        let before = cursor.clone();
+        let Some(element) = cursor.next() else { break };
+        for _ in 1..width {
+            cursor.next();
+        }
+
         if drops(element) {
-            rest.run(kept_from.until(&before));
-            kept_from = here.clone();
+            rest.run(uncopied.until(&before));
+            uncopied = cursor.clone();
         }
     }
-    rest.run(kept_from.rest());
+
+    rest.run(uncopied.rest());
     (rest.len() < all.len()).then_some(rest)
 }

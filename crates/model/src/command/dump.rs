@@ -68,13 +68,16 @@ pub(crate) const SPECS: &[CommandSpec] = &[
 fn dump<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let Some(record) = context.whole_record(key)? else { return Ok(Reply::Nil) };
+
     // Check the limit before making a second copy of the value.
     context.room().take(record.value.len())?;
+
     let payload = match record.value_type {
         ValueType::String => save_string(&record.value),
         value_type @ (ValueType::Hash | ValueType::List | ValueType::Set | ValueType::SortedSet) => {
-            let (all, mut times) = (context.elements_of(key, record)?, context.all_due_times(key)?);
-            times.retain(|_, at| expired_since(Some(*at), context.expiry_ms()).is_none());
+            let all = context.elements_of(key, record)?;
+            let mut times = context.all_due_times(key)?;
+            times.retain(|_, expires_at| expired_since(Some(*expires_at), context.expiry_ms()).is_none());
             if times.is_empty() {
                 save_collection(&all, value_type)
             } else {
@@ -113,16 +116,19 @@ fn check_number(word: &[u8], most: i64, error: &'static str) -> Result<(), Error
 }
 
 fn options(mut words: &[&[u8]]) -> Result<Options, ErrorReply> {
-    let (mut options, mut has_idle_time, mut has_frequency) = (Options::default(), false, false);
-    while let Some((word, behind)) = words.split_first() {
+    let mut options = Options::default();
+    let mut has_idle_time = false;
+    let mut has_frequency = false;
+
+    while let Some((word, rest)) = words.split_first() {
         let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
-        words = behind;
+        words = rest;
         if is(b"REPLACE") {
             options.replaces = true;
         } else if is(b"ABSTTL") {
             options.is_absolute = true;
-        } else if let Some((number, behind)) = behind.split_first() {
-            words = behind;
+        } else if let Some((number, rest)) = rest.split_first() {
+            words = rest;
             if is(b"IDLETIME") && !has_frequency {
                 check_number(number, i64::MAX, "ERR Invalid IDLETIME value, must be >= 0")?;
                 has_idle_time = true;
@@ -144,12 +150,15 @@ fn load(context: &Context<'_, '_>, payload: &[u8]) -> Result<Loaded, Stop> {
     if !is_string(payload) {
         context.expect_work(payload.len() / PAYLOAD_BYTES_PER_ELEMENT)?;
     }
-    let (bytes_max, mut limits) = (context.reply_bytes_max(), context.view().settings().write_limits);
+
+    let bytes_max = context.reply_bytes_max();
+    let mut limits = context.view().settings().write_limits;
     if context.is_long() {
         // The elements are staged, so only the memory for validating them limits their number. That is less
         // than half of their size in a batch.
         limits.batch_bytes_max = bytes_max.saturating_mul(2);
     }
+
     let string_bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX).min(STRING_BYTES_MAX);
     load_value(payload, string_bytes_max, limits).map_err(|error| match error.cause() {
         Cause::TooLarge => context.over_limit(error),
@@ -158,41 +167,43 @@ fn load(context: &Context<'_, '_>, payload: &[u8]) -> Result<Loaded, Stop> {
 }
 
 fn restore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (key, options) = (args.at(1), options(args.from(4))?);
+    let key = args.at(1);
+    let options = options(args.from(4))?;
     if !options.replaces && context.meta(key)?.is_some() {
         return Err(ErrorReply::new("BUSYKEY Target key name already exists.").into());
     }
     let Ok(ttl) = u64::try_from(integer(args.at(2))?) else {
         return Err(ErrorReply::new("ERR Invalid TTL value, must be >= 0").into());
     };
+
     let loaded = load(context, args.at(3))?;
     let begin = if options.is_absolute { 0 } else { context.now_ms() };
     let expires_at = (ttl > 0).then(|| begin.saturating_add(ttl).min(i64::MAX as u64));
     if context.is_past(expires_at) {
         context.delete_present(key)?;
+        return Ok(Reply::Ok);
+    }
+
+    context.replace(key)?;
+    if let Some(dumped) = loaded.stream {
+        stream::restore(context, key, &dumped, expires_at)?;
+    } else if let Some(filter) = loaded.filter {
+        let mut stored = StoredFilter::create(context, key, filter, expires_at)?;
+        stored.fill(context, &loaded.value)?;
+        stored.store(context);
+    } else if matches!(loaded.value_type, ValueType::String | ValueType::Json) {
+        context.put_value(key, Value::Owned(loaded.value), expires_at, loaded.value_type);
     } else {
-        context.replace(key)?;
-        if let Some(dumped) = loaded.stream {
-            stream::restore(context, key, &dumped, expires_at)?;
-        } else if let Some(filter) = loaded.filter {
-            let mut stored = StoredFilter::create(context, key, filter, expires_at)?;
-            stored.fill(context, &loaded.value)?;
-            stored.store(context);
-        } else if matches!(loaded.value_type, ValueType::String | ValueType::Json) {
-            context.put_value(key, Value::Owned(loaded.value), expires_at, loaded.value_type);
+        let record = Record { version: 0, value: loaded.value, expires_at, value_type: loaded.value_type };
+        let elements = context.elements_of(key, record)?;
+        if loaded.times.is_empty() {
+            context.put_collection(key, loaded.value_type, Packer::copy(&elements), expires_at)?;
         } else {
-            let record =
-                Record { version: 0, value: loaded.value, expires_at, value_type: loaded.value_type };
-            let elements = context.elements_of(key, record)?;
-            if loaded.times.is_empty() {
-                context.put_collection(key, loaded.value_type, Packer::copy(&elements), expires_at)?;
-            } else {
-                let now_ms = context.expiry_ms();
-                let is_due = |field: &[u8]| expired_since(loaded.times.get(field).copied(), now_ms).is_some();
-                let left = without(&elements, 2, is_due).unwrap_or_else(|| Packer::copy(&elements));
-                let time = |field: &[u8]| loaded.times.get(field).copied();
-                context.put_hash(key, left, expires_at, &Due::Each(&time))?;
-            }
+            let now_ms = context.expiry_ms();
+            let is_due = |field: &[u8]| expired_since(loaded.times.get(field).copied(), now_ms).is_some();
+            let unexpired = without(&elements, 2, is_due).unwrap_or_else(|| Packer::copy(&elements));
+            let time = |field: &[u8]| loaded.times.get(field).copied();
+            context.put_hash(key, unexpired, expires_at, &Due::Each(&time))?;
         }
     }
     Ok(Reply::Ok)

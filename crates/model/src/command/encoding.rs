@@ -34,7 +34,9 @@ fn of_collection(all: &Packed, value_type: ValueType) -> &'static str {
     };
     match value_type {
         ValueType::Hash => in_one(all.len() / 2, FIELDS_MAX, "hashtable"),
-        ValueType::Set if all.len() <= INTEGERS_MAX && all.iter().all(|each| parse_i64(each).is_some()) => {
+        ValueType::Set
+            if all.len() <= INTEGERS_MAX && all.iter().all(|member| parse_i64(member).is_some()) =>
+        {
             "intset"
         }
         ValueType::Set => in_one(all.len(), MEMBERS_MAX, "hashtable"),
@@ -49,7 +51,7 @@ pub(super) fn name_of(context: &Context<'_, '_>, key: &[u8], record: Record) -> 
     match record.value_type {
         ValueType::String => Ok(of_string(&record.value)),
         value_type @ (ValueType::Hash | ValueType::List | ValueType::Set | ValueType::SortedSet) => {
-            let (size_max, beyond) = match value_type {
+            let (size_max, large_encoding) = match value_type {
                 ValueType::Hash => (FIELDS_MAX, "hashtable"),
                 ValueType::Set => (INTEGERS_MAX, "hashtable"),
                 ValueType::SortedSet => (MEMBERS_MAX, "skiplist"),
@@ -58,8 +60,9 @@ pub(super) fn name_of(context: &Context<'_, '_>, key: &[u8], record: Record) -> 
                 _ => (LIST_BYTES_MAX, "quicklist"),
             };
             if context.size(key, value_type)?.0 > size_max {
-                return Ok(beyond);
+                return Ok(large_encoding);
             }
+
             let has_expiry = value_type == ValueType::Hash && earliest_field_expiry(&record.value).is_some();
             Ok(match of_collection(&context.elements_of(key, record)?, value_type) {
                 "listpack" if has_expiry => "listpackex",

@@ -50,13 +50,15 @@ fn evict_volatile<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<R
 
 fn evict<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, needs_expiry: bool) -> Result<Reply, Stop> {
     let (pairs, []) = args.from(1).as_chunks::<2>() else { return Err(ErrorReply::syntax().into()) };
+
     let mut deleted = Vec::with_capacity(pairs.len());
     for &[key, version] in pairs {
         let version = parse_u64(version).ok_or_else(ErrorReply::syntax)?;
         let is_victim = !context.has_changed(key)
             && context.meta(key)?.is_some_and(|meta| meta.version == version)
             && (!needs_expiry || context.expiry(key)?.flatten().is_some());
-        deleted.push(Reply::Integer(i64::from(is_victim && context.delete_present(key)?)));
+        let is_deleted = is_victim && context.delete_present(key)?;
+        deleted.push(Reply::Integer(i64::from(is_deleted)));
     }
     Ok(Reply::Array(deleted))
 }

@@ -138,18 +138,19 @@ impl<'r> Expiration<'r> {
             () if is(b"PXAT") => |time| Expiration::At(Unit::Milliseconds, time),
             () => return Err(ErrorReply::syntax()),
         };
+
         words.next().map(make).ok_or_else(ErrorReply::syntax)
     }
 
     /// Combines `self` with a later option. Only the same option may be repeated, and the last one wins.
     pub(super) fn then(self, next: Expiration<'r>) -> Result<Expiration<'r>, ErrorReply> {
-        let same = match (self, next) {
+        let is_compatible = match (self, next) {
             (Expiration::Unchanged, _) => true,
             (Expiration::In(before, _), Expiration::In(after, _))
             | (Expiration::At(before, _), Expiration::At(after, _)) => before == after,
             (before, after) => before == after,
         };
-        if same { Ok(next) } else { Err(ErrorReply::syntax()) }
+        if is_compatible { Ok(next) } else { Err(ErrorReply::syntax()) }
     }
 
     /// The options of `GETEX`.
@@ -190,11 +191,12 @@ pub(super) fn positive(
     name: &str,
 ) -> Result<u64, ErrorReply> {
     let time = number::integer(time)?;
+
     if time <= 0 {
         return Err(invalid(name));
     }
-    let at = absolute(time, unit, since_ms).ok_or_else(|| invalid(name))?;
-    u64::try_from(at).map_err(|_| invalid(name))
+    let expires_at = absolute(time, unit, since_ms).ok_or_else(|| invalid(name))?;
+    u64::try_from(expires_at).map_err(|_| invalid(name))
 }
 
 /// Converts a time to absolute Unix milliseconds. Returns `None` on overflow.
@@ -217,29 +219,32 @@ struct Conditions {
 
 impl Conditions {
     fn parse(words: &[&[u8]]) -> Result<Conditions, ErrorReply> {
-        let mut all = Conditions::default();
+        let mut conditions = Conditions::default();
         for word in words {
             let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
             match () {
-                () if is(b"NX") => all.nx = true,
-                () if is(b"XX") => all.xx = true,
-                () if is(b"GT") => all.gt = true,
-                () if is(b"LT") => all.lt = true,
+                () if is(b"NX") => conditions.nx = true,
+                () if is(b"XX") => conditions.xx = true,
+                () if is(b"GT") => conditions.gt = true,
+                () if is(b"LT") => conditions.lt = true,
                 () => {
                     let word = String::from_utf8_lossy(word);
                     return Err(ErrorReply::new(format!("ERR Unsupported option {word}")));
                 }
             }
         }
-        if all.nx && (all.xx || all.gt || all.lt) {
+
+        if conditions.nx && (conditions.xx || conditions.gt || conditions.lt) {
             return Err(ErrorReply::new(
                 "ERR NX and XX, GT or LT options at the same time are not compatible",
             ));
         }
-        if all.gt && all.lt {
+
+        if conditions.gt && conditions.lt {
             return Err(ErrorReply::new("ERR GT and LT options at the same time are not compatible"));
         }
-        Ok(all)
+
+        Ok(conditions)
     }
 
     /// Returns whether the conditions allow changing the expiry from `current` (`None`: never) to `wanted`.
@@ -265,11 +270,13 @@ fn expire_at<'r>(
     let conditions = Conditions::parse(args.from(3))?;
     let time = number::integer(args.at(2))?;
     let wanted = absolute(time, unit, since_ms).ok_or_else(|| invalid(name))?;
+
     let key = args.at(1);
     let Some(current) = context.expiry(key)? else { return Ok(Reply::Integer(0)) };
     if !conditions.allow(current, wanted) {
         return Ok(Reply::Integer(0));
     }
+
     let expires_at = u64::try_from(wanted).unwrap_or(0);
     if context.is_past(Some(expires_at)) {
         context.replace(key)?;
@@ -306,12 +313,12 @@ fn persist<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
     Ok(Reply::Integer(i64::from(expires)))
 }
 
-/// Returns −2 for an absent key, −1 for a key without expiry, and otherwise `told(expires_at, now)`.
-fn lifetime(context: &Context<'_, '_>, key: &[u8], told: fn(u64, u64) -> u64) -> Result<Reply, Stop> {
+/// Returns −2 for an absent key, −1 for a key without expiry, and otherwise `convert(expires_at, now)`.
+fn lifetime(context: &Context<'_, '_>, key: &[u8], convert: fn(u64, u64) -> u64) -> Result<Reply, Stop> {
     Ok(Reply::Integer(match context.expiry(key)? {
         None => -2,
         Some(None) => -1,
-        Some(Some(at)) => i64::try_from(told(at, context.now_ms())).unwrap_or(i64::MAX),
+        Some(Some(expires_at)) => i64::try_from(convert(expires_at, context.now_ms())).unwrap_or(i64::MAX),
     }))
 }
 
@@ -321,7 +328,7 @@ fn seconds(milliseconds: u64) -> u64 {
 }
 
 fn ttl<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    lifetime(context, args.at(1), |at, now| seconds(at.saturating_sub(now)))
+    lifetime(context, args.at(1), |expires_at, now| seconds(expires_at.saturating_sub(now)))
 }
 
 fn pttl<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
@@ -329,9 +336,9 @@ fn pttl<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
 }
 
 fn expiretime<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    lifetime(context, args.at(1), |at, _| seconds(at))
+    lifetime(context, args.at(1), |expires_at, _| seconds(expires_at))
 }
 
 fn pexpiretime<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    lifetime(context, args.at(1), |at, _| at)
+    lifetime(context, args.at(1), |expires_at, _| expires_at)
 }

@@ -94,15 +94,17 @@ fn del<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop>
 fn reap<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let mut freed = 0;
     for key in args.from(1) {
-        if !context.has_changed(key)
-            && let Some(expired) = context.view().expired(key)?
-        {
+        if context.has_changed(key) {
+            continue;
+        }
+
+        if let Some(expired) = context.view().expired(key)? {
             if expired.value_type == ValueType::Hash && context.has_ended_with_fields(key, &expired)? {
                 context.record_event(key, "hexpired");
             }
             context.delete(key);
             freed += 1;
-        } else if !context.has_changed(key) {
+        } else {
             freed += context.remove_due_fields(key, REAPED_FIELDS_MAX)?;
         }
     }

@@ -9,11 +9,13 @@ use crate::spec::argument::Argument;
 pub(super) fn of(container: &str, subcommands: &[CommandSpec]) -> Reply {
     let title = container.to_ascii_uppercase();
     let mut lines = vec![format!("{title} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:")];
+
     for sub in subcommands {
-        let own = sub.name.split_once('|').map_or(sub.name, |(_, own)| own).to_ascii_uppercase();
+        let name = sub.name.split_once('|').map_or(sub.name, |(_, name)| name).to_ascii_uppercase();
         let words = sub.arguments.iter().map(Argument::syntax);
-        lines.push(std::iter::once(own).chain(words).collect::<Vec<_>>().join(" "));
+        lines.push(std::iter::once(name).chain(words).collect::<Vec<_>>().join(" "));
         lines.push(format!("    {}", sub.summary));
     }
+
     Reply::Array(lines.into_iter().map(|line| Reply::Simple(line.into())).collect())
 }

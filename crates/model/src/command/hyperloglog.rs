@@ -78,6 +78,7 @@ fn pfadd<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
     let found = find(context, args.at(1))?;
     let mut changed = found.is_none();
     let (mut sketch, expires_at) = found.unwrap_or_else(|| (HyperLogLog::new(), None));
+
     for element in args.from(2) {
         changed |= sketch.add(element)?;
     }
@@ -95,6 +96,7 @@ fn pfcount<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
             Some((sketch, _)) => counted(sketch.count()?),
         };
     }
+
     let mut union = [0; REGISTERS];
     for key in args.from(1) {
         if let Some((sketch, _)) = find(context, key)? {
@@ -105,13 +107,15 @@ fn pfcount<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
 }
 
 fn pfmerge<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (mut union, mut dense) = ([0; REGISTERS], false);
+    let mut union = [0; REGISTERS];
+    let mut dense = false;
     for key in args.from(1) {
         if let Some((sketch, _)) = find(context, key)? {
             dense |= sketch.encoding() == Encoding::Dense;
             hyperloglog::merge(&mut union, &sketch.registers()?);
         }
     }
+
     let found = find(context, args.at(1))?;
     let (mut sketch, expires_at) = found.unwrap_or_else(|| (HyperLogLog::new(), None));
     if dense {
@@ -120,34 +124,41 @@ fn pfmerge<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
     for (register, rank) in union.iter().enumerate().filter(|(_, rank)| **rank > 0) {
         sketch.raise(register, *rank)?;
     }
+
     context.put_owned(args.at(1), sketch.changed(), expires_at);
     Ok(Reply::Ok)
 }
 
 fn pfdebug<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (what, key) = (args.at(1), args.at(2));
-    let is = |name: &[u8]| what.eq_ignore_ascii_case(name);
+    let subcommand = args.at(1);
+    let key = args.at(2);
+    let is = |name: &[u8]| subcommand.eq_ignore_ascii_case(name);
     let Some((mut sketch, expires_at)) = find(context, key)? else {
         return Err(ErrorReply::new("ERR The specified key does not exist").into());
     };
+
     if is(b"ENCODING") {
         let name = if sketch.encoding() == Encoding::Dense { "dense" } else { "sparse" };
         return Ok(Reply::Simple(name.into()));
     }
+
     if is(b"DECODE") {
         let runs = sketch.runs().ok_or_else(|| ErrorReply::new("ERR HLL encoding is not sparse"))?;
         return Ok(Reply::bulk(runs));
     }
+
     if !is(b"GETREG") && !is(b"TODENSE") {
-        let what = String::from_utf8_lossy(what);
-        return Err(ErrorReply::new(format!("ERR Unknown PFDEBUG subcommand '{what}'")).into());
+        let subcommand = String::from_utf8_lossy(subcommand);
+        return Err(ErrorReply::new(format!("ERR Unknown PFDEBUG subcommand '{subcommand}'")).into());
     }
+
     let registers = sketch.registers()?;
     let was_sparse = sketch.encoding() == Encoding::Sparse;
     if was_sparse {
         sketch.make_dense()?;
         context.put_owned(key, sketch.unchanged(), expires_at);
     }
+
     Ok(if is(b"TODENSE") {
         Reply::Integer(i64::from(was_sparse))
     } else {

@@ -114,6 +114,7 @@ impl<'r> ScanOptions<'r> {
             type_name: None,
             no_values: false,
         };
+
         let mut words = words.iter().copied();
         while let Some(word) = words.next() {
             if word.eq_ignore_ascii_case(b"NOVALUES") {
@@ -123,6 +124,7 @@ impl<'r> ScanOptions<'r> {
                 options.no_values = true;
                 continue;
             }
+
             let value = words.next().ok_or_else(ErrorReply::syntax)?;
             if word.eq_ignore_ascii_case(b"MATCH") {
                 options.pattern = Some(value);
@@ -136,6 +138,7 @@ impl<'r> ScanOptions<'r> {
                 return Err(ErrorReply::syntax());
             }
         }
+
         Ok(options)
     }
 

@@ -61,6 +61,7 @@ impl Options {
                 () => return Err(ErrorReply::syntax()),
             }
         }
+
         if options.length && options.places {
             return Err(ErrorReply::new("ERR If you want both the length and indexes, please just use IDX."));
         }
@@ -74,6 +75,7 @@ fn lcs<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop>
         return Err(ErrorReply::new("ERR The specified keys must contain string values").into());
     }
     let [left, right] = found.map(|record| record.map(|record| record.value).unwrap_or_default());
+
     let options = Options::parse(args.from(3))?;
     if (left.len() as u64 + 1).saturating_mul(right.len() as u64 + 1) > PAIRS_MAX {
         return Err(ErrorReply::new(
@@ -81,20 +83,23 @@ fn lcs<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop>
         )
         .into());
     }
+
     let table = Table::new(&left, &right);
     if options.length {
         return Ok(Reply::count(table.length));
     }
+
     let matches = table.matches(&left, &right);
     if options.places {
-        let told = matches.iter().filter(|each| each.bytes as i64 >= options.match_bytes_min);
-        let told = told.map(|each| each.reply(options.match_lengths)).collect();
+        let reported = matches.iter().filter(|run| run.bytes as i64 >= options.match_bytes_min);
+        let reported = reported.map(|run| run.reply(options.match_lengths)).collect();
         return Ok(Reply::Map(vec![
-            (Reply::text("matches"), Reply::Array(told)),
+            (Reply::text("matches"), Reply::Array(reported)),
             (Reply::text("len"), Reply::count(table.length)),
         ]));
     }
-    let parts = matches.iter().rev().filter_map(|each| left.get(each.left..each.left + each.bytes));
+
+    let parts = matches.iter().rev().filter_map(|run| left.get(run.left..run.left + run.bytes));
     Ok(Reply::Bulk(Bytes::from(parts.collect::<Vec<_>>().concat())))
 }
 
@@ -139,36 +144,52 @@ impl Table {
         // The subsequence lengths for the part of the left string processed so far and each prefix of the
         // right string.
         let mut lengths = vec![0u32; right.len()];
+
         for byte in left {
-            let (mut diagonal, mut before) = (0, 0);
+            let mut diagonal = 0;
+            let mut before = 0;
             for (others, lengths) in right.chunks(WORD_BITS).zip(lengths.chunks_mut(WORD_BITS)) {
                 let mut word = 0u64;
-                for (at, (other, length)) in others.iter().zip(lengths).enumerate() {
+                for (bit, (other, length)) in others.iter().zip(lengths).enumerate() {
                     let above = *length;
-                    word |= u64::from(above > before) << at;
+                    word |= u64::from(above > before) << bit;
                     *length = if byte == other { diagonal + 1 } else { above.max(before) };
-                    (diagonal, before) = (above, *length);
+                    diagonal = above;
+                    before = *length;
                 }
                 rows.push(word);
             }
         }
+
         Table { length: lengths.last().map_or(0, |length| *length as usize), rows, words_each }
     }
 
     /// The matches that make up the subsequence, the last one first.
     fn matches(&self, left: &[u8], right: &[u8]) -> Vec<Match> {
-        let (mut at, mut matches, mut open) = ((left.len(), right.len()), Vec::new(), None::<Match>);
-        while let (Some(row), Some(column)) = (at.0.checked_sub(1), at.1.checked_sub(1)) {
+        let mut left_end = left.len();
+        let mut right_end = right.len();
+        let mut matches = Vec::new();
+        let mut open = None::<Match>;
+
+        while let (Some(row), Some(column)) = (left_end.checked_sub(1), right_end.checked_sub(1)) {
             if left.get(row) == right.get(column) {
                 let bytes = open.map_or(0, |open| open.bytes) + 1;
                 open = Some(Match { left: row, right: column, bytes });
-                at = (row, column);
+                left_end = row;
+                right_end = column;
                 continue;
             }
+
             matches.extend(open.take());
             let word = self.rows.get(row * self.words_each + column / WORD_BITS).copied().unwrap_or(0);
-            if word >> (column % WORD_BITS) & 1 == 1 { at.0 = row } else { at.1 = column }
+            let drops_left = word >> (column % WORD_BITS) & 1 == 1;
+            if drops_left {
+                left_end = row;
+            } else {
+                right_end = column;
+            }
         }
+
         matches.extend(open);
         matches
     }

@@ -60,6 +60,7 @@ fn mget<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
     for key in args.from(1) {
         let found = context.whole_record(key)?.filter(|record| record.value_type == ValueType::String);
         bytes += LENGTH_BYTES + found.as_ref().map_or(0, |record| record.value.len() as u64);
+
         if bytes > context.reply_bytes_max() {
             return Err(ErrorReply::long_reply(context.reply_bytes_max()).into());
         }
@@ -73,6 +74,7 @@ fn pairs<'r>(args: Args<'r>, name: &str) -> Result<impl Iterator<Item = (&'r [u8
     if args.len().is_multiple_of(2) {
         return Err(ErrorReply::wrong_arity(name));
     }
+
     Ok(args.from(1).chunks_exact(2).filter_map(|pair| match pair {
         [key, value] => Some((*key, *value)),
         _ => None,
@@ -92,6 +94,7 @@ fn msetnx<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
             return Ok(Reply::Integer(0));
         }
     }
+
     for (key, value) in pairs(args, "msetnx")? {
         context.put(key, value, None);
     }

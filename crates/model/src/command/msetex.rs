@@ -51,7 +51,9 @@ impl<'r> Request<'r> {
         let Some((pairs, options)) = args.from(2).split_at_checked(2 * count as usize) else {
             return Err(ErrorReply::new("ERR wrong number of key-value pairs"));
         };
-        let (mut must_exist, mut expiration) = (None, Expiration::Unchanged);
+
+        let mut must_exist = None;
+        let mut expiration = Expiration::Unchanged;
         let mut words = options.iter().copied();
         while let Some(word) = words.next() {
             let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
@@ -65,6 +67,7 @@ impl<'r> Request<'r> {
                 expiration = expiration.then(Expiration::from_words(word, &mut words)?)?;
             }
         }
+
         Ok(Request { pairs: pairs.as_chunks().0, must_exist, expiration })
     }
 
@@ -75,8 +78,12 @@ impl<'r> Request<'r> {
 
 fn msetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let request = Request::parse(args)?;
-    let expires_at =
-        request.sets_expiry().then(|| request.expiration.resolve(context.now_ms(), "msetex")).transpose()?;
+    let expires_at = if request.sets_expiry() {
+        Some(request.expiration.resolve(context.now_ms(), "msetex")?)
+    } else {
+        None
+    };
+
     if let Some(must_exist) = request.must_exist {
         for [key, _] in request.pairs {
             if context.meta(key)?.is_some() != must_exist {
@@ -84,6 +91,7 @@ fn msetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
             }
         }
     }
+
     for [key, value] in request.pairs {
         let expires_at = match request.expiration {
             Expiration::Keep => context.expiry(key)?.flatten(),

@@ -64,12 +64,15 @@ fn check_length(bytes: usize) -> Result<(), ErrorReply> {
 }
 
 fn append<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (key, tail) = (args.at(1), args.at(2));
+    let key = args.at(1);
+    let tail = args.at(2);
+
     let text = context.text(key)?;
     if !text.exists() {
         context.put(key, tail, None);
         return Ok(Reply::count(tail.len()));
     }
+
     let end = text.length.saturating_add(tail.len());
     check_length(end)?;
     let bytes = text.length..end;
@@ -79,7 +82,9 @@ fn append<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
 
 /// Copies `bytes` into `place`. Always returns true, which reports the string as changed.
 fn write(place: &mut [u8], bytes: &[u8]) -> bool {
-    place.iter_mut().zip(bytes).for_each(|(place, byte)| *place = *byte);
+    for (target, byte) in place.iter_mut().zip(bytes) {
+        *target = *byte;
+    }
     true
 }
 
@@ -88,7 +93,9 @@ fn strlen<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
 }
 
 fn getrange<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (start, end) = (number::integer(args.at(2))?, number::integer(args.at(3))?);
+    let start = number::integer(args.at(2))?;
+    let end = number::integer(args.at(3))?;
+
     let text = context.text(args.at(1))?;
     let bytes = part(text.length, start, end);
     Ok(Reply::Bulk(context.text_part(args.at(1), &text, bytes)?))
@@ -101,8 +108,11 @@ fn part(bytes: usize, start: i64, end: i64) -> Range<usize> {
     if start < 0 && end < 0 && start > end {
         return 0..0;
     }
+
     let from_end = |place: i64| if place < 0 { place.saturating_add(length).max(0) } else { place };
-    let (start, end) = (from_end(start), from_end(end).min(length - 1));
+    let start = from_end(start);
+    let end = from_end(end).min(length - 1);
+
     match (usize::try_from(start), usize::try_from(end)) {
         (Ok(start), Ok(end)) if start <= end => start..end + 1,
         _ => 0..0,
@@ -110,13 +120,16 @@ fn part(bytes: usize, start: i64, end: i64) -> Range<usize> {
 }
 
 fn setrange<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (key, patch) = (args.at(1), args.at(3));
+    let key = args.at(1);
+    let patch = args.at(3);
     let offset = number::integer(args.at(2))?;
     let offset = usize::try_from(offset).map_err(|_| ErrorReply::new("ERR offset is out of range"))?;
+
     let text = context.text(key)?;
     if patch.is_empty() {
         return Ok(Reply::count(text.length));
     }
+
     let end = offset.saturating_add(patch.len());
     check_length(end)?;
     let ((), length) = context.change_text(key, text, offset..end, |place| ((), write(place, patch)))?;

@@ -30,6 +30,7 @@ impl Count {
             let text = format!("ERR value is out of range, value must between -{most} and {most}");
             return Err(ErrorReply::new(text));
         }
+
         let size = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
         Ok(if count >= 0 { Count::Different(size) } else { Count::Any(size) })
     }
@@ -40,11 +41,13 @@ impl Count {
 pub(super) fn count_of_pairs(words: &[&[u8]], option: &[u8]) -> Result<(Count, bool), ErrorReply> {
     let (count, options) = words.split_first().ok_or_else(ErrorReply::syntax)?;
     let wanted = Count::parse(count)?;
+
     let has_both = match options {
         [] => false,
         [word] if word.eq_ignore_ascii_case(option) => true,
         _ => return Err(ErrorReply::syntax()),
     };
+
     // With values or scores, the reply has two items per element, so twice the count must fit in an `i64`.
     if has_both && number::integer(count)?.unsigned_abs() > i64::MAX as u64 / 2 {
         return Err(ErrorReply::new("ERR value is out of range"));
@@ -86,12 +89,13 @@ fn with_repeats<T: Copy>(
     mut random: fastrand::Rng,
 ) -> Vec<T> {
     random.shuffle(&mut sample);
+
     let mut used = 0;
     let draw = |_| {
         // A draw hits either an element that was drawn before, or any other, for which the next one stands.
-        let at = random.usize(..population).min(used);
-        used += usize::from(at == used);
-        sample.get(at).copied()
+        let index = random.usize(..population).min(used);
+        used += usize::from(index == used);
+        sample.get(index).copied()
     };
     (0..count).filter_map(draw).collect()
 }

@@ -75,9 +75,9 @@ static COPY_TO_DATABASE: CommandSpec =
 /// Returns the specification to use instead of `spec` if the command names another database; the session
 /// executes such a command. Returns `None` otherwise.
 pub fn cross_database_spec(spec: &CommandSpec, args: Args<'_>) -> Option<&'static CommandSpec> {
-    let names_one =
+    let names_database =
         spec.name == COPY.name && args.from(3).iter().any(|word| word.eq_ignore_ascii_case(b"DB"));
-    names_one.then_some(&COPY_TO_DATABASE)
+    names_database.then_some(&COPY_TO_DATABASE)
 }
 
 /// Copies the value of `from` to `to`, and returns whether `from` exists. If `with_elements` is set and both
@@ -91,7 +91,9 @@ fn give<'r>(
 ) -> Result<bool, Stop> {
     let Some(record) = context.record(from)? else { return Ok(false) };
     context.replace(to)?;
-    let (value_type, expires_at) = (record.value_type, record.expires_at);
+    let value_type = record.value_type;
+    let expires_at = record.expires_at;
+
     match Expanded::incarnation(&record.value).filter(|_| value_type != ValueType::String) {
         None => context.put_value(to, Value::Owned(record.value), expires_at, value_type),
         Some(incarnation) if with_elements && context.view().shard(from) == context.view().shard(to) => {
@@ -131,11 +133,13 @@ fn no_such_key() -> Stop {
 }
 
 fn rename<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (from, to) = (args.at(1), args.at(2));
+    let from = args.at(1);
+    let to = args.at(2);
     let exists = if from == to { context.meta(from)?.is_some() } else { give(context, from, to, true)? };
     if !exists {
         return Err(no_such_key());
     }
+
     if from != to {
         context.delete(from);
     }
@@ -143,13 +147,15 @@ fn rename<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
 }
 
 fn renamenx<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (from, to) = (args.at(1), args.at(2));
+    let from = args.at(1);
+    let to = args.at(2);
     if context.meta(from)?.is_none() {
         return Err(no_such_key());
     }
     if context.meta(to)?.is_some() {
         return Ok(Reply::Integer(0));
     }
+
     rename(context, args)?;
     Ok(Reply::Integer(1))
 }
@@ -162,12 +168,17 @@ fn rename_events(change: &KeyChange<'_>) -> Vec<Event> {
 }
 
 fn copy<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let (from, to) = (args.at(1), args.at(2));
-    let (mut replaces, mut options) = (false, args.from(3).iter());
+    let from = args.at(1);
+    let to = args.at(2);
+    let mut replaces = false;
+    let mut options = args.from(3).iter();
+
     while let Some(word) = options.next() {
         if word.eq_ignore_ascii_case(b"REPLACE") {
             replaces = true;
-        } else if let Some(database) = options.next().filter(|_| word.eq_ignore_ascii_case(b"DB")) {
+        } else if word.eq_ignore_ascii_case(b"DB")
+            && let Some(database) = options.next()
+        {
             number::integer(database)?;
             return Err(ErrorReply::unsupported(
                 "ERR COPY with DB is not allowed in a transaction or script",
@@ -177,6 +188,7 @@ fn copy<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
             return Err(ErrorReply::syntax().into());
         }
     }
+
     if from == to {
         return Err(ErrorReply::new("ERR source and destination objects are the same").into());
     }

@@ -44,10 +44,11 @@ pub(super) fn scan(
     items: fn(&Packed, &ScanOptions<'_>) -> Vec<Reply>,
 ) -> Result<Reply, Stop> {
     let from = read_cursor(args.at(2))?;
-    if context
+
+    let is_expanded = context
         .record(args.at(1))?
-        .is_some_and(|record| record.value_type == value_type && Expanded::is(&record.value))
-    {
+        .is_some_and(|record| record.value_type == value_type && Expanded::is(&record.value));
+    if is_expanded {
         let options = ScanOptions::parse_inside(args, value_type)?;
         let count = usize::try_from(options.count.min(COUNT_MAX)).unwrap_or(1);
         if let Some((part, next)) = context.scanned(args.at(1), value_type, from, count)? {
@@ -55,6 +56,7 @@ pub(super) fn scan(
             return Ok(Reply::Array(vec![Reply::bulk(next.to_string()), found]));
         }
     }
+
     // A packed collection (one stored as a single value) is small, so every call returns all its elements,
     // regardless of the cursor.
     let all = context.collection(args.at(1), value_type)?;

@@ -154,8 +154,10 @@ pub fn with_caller_rules<'r>(
     if !spec.runs_scripts() || BOUND.iter().any(|bound| bound.name == spec.name) {
         return None;
     }
+
     let [writes, reads] = &BOUND;
     let bound = if spec.flags.has(Flags::READONLY) { reads } else { writes };
+
     let mut words = vec![bound.name.as_bytes(), rules, spec.name.as_bytes()];
     words.extend(args.from(1));
     Some((bound, words))
@@ -227,6 +229,7 @@ fn run_with(
     let Ok(count) = usize::try_from(count) else {
         return Err(ErrorReply::new("ERR Number of keys can't be negative").into());
     };
+
     let Some((keys, args)) = args.from(3).split_at_checked(count) else {
         return Err(ErrorReply::new("ERR Number of keys can't be greater than number of args").into());
     };

@@ -62,6 +62,7 @@ impl<'r> SetOptions<'r> {
                 options.expiration = options.expiration.then(next)?;
             }
         }
+
         Ok(options)
     }
 
@@ -79,13 +80,14 @@ impl<'r> SetOptions<'r> {
     /// Adds a condition. The same one may be repeated, also with another value: the last one
     /// counts.
     fn require(&mut self, condition: Condition<'r>) -> Result<(), ErrorReply> {
-        let fits = match (self.condition, condition) {
+        let is_compatible = match (self.condition, condition) {
             (Condition::IfValue(former, _), Condition::IfValue(next, _)) => former == next,
             (former, next) => former == Condition::Always || former == next,
         };
-        if !fits {
+        if !is_compatible {
             return Err(ErrorReply::syntax());
         }
+
         self.condition = condition;
         Ok(())
     }
@@ -93,8 +95,8 @@ impl<'r> SetOptions<'r> {
     /// Returns whether the write needs nothing of the key's previous state except, for `IFVERSION`, its
     /// version.
     pub(super) fn is_blind(&self) -> bool {
-        let condition = matches!(self.condition, Condition::Always | Condition::IfVersion(_));
-        condition && !self.get && !matches!(self.expiration, Expiration::Keep)
+        let ignores_value = matches!(self.condition, Condition::Always | Condition::IfVersion(_));
+        ignores_value && !self.get && !matches!(self.expiration, Expiration::Keep)
     }
 
     /// Returns the expiry of an unconditional write that does not read the old value: `Some(None)` for no
@@ -103,10 +105,11 @@ impl<'r> SetOptions<'r> {
         if self.condition != Condition::Always || self.get {
             return None;
         }
+
         match self.expiration {
             Expiration::Unchanged => Some(None),
             Expiration::In(..) | Expiration::At(..) => {
-                self.expiration.resolve(now_ms, "").ok().filter(|at| *at > now_ms).map(Some)
+                self.expiration.resolve(now_ms, "").ok().filter(|expires_at| *expires_at > now_ms).map(Some)
             }
             Expiration::Keep | Expiration::Never => None,
         }
@@ -125,14 +128,16 @@ impl<'r> SetOptions<'r> {
             Expiration::In(..) | Expiration::At(..) => Some(self.expiration.resolve(context.now_ms(), name)?),
             Expiration::Unchanged | Expiration::Keep | Expiration::Never => None,
         };
+
         let former = if self.get { context.string(key)? } else { None };
-        let keeps = matches!(self.expiration, Expiration::Keep);
-        if self.condition == Condition::Always && !keeps {
+        let keeps_expiry = matches!(self.expiration, Expiration::Keep);
+        if self.condition == Condition::Always && !keeps_expiry {
             context.put(key, args.at(2), expires_at);
             return Ok(Done { former, written: true });
         }
+
         let present = context.meta(key)?;
-        let holds = match self.condition {
+        let is_satisfied = match self.condition {
             Condition::Always => true,
             Condition::IfAbsent => present.is_none(),
             Condition::IfPresent => present.is_some(),
@@ -149,10 +154,11 @@ impl<'r> SetOptions<'r> {
                 comparison.holds(current.map(|record| &record.value[..]), wanted)?
             }
         };
-        if holds {
-            let kept = if keeps { context.expiry(key)?.flatten() } else { None };
-            context.put(key, args.at(2), expires_at.or(kept));
+
+        if is_satisfied {
+            let current_expiry = if keeps_expiry { context.expiry(key)?.flatten() } else { None };
+            context.put(key, args.at(2), expires_at.or(current_expiry));
         }
-        Ok(Done { former, written: holds })
+        Ok(Done { former, written: is_satisfied })
     }
 }

@@ -159,6 +159,7 @@ fn get<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop>
 fn getv<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let found = context.string(key)?;
+
     let version = found.as_ref().map_or(0, |record| record.version);
     let label = Reply::bulk(context.label(key).word().into_owned());
     Ok(Reply::Array(vec![value_or_nil(found), Reply::version(version), label]))
@@ -172,9 +173,9 @@ fn conflicts<'r>(_: &mut Context<'_, 'r>, _: Args<'r>) -> Result<Reply, Stop> {
 
 fn set<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let options = SetOptions::parse(args)?;
-    let done = options.run(context, args, "set")?;
-    Ok(match (options.get, done.written) {
-        (true, _) => value_or_nil(done.former),
+    let outcome = options.run(context, args, "set")?;
+    Ok(match (options.get, outcome.written) {
+        (true, _) => value_or_nil(outcome.former),
         (false, true) => Reply::Ok,
         (false, false) => Reply::Nil,
     })
@@ -190,6 +191,7 @@ fn set_events(change: &KeyChange<'_>) -> Vec<Event> {
         // A `SET` deletes its key only if the given expiry time has already passed.
         return vec![set, EXPIRY_SET, EXPIRED];
     }
+
     // With `KEEPTTL` the key has a time to live that the command did not set.
     let sets_expiry =
         change.has_expiry && SetOptions::parse(change.args).is_ok_and(|options| options.sets_expiry());
@@ -206,9 +208,10 @@ fn set_as_plain_write(args: Args<'_>, now_ms: u64) -> Option<StringWrite<'_>> {
 
 fn setv<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let options = SetOptions::parse(args)?;
-    let done = options.run(context, args, "setv")?;
-    let version = if done.written { Reply::version(context.next_version(args.at(1))) } else { Reply::Nil };
-    Ok(if options.get { Reply::Array(vec![value_or_nil(done.former), version]) } else { version })
+    let outcome = options.run(context, args, "setv")?;
+
+    let version = if outcome.written { Reply::version(context.next_version(args.at(1))) } else { Reply::Nil };
+    Ok(if options.get { Reply::Array(vec![value_or_nil(outcome.former), version]) } else { version })
 }
 
 fn setnx<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
@@ -267,15 +270,17 @@ fn getdel<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
 fn getex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let expiration = Expiration::parse_for_getex(args)?;
     let Some(record) = context.string(args.at(1))? else { return Ok(Reply::Nil) };
-    let wanted = match expiration {
+
+    let expires_at = match expiration {
         Expiration::Unchanged => record.expires_at,
         Expiration::Never => None,
         Expiration::In(..) | Expiration::At(..) => Some(expiration.resolve(context.now_ms(), "getex")?),
         Expiration::Keep => return Err(ErrorReply::syntax().into()),
     };
-    let again = matches!(expiration, Expiration::In(..) | Expiration::At(..));
-    if again || wanted != record.expires_at {
-        context.put_owned(args.at(1), record.value.clone(), wanted);
+
+    let sets_expiry = matches!(expiration, Expiration::In(..) | Expiration::At(..));
+    if sets_expiry || expires_at != record.expires_at {
+        context.put_owned(args.at(1), record.value.clone(), expires_at);
     }
     Ok(Reply::Bulk(record.value))
 }

@@ -19,10 +19,12 @@ pub(super) fn timeout(word: &[u8]) -> Result<Option<Duration>, ErrorReply> {
     if seconds < 0.0 {
         return Err(ErrorReply::new("ERR timeout is negative"));
     }
+
     // Redis counts milliseconds in 64 bits.
     if seconds * 1000.0 >= i64::MAX as f64 {
         return Err(ErrorReply::new("ERR timeout is out of range"));
     }
+
     // Round up as Redis does, so that a short timeout does not become infinite.
     Ok((seconds > 0.0).then(|| Duration::from_millis((seconds * 1000.0).ceil() as u64)))
 }
