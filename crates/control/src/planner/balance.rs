@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 /// The minimum time between two balancing steps.
 pub(super) const EVERY_MICROS: u64 = 1_000_000;
+
 /// The maximum number of leaders that one balancing step moves. The next step waits until all the new leaders
 /// have taken over.
 const LEADERS_MOVED_MAX: usize = 256;
@@ -19,23 +20,27 @@ impl Round<'_> {
         shards: &BTreeMap<ShardId, ShardProgress>,
         policy: &Policy,
     ) -> Vec<Change> {
-        let (map, now) = (self.map, self.view.now);
-        let long = |since: u64| now.saturating_sub(since) >= SETTLED_MICROS;
-        let all_here = map.nodes.iter().all(|(store, row)| {
-            row.state == NodeState::Left || self.view.alive.get(store).is_some_and(|since| long(*since))
+        let map = self.map;
+        let now = self.view.now;
+        let is_long_ago = |since: u64| now.saturating_sub(since) >= SETTLED_MICROS;
+        let are_nodes_settled = map.nodes.iter().all(|(store, row)| {
+            row.state == NodeState::Left
+                || self.view.alive.get(store).is_some_and(|since| is_long_ago(*since))
         });
-        if !all_here {
+        if !are_nodes_settled {
             return Vec::new();
         }
+
         // Skip a group that is gaining a replica: a change of leader would restart the data transfer to that
         // replica.
         let is_settled = |(shard, row): &(&ShardId, &GroupRow)| {
-            shards.get(shard).is_some_and(|watched| watched.led.is_some_and(long))
+            shards.get(shard).is_some_and(|progress| progress.led.is_some_and(is_long_ago))
                 && row.learners.as_slice().is_empty()
                 && !self.wanted_members.contains_key(shard)
                 && self.has_majority(row.members())
         };
         let settled: Vec<_> = map.groups.iter().filter(is_settled).collect();
+
         // Balance each namespace first, and the nodes' total leader counts second. While the totals are far
         // apart, one node would otherwise get the leftover group of every namespace.
         for evens_totals in [false, true] {
@@ -93,39 +98,47 @@ impl Round<'_> {
         evens_totals: bool,
         policy: &Policy,
     ) -> Vec<Change> {
-        let mut of_namespace: BTreeMap<(u16, StoreId), usize> = BTreeMap::new();
+        let mut led_per_namespace: BTreeMap<(u16, StoreId), usize> = BTreeMap::new();
         for (shard, row) in &self.map.groups {
-            row.manager()
-                .into_iter()
-                .for_each(|(_, store)| *of_namespace.entry((shard.namespace, store)).or_default() += 1);
+            if let Some((_, store)) = row.manager() {
+                *led_per_namespace.entry((shard.namespace, store)).or_default() += 1;
+            }
         }
-        let (mut changes, mut headroom) = (Vec::new(), policy.headroom(self.map));
+
+        let mut changes = Vec::new();
+        let mut headroom = policy.headroom(self.map);
+
         // Later namespaces move first, because most Sentinel clients use the first one.
         let mut settled = settled.to_vec();
         settled.sort_by_key(|(shard, _)| std::cmp::Reverse(shard.namespace));
         for (&shard, row) in settled {
             let Some((_, manager)) = row.manager() else { continue };
+
             let load = |store: StoreId| {
-                let here = of_namespace.get(&(shard.namespace, store)).copied().unwrap_or_default();
-                (here, self.managed.get(&store).copied().unwrap_or_default())
+                let in_namespace =
+                    led_per_namespace.get(&(shard.namespace, store)).copied().unwrap_or_default();
+                (in_namespace, self.managed.get(&store).copied().unwrap_or_default())
             };
             let others = self.other_leaders(shard, row, policy, &headroom);
-            let Some(least) = others.into_iter().min_by_key(|store| load(*store)) else { continue };
-            let (here, in_all) = load(least);
-            if (here + 1, if evens_totals { in_all + 1 } else { usize::MAX }) >= load(manager) {
+            let Some(least_loaded) = others.into_iter().min_by_key(|store| load(*store)) else { continue };
+            let (in_namespace, in_total) = load(least_loaded);
+            let total_after_move = if evens_totals { in_total + 1 } else { usize::MAX };
+            if (in_namespace + 1, total_after_move) >= load(manager) {
                 continue;
             }
-            headroom.assign(shard, least);
-            of_namespace.entry((shard.namespace, manager)).and_modify(|count| *count -= 1);
-            *of_namespace.entry((shard.namespace, least)).or_default() += 1;
+
+            headroom.assign(shard, least_loaded);
+            led_per_namespace.entry((shard.namespace, manager)).and_modify(|count| *count -= 1);
+            *led_per_namespace.entry((shard.namespace, least_loaded)).or_default() += 1;
             changes.push(self.nominate(
                 shard,
                 row,
                 Epoch::ZERO,
-                least,
+                least_loaded,
                 row.members().clone(),
                 LeaderChange::Transfer,
             ));
+
             if changes.len() == LEADERS_MOVED_MAX {
                 break;
             }
@@ -137,7 +150,9 @@ impl Round<'_> {
     /// large cluster, so a group is skipped unless the emptiest node would be an improvement.
     fn move_members(&mut self, settled: &[(&ShardId, &GroupRow)]) -> Vec<Change> {
         let up: Vec<StoreId> = self.map.nodes.keys().copied().filter(|store| self.is_up(*store)).collect();
-        let (mut changes, mut lowest) = (Vec::new(), BTreeMap::new());
+        let mut changes = Vec::new();
+        let mut lowest = BTreeMap::new();
+
         for &(&shard, row) in settled {
             let free = || up.iter().copied().filter(|store| self.can_learn(shard, *store));
             let Some(best) =
@@ -145,7 +160,9 @@ impl Round<'_> {
             else {
                 continue;
             };
-            let (best, members) = (self.spread.with_replica(shard, best), row.members().as_slice());
+
+            let best = self.spread.with_replica(shard, best);
+            let members = row.members().as_slice();
             let mut followers =
                 members.iter().filter(|store| row.manager().is_some_and(|(_, leader)| leader != **store));
             if followers.any(|store| best < self.spread.cost(shard, *store, members))
@@ -167,6 +184,7 @@ impl Round<'_> {
             .free_nodes(shard, row)
             .filter(|store| self.is_up(*store) && self.has_space(shard, *store))
             .collect();
+
         let improvement = |from: StoreId| {
             let others: Vec<StoreId> = members.iter().copied().filter(|store| *store != from).collect();
             let (cost, to) = self.spread.cheapest(shard, candidates.iter().copied(), &others)?;
@@ -175,6 +193,7 @@ impl Round<'_> {
         };
         let (_, from, to) =
             members.iter().copied().filter(|store| *store != manager).filter_map(improvement).max()?;
+
         self.add_learner(shard, to);
         self.spread.remove(shard, from);
         Some(Change::Learners { shard, last: epoch, learners: Members::of(&[to]) })

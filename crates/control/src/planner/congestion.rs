@@ -22,12 +22,14 @@ impl Congestion {
     pub(super) fn observe(&mut self, view: &View, slow: &BTreeSet<StoreId>) {
         let links = view.congested.iter().filter(|(one, other)| !slow.contains(one) && !slow.contains(other));
         let ends = links.flat_map(|&(one, other)| [(one, other), (other, one)]);
-        self.links.retain(|_, (at, _)| view.now.saturating_sub(*at) < REMEMBERED_MICROS);
+
+        self.links.retain(|_, (congested_at, _)| view.now.saturating_sub(*congested_at) < REMEMBERED_MICROS);
         for (store, other) in ends.clone() {
-            let (at, others) = self.links.entry(store).or_default();
-            *at = view.now;
+            let (congested_at, others) = self.links.entry(store).or_default();
+            *congested_at = view.now;
             others.insert(other);
         }
+
         let ends: BTreeSet<_> = ends.collect();
         let evidence = |store| {
             let remembered = self.links.get(&store).map_or(0, |(_, others)| others.len());

@@ -28,6 +28,7 @@ const STUCK_MICROS: u64 = 3_000_000;
 /// How long a nominated leader may wait for a member that is receiving the group's data. Doubles with each
 /// failed epoch.
 const TRANSFER_MICROS: u64 = 30_000_000;
+
 /// The minimum time between two nominations of a leader for a group. Doubles with each failed epoch.
 const GAP_MICROS: u64 = 500_000;
 
@@ -59,34 +60,39 @@ impl Round<'_> {
         &mut self,
         shard: ShardId,
         row: &GroupRow,
-        watched: &ShardProgress,
+        progress: &ShardProgress,
     ) -> Option<Change> {
         if !self.has_majority(row.members()) {
             return None;
         }
+
         let why = match &row.nomination {
             None if row.members().as_slice().iter().any(|store| self.is_starting(*store, row.members())) => {
                 return None;
             }
             None => NominationReason::First,
-            Some(last) => self.why(shard, last, watched)?,
+            Some(last) => self.nomination_reason(shard, last, progress)?,
         };
-        if self.is_backing_off(watched)
+        if self.is_backing_off(progress)
             || is_mutated!("no-failover") && matches!(why, NominationReason::Another(_))
         {
             return None;
         }
-        let before = row.manager().map(|(_, manager)| manager);
+
+        let previous = row.manager().map(|(_, manager)| manager);
         let manager = match why {
-            NominationReason::Higher(_) if before.is_some_and(|before| self.view.off.contains(&before)) => {
-                self.fit_target(shard, row, before).or(before)
+            NominationReason::Higher(_)
+                if previous.is_some_and(|previous| self.view.off.contains(&previous)) =>
+            {
+                self.fit_target(shard, row, previous).or(previous)
             }
-            NominationReason::Higher(_) => before,
+            NominationReason::Higher(_) => previous,
             NominationReason::First => self.best(shard, row, None),
-            NominationReason::Another(_) => self.best(shard, row, before),
-            NominationReason::Drain(_) => self.transfer_target(shard, row, before).or(before),
-            NominationReason::Unfit => self.fit_target(shard, row, before),
+            NominationReason::Another(_) => self.best(shard, row, previous),
+            NominationReason::Drain(_) => self.transfer_target(shard, row, previous).or(previous),
+            NominationReason::Unfit => self.fit_target(shard, row, previous),
         }?;
+
         let above = match why {
             NominationReason::Higher(above)
             | NominationReason::Another(above)
@@ -94,7 +100,7 @@ impl Round<'_> {
             NominationReason::First | NominationReason::Unfit => Epoch::ZERO,
         };
         let reason = match why {
-            NominationReason::Unfit if before.is_some_and(|before| self.slow.contains(&before)) => {
+            NominationReason::Unfit if previous.is_some_and(|previous| self.slow.contains(&previous)) => {
                 LeaderChange::SlowDisk
             }
             // A leader that asks to be replaced reports its own epoch, so epoch zero means that the planner
@@ -102,6 +108,7 @@ impl Round<'_> {
             NominationReason::Another(Epoch::ZERO) => LeaderChange::Timeout,
             _ => LeaderChange::Transfer,
         };
+
         let members = row.members().clone();
         Some(self.nominate(shard, row, above, manager, members, reason))
     }
@@ -118,22 +125,30 @@ impl Round<'_> {
         members.is_majority(members.as_slice().iter().copied().filter(|other| self.view.hears(store, *other)))
     }
 
-    fn is_backing_off(&self, watched: &ShardProgress) -> bool {
-        let Some(doublings) = watched.attempts.checked_sub(1) else { return false };
+    fn is_backing_off(&self, progress: &ShardProgress) -> bool {
+        let Some(doublings) = progress.attempts.checked_sub(1) else { return false };
         let gap = GAP_MICROS << doublings.min(GAP_DOUBLINGS_MAX);
-        self.view.now.saturating_sub(watched.since) < gap
+        self.view.now.saturating_sub(progress.since) < gap
     }
 
-    fn why(&self, shard: ShardId, last: &Nomination, watched: &ShardProgress) -> Option<NominationReason> {
+    /// Returns why the nomination `last` must be followed by another, if it must.
+    fn nomination_reason(
+        &self,
+        shard: ShardId,
+        last: &Nomination,
+        progress: &ShardProgress,
+    ) -> Option<NominationReason> {
         let manager = last.manager;
         if self.map.state(manager) == NodeState::Left {
             return Some(NominationReason::Another(Epoch::ZERO));
         }
-        let wants = self.view.wants.get(&shard).and_then(|wants| wants.get(&manager));
-        let waits = self.waits_for_transfer(shard, last, watched);
-        let is_current =
-            |(above, why): &&(Epoch, Ask)| *above >= last.epoch && !(waits && *why == Ask::NotLeading);
-        if let Some((above, why)) = wants.filter(is_current) {
+
+        let request = self.view.wants.get(&shard).and_then(|wants| wants.get(&manager));
+        let awaits_transfer = self.waits_for_transfer(shard, last, progress);
+        let is_current = |(above, why): &&(Epoch, Ask)| {
+            *above >= last.epoch && !(awaits_transfer && *why == Ask::NotLeading)
+        };
+        if let Some((above, why)) = request.filter(is_current) {
             return Some(match why {
                 Ask::StaleEpoch | Ask::Serials => NominationReason::Higher(*above),
                 Ask::StepDown(StepDown::Drain) if self.should_not_lead(manager) => {
@@ -142,30 +157,33 @@ impl Round<'_> {
                 _ => NominationReason::Another(*above),
             });
         }
+
         if self.is_heard(shard, last) {
-            let stuck = !last.led && !waits && self.view.now.saturating_sub(watched.since) >= STUCK_MICROS;
-            let unfit = self.slow.contains(&manager)
+            let is_stuck =
+                !last.led && !awaits_transfer && self.view.now.saturating_sub(progress.since) >= STUCK_MICROS;
+            let is_unfit = self.slow.contains(&manager)
                 || self.view.off.contains(&manager)
                 || self.has_bad_link(manager)
                 || self.view.is_damaged(shard, manager);
-            return match (stuck, last.led && unfit) {
+            return match (is_stuck, last.led && is_unfit) {
                 (true, _) => Some(NominationReason::Another(Epoch::ZERO)),
                 (_, true) => Some(NominationReason::Unfit),
                 _ => None,
             };
         }
-        let gone = self.view.is_dead(manager) || self.is_unreachable_for_majority(shard, last);
-        gone.then_some(NominationReason::Another(Epoch::ZERO))
+
+        let is_gone = self.view.is_dead(manager) || self.is_unreachable_for_majority(shard, last);
+        is_gone.then_some(NominationReason::Another(Epoch::ZERO))
     }
 
     /// Returns whether the nominated leader has the group's data, but lacks a majority until another member
     /// has received it. Another nomination would only restart that transfer.
-    fn waits_for_transfer(&self, shard: ShardId, last: &Nomination, watched: &ShardProgress) -> bool {
+    fn waits_for_transfer(&self, shard: ShardId, last: &Nomination, progress: &ShardProgress) -> bool {
         let is_receiving = |store: &StoreId| self.view.is_receiving(shard, *store);
-        let timeout = TRANSFER_MICROS << watched.attempts.min(16);
+        let timeout = TRANSFER_MICROS << progress.attempts.min(16);
         !is_receiving(&last.manager)
             && last.membership.new.as_slice().iter().any(is_receiving)
-            && self.view.now.saturating_sub(watched.since) < timeout
+            && self.view.now.saturating_sub(progress.since) < timeout
     }
 
     /// Returns whether a majority of the members named in the nomination `last` are in contact with the
@@ -175,9 +193,8 @@ impl Round<'_> {
         let hearing = members.as_slice().iter().copied().filter(|member| {
             if *member == last.manager {
                 // The leader counts as running if any member receives its heartbeats.
-                let others = members.as_slice().iter();
                 return !self.view.is_dead(*member)
-                    || others.into_iter().any(|other| self.hears(*other, *member));
+                    || members.as_slice().iter().any(|other| self.hears(*other, *member));
             }
             self.view.is_awaited(self.map, *member)
                 || self.hears(*member, last.manager) && !self.misses(shard, last, *member)
@@ -208,8 +225,8 @@ impl Round<'_> {
     /// Returns whether `member` reports having lost contact with the leader in exactly the epoch of the
     /// nomination `last`.
     fn misses(&self, shard: ShardId, last: &Nomination, member: StoreId) -> bool {
-        let said = self.view.missing.get(&shard).and_then(|by| by.get(&member));
-        said.is_some_and(|(epoch, _)| *epoch == last.epoch)
+        let report = self.view.missing.get(&shard).and_then(|by| by.get(&member));
+        report.is_some_and(|(epoch, _)| *epoch == last.epoch)
     }
 
     /// Whether an operator wants the node to lead nothing.
@@ -217,27 +234,30 @@ impl Round<'_> {
         matches!(self.map.state(store), NodeState::Draining | NodeState::Leaving)
     }
 
-    /// Returns the best member to take over the group's leadership from `before`, provided that its node is
-    /// up, or at least in a state that is better suited to leading than that of `before`.
-    fn transfer_target(&self, shard: ShardId, row: &GroupRow, before: Option<StoreId>) -> Option<StoreId> {
+    /// Returns the best member to take over the group's leadership from `previous`, provided that its node is
+    /// up, or at least in a state that is better suited to leading than that of `previous`.
+    fn transfer_target(&self, shard: ShardId, row: &GroupRow, previous: Option<StoreId>) -> Option<StoreId> {
         let rank = |store: StoreId| self.map.state(store).leader_rank();
-        let best = self.best(shard, row, before)?;
-        let is_better = before.is_none_or(|before| rank(best) < rank(before).max(1));
-        (Some(best) != before && is_better).then_some(best)
+        let best = self.best(shard, row, previous)?;
+        let is_better = previous.is_none_or(|previous| rank(best) < rank(previous).max(1));
+        (Some(best) != previous && is_better).then_some(best)
     }
 
-    /// Returns a member with a healthy store and clock that can take over from `before`. It may be draining or leaving.
+    /// Returns a member with a healthy store and clock that can take over from `previous`. It may be draining or leaving.
     ///
     /// Normally it must have been fit for a while. But requests fail for as long as a leader has a broken link, a
     /// stalled store or a damaged replica, so then it is enough that the member is fit now.
-    fn fit_target(&self, shard: ShardId, row: &GroupRow, before: Option<StoreId>) -> Option<StoreId> {
-        let is_urgent = before.is_some_and(|before| {
-            self.has_bad_link(before) || is_stalled(self.view, before) || self.view.is_damaged(shard, before)
+    fn fit_target(&self, shard: ShardId, row: &GroupRow, previous: Option<StoreId>) -> Option<StoreId> {
+        let is_urgent = previous.is_some_and(|previous| {
+            self.has_bad_link(previous)
+                || is_stalled(self.view, previous)
+                || self.view.is_damaged(shard, previous)
         });
-        let is_fit =
-            |store: &StoreId| self.unfit.get(store).is_none_or(|at| is_urgent && *at < self.view.now);
-        self.best(shard, row, before)
-            .filter(|best| Some(*best) != before && is_fit(best) && self.view.is_sound(shard, *best))
+        let is_fit = |store: &StoreId| {
+            self.unfit.get(store).is_none_or(|observed_at| is_urgent && *observed_at < self.view.now)
+        };
+        self.best(shard, row, previous)
+            .filter(|best| Some(*best) != previous && is_fit(best) && self.view.is_sound(shard, *best))
             .filter(|best| !(is_mutated!("drain-before-availability") && self.should_not_lead(*best)))
     }
 
@@ -245,18 +265,19 @@ impl Round<'_> {
     /// with a correct clock and a sound store, that reaches a majority itself; then the most up-to-date one,
     /// then the best placed, then the one that is nominated for the fewest groups. The previous nominee is chosen
     /// only if there is no other.
-    fn best(&self, shard: ShardId, row: &GroupRow, before: Option<StoreId>) -> Option<StoreId> {
+    fn best(&self, shard: ShardId, row: &GroupRow, previous: Option<StoreId>) -> Option<StoreId> {
         let members = row.members();
         let acting = row.acting();
         let has_drained_member = members.as_slice().iter().any(|store| self.should_not_lead(*store));
-        let ahead = |store: StoreId| {
-            let said = self.view.missing.get(&shard).and_then(|by| by.get(&store));
-            said.map(|(_, at)| *at).unwrap_or_default()
+        let log_position = |store: StoreId| {
+            let report = self.view.missing.get(&shard).and_then(|reports| reports.get(&store));
+            report.map(|(_, position)| *position).unwrap_or_default()
         };
+
         let rank = |store: StoreId| {
             let managed = self.managed.get(&store).copied().unwrap_or_default();
             (
-                Some(store) == before,
+                Some(store) == previous,
                 // A drain is a preference, and yields to availability.
                 (
                     !self.view.is_sound(shard, store),
@@ -265,18 +286,19 @@ impl Round<'_> {
                 self.map.state(store).leader_rank(),
                 self.view.is_receiving(shard, store),
                 self.view.off.contains(&store),
-                self.unfit.get(&store).map(|at| *at == self.view.now),
+                self.unfit.get(&store).map(|observed_at| *observed_at == self.view.now),
                 !self.hears_majority(store, members),
-                std::cmp::Reverse(ahead(store)),
+                std::cmp::Reverse(log_position(store)),
                 (self.places.drawbacks(shard.namespace, store), managed),
                 placement::weight(shard, store),
                 store,
             )
         };
-        let heard = members.as_slice().iter().copied().filter(|store| self.is_here(*store));
+
+        let reachable = members.as_slice().iter().copied().filter(|store| self.is_here(*store));
         // Prefer the members of the latest nomination: a member that is being removed should not lead.
-        let staying: Vec<StoreId> = heard.clone().filter(|store| acting.contains(*store)).collect();
-        let candidates = if staying.is_empty() { heard.collect() } else { staying };
+        let staying: Vec<StoreId> = reachable.clone().filter(|store| acting.contains(*store)).collect();
+        let candidates = if staying.is_empty() { reachable.collect() } else { staying };
         candidates.into_iter().min_by_key(|store| rank(*store))
     }
 }

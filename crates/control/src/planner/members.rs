@@ -30,28 +30,32 @@ impl Round<'_> {
         &mut self,
         shard: ShardId,
         row: &GroupRow,
-        watched: &ShardProgress,
+        progress: &ShardProgress,
     ) -> Option<Change> {
-        let led = watched.led.is_some_and(|led| self.view.now.saturating_sub(led) >= SUCCESS_MICROS);
+        let is_established =
+            progress.led.is_some_and(|led| self.view.now.saturating_sub(led) >= SUCCESS_MICROS);
         let (epoch, manager) = row.manager()?;
-        if !row.is_led() || !led || !self.is_here(manager) || !self.has_majority(row.members()) {
+        if !row.is_led() || !is_established || !self.is_here(manager) || !self.has_majority(row.members()) {
             return None;
         }
         if row.sealed_in.is_some() {
             return None;
         }
-        let change = self
+
+        let new_members = self
             .without_left(row, manager)
             .or_else(|| self.without_damaged(shard, row, manager))
             .or_else(|| self.without(row.members(), self.outdated_member(shard, row, manager)?))
             .or_else(|| self.with_ready(shard, row, epoch))
             .or_else(|| self.without_surplus(shard, row, manager));
-        if let Some(members) = change {
+        if let Some(members) = new_members {
             return Some(self.nominate(shard, row, Epoch::ZERO, manager, members, LeaderChange::Transfer));
         }
+
         if let Some(nomination) = self.leader_for_merge(shard, row, manager) {
             return Some(nomination);
         }
+
         let learners = self.learners(shard, row)?;
         Some(Change::Learners { shard, last: epoch, learners })
     }
@@ -59,9 +63,9 @@ impl Round<'_> {
     /// Returns the member list without a member that has left the cluster, which contributes nothing and
     /// makes every majority harder to reach.
     fn without_left(&self, row: &GroupRow, manager: StoreId) -> Option<Members> {
-        let left = |store: &StoreId| self.map.state(*store) == NodeState::Left && *store != manager;
+        let has_left = |store: &StoreId| self.map.state(*store) == NodeState::Left && *store != manager;
         let members = row.members();
-        let gone = members.as_slice().iter().copied().find(left)?;
+        let gone = members.as_slice().iter().copied().find(has_left)?;
         self.without(members, gone)
     }
 
@@ -75,29 +79,33 @@ impl Round<'_> {
         let damaged = members.iter().copied().find(|store| self.view.is_damaged(shard, *store))?;
         let is_complete = |store: &StoreId| !self.view.is_rebuilding(shard, *store);
         let can_spare = members.len() >= self.map.wanted(shard.namespace) && members.iter().all(is_complete);
-        self.without(row.members(), damaged).filter(|_| can_spare && !self.view.is_damaged(shard, manager))
+        let rest = self.without(row.members(), damaged)?;
+        (can_spare && !self.view.is_damaged(shard, manager)).then_some(rest)
     }
 
     /// Returns the member list extended by a learner that has caught up.
     fn with_ready(&self, shard: ShardId, row: &GroupRow, epoch: Epoch) -> Option<Members> {
         let ready = self.view.ready.get(&shard)?;
         let members = row.members();
-        let room = members.as_slice().len() <= usize::from(REPLICATION_MAX);
+        if members.as_slice().len() > usize::from(REPLICATION_MAX) {
+            return None;
+        }
+
         let learner = row.learners.as_slice().iter().copied().find(|store| {
             ready.get(store) == Some(&epoch) && self.view.is_alive(*store) && self.can_take(*store)
-        });
-        learner.filter(|_| room).map(|store| Members::of(&[members.as_slice(), &[store]].concat()))
+        })?;
+        Some(Members::of(&[members.as_slice(), &[learner]].concat()))
     }
 
     /// Decides which replica to remove from each group that has one too many, counting learners, so that
     /// further moves are planned as if it were gone.
     pub(super) fn find_surplus(&mut self) {
         for (&shard, row) in &self.map.groups {
-            let goes =
-                row.manager().and_then(|(_, manager)| self.member_to_remove(shard, &row.planned(), manager));
-            if let Some(goes) = goes {
-                self.spread.remove(shard, goes);
-                self.surplus.insert(shard, goes);
+            if let Some((_, manager)) = row.manager()
+                && let Some(surplus) = self.member_to_remove(shard, &row.planned(), manager)
+            {
+                self.spread.remove(shard, surplus);
+                self.surplus.insert(shard, surplus);
             }
         }
     }
@@ -109,6 +117,7 @@ impl Round<'_> {
         if stores.len() - usize::from(self.needs_replacement(manager)) <= self.map.wanted(shard.namespace) {
             return None;
         }
+
         let rank = |store: &StoreId| {
             let cost = self.spread.cost(shard, *store, stores);
             (
@@ -119,6 +128,7 @@ impl Round<'_> {
                 placement::weight(shard, *store),
             )
         };
+
         let is_wanted =
             |store: &StoreId| self.wanted_members.get(&shard).is_some_and(|wanted| wanted.contains(*store));
         stores.iter().copied().filter(|store| *store != manager && !is_wanted(store)).max_by_key(rank)
@@ -127,11 +137,12 @@ impl Round<'_> {
     /// Returns the member list with one surplus member removed.
     fn without_surplus(&self, shard: ShardId, row: &GroupRow, manager: StoreId) -> Option<Members> {
         let members = row.members();
-        let otherwise = self.member_to_remove(shard, members.as_slice(), manager)?;
+        let fallback = self.member_to_remove(shard, members.as_slice(), manager)?;
         let planned = self.surplus.get(&shard).copied().filter(|store| members.contains(*store));
-        self.without(members, planned.unwrap_or(otherwise))
+        self.without(members, planned.unwrap_or(fallback))
     }
 
+    /// Returns `members` without `gone`, provided that a majority of the rest is reachable.
     fn without(&self, members: &Members, gone: StoreId) -> Option<Members> {
         let rest: Vec<StoreId> = members.as_slice().iter().copied().filter(|store| *store != gone).collect();
         let rest = Members::of(&rest);
@@ -141,29 +152,34 @@ impl Round<'_> {
     /// Returns a changed list of learners: without those that can no longer become members, or with a new
     /// one.
     fn learners(&mut self, shard: ShardId, row: &GroupRow) -> Option<Members> {
-        let (members, learners) = (row.members(), &row.learners);
+        let members = row.members();
+        let learners = &row.learners;
         if self.needs_split_for_repair(shard, row) {
             // No member could send the whole group to a learner.
             return (!learners.as_slice().is_empty()).then(|| Members::of(&[]));
         }
-        let lost = |store: &StoreId| {
+
+        let is_lost = |store: &StoreId| {
             let silent = self.view.dead.get(store).map_or(0, |since| self.view.now.saturating_sub(*since));
             silent >= LEARNER_TIMEOUT_MICROS
                 || !self.can_take(*store)
                 || self.view.is_damaged(shard, *store)
                 || self.full.contains(store)
         };
-        let kept: Vec<StoreId> = learners.as_slice().iter().copied().filter(|store| !lost(store)).collect();
-        if kept.len() < learners.as_slice().len() {
-            return Some(kept.into());
+        let retained: Vec<StoreId> =
+            learners.as_slice().iter().copied().filter(|store| !is_lost(store)).collect();
+        if retained.len() < learners.as_slice().len() {
+            return Some(retained.into());
         }
-        let sound = members.as_slice().iter().filter(|store| !self.needs_replacement(**store)).count();
-        let needed = sound < self.map.wanted(shard.namespace);
+
+        let staying = members.as_slice().iter().filter(|store| !self.needs_replacement(**store)).count();
+        let lacks_replica = staying < self.map.wanted(shard.namespace);
         if !learners.as_slice().is_empty()
-            || !needed && members.as_slice().len() > self.map.wanted(shard.namespace)
+            || !lacks_replica && members.as_slice().len() > self.map.wanted(shard.namespace)
         {
             return None;
         }
+
         let wanted = self.wanted_members.get(&shard);
         let for_merge =
             wanted.and_then(|wanted| self.free_nodes(shard, row).find(|store| wanted.contains(*store)));
@@ -172,7 +188,7 @@ impl Round<'_> {
                 self.add_learner(shard, store);
                 store
             }
-            None if needed => self.spare(shard, row)?,
+            None if lacks_replica => self.spare(shard, row)?,
             None => self.relief(shard, row)?,
         };
         Some(Members::of(&[next]))
@@ -191,7 +207,8 @@ impl Round<'_> {
             .copied()
             .filter(|store| !self.needs_replacement(*store))
             .collect();
-        let of = |drains: bool, has_space: bool| {
+
+        let cheapest = |drains: bool, has_space: bool| {
             let fits = |store: &StoreId| {
                 (self.map.state(*store) == NodeState::Draining) == drains
                     && self.has_space(shard, *store) == has_space
@@ -199,10 +216,11 @@ impl Round<'_> {
             };
             self.spread.cheapest(shard, self.free_nodes(shard, row).filter(fits), &staying)
         };
-        let (_, chosen) = of(false, true)
-            .or_else(|| of(true, true))
-            .or_else(|| of(false, false))
-            .or_else(|| of(true, false))?;
+        let (_, chosen) = cheapest(false, true)
+            .or_else(|| cheapest(true, true))
+            .or_else(|| cheapest(false, false))
+            .or_else(|| cheapest(true, false))?;
+
         self.add_learner(shard, chosen);
         Some(chosen)
     }

@@ -158,97 +158,118 @@ impl Planner {
             wanted_leaders: BTreeMap::new(),
             changes: Vec::new(),
         };
+
         round.node_states();
         round.changes.extend(crate::upgrade::completion(map, view));
         round.changes.extend(self.stop_permit.check(map, view));
+
         let decisions = round.follow_decisions();
         round.plan_regroupings(&decisions, &self.shards);
         round.find_surplus();
-        let mut quiet = map.groups.values().all(|row| row.sealed_in.is_none());
+
+        let mut is_quiet = map.groups.values().all(|row| row.sealed_in.is_none());
         for (shard, row) in &map.groups {
             if round.changes.len() >= PROPOSAL_CHANGES_MAX {
                 return round.changes;
             }
-            let Some(watched) = self.shards.get(shard) else { continue };
+            let Some(progress) = self.shards.get(shard) else { continue };
+
             let change = if round.reports_led(*shard, row) {
                 row.manager().map(|(epoch, _)| Change::Led { shard: *shard, epoch })
             } else {
-                let next = round.next_leader(*shard, row, watched);
-                next.or_else(|| round.decided_leader(*shard, row, watched))
-                    .or_else(|| round.next_member(*shard, row, watched))
+                let next = round.next_leader(*shard, row, progress);
+                next.or_else(|| round.decided_leader(*shard, row, progress))
+                    .or_else(|| round.next_member(*shard, row, progress))
             };
-            quiet &= change.is_none() && row.is_led();
+
+            is_quiet &= change.is_none() && row.is_led();
             round.changes.extend(change);
         }
+
         if self.policy.is_due(map, view.now) {
             let steps =
                 self.policy.decide(map, view, &self.config.limits, &round.places, round.ready(&self.shards));
             // Balancing must see the new decisions in the map, so it waits for the next round.
-            quiet &= steps.is_empty();
+            is_quiet &= steps.is_empty();
             round.changes.extend(steps.into_iter().map(Change::Decide));
         }
-        if quiet && view.now.saturating_sub(self.balanced) >= balance::EVERY_MICROS {
+
+        if is_quiet && view.now.saturating_sub(self.balanced) >= balance::EVERY_MICROS {
             let moved = round.next_balance(&self.shards, &self.policy);
             self.balanced = view.now;
             round.changes.extend(moved);
         }
+
         round.changes
     }
 
+    /// Updates the progress of each group and the set of unfit nodes.
     fn observe(&mut self, map: &Map, view: &View) {
-        let now = view.now;
+        self.observe_groups(map, view.now);
+        self.observe_nodes(map, view);
+    }
+
+    fn observe_groups(&mut self, map: &Map, now: u64) {
         self.shards.retain(|shard, _| map.groups.contains_key(shard));
+
         for (shard, row) in &map.groups {
             let epoch = row.register.epoch();
-            let watched = self.shards.entry(*shard).or_insert_with(|| ShardProgress {
+            let progress = self.shards.entry(*shard).or_insert_with(|| ShardProgress {
                 epoch,
                 since: now,
                 ..ShardProgress::default()
             });
-            if watched.epoch != epoch {
-                let success = watched.led.is_some_and(|led| now.saturating_sub(led) >= SUCCESS_MICROS);
-                let attempts = if success { 0 } else { watched.attempts };
-                *watched = ShardProgress { epoch, since: now, led: None, attempts: attempts + 1, ..*watched };
+
+            if progress.epoch != epoch {
+                let was_successful =
+                    progress.led.is_some_and(|led| now.saturating_sub(led) >= SUCCESS_MICROS);
+                let attempts = if was_successful { 0 } else { progress.attempts };
+                *progress =
+                    ShardProgress { epoch, since: now, led: None, attempts: attempts + 1, ..*progress };
             }
+
             if row.sealed_in.is_some() {
-                watched.sealed.get_or_insert(now);
-            } else if watched.sealed.take().is_some() && watched.origin == row.origin {
-                watched.unsealed = Some(now);
+                progress.sealed.get_or_insert(now);
+            } else if progress.sealed.take().is_some() && progress.origin == row.origin {
+                progress.unsealed = Some(now);
             }
-            if std::mem::replace(&mut watched.origin, row.origin) != row.origin {
+
+            if std::mem::replace(&mut progress.origin, row.origin) != row.origin {
                 // A split or merge has created a new group with the same first shard. Reset the count of
                 // failed leader nominations, so that the old group's last epoch does not count as a failure.
-                watched.attempts = 0;
+                progress.attempts = 0;
             }
             if row.is_led() {
-                watched.led.get_or_insert(now);
+                progress.led.get_or_insert(now);
             }
         }
+    }
+
+    fn observe_nodes(&mut self, map: &Map, view: &View) {
+        let now = view.now;
+
         let should_not_lead =
             |store: StoreId| matches!(map.state(store), NodeState::Draining | NodeState::Leaving);
         for (store, (_, why)) in view.wants.values().flatten() {
-            let by_order = *why == Ask::StepDown(StepDown::Drain) && should_not_lead(*store);
-            if !by_order && matches!(why, Ask::StepDown(_) | Ask::DivergentDigest | Ask::Rebuilding) {
+            let is_ordered_by_operator = *why == Ask::StepDown(StepDown::Drain) && should_not_lead(*store);
+            if !is_ordered_by_operator
+                && matches!(why, Ask::StepDown(_) | Ask::DivergentDigest | Ask::Rebuilding)
+            {
                 self.unfit.insert(*store, now);
             }
         }
+
         self.slow_disks.observe(view);
         self.full_disks.observe(view);
         let slow = self.slow_disks.slow(now).collect();
         self.congestion.observe(view, &slow);
+
         let cut_off = view.broken_links.iter().flat_map(|(one, other)| [*one, *other]);
-        for store in view
-            .halted
-            .iter()
-            .chain(&view.off)
-            .chain(&self.congestion.suspects)
-            .copied()
-            .chain(slow)
-            .chain(cut_off)
-        {
+        let impaired = view.halted.iter().chain(&view.off).chain(&self.congestion.suspects).copied();
+        for store in impaired.chain(slow).chain(cut_off) {
             self.unfit.insert(store, now);
         }
-        self.unfit.retain(|_, at| now.saturating_sub(*at) < UNFIT_MICROS);
+        self.unfit.retain(|_, observed_at| now.saturating_sub(*observed_at) < UNFIT_MICROS);
     }
 }
 
@@ -257,8 +278,8 @@ impl Round<'_> {
     /// map does not reflect that yet.
     fn reports_led(&self, shard: ShardId, row: &GroupRow) -> bool {
         let Some((epoch, manager)) = row.manager() else { return false };
-        let said = self.view.led.get(&shard).and_then(|by| by.get(&manager));
-        !row.is_led() && said == Some(&epoch)
+        let reported_epoch = self.view.led.get(&shard).and_then(|epochs| epochs.get(&manager));
+        !row.is_led() && reported_epoch == Some(&epoch)
     }
 
     /// Returns whether a majority of `members` is alive and has not left.

@@ -26,14 +26,14 @@ impl Places {
     pub(super) fn of(map: &Map, view: &View) -> Places {
         let preferred = map.namespaces.iter().filter_map(|(id, row)| {
             let wanted = row.settings.leader_zone.as_ref()?.as_str();
-            Some((
-                *id,
-                view.zones.iter().filter(|(_, zone)| *zone == wanted).map(|(store, _)| *store).collect(),
-            ))
+            let in_zone = view.zones.iter().filter(|(_, zone)| *zone == wanted);
+            Some((*id, in_zone.map(|(store, _)| *store).collect()))
         });
+
         let times = view.loads.iter().filter_map(|(store, report)| Some((*store, report.majority_micros?)));
         let best = times.clone().map(|(_, micros)| micros).min().unwrap_or(0);
         let distant = times.filter(|(_, micros)| micros.saturating_sub(DISTANT_MICROS) / 2 > best);
+
         Places { preferred: preferred.collect(), distant: distant.map(|(store, _)| store).collect() }
     }
 

@@ -41,6 +41,7 @@ impl<'a> Round<'a> {
         if !Feature::ReplicaGroups.is_in(self.map.cluster_version()) {
             return;
         }
+
         let mut stay_sealed: Vec<ShardId> = Vec::new();
         let mut regroupings = self.regroupings();
         regroupings.extend(decisions.iter().filter_map(|decision| self.decided_regrouping(decision)));
@@ -51,30 +52,37 @@ impl<'a> Round<'a> {
             let new = parts_for_repair(self.map, self.view, first, row)?;
             Some(Regrouping { old: vec![(first, row)], new })
         }));
+
         for regrouping in regroupings {
             let Some(&(first, row)) = regrouping.old.first() else { continue };
-            let Some(watched) = progress.get(&first) else { continue };
+            let Some(first_progress) = progress.get(&first) else { continue };
             if self.can_regroup(first, row) {
                 let shards = regrouping.old.iter().map(|(shard, _)| (*shard, row.members().clone()));
                 self.wanted_members.extend(shards);
             }
+
             let is_sealed = row.sealed_in.is_some()
                 && regrouping.old.iter().all(|(_, other)| other.sealed_in == row.sealed_in);
-            let is_late =
-                watched.sealed.is_some_and(|at| self.view.now.saturating_sub(at) >= SEALED_MICROS_MAX);
+            let is_late = first_progress
+                .sealed
+                .is_some_and(|sealed_at| self.view.now.saturating_sub(sealed_at) >= SEALED_MICROS_MAX);
             let is_final = is_sealed && self.is_final(&regrouping);
-            if is_final || self.map.is_standalone() && regrouping.old.iter().all(|(_, row)| row.is_led()) {
+            let is_standalone_and_led =
+                || self.map.is_standalone() && regrouping.old.iter().all(|(_, row)| row.is_led());
+            if is_final || is_standalone_and_led() {
                 self.changes
                     .push(Change::Regroup { groups: regrouping.epochs(), into: self.leaders(&regrouping) });
             } else if !is_sealed && self.may_seal(&regrouping, progress) {
                 self.changes.push(Change::Seal { groups: regrouping.epochs() });
             }
+
             if is_final
                 || is_sealed && !is_late && row.members().as_slice().iter().all(|store| self.is_here(*store))
             {
                 stay_sealed.extend(regrouping.old.iter().map(|(shard, _)| *shard));
             }
         }
+
         let sealed = self.map.groups.iter().filter(|(_, row)| row.sealed_in.is_some());
         let given_up = sealed.map(|(shard, _)| *shard).filter(|shard| !stay_sealed.contains(shard));
         self.changes.extend(given_up.map(|shard| Change::Unseal { shard }));
@@ -85,10 +93,12 @@ impl<'a> Round<'a> {
     fn regroupings(&self) -> Vec<Regrouping<'a>> {
         let mut all = Vec::new();
         for (&id, namespace) in self.map.namespaces.iter().filter(|(_, row)| row.active && !row.dropped) {
-            let (mut present, shards) = (self.map.groups_of(id).peekable(), namespace.settings.shards);
+            let mut present = self.map.groups_of(id).peekable();
+            let shards = namespace.settings.shards;
             let has_several = present.peek().is_some_and(|(first, _)| first.count < shards);
             let automatic = || (has_several && self.map.is_standalone()).then_some(1);
             let Some(groups) = namespace.settings.groups.or_else(automatic) else { continue };
+
             let mut next = Regrouping { old: Vec::new(), new: Vec::new() };
             let mut old_end = 0;
             for wanted in even_groups(id, shards, groups) {
@@ -98,9 +108,12 @@ impl<'a> Round<'a> {
                     next.old.push((range.first, row));
                     old_end = range.end();
                 }
+
                 if old_end == wanted.end() {
                     let done = std::mem::replace(&mut next, Regrouping { old: Vec::new(), new: Vec::new() });
-                    all.extend(Some(done).filter(|done| done.old.len() > 1 || done.new.len() > 1));
+                    if done.old.len() > 1 || done.new.len() > 1 {
+                        all.push(done);
+                    }
                 }
             }
         }
@@ -109,7 +122,8 @@ impl<'a> Round<'a> {
 
     /// Returns the split or merge that a running decision asks for.
     fn decided_regrouping(&self, decision: &Decision) -> Option<Regrouping<'a>> {
-        let (shards, first) = (decision.shards(), decision.first);
+        let shards = decision.shards();
+        let first = decision.first;
         let new = match decision.action {
             Action::Split(index) => vec![
                 ShardRange { first, count: index - first.index },
@@ -118,6 +132,7 @@ impl<'a> Round<'a> {
             Action::Merge => vec![shards],
             Action::MoveLeader(_) => return None,
         };
+
         Some(Regrouping {
             old: self.map.groups_in(shards).map(|(shards, row)| (shards.first, row)).collect(),
             new,
@@ -154,13 +169,14 @@ impl<'a> Round<'a> {
     }
 
     fn may_seal(&self, regrouping: &Regrouping<'_>, progress: &BTreeMap<ShardId, ShardProgress>) -> bool {
-        let since = |at: u64| self.view.now.saturating_sub(at);
-        let is_calm = |watched: &ShardProgress| {
+        let age = |time: u64| self.view.now.saturating_sub(time);
+        let is_calm = |group: &ShardProgress| {
             // A split or merge blocks the clients of its groups. After an abandoned attempt, wait a long time
             // before blocking them again.
-            watched.led.is_some_and(|led| since(led) >= SUCCESS_MICROS)
-                && watched.unsealed.is_none_or(|at| since(at) >= SETTLED_MICROS)
+            group.led.is_some_and(|led| age(led) >= SUCCESS_MICROS)
+                && group.unsealed.is_none_or(|time| age(time) >= SETTLED_MICROS)
         };
+
         regrouping.old.iter().all(|(shard, row)| {
             row.sealed_in.is_none()
                 && self.wanted_members.get(shard) == Some(row.members())
@@ -191,9 +207,9 @@ impl<'a> Round<'a> {
     fn leaders(&self, regrouping: &Regrouping<'_>) -> Vec<(u16, StoreId)> {
         let Some((first, row)) = regrouping.old.first() else { return Vec::new() };
         let Some((_, leader)) = row.manager() else { return Vec::new() };
-        let others =
-            row.members().as_slice().iter().copied().filter(|store| *store != leader && self.is_up(*store));
-        let others = others.filter(|_| !self.map.has_automatic_groups(first.namespace));
+        let rotates = !self.map.has_automatic_groups(first.namespace);
+        let members = row.members().as_slice().iter().copied();
+        let others = members.filter(|store| rotates && *store != leader && self.is_up(*store));
         let turns = std::iter::once(leader).chain(others).cycle();
         regrouping.new.iter().map(|shards| shards.count).zip(turns).collect()
     }
@@ -207,18 +223,17 @@ impl<'a> Round<'a> {
         manager: StoreId,
     ) -> Option<Change> {
         let wanted: &Members = self.wanted_members.get(&shard).filter(|wanted| !wanted.contains(manager))?;
+
         let can_lead = |store: &StoreId| {
             wanted.contains(*store)
                 && self.view.is_sound(shard, *store)
                 && !self.view.is_receiving(shard, *store)
         };
-        let next = row
-            .members()
-            .as_slice()
-            .iter()
-            .copied()
-            .find(can_lead)
-            .filter(|_| row.learners.as_slice().is_empty())?;
+        let next = row.members().as_slice().iter().copied().find(can_lead)?;
+        if !row.learners.as_slice().is_empty() {
+            return None;
+        }
+
         Some(self.nominate(shard, row, Epoch::ZERO, next, row.members().clone(), LeaderChange::Transfer))
     }
 }

@@ -13,17 +13,23 @@ pub(super) fn parts_for_repair(
     first: ShardId,
     row: &GroupRow,
 ) -> Option<Vec<ShardRange>> {
-    let (group, members) = (row.range(first), row.members().as_slice());
+    let group = row.range(first);
+    let members = row.members().as_slice();
     if !members.iter().all(|store| view.is_damaged(first, *store))
         || !Feature::ReplicaGroups.is_in(map.cluster_version())
         || is_mutated!("repair-only-whole-groups")
     {
         return None;
     }
-    let copies =
+
+    let sound_copies =
         |shard: &ShardId| members.iter().filter(|store| view.has_sound_copy(group, *shard, **store)).count();
-    let damaged: Vec<ShardId> = group.iter().filter(|shard| copies(shard) < members.len()).collect();
-    let (_, all_but_last) = damaged.split_last().filter(|_| damaged.iter().any(|shard| copies(shard) > 0))?;
+    let damaged: Vec<ShardId> = group.iter().filter(|shard| sound_copies(shard) < members.len()).collect();
+    let (_, all_but_last) = damaged.split_last()?;
+    if damaged.iter().all(|shard| sound_copies(shard) == 0) {
+        return None;
+    }
+
     // A part ends with its damaged shard, because the log of a group is stored in its first one.
     let ends = all_but_last.iter().map(|shard| shard.index + 1).chain([group.end()]);
     let mut start = first.index;
@@ -31,5 +37,6 @@ pub(super) fn parts_for_repair(
         let index = std::mem::replace(&mut start, end);
         ShardRange { first: ShardId { index, ..first }, count: end - index }
     };
-    Some(ends.map(part).collect()).filter(|parts: &Vec<_>| parts.len() > 1)
+    let parts: Vec<ShardRange> = ends.map(part).collect();
+    (parts.len() > 1).then_some(parts)
 }

@@ -23,6 +23,7 @@ impl<'a> Round<'a> {
                 }
                 continue;
             }
+
             if let (Action::MoveLeader(to), Some(row)) = (decision.action, self.map.groups.get(&first)) {
                 // No member is removed until the new leader has taken over, because the best one to remove may
                 // be the present leader.
@@ -38,12 +39,14 @@ impl<'a> Round<'a> {
     fn outcome(&self, decision: &Decision) -> Option<bool> {
         let groups = self.map.groups_in(decision.shards());
         let covered = groups.clone().map(|(shards, _)| shards).reduce(ShardRange::join);
-        let Some((first, row)) = groups.clone().next().filter(|_| covered == Some(decision.shards())) else {
+        let Some((first, row)) = groups.clone().next() else { return Some(false) };
+        if covered != Some(decision.shards()) {
             return Some(false);
-        };
+        }
+
         let is_one_group = first.count == decision.count;
         match decision.action {
-            Action::Split(at) if !is_one_group => Some(first.end() == at),
+            Action::Split(index) if !is_one_group => Some(first.end() == index),
             Action::Merge if is_one_group => Some(true),
             Action::Split(_) | Action::Merge => {
                 (!self.map.has_automatic_groups(first.first.namespace)).then_some(false)
@@ -58,27 +61,30 @@ impl<'a> Round<'a> {
         &mut self,
         shard: ShardId,
         row: &GroupRow,
-        watched: &ShardProgress,
+        progress: &ShardProgress,
     ) -> Option<Change> {
         let to = *self.wanted_leaders.get(&shard)?;
+
         // After a failed attempt, the clients get a long time without another interruption.
-        let pause = if watched.attempts > 1 { self.config.limits.overloaded_for } else { SUCCESS_MICROS };
-        let is_due = watched.led.is_some_and(|led| self.view.now.saturating_sub(led) >= pause)
+        let pause = if progress.attempts > 1 { self.config.limits.overloaded_for } else { SUCCESS_MICROS };
+        let is_due = progress.led.is_some_and(|led| self.view.now.saturating_sub(led) >= pause)
             && row.sealed_in.is_none()
             && row.members().contains(to)
             && self.has_majority(row.members())
             && self.view.is_alive(to)
             && self.can_take_over(shard, to);
-        is_due.then(|| {
-            self.nominate(shard, row, Epoch::ZERO, to, row.members().clone(), LeaderChange::Transfer)
-        })
+        if !is_due {
+            return None;
+        }
+
+        Some(self.nominate(shard, row, Epoch::ZERO, to, row.members().clone(), LeaderChange::Transfer))
     }
 
     /// Returns the groups and nodes about which new decisions may be made.
     pub(super) fn ready(&self, progress: &BTreeMap<ShardId, ShardProgress>) -> Ready {
         let is_settled = |since: u64| self.view.now.saturating_sub(since) >= self.config.limits.settled;
         let is_ready = |(shard, row): &(&ShardId, &GroupRow)| {
-            progress.get(shard).is_some_and(|watched| watched.led.is_some_and(is_settled))
+            progress.get(shard).is_some_and(|group| group.led.is_some_and(is_settled))
                 && row.sealed_in.is_none()
                 && !self.wanted_members.contains_key(shard)
                 && self.is_complete(**shard, row)
@@ -86,6 +92,7 @@ impl<'a> Round<'a> {
         let can_lead = |(store, since): &(&StoreId, &u64)| {
             is_settled(**since) && self.is_up(**store) && !self.view.behind.contains(store)
         };
+
         Ready {
             groups: self.map.groups.iter().filter(is_ready).map(|(shard, _)| *shard).collect(),
             nodes: self.view.alive.iter().filter(can_lead).map(|(store, _)| *store).collect(),

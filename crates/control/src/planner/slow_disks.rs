@@ -11,6 +11,7 @@ const SLOW_MICROS_MIN: u64 = 100_000;
 /// A sync that takes this long counts as slow even if no other node has synced recently, as happens when they
 /// all wait for the slow node.
 const STALLED_MICROS: u64 = 1_000_000;
+
 /// A disk is slow if its latency is this many times the median of the other nodes.
 const SLOW_TIMES: u64 = 8;
 
@@ -35,8 +36,8 @@ impl SlowDisks {
 
     /// Returns the nodes whose disks have been slow for at least `SLOW_FOR_MICROS`.
     pub(super) fn slow(&self, now: u64) -> impl Iterator<Item = StoreId> {
-        let long = move |(_, since): &(&StoreId, &u64)| now.saturating_sub(**since) >= SLOW_FOR_MICROS;
-        self.slow.iter().filter(long).map(|(store, _)| *store)
+        let is_lasting = move |(_, since): &(&StoreId, &u64)| now.saturating_sub(**since) >= SLOW_FOR_MICROS;
+        self.slow.iter().filter(is_lasting).map(|(store, _)| *store)
     }
 }
 
@@ -47,16 +48,17 @@ pub(super) fn is_stalled(view: &View, store: StoreId) -> bool {
 /// Compares a disk with the median of the others that have synced recently. With two others the slower one
 /// counts, and the disk of a single node is never slow.
 pub(crate) fn is_slow(view: &View, store: StoreId) -> bool {
-    let own = view.sync_micros.get(&store).copied().unwrap_or_default();
-    if own < SLOW_MICROS_MIN {
+    let latency = view.sync_micros.get(&store).copied().unwrap_or_default();
+    if latency < SLOW_MICROS_MIN {
         return false;
     }
+
     let others = view.sync_micros.iter().filter(|(other, micros)| **other != store && **micros > 0);
     let mut others: Vec<u64> = others.map(|(_, micros)| *micros).collect();
     others.sort_unstable();
-    let middle = others.get(others.len() / 2);
-    match middle {
-        Some(middle) => own >= SLOW_TIMES.saturating_mul(*middle),
-        None => own >= STALLED_MICROS && view.sync_micros.len() > 1,
+
+    match others.get(others.len() / 2) {
+        Some(median) => latency >= SLOW_TIMES.saturating_mul(*median),
+        None => latency >= STALLED_MICROS && view.sync_micros.len() > 1,
     }
 }

@@ -119,15 +119,11 @@ impl<'a> Spread<'a> {
 
     /// Returns the placement cost of the group's replica on `store`, given that `members` store the group.
     pub(super) fn cost(&self, shard: ShardId, store: StoreId, members: &[StoreId]) -> Cost {
+        let totals = self.totals();
         Cost {
             same_zone: self.view.in_same_zone(store, members),
-            of_namespace: self
-                .totals()
-                .of_namespace
-                .get(&(shard.namespace, store))
-                .copied()
-                .unwrap_or_default(),
-            weight: self.totals().weights.get(&store).copied().unwrap_or_default(),
+            of_namespace: totals.of_namespace.get(&(shard.namespace, store)).copied().unwrap_or_default(),
+            weight: totals.weights.get(&store).copied().unwrap_or_default(),
         }
     }
 

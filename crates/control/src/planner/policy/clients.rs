@@ -34,20 +34,23 @@ impl Pass<'_> {
     /// balancing must not take the leader. That needs less traffic than attracting the leader, so that it does
     /// not move back and forth.
     pub(super) fn follow_clients(&mut self, groups: &[Group<'_>]) -> BTreeMap<ShardId, StoreId> {
-        let (traffic, mut gateways) = (self.traffic(groups), BTreeMap::new());
+        let traffic = self.traffic(groups);
         let mut led: BTreeMap<StoreId, u64> = BTreeMap::new();
         for (group, traffic) in groups.iter().zip(&traffic) {
             *led.entry(group.leader).or_default() += traffic.total;
         }
         let mean = led.values().sum::<u64>() / self.view.alive.len().max(1) as u64;
+
+        let mut gateways = BTreeMap::new();
         for (group, Traffic { total, busiest: (rate, to) }) in groups.iter().zip(traffic) {
             let first = group.shards.first;
-            let is_spread_by_order =
+            let is_split_by_operator =
                 || !group.is_automatic && self.map.groups_of(first.namespace).nth(1).is_some();
-            if rate < KEPT_RATE_MIN || rate <= total / 2 || is_spread_by_order() {
+            if rate < KEPT_RATE_MIN || rate <= total / 2 || is_split_by_operator() {
                 continue;
             }
             gateways.insert(first, to);
+
             let led = led.entry(to).or_default();
             if rate >= RATE_MIN
                 && rate > total / 3 * 2
@@ -87,11 +90,12 @@ impl Pass<'_> {
                 let Some((group, traffic)) = found.filter(|(group, _)| group.shards.contains(shard)) else {
                     continue;
                 };
+
                 while let Some((_, more)) = rates.next_if(|(shard, _)| group.shards.contains(*shard)) {
                     rate += more;
                 }
-                *traffic =
-                    Traffic { total: traffic.total + rate, busiest: traffic.busiest.max((rate, *store)) };
+                traffic.total += rate;
+                traffic.busiest = traffic.busiest.max((rate, *store));
             }
         }
         all

@@ -17,12 +17,15 @@ const RELIEF_MIN: f64 = 0.1;
 impl Pass<'_> {
     /// Returns whether moving the smaller part of a group to another node is expected to be worth its costs.
     pub(super) fn pays(&self, group: &Group<'_>, cut: &Cut) -> bool {
-        let (usage, rate) = (group.usage, group.usage.rate.max(1.0));
+        let usage = group.usage;
+        let rate = usage.rate.max(1.0);
+
         // The time under the latch moves completely. The rest is the handling of commands and messages.
         let handling = rate / usage.work().max(1.0);
         let stays = handling * (FOLLOWER_COST + (FORWARD_COST - FOLLOWER_COST) * usage.received / rate);
         let added = usage.load * handling * CROSSING_COST * cut.crossing() / rate;
         let relief = cut.smaller(|usage| usage.load) * (1.0 - stays) - added;
+
         // A load that is derived from the rate alone has none of these costs.
         self.limits.full_rate.is_some() || relief >= RELIEF_MIN * self.headroom.load(group.leader)
     }

@@ -8,9 +8,9 @@ use crate::decisions::{Decision, HoldState, Reason, Step};
 
 impl Pass<'_> {
     pub(super) fn release_holds(&mut self) {
-        let most = self.limits.doublings_max;
+        let doublings_max = self.limits.doublings_max;
         for &HoldState { hold, is_active, repeats } in &self.map.decisions.holds {
-            let doublings = if is_active { repeats.min(most) } else { most };
+            let doublings = if is_active { repeats.min(doublings_max) } else { doublings_max };
             if self.streaks.has_lasted(Condition::Held(hold, is_active), self.limits.rest << doublings) {
                 self.steps.push(Step::Release(hold));
             }
@@ -24,6 +24,7 @@ impl Pass<'_> {
         let is_sealed = rows().any(|row| row.sealed_in.is_some());
         let is_stuck =
             !is_copying && self.streaks.has_lasted(Condition::Waiting(decision.first), self.limits.rest);
+
         if !is_sealed && (is_stuck || self.is_needless(decision)) {
             self.steps.push(Step::End { first: decision.first, is_done: false });
         }

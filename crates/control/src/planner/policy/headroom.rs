@@ -23,18 +23,22 @@ impl Headroom {
         let holds = map.decisions.holds.iter().filter(|state| state.is_active).map(|state| state.hold);
         let mut headroom = Headroom { holds: holds.collect(), ..Headroom::default() };
         headroom.recent.extend(map.decisions.holds.iter().map(|state| (state.hold, state.repeats + 1)));
+
         for (first, row) in &map.groups {
             let Some((_, leader)) = row.manager() else { continue };
             let load = usages.sum(row.range(*first)).load;
             headroom.groups.insert(*first, (leader, load));
             *headroom.nodes.entry(leader).or_default() += load;
         }
+
         for decision in &map.decisions.running {
             let Some((_, leader)) = map.groups.get(&decision.first).and_then(GroupRow::manager) else {
                 continue;
             };
             let leader = if let Action::MoveLeader(to) = decision.action { to } else { leader };
-            decision.shards().iter().for_each(|shard| headroom.assign(shard, leader));
+            for shard in decision.shards().iter() {
+                headroom.assign(shard, leader);
+            }
         }
         headroom
     }
@@ -72,7 +76,8 @@ impl Headroom {
     /// Records that `store` will lead the group that begins at the shard `group`, if there is one.
     pub(crate) fn assign(&mut self, group: ShardId, store: StoreId) {
         if let Some((leader, load)) = self.groups.get_mut(&group) {
-            *self.nodes.entry(std::mem::replace(leader, store)).or_default() -= *load;
+            let previous_leader = std::mem::replace(leader, store);
+            *self.nodes.entry(previous_leader).or_default() -= *load;
             *self.nodes.entry(store).or_default() += *load;
         }
     }

@@ -73,10 +73,13 @@ impl Usages {
         let mut all = Usages(
             in_use.map(|(id, row)| (*id, vec![Usage::default(); row.settings.shards.into()])).collect(),
         );
+
         for report in view.loads.values() {
             let mut add = |values, add: fn(&mut Usage, u64)| {
                 for (shard, value) in by_shard(values) {
-                    all.get_mut(shard).into_iter().for_each(|usage| add(usage, value));
+                    if let Some(usage) = all.get_mut(shard) {
+                        add(usage, value);
+                    }
                 }
             };
             add(&report.commands, |usage, rate| usage.rate += rate as f64);
@@ -85,17 +88,21 @@ impl Usages {
             add(&report.latch_permille, |usage, permille| usage.latch += permille as f64 / 1000.0);
             add(&report.shard_mib, |usage, mib| usage.bytes = usage.bytes.max(mib.saturating_mul(1 << 20)));
         }
+
         for (first, row) in &map.groups {
             let Some(report) = row.manager().and_then(|(_, leader)| view.loads.get(&leader)) else {
                 continue;
             };
+
             let from = report
                 .commands
                 .partition_point(|&(namespace, index, _)| ShardId { namespace, index } < *first);
-            let own = by_shard(&report.commands[from..])
+            let group_rates = by_shard(&report.commands[from..])
                 .take_while(|(shard, _)| row.range(*first).contains(*shard));
-            for (shard, rate) in own {
-                all.get_mut(shard).into_iter().for_each(|usage| usage.received += rate as f64);
+            for (shard, rate) in group_rates {
+                if let Some(usage) = all.get_mut(shard) {
+                    usage.received += rate as f64;
+                }
             }
         }
         all
@@ -138,18 +145,23 @@ impl Loads {
         let mut latest = Usages::reported(map, view);
         let costs = self.costs(map, view, &latest, limits);
         let weight = limits.report_every as f64 / (limits.report_every + limits.smoothing) as f64;
+
         for (first, row) in &map.groups {
             let shards = row.range(*first);
-            let (group, before) = (latest.sum(shards), self.usages.each(shards));
+            let group = latest.sum(shards);
+            let before = self.usages.each(shards);
             let load = limits.full_rate.map(|full| group.rate / full).or_else(|| {
                 let cost = costs.get(&row.manager()?.1)?;
                 Some((group.work() * cost).min((group.rate / FULL_RATE_MIN).max(2.0 * group.latch)))
             });
+
             for (offset, shard) in shards.iter().enumerate() {
                 let Some(usage) = latest.get_mut(shard) else { continue };
                 let share = usage.rate / group.rate.max(1.0);
-                (usage.load, usage.latch) = (load.unwrap_or(0.0) * share, group.latch * share);
+                usage.load = load.unwrap_or(0.0) * share;
+                usage.latch = group.latch * share;
                 usage.steady_rate = usage.rate;
+
                 let Some(before) = before.get(offset) else { continue };
                 let average = |old: f64, new: f64| old + (new - old) * weight;
                 usage.steady_rate = before.steady_rate + (usage.rate - before.steady_rate) * weight / 2.5;
@@ -157,8 +169,13 @@ impl Loads {
                 usage.received = average(before.received, usage.received);
                 usage.rate = average(before.rate, usage.rate);
                 usage.crossing = average(before.crossing, usage.crossing);
-                usage.load = load.map_or(before.load, |_| average(before.load, usage.load));
-                usage.latch = load.map_or(before.latch, |_| average(before.latch, usage.latch));
+                if load.is_some() {
+                    usage.load = average(before.load, usage.load);
+                    usage.latch = average(before.latch, usage.latch);
+                } else {
+                    usage.load = before.load;
+                    usage.latch = before.latch;
+                }
             }
         }
         self.usages = latest;
@@ -181,6 +198,7 @@ impl Loads {
                 }
             }
         }
+
         let mut costs = BTreeMap::new();
         for (store, report) in &view.loads {
             let node = nodes.remove(store).unwrap_or_default();
@@ -188,6 +206,7 @@ impl Loads {
             if std::mem::replace(groups, node.groups) != node.groups {
                 *from = view.now + 2 * limits.report_every;
             }
+
             // A node that mostly forwards or follows must not blame the few commands that it leads.
             let received: f64 = by_shard(&report.commands).map(|(_, rate)| rate as f64).sum();
             let work = node.led.max(received).max(node.followed).max(1.0);

@@ -26,10 +26,13 @@ impl Pass<'_> {
     /// so the merge need not wait.
     fn merge_inherited(&mut self, groups: &[Group<'_>]) {
         let [first, .., last] = groups else { return };
-        let (shards, decisions) = (first.shards.join(last.shards), &self.map.decisions);
+        let shards = first.shards.join(last.shards);
+        let decisions = &self.map.decisions;
+
         let has_reported = |(store, _)| {
-            let since = self.view.alive.get(&store).filter(|_| self.view.loads.contains_key(&store));
-            since.is_some_and(|since| self.view.now.saturating_sub(*since) >= self.limits.settled)
+            let since = self.view.alive.get(&store);
+            self.view.loads.contains_key(&store)
+                && since.is_some_and(|since| self.view.now.saturating_sub(*since) >= self.limits.settled)
         };
         if decisions.adopted.contains(&shards.first.namespace)
             || decisions.running.iter().any(|decision| decision.shards().overlaps(shards))
@@ -37,6 +40,7 @@ impl Pass<'_> {
         {
             return;
         }
+
         let usage = self.usages.sum(shards);
         if usage.load.max(usage.latch) > OVERLOADED || usage.bytes > GROUP_BYTES_MAX {
             self.steps.push(Step::Adopt(shards.first.namespace));
@@ -53,6 +57,7 @@ impl Pass<'_> {
                 && crossing_share(left.usage, right.usage) > CROSSING_HIGH
                 && self.streaks.has_lasted(condition, self.limits.crossed_for)
         };
+
         for run in groups.chunk_by(is_due).collect::<Vec<_>>() {
             let ([first, second, ..], Some(last)) = (run, run.last()) else { continue };
             let shards = first.shards.join(last.shards);
@@ -66,7 +71,8 @@ impl Pass<'_> {
     }
 
     fn merge_idle(&mut self, left: &Group<'_>, right: &Group<'_>) {
-        let (usage, shards) = (left.usage.join(right.usage), left.shards.join(right.shards));
+        let usage = left.usage.join(right.usage);
+        let shards = left.shards.join(right.shards);
         if usage.load.max(usage.latch) < IDLE
             && usage.bytes < GROUP_BYTES_MAX / 2
             && self.streaks.has_lasted(Condition::Merge(right.shards.first, Reason::Idle), self.limits.rest)

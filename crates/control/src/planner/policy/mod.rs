@@ -58,24 +58,40 @@ impl Policy {
         self.due = view.now + limits.report_every;
         self.loads.sample(map, view, limits);
         self.streaks.advance(view.now);
-        let (headroom, usages) = (self.headroom(map), &self.loads.usages);
+
+        let headroom = self.headroom(map);
+        let usages = &self.loads.usages;
         let groups = map.groups.iter().filter_map(|(first, row)| {
-            let (shards, is_automatic) = (row.range(*first), map.has_automatic_groups(first.namespace));
+            let shards = row.range(*first);
+            let is_automatic = map.has_automatic_groups(first.namespace);
             Some(Group { shards, row, leader: row.manager()?.1, usage: usages.sum(shards), is_automatic })
         });
         let groups: Vec<Group<'_>> = groups.collect();
-        let (streaks, incoming, steps) = (&mut self.streaks, BTreeMap::new(), Vec::new());
-        let mut pass = Pass { map, view, limits, places, usages, streaks, headroom, ready, incoming, steps };
+
+        let mut pass = Pass {
+            map,
+            view,
+            limits,
+            places,
+            usages,
+            streaks: &mut self.streaks,
+            headroom,
+            ready,
+            incoming: BTreeMap::new(),
+            steps: Vec::new(),
+        };
         for decision in &map.decisions.running {
             pass.reserve(decision);
             pass.review(decision);
         }
+
         let has_trials = Feature::PlannerTrials.is_in(map.cluster_version());
         if has_trials {
             pass.check_trials(&groups);
             pass.place_leaders(&groups);
         }
         pass.relieve_nodes(&groups);
+
         let are_neighbours = |one: &Group<'_>, next: &Group<'_>| {
             next.shards.first == ShardId { index: one.shards.end(), ..one.shards.first }
         };
@@ -86,6 +102,7 @@ impl Policy {
                 pass.split_for_size(group);
             }
         }
+
         self.gateways = pass.follow_clients(&groups);
         if has_trials {
             pass.explain_overloads(&groups);

@@ -14,9 +14,11 @@ const HOT_FACTOR: f64 = 2.0;
 impl Pass<'_> {
     /// Lists the groups that cause most of an overload and cannot be split.
     pub(super) fn explain_overloads(&mut self, groups: &[Group<'_>]) {
-        let (known, mut all) = (&self.map.decisions.obstacles, Vec::new());
+        let known = &self.map.decisions.obstacles;
+        let mut obstacles = Vec::new();
         for group in groups {
-            let (first, load) = (group.shards.first, self.bottleneck(group));
+            let first = group.shards.first;
+            let load = self.bottleneck(group);
             let is_cause = load > OVERLOADED && group.usage.load.max(group.usage.latch) >= load / 3.0;
             if is_cause
                 && !self.map.decisions.is_on_trial(group.shards)
@@ -24,12 +26,13 @@ impl Pass<'_> {
                 && (self.streaks.has_lasted(Condition::Kept(first, obstacle), self.limits.overloaded_for)
                     || known.contains(&(first, obstacle)))
             {
-                all.push((first, obstacle));
+                obstacles.push((first, obstacle));
             }
         }
-        all.truncate(RUNNING_MAX);
-        if all != *known {
-            self.steps.push(Step::Explain(all));
+
+        obstacles.truncate(RUNNING_MAX);
+        if obstacles != *known {
+            self.steps.push(Step::Explain(obstacles));
         }
     }
 
@@ -57,11 +60,13 @@ impl Pass<'_> {
 
     /// Applies the conditions of a split one after the other, and returns the one that leaves no boundary.
     fn obstacle(&self, group: &Group<'_>) -> Option<Obstacle> {
-        let (usage, mut cuts) = (group.usage, self.cuts(group));
+        let usage = group.usage;
+        let mut cuts = self.cuts(group);
         cuts.retain(|cut| cut.smaller(|usage| usage.load.max(usage.latch)) >= SPLIT_OFF_MIN);
         let Some(fewest) = cuts.iter().map(Cut::crossing).min_by(f64::total_cmp) else {
             return Some(self.obstacle_without_cuts(group));
         };
+
         let crossing = if usage.pipelined > fewest / 2.0 { Obstacle::Pipelines } else { Obstacle::Crossing };
         cuts.retain(|cut| cut.crossing() < CROSSING_LOW * usage.rate);
         if cuts.is_empty() {
@@ -73,6 +78,7 @@ impl Pass<'_> {
         } else if usage.latch > OVERLOADED {
             return None;
         }
+
         let targets = self.targets();
         cuts.retain(|cut| self.has_room(&targets, group, cut));
         if cuts.is_empty() {

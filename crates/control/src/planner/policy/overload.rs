@@ -18,6 +18,7 @@ impl Pass<'_> {
                 led.entry(group.leader).or_default().push(*group);
             }
         }
+
         let mut led: Vec<_> = led.into_iter().collect();
         led.sort_by(|one, other| self.headroom.load(other.0).total_cmp(&self.headroom.load(one.0)));
         for (store, groups) in led {
@@ -34,6 +35,7 @@ impl Pass<'_> {
         if !self.streaks.has_lasted(Condition::Overloaded(store), self.limits.overloaded_for) {
             return false;
         }
+
         let cause = format!("the load of {} is {}", self.name(store), percent(self.headroom.load(store)));
         // Moves cannot end an overload that one group causes by itself.
         if let Some((group, cut)) = split.filter(|(group, _)| group.usage.load > OVERLOADED)
@@ -41,12 +43,15 @@ impl Pass<'_> {
         {
             return true;
         }
+
         if let Some((group, to)) = self.best_move(groups, true).or_else(|| self.best_move(groups, false)) {
-            let (part, other) = (percent(group.usage.load), percent(self.headroom.load(to)));
+            let part = percent(group.usage.load);
+            let other = percent(self.headroom.load(to));
             let detail =
                 format!("{cause}, the group causes {part}, and the load of {} is {other}", self.name(to));
             return self.begin(group.shards, Action::MoveLeader(to), Reason::Load, detail);
         }
+
         // A group that has just been created may be able to move soon, which would make another split needless.
         groups.iter().all(|group| self.is_ready(group))
             && split.is_some_and(|(group, cut)| self.split(&group, cut, Reason::Load, &cause))
@@ -61,6 +66,7 @@ impl Pass<'_> {
             let (cut, load) = most_even(&cuts, |usage| usage.load)?;
             (load >= SPLIT_OFF_MIN).then_some((load, (*group, cut)))
         };
+
         groups
             .iter()
             .filter_map(best_cut)
@@ -107,6 +113,7 @@ impl Pass<'_> {
             let remaining = self.headroom.load(group.leader) - group.usage.load;
             remaining.max(self.headroom.load(*to) + group.usage.load) + penalty
         };
+
         let moves = groups.iter().filter(|group| self.is_ready(group)).filter_map(target);
         moves.min_by(|one, other| peak(one).total_cmp(&peak(other)))
     }

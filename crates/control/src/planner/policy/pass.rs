@@ -71,6 +71,7 @@ impl Pass<'_> {
         if self.map.decisions.running.len() + self.steps.len() >= RUNNING_MAX {
             return false;
         }
+
         let ShardRange { first, count } = shards;
         let decision = Decision { first, count, action, reason, detail, at_ms: self.view.unix_ms };
         self.reserve(&decision);
@@ -85,12 +86,16 @@ impl Pass<'_> {
             Action::MoveLeader(to) => (Some(*to), std::slice::from_ref(to)),
             _ => (first.manager().map(|(_, leader)| leader), first.members().as_slice()),
         };
+
         for store in members {
             *self.incoming.entry(*store).or_default() += self.missing_bytes(decision.shards(), *store);
         }
+
         for (shards, _) in self.map.groups_in(decision.shards()) {
             self.ready.groups.remove(&shards.first);
-            leader.into_iter().for_each(|leader| self.headroom.assign(shards.first, leader));
+            if let Some(leader) = leader {
+                self.headroom.assign(shards.first, leader);
+            }
         }
     }
 

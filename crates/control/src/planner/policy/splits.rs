@@ -37,17 +37,21 @@ pub(super) fn most_even(cuts: &[Cut], measure: fn(Usage) -> f64) -> Option<(Cut,
 
 impl Pass<'_> {
     pub(super) fn cuts(&self, group: &Group<'_>) -> Vec<Cut> {
-        let (mut cuts, mut left, all) = (Vec::new(), Usage::default(), group.usage);
+        let total = group.usage;
+        let mut cuts = Vec::new();
+        let mut left = Usage::default();
         for (at, usage) in group.shards.iter().zip(self.usages.each(group.shards)) {
             let right = Usage {
-                rate: all.rate - left.rate,
+                rate: total.rate - left.rate,
                 crossing: usage.crossing,
-                load: all.load - left.load,
-                latch: all.latch - left.latch,
-                bytes: all.bytes - left.bytes,
+                load: total.load - left.load,
+                latch: total.latch - left.latch,
+                bytes: total.bytes - left.bytes,
                 ..Usage::default()
             };
-            cuts.extend((at != group.shards.first).then_some(Cut { at, left, right }));
+            if at != group.shards.first {
+                cuts.push(Cut { at, left, right });
+            }
             left = left.join(*usage);
         }
         cuts
@@ -56,19 +60,22 @@ impl Pass<'_> {
     /// Returns the cuts that few commands have crossed for a while. An unused group has none, because nothing
     /// shows which keys its clients combine.
     pub(super) fn cheap_cuts(&mut self, group: &Group<'_>) -> Vec<Cut> {
-        let (first, usage) = (group.shards.first, group.usage);
+        let first = group.shards.first;
+        let usage = group.usage;
         if !group.is_automatic
             || usage.rate < RATE_MIN
             || self.headroom.is_held(Hold::Splits(first.namespace))
         {
             return Vec::new();
         }
+
         let neighbour = |index: u16| {
             let found = self.map.group_of(ShardId { index, ..first });
             found.map(|(shards, _)| self.usages.sum(shards)).unwrap_or_default()
         };
         let before = first.index.checked_sub(1).map(neighbour).unwrap_or_default();
         let after = neighbour(group.shards.end());
+
         let mut cuts = self.cuts(group);
         // Each part has fewer commands than the whole, so the share that crosses its outer boundary rises. It
         // must stay well below the share that causes a merge.
@@ -85,6 +92,7 @@ impl Pass<'_> {
         let share = percent((cut.right.crossing / group.usage.rate.max(1.0)).min(1.0));
         let detail =
             format!("{cause}, and {share} of the commands cross the boundary before shard {}", cut.at.index);
+
         // Another split would hide the effect of the one that is on trial.
         let must_wait = reason != Reason::Disk && self.map.decisions.is_on_trial(group.shards);
         let has_begun = !must_wait
@@ -105,6 +113,7 @@ impl Pass<'_> {
         if group.usage.latch <= OVERLOADED {
             return;
         }
+
         let best = most_even(&self.cheap_cuts(group), |usage| usage.latch);
         if self.is_split_due(group, Reason::Load)
             && let Some((cut, _)) = best.filter(|(_, smaller)| *smaller >= SPLIT_OFF_MIN)
@@ -117,21 +126,24 @@ impl Pass<'_> {
 
     /// Splits a large group if there are other nodes to which the balancing of replicas can move a part.
     pub(super) fn split_for_size(&mut self, group: &Group<'_>) {
-        let (bytes, members) = (group.usage.bytes, group.row.members());
+        let bytes = group.usage.bytes;
+        let members = group.row.members();
         if bytes <= GROUP_BYTES_MIN || self.ready.nodes.iter().all(|store| members.contains(*store)) {
             return;
         }
+
         let has_space = |store: &_| !members.contains(*store) && self.free_bytes(*store) >= bytes;
         let full = members.as_slice().iter().find(|store| self.free_bytes(**store) < bytes / 2);
-        let (reason, cuts, cause) = match full.filter(|_| self.ready.nodes.iter().any(has_space)) {
+        let (reason, cuts, cause) = match full {
             // Slower commands are better than a full disk, so crossings and holds do not count.
-            Some(full) => {
+            Some(full) if self.ready.nodes.iter().any(has_space) => {
                 let cause = format!(", {} has {} free", self.name(*full), gib(self.free_bytes(*full)));
                 (Reason::Disk, self.cuts(group), cause)
             }
-            None if bytes > GROUP_BYTES_MAX => (Reason::Size, self.cheap_cuts(group), String::new()),
-            None => return,
+            _ if bytes > GROUP_BYTES_MAX => (Reason::Size, self.cheap_cuts(group), String::new()),
+            _ => return,
         };
+
         let best = most_even(&cuts, |usage| usage.bytes as f64);
         if self.is_split_due(group, reason)
             && let Some((cut, _)) = best.filter(|(_, smaller)| *smaller >= SPLIT_OFF_MIN * bytes as f64)

@@ -42,7 +42,8 @@ pub(super) struct Streaks {
 impl Streaks {
     /// Begins a new pass. A condition that is not confirmed in every pass starts again.
     pub(super) fn advance(&mut self, now: u64) {
-        (self.now, self.previous) = (now, std::mem::take(&mut self.current));
+        self.now = now;
+        self.previous = std::mem::take(&mut self.current);
     }
 
     /// Confirms that `condition` holds, and returns whether it has done so for `micros`.

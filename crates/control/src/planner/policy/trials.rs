@@ -19,8 +19,8 @@ impl Pass<'_> {
     pub(super) fn begin_trial(&mut self, group: &Group<'_>) {
         let ShardRange { first, count } = group.shards;
         // The slower average still lags if the load has begun only recently.
-        let (rate, load_permille) =
-            (group.usage.steady_rate.max(group.usage.rate) as u64, (self.bottleneck(group) * 1000.0) as u64);
+        let rate = group.usage.steady_rate.max(group.usage.rate) as u64;
+        let load_permille = (self.bottleneck(group) * 1000.0) as u64;
         if Feature::PlannerTrials.is_in(self.map.cluster_version()) {
             self.steps.push(Step::BeginTrial(Trial { first, count, rate, load_permille }));
         }
@@ -32,6 +32,7 @@ impl Pass<'_> {
             if self.map.decisions.running.iter().any(|decision| decision.shards().overlaps(shards)) {
                 continue;
             }
+
             let parts: Vec<_> = groups.iter().filter(|group| group.shards.overlaps(shards)).collect();
             match parts[..] {
                 [left, right] if left.shards.join(right.shards) == shards => self.check(trial, left, right),
@@ -48,15 +49,22 @@ impl Pass<'_> {
         if !is_due {
             return;
         }
-        let (rate, load) =
-            (left.usage.join(right.usage).steady_rate, self.bottleneck(left).max(self.bottleneck(right)));
-        let (speedup, former_load) = (rate / trial.rate.max(1) as f64, trial.load_permille as f64 / 1000.0);
+
+        let rate = left.usage.join(right.usage).steady_rate;
+        let load = self.bottleneck(left).max(self.bottleneck(right));
+        let speedup = rate / trial.rate.max(1) as f64;
+        let former_load = trial.load_permille as f64 / 1000.0;
+
         // The nodes of a test with lowered limits share one machine.
         let is_as_fast = speedup >= RATE_MIN || self.limits.full_rate.is_some();
-        if is_as_fast && speedup * former_load >= GAIN_MIN * load || !self.fits(left, trial.shards()) {
-            return self.steps.push(Step::EndTrial(trial.first));
+        let has_helped = is_as_fast && speedup * former_load >= GAIN_MIN * load;
+        if has_helped || !self.fits(left, trial.shards()) {
+            self.steps.push(Step::EndTrial(trial.first));
+            return;
         }
-        let (before, after) = (percent(former_load), percent(load));
+
+        let before = percent(former_load);
+        let after = percent(load);
         let detail = format!(
             "the groups execute {rate:.0} commands a second at a load of {after}, against {} at {before} before the split",
             trial.rate

@@ -9,6 +9,7 @@ impl Pass<'_> {
     pub(super) fn place_leaders(&mut self, groups: &[Group<'_>]) {
         for group in groups {
             let Some((to, reason)) = self.better_place(group) else { continue };
+
             // A distance is measured, so it may be passing.
             let delay = if reason == Reason::Zone { 0 } else { self.limits.crossed_for };
             if self.streaks.has_lasted(Condition::Misplaced(group.shards.first), delay)
@@ -17,7 +18,8 @@ impl Pass<'_> {
                 let ms = |store| {
                     self.view.loads.get(&store).and_then(|report| report.majority_micros).unwrap_or(0) / 1000
                 };
-                let (old, new) = (self.name(group.leader), self.name(to));
+                let old = self.name(group.leader);
+                let new = self.name(to);
                 let detail = match reason {
                     Reason::Zone => format!("{new} is in the namespace's leader-zone, and {old} is not"),
                     _ => format!(
@@ -33,9 +35,14 @@ impl Pass<'_> {
 
     /// Only an operator's choice of a zone is worth a copy of the data, or a busy node.
     fn better_place(&self, group: &Group<'_>) -> Option<(StoreId, Reason)> {
-        let (first, members) = (group.shards.first, group.row.members());
+        let first = group.shards.first;
+        let members = group.row.members();
         let drawbacks = |store| self.places.drawbacks(first.namespace, store);
-        let present = Some(drawbacks(group.leader)).filter(|of| of.is_outside_zone || of.is_distant)?;
+        let present = drawbacks(group.leader);
+        if !present.is_outside_zone && !present.is_distant {
+            return None;
+        }
+
         let better = self.ready.nodes.iter().copied().filter(|to| drawbacks(*to) < present);
         let possible = better.filter_map(|to| {
             if present.is_outside_zone && !drawbacks(to).is_outside_zone {
