@@ -101,15 +101,17 @@ impl Admission<'_> {
             // There is no node to ask: no other node ever belonged to this store's cluster.
             return Ok(Vec::new());
         }
-        let (began, mut told) = (self.now(), String::new());
+
+        let began = self.now();
+        let mut logged = String::new();
         loop {
             let answers = self.round(&addresses).await;
             match self.judge(&answers, self.now().saturating_sub(began)) {
                 Verdict::Enter => return Ok(answers),
                 Verdict::Wait(why) => {
-                    if why != told {
+                    if why != logged {
                         tracing::info!(event = "waiting", "{why}");
-                        told = why;
+                        logged = why;
                     }
                 }
                 refused => return Err(refused),
@@ -140,11 +142,17 @@ impl Admission<'_> {
             committed: self.committed,
         };
         let Ok(body) = encode(&question) else { return Vec::new() };
+
         let ask = |address: &String| tokio::spawn(self.links.ask(address, body.clone(), REPLY_TIMEOUT));
         let asked: Vec<_> = addresses.iter().map(ask).collect();
+
         let mut answers = Vec::new();
         for answer in asked {
-            answers.extend(answer.await.ok().and_then(Result::ok).and_then(|answer| decode(&answer).ok()));
+            if let Ok(Ok(reply)) = answer.await
+                && let Ok(usage) = decode(&reply)
+            {
+                answers.push(usage);
+            }
         }
         answers
     }
@@ -160,16 +168,18 @@ impl Admission<'_> {
         if answers.iter().any(|answer| answer.is_overtaken && self.lives.is_recent(answer.epoch)) {
             return Verdict::Overtaken;
         }
+
         for answer in answers {
             let Some(other) = &answer.heard else { continue };
-            let lives = other.is_connected && other.silent_micros < FRESH_MICROS;
-            if answer.by == self.me || lives && waited >= RUNNING_AFTER_MICROS {
+            let may_be_running = other.is_connected && other.silent_micros < FRESH_MICROS;
+            if answer.by == self.me || may_be_running && waited >= RUNNING_AFTER_MICROS {
                 return Verdict::InUse(format!("`{}` at {}", other.name, other.peer));
             }
-            if lives {
+            if may_be_running {
                 return Verdict::Wait("a node with this store sent a heartbeat a moment ago".to_owned());
             }
         }
+
         let verdict = if self.lives.is_copy { self.check_copy(answers, waited) } else { Verdict::Enter };
         match answers.iter().find(|answer| answer.synced > self.synced) {
             Some(witness) if verdict == Verdict::Enter => Verdict::RolledBack(name_of(self.map, witness.by)),
@@ -186,6 +196,7 @@ impl Admission<'_> {
             (false, true) => CLEAN_COPY_AFTER_MICROS,
             (false, false) => COPY_AFTER_MICROS,
         };
+
         let is_other = |store: &&StoreId| **store != self.me;
         let voters: BTreeSet<StoreId> = self.map.voters.iter().filter(is_other).copied().collect();
         let (needed, electors) = if voters.is_empty() {
@@ -195,6 +206,7 @@ impl Admission<'_> {
         } else {
             ((self.map.voters.len() / 2 + 1).min(voters.len()), voters)
         };
+
         let is_quiet = |answer: &&StoreUsage| {
             answer.heard.as_ref().is_none_or(|other| other.silent_micros >= time_limit)
         };
@@ -203,6 +215,7 @@ impl Admission<'_> {
         if needed == 0 || waited >= time_limit && agree >= needed || waited >= COPY_AFTER_MICROS {
             return Verdict::Enter;
         }
+
         Verdict::Wait(format!(
             "this data directory was copied or moved: the node starts once {needed} other nodes confirm that the original has been unused for {} s ({agree} confirm so far)",
             time_limit / 1_000_000

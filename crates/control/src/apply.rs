@@ -38,6 +38,7 @@ impl Map {
         if let Some(feature) = change.feature() {
             feature.check(self.cluster_version())?;
         }
+
         match change {
             Change::Finalize { to, nodes } => Ok(self.finalize(*to, nodes)),
             Change::Finalized { to } => Ok(self.raise_version(*to)),
@@ -66,9 +67,11 @@ impl Map {
             }
             Change::Activate { id } => self.activate(*id),
             Change::Nominate { shard, last, above, manager, members, why } => {
-                let before = self.groups.get(shard).and_then(GroupRow::manager);
+                let previous = self.groups.get(shard).and_then(GroupRow::manager);
                 let answer = self.nominate(*shard, *last, *above, *manager, members)?;
-                if answer != Applied::Outdated && before.is_some_and(|(_, before)| before != *manager) {
+
+                let is_other_leader = previous.is_some_and(|(_, leader)| leader != *manager);
+                if answer != Applied::Outdated && is_other_leader {
                     *self.leader_changes.entry((shard.namespace, *why)).or_default() += 1;
                 }
                 Ok(answer)
@@ -102,31 +105,31 @@ impl Map {
                 refuse(format!("this is the cluster {} already", self.cluster))
             };
         }
+
         let mut map = Map { cluster, version: self.version, voters: self.voters.clone(), ..Map::default() };
-        let lowest = nodes.values().map(|info| info.founding_version).min().unwrap_or(0);
-        if lowest > version::OLDEST {
-            (map.finalized, map.finalizing) = (lowest, lowest);
+        let lowest_version = nodes.values().map(|info| info.founding_version).min().unwrap_or(0);
+        if lowest_version > version::OLDEST {
+            map.finalized = lowest_version;
+            map.finalizing = lowest_version;
         }
+
         for (store, info) in nodes {
             map.enter(*store, &map.storable(info))?;
         }
+
         for (id, row) in namespaces {
             row.settings.check()?;
             let mut row = NamespaceRow { active: false, ..row.clone() };
-            row.settings.groups.take_if(|_| !Feature::ReplicaGroups.is_in(lowest));
-            row.settings.leader_zone.take_if(|_| !Feature::LeaderZone.is_in(lowest));
-            row.settings.unordered_pipelines &= Feature::PipelineOrder.is_in(lowest);
-            row.settings.expiry_held_since.take_if(|_| !Feature::HeldExpiry.is_in(lowest));
-            if !Feature::Eviction.is_in(lowest) {
-                row.settings.eviction = Eviction::Off;
-            }
+            clear_unsupported_settings(&mut row.settings, lowest_version);
             map.namespaces.insert(*id, row);
         }
+
         for (id, row) in namespaces {
             if row.active {
                 map.activate(*id)?;
             }
         }
+
         *self = map;
         Ok(Applied::Done)
     }
@@ -143,12 +146,14 @@ impl Map {
                 return refuse(format!("the store of `{}` was started from another folder", row.info.name));
             }
         }
+
         if !self.nodes.contains_key(&store) && info.protocol_version() < self.finalizing {
             return refuse(format!(
                 "the node `{}` runs a release from before the cluster's upgrade",
                 info.name
             ));
         }
+
         let info = &self.with_life(store, info);
         if let Some(row) = self.nodes.get_mut(&store)
             && row.info == (NodeInfo { life: row.info.life, protocol: row.info.protocol, ..info.clone() })
@@ -156,16 +161,19 @@ impl Map {
             // Updating only the id of the node's process run (`life`) or its protocol version must not raise
             // the cluster map's version: earlier releases store neither field, and all nodes must agree on
             // that version.
-            (row.info.life, row.info.protocol) = (info.life, info.protocol);
+            row.info.life = info.life;
+            row.info.protocol = info.protocol;
             return Ok(Applied::Outdated);
         }
-        let named = self.named(&info.name).filter(|named| *named != store);
-        if let Some(other) = named
+
+        let same_name = self.named(&info.name).filter(|named| *named != store);
+        if let Some(other) = same_name
             && replaces != Some(other)
         {
             return refuse(format!("there is another node called `{}` (store {other})", info.name));
         }
         check_node(info)?;
+
         if let Some(row) = self.nodes.get_mut(&store) {
             // The epoch of a store never decreases.
             let epoch = row.info.epoch.max(info.epoch);
@@ -173,7 +181,8 @@ impl Map {
         } else {
             self.enter(store, info)?;
         }
-        if let Some(row) = named.and_then(|other| self.nodes.get_mut(&other)) {
+
+        if let Some(row) = same_name.and_then(|other| self.nodes.get_mut(&other)) {
             row.state = NodeState::Left;
         }
         Ok(Applied::Done)
@@ -182,8 +191,11 @@ impl Map {
     /// Returns `info`. If it has no life (the id of one run of the node's process), fills in the last one
     /// registered for `store`.
     fn with_life(&self, store: StoreId, info: &NodeInfo) -> NodeInfo {
-        let last = self.nodes.get(&store).map(|row| row.info.life).filter(|_| info.life.number == 0);
-        NodeInfo { life: last.unwrap_or(info.life), ..self.storable(info) }
+        let life = match self.nodes.get(&store) {
+            Some(row) if info.life.number == 0 => row.info.life,
+            _ => info.life,
+        };
+        NodeInfo { life, ..self.storable(info) }
     }
 
     /// Returns `info` without the fields that the map does not keep at its cluster version.
@@ -199,6 +211,7 @@ impl Map {
         if self.nodes.len() >= NODES_MAX {
             self.evict_removed_node()?;
         }
+
         let taken: std::collections::BTreeSet<u16> = self.nodes.values().map(|row| row.slot).collect();
         // Prefer a node slot (the node's id in hybrid timestamps) above all assigned ones, so that the slots
         // of removed nodes are reused as late as possible.
@@ -208,6 +221,7 @@ impl Map {
         } else {
             (0..above).find(|slot| !taken.contains(slot)).unwrap_or_default()
         };
+
         self.nodes.insert(store, NodeRow { info: info.clone(), slot, state: NodeState::Up });
         Ok(())
     }
@@ -215,14 +229,15 @@ impl Map {
     /// Removes a row of a node that has left and that no group names any more, to stay below the
     /// limit.
     fn evict_removed_node(&mut self) -> Result<(), Refused> {
-        let kept = self.kept();
-        let gone = |(store, row): (&StoreId, &NodeRow)| {
-            (row.state == NodeState::Left && kept.get(store).is_none_or(|count| *count == 0))
-                .then_some(*store)
+        let replica_counts = self.kept();
+        let removable = |(store, row): (&StoreId, &NodeRow)| {
+            let has_no_replicas = replica_counts.get(store).is_none_or(|count| *count == 0);
+            (row.state == NodeState::Left && has_no_replicas).then_some(*store)
         };
-        let Some(store) = self.nodes.iter().find_map(gone) else {
+        let Some(store) = self.nodes.iter().find_map(removable) else {
             return Err(Refused(format!("a cluster has at most {NODES_MAX} nodes")));
         };
+
         self.nodes.remove(&store);
         Ok(())
     }
@@ -234,6 +249,7 @@ impl Map {
         if row.state != from || from == to {
             return Ok(Applied::Outdated);
         }
+
         let name = &row.info.name;
         match (from, to) {
             (NodeState::Left, _) => return refuse(format!("the node `{name}` has left for good")),
@@ -245,6 +261,7 @@ impl Map {
             }
             _ => {}
         }
+
         if let Some(row) = self.nodes.get_mut(&store) {
             row.state = to;
         }
@@ -257,9 +274,8 @@ impl Map {
     }
 
     fn create_namespace(&mut self, name: &str, settings: &NamespaceSettings) -> Answer {
-        if database_number(name).is_some_and(|number| number >= STRONG_NAMESPACES)
-            && settings.mode == Mode::Strong
-        {
+        let is_high_database = database_number(name).is_some_and(|number| number >= STRONG_NAMESPACES);
+        if is_high_database && settings.mode == Mode::Strong {
             Feature::MoreDatabases.check(self.cluster_version())?;
         } else {
             check_name(name)?;
@@ -267,12 +283,14 @@ impl Map {
         if self.namespace(name).is_some() {
             return refuse(format!("there is a namespace `{name}` already"));
         }
+
         self.add_namespace(name, settings)
     }
 
+    /// Replaces the numbered database `name` with a new, empty namespace.
     fn new_database(&mut self, name: &str, settings: &NamespaceSettings, also_used: bool) -> Answer {
-        let before = self.namespace(name).filter(|_| database_number(name).is_some());
-        let Some((before, row)) = before.and_then(|id| Some((id, self.namespaces.get(&id)?))) else {
+        let old_id = if database_number(name).is_some() { self.namespace(name) } else { None };
+        let Some((old_id, row)) = old_id.and_then(|id| Some((id, self.namespaces.get(&id)?))) else {
             return refuse(format!("there is no numbered database `{name}`"));
         };
         if settings.mode != Mode::Strong {
@@ -281,16 +299,18 @@ impl Map {
         if row.active && !also_used {
             return refuse(format!("database {name} has been used, and may hold keys"));
         }
-        let made = self.add_namespace(name, settings)?;
-        if let Some(row) = self.namespaces.get_mut(&before) {
+
+        let created = self.add_namespace(name, settings)?;
+        if let Some(row) = self.namespaces.get_mut(&old_id) {
             row.dropped = true;
         }
-        self.groups.retain(|shard, _| shard.namespace != before);
-        Ok(made)
+        self.groups.retain(|shard, _| shard.namespace != old_id);
+        Ok(created)
     }
 
     fn add_namespace(&mut self, name: &str, settings: &NamespaceSettings) -> Answer {
         settings.check()?;
+
         let living = || self.namespaces.values().filter(|row| !row.dropped);
         let shards: u32 = living().map(|row| u32::from(row.settings.shards)).sum();
         if living().count() >= NAMESPACES_MAX {
@@ -302,21 +322,28 @@ impl Map {
                 settings.shards
             ));
         }
+
         let last = self.namespaces.last_key_value().map_or(0, |(last, _)| *last);
         let Some(id) = last.checked_add(1) else {
             return refuse("the numbers of namespaces are used up: each is given once");
         };
+
         let settings = settings.clone();
         self.namespaces
             .insert(id, NamespaceRow { name: name.to_owned(), settings, active: false, dropped: false });
         Ok(Applied::Namespace(id))
     }
 
+    /// Applies `change` only if the namespace still has this name and these settings.
     fn if_unchanged(&mut self, id: u16, name: &str, settings: &NamespaceSettings, change: &Change) -> Answer {
         if !self.living_mut(id).is_ok_and(|row| row.name == name && row.settings == *settings) {
             return Ok(Applied::Outdated);
         }
-        self.apply(change).map(|applied| if applied == Applied::Outdated { Applied::Done } else { applied })
+
+        match self.apply(change)? {
+            Applied::Outdated => Ok(Applied::Done),
+            applied => Ok(applied),
+        }
     }
 
     fn set_namespace(&mut self, id: u16, changes: &[NamespaceChange]) -> Answer {
@@ -325,6 +352,7 @@ impl Map {
         if settings == row.settings {
             return Ok(Applied::Outdated);
         }
+
         row.settings = settings;
         if row.settings.groups.is_some() {
             self.decisions.forget(id);
@@ -340,18 +368,22 @@ impl Map {
         settings: &NamespaceSettings,
     ) -> Answer {
         settings.check()?;
-        let found = [id, by].map(|id| self.living_mut(id).ok().map(|row| row.settings.link().revision));
+        let current_revisions =
+            [id, by].map(|id| self.living_mut(id).ok().map(|row| row.settings.link().revision));
         // Nodes recognise a replacement by its higher id.
-        if found != revisions.map(Some) || by <= id {
+        if current_revisions != revisions.map(Some) || by <= id {
             return Ok(Applied::Outdated);
         }
+
         let replaced = self.living_mut(id)?;
         replaced.dropped = true;
         let name = replaced.name.clone();
         self.decisions.forget(id);
         self.groups.retain(|shard, _| shard.namespace != id);
+
         let row = self.living_mut(by)?;
-        (row.name, row.settings) = (name, settings.clone());
+        row.name = name;
+        row.settings = settings.clone();
         Ok(Applied::Done)
     }
 
@@ -359,6 +391,7 @@ impl Map {
         if id < BUILT_IN || self.namespaces.get(&id).is_some_and(|row| row.is_recreated_database(id)) {
             return refuse("this namespace is there from the start, and can't be dropped");
         }
+
         self.living_mut(id)?.dropped = true;
         self.decisions.forget(id);
         self.groups.retain(|shard, _| shard.namespace != id);
@@ -378,6 +411,7 @@ impl Map {
         if row.active {
             return Ok(Applied::Outdated);
         }
+
         if row.settings.mode == Mode::Strong {
             let chosen = placement::first_members(self, self.first_groups(id));
             if chosen.iter().any(|(_, members)| members.is_empty()) {
@@ -387,6 +421,7 @@ impl Map {
                 self.groups.insert(shards.first, GroupRow::new(shards.count, Members::of(&members)));
             }
         }
+
         self.living_mut(id)?.active = true;
         Ok(Applied::Done)
     }
@@ -400,8 +435,9 @@ impl Map {
         members: &Members,
     ) -> Answer {
         // The new epoch must exceed all epochs that the members' stores wrote in standalone mode.
-        let own = |store: &StoreId| self.nodes.get(store).map_or(Epoch::ZERO, |row| row.info.epoch);
-        let floor = members.as_slice().iter().map(own).max().unwrap_or_default();
+        let stored_epoch = |store: &StoreId| self.nodes.get(store).map_or(Epoch::ZERO, |row| row.info.epoch);
+        let floor = members.as_slice().iter().map(stored_epoch).max().unwrap_or_default();
+
         let Some(row) = self.groups.get_mut(&shard) else { return Ok(Applied::Outdated) };
         if row.register.epoch() != last {
             return Ok(Applied::Outdated);
@@ -415,36 +451,44 @@ impl Map {
                 shard.index, shard.namespace
             ));
         }
+
         // A change of members cancels a pending split or merge (it unseals the group), because the new groups
         // must have the same members as the old ones.
         let is_other_list = members != row.members();
         let nominated = row.register.nominate(above.max(floor), members.clone());
         let (epoch, membership) = nominated.map_err(|error| Refused(error.to_string()))?;
-        row.sealed_in.take_if(|_| is_other_list);
+        if is_other_list {
+            row.sealed_in = None;
+        }
         row.nomination = Some(Nomination { epoch, manager, membership, led: false });
         Ok(Applied::Nominated(epoch))
     }
 
+    /// Records that the nominated replica has become the leader in `epoch`.
     fn led(&mut self, shard: ShardId, epoch: Epoch) -> Applied {
         let Some(row) = self.groups.get_mut(&shard) else { return Applied::Outdated };
-        let known = row.is_led();
-        if known || !row.register.led(epoch) {
+        if row.is_led() || !row.register.led(epoch) {
             return Applied::Outdated;
         }
+
         if let Some(last) = &mut row.nomination {
             last.led = true;
         }
-        let still: Vec<StoreId> = row.learners.as_slice().to_vec();
+
+        let learners: Vec<StoreId> = row.learners.as_slice().to_vec();
         let members = row.members().clone();
-        row.learners = still.into_iter().filter(|store| !members.contains(*store)).collect::<Vec<_>>().into();
+        row.learners =
+            learners.into_iter().filter(|store| !members.contains(*store)).collect::<Vec<_>>().into();
         Applied::Done
     }
 
     fn set_learners(&mut self, shard: ShardId, last: Epoch, learners: &Members) -> Answer {
-        let known = |store: &StoreId| self.nodes.get(store).is_some_and(|row| row.state != NodeState::Left);
-        if !learners.as_slice().iter().all(known) {
+        let is_in_cluster =
+            |store: &StoreId| self.nodes.get(store).is_some_and(|row| row.state != NodeState::Left);
+        if !learners.as_slice().iter().all(is_in_cluster) {
             return refuse("a learner must be a node of the cluster");
         }
+
         let Some(row) = self.groups.get_mut(&shard) else { return Ok(Applied::Outdated) };
         let is_member = |store: &StoreId| row.members().contains(*store) || row.acting().contains(*store);
         if row.register.epoch() != last || row.learners == *learners || row.sealed_in.is_some() {
@@ -456,6 +500,7 @@ impl Map {
         if learners.as_slice().len() > usize::from(REPLICATION_MAX) {
             return refuse(format!("a shard has at most {REPLICATION_MAX} learners"));
         }
+
         row.learners = learners.clone();
         Ok(Applied::Done)
     }
@@ -463,6 +508,25 @@ impl Map {
     fn living_mut(&mut self, id: u16) -> Result<&mut NamespaceRow, Refused> {
         let row = self.namespaces.get_mut(&id).filter(|row| !row.dropped);
         row.ok_or_else(|| Refused(format!("there is no namespace with the number {id}")))
+    }
+}
+
+/// Turns off the settings that need a cluster version above `cluster_version`.
+fn clear_unsupported_settings(settings: &mut NamespaceSettings, cluster_version: u16) {
+    if !Feature::ReplicaGroups.is_in(cluster_version) {
+        settings.groups = None;
+    }
+    if !Feature::LeaderZone.is_in(cluster_version) {
+        settings.leader_zone = None;
+    }
+    if !Feature::PipelineOrder.is_in(cluster_version) {
+        settings.unordered_pipelines = false;
+    }
+    if !Feature::HeldExpiry.is_in(cluster_version) {
+        settings.expiry_held_since = None;
+    }
+    if !Feature::Eviction.is_in(cluster_version) {
+        settings.eviction = Eviction::Off;
     }
 }
 

@@ -52,12 +52,14 @@ pub fn most_replicas_on<Zone: Ord>(
 ) -> usize {
     let mut nodes: Vec<_> = nodes.into_iter().collect();
     nodes.sort_by_key(|(_, is_selected)| !is_selected);
+
     let mut zone_sizes = BTreeMap::new();
     let mut rounds = Vec::with_capacity(nodes.len());
     for (zone, is_selected) in nodes {
         let round = zone.map_or(0, |zone| *zone_sizes.entry(zone).and_modify(|size| *size += 1).or_insert(0));
         rounds.push((round, !is_selected));
     }
+
     rounds.sort_unstable();
     rounds.into_iter().take(copies).filter(|(_, is_other)| !is_other).count()
 }
@@ -161,6 +163,7 @@ impl<'a> AvailableReplicas<'a> {
             let lacks_entries = self.is_incomplete(other, id) && !self.waits_only_for_stopped(other, store);
             other == store || !self.is_serving(other) || lacks_entries || self.is_damaged(other, id)
         };
+
         let has_enough = |id: u16| match need {
             Need::Quorum => self.map.has_quorum_without(id, |other| is_missing(other, id)),
             Need::Copy => self.map.has_copy_without(id, |other| is_missing(other, id)),
@@ -178,7 +181,11 @@ impl<'a> AvailableReplicas<'a> {
     pub(crate) fn fetching(&self) -> Vec<Fetching> {
         let in_use: Vec<u16> = self.in_use().collect();
         let of_node = |(store, _)| {
-            let report = self.view.available.get(&store).filter(|_| self.view.is_alive(store))?;
+            if !self.view.is_alive(store) {
+                return None;
+            }
+
+            let report = self.view.available.get(&store)?;
             let namespaces: Vec<u16> =
                 in_use.iter().copied().filter(|id| self.is_incomplete(store, *id)).collect();
             let sources = report.sources.iter().copied().collect();
@@ -193,6 +200,7 @@ impl<'a> AvailableReplicas<'a> {
         if report.placement != self.placement {
             return false;
         }
+
         // A new cluster need not wait until all nodes have confirmed that its namespaces are empty.
         let is_unused = |id: &u16| {
             self.map.addresses().into_iter().all(|(other, _)| match self.view.available.get(&other) {
@@ -209,6 +217,7 @@ impl<'a> AvailableReplicas<'a> {
         let is_missing = |other: StoreId| {
             other == store || !self.view.is_alive(other) || self.is_incomplete(other, namespace)
         };
+
         let name = self.map.namespace_name(namespace);
         let is_used = self.in_use().any(|id| id == namespace);
         if !is_used || self.map.has_copy_without(namespace, is_missing) {
@@ -217,6 +226,7 @@ impl<'a> AvailableReplicas<'a> {
                 name_of(self.map, store)
             );
         }
+
         let missing =
             names(self.map, self.map.eligible().map(|(other, _)| other).filter(|other| is_missing(*other)));
         format!(

@@ -117,21 +117,24 @@ impl Inner {
             (arrival.begun, arrival.joined.clone())
         };
         let mut maps = self.maps.clone();
+
         let arrived = async {
             if begun {
                 return std::future::pending().await;
             }
+
             if let Some(joined) = joined {
                 self.enter(&joined);
                 let others = joined.nodes.into_iter().filter(|(store, _)| *store != self.me);
-                let told = others.map(|(_, address)| address);
+                let recorded = others.map(|(_, address)| address);
                 let given = match bootstrap {
                     Bootstrap::Join(address) => Some(address),
                     Bootstrap::Alone | Bootstrap::Peers(_) | Bootstrap::Rejoin(_) => None,
                 };
-                let addresses: Vec<String> = given.into_iter().chain(told).collect();
+                let addresses: Vec<String> = given.into_iter().chain(recorded).collect();
                 return self.join(&addresses).await;
             }
+
             match bootstrap {
                 Bootstrap::Alone => {
                     if let Some(claim) = self.claims.before_founding().await {
@@ -145,6 +148,7 @@ impl Inner {
                 Bootstrap::Rejoin(addresses) => self.join(&addresses).await,
             }
         };
+
         tokio::select! {
             () = arrived => {}
             founded = maps.wait_for(|map| map.is_founded()) => drop(founded),
@@ -156,16 +160,19 @@ impl Inner {
 
     /// Joins the cluster that has claimed this empty node, unless the former store is needed.
     async fn follow_claim(&self, claim: &Claim) {
-        let (caller, name) = (&claim.caller, &claim.name);
+        let Claim { caller, name, .. } = claim;
         let why = format!(
             "the data directory is empty, but {caller:?} expects `{name}` of its cluster at this address"
         );
-        if let Some(namespace) = claim.only_copy_of.as_ref().filter(|_| !self.replaces) {
+        if !self.replaces
+            && let Some(namespace) = &claim.only_copy_of
+        {
             self.wait_for(&format!(
                 "{why}, with the only copy of some keys of {namespace:?}: restart this node with its original directory. If that is lost, add --replace"
             ));
             return std::future::pending().await;
         }
+
         tracing::warn!(
             event = "cluster_rejoined",
             "{why}: this node joins that cluster instead of founding one"
@@ -188,9 +195,9 @@ impl Inner {
 
     /// Polls all peers until this node belongs to a cluster.
     async fn meet(self: &Arc<Inner>, peers: &[(String, String)]) {
-        let mine =
+        let is_this_node =
             |(name, address): &&(String, String)| *name == self.info.name || *address == self.info.peer;
-        if !peers.iter().any(|peer| mine(&peer)) {
+        if !peers.iter().any(|peer| is_this_node(&peer)) {
             let text = format!(
                 "the list of peers does not name this node (`{}`, {})",
                 self.info.name, self.info.peer
@@ -198,14 +205,17 @@ impl Inner {
             self.trouble.send_replace(Some(text));
             return;
         }
+
         let mut round = 0;
         while !self.has_begun() {
             let asked: Vec<_> = peers
                 .iter()
                 .map(|peer| {
-                    let (inner, address, own) = (self.clone(), peer.1.clone(), mine(&peer));
+                    let inner = self.clone();
+                    let address = peer.1.clone();
+                    let is_local = is_this_node(&peer);
                     let asking = async move {
-                        if own { Some(inner.introduce()) } else { inner.hello(&address).await }
+                        if is_local { Some(inner.introduce()) } else { inner.hello(&address).await }
                     };
                     (peer.1.clone(), tokio::spawn(asking))
                 })
@@ -214,16 +224,19 @@ impl Inner {
             for (address, asking) in asked {
                 answers.push((address, asking.await.ok().flatten()));
             }
+
             if self.arrival.lock().has_own_data {
                 self.found_with_data(&answers).await;
                 continue;
             }
+
             // Accept calls from every configured peer that has replied, because one may initialize the Raft
             // log before this node has reached all the others.
             let found = answers
                 .iter()
                 .filter_map(|(address, answer)| Some((answer.as_ref()?.store, address.clone())));
             self.know(&found.collect::<Vec<_>>());
+
             let listed = self.arrival.lock().peers.clone();
             match judge(&listed, &answers) {
                 DiscoveryStep::Wait(why) => self.wait_for(&why),
@@ -243,6 +256,7 @@ impl Inner {
                     }
                 }
             }
+
             round += 1;
             tokio::time::sleep(PAUSE).await;
         }
@@ -274,8 +288,9 @@ impl Inner {
     /// Sends a join request to a node of a running cluster. Returns `false` if the refusal is permanent.
     async fn ask_to_join(&self, address: &str) -> bool {
         let cluster = self.arrival.lock().joined.as_ref().map(|joined| joined.cluster);
-        let (info, replaces) = (self.info.clone(), self.replaces);
-        let question = Question::Join { store: self.me, info, cluster, replaces };
+        let question =
+            Question::Join { store: self.me, info: self.info.clone(), cluster, replaces: self.replaces };
+
         match self.ask::<JoinReply>(address, &question, JOIN_TIMEOUT).await {
             Ok(JoinReply::In { cluster, nodes }) => {
                 let joined = JoinRecord { cluster, nodes };
@@ -314,14 +329,14 @@ impl Inner {
         let known = {
             let mut arrival = self.arrival.lock();
             arrival.meet(nodes);
-            if let Some(joined) =
-                arrival.joined.clone().filter(|_| nodes.iter().all(|(store, _)| *store != self.me))
-            {
+            let lacks_this_node = nodes.iter().all(|(store, _)| *store != self.me);
+            if lacks_this_node && let Some(joined) = arrival.joined.clone() {
                 // These nodes come from a part of the log before this node's admission, and may have been replaced since.
                 arrival.meet(&joined.nodes);
             }
             arrival.known.clone()
         };
+
         let others: Vec<_> = known.into_iter().filter(|(store, _)| *store != self.me).collect();
         if !self.has_own_map(&self.map()) && !others.is_empty() {
             self.links.set_peers(&others);
@@ -334,13 +349,14 @@ impl Inner {
         map.is_founded() && (map.nodes.contains_key(&self.me) || self.arrival.lock().joined.is_none())
     }
 
+    /// Publishes why the bootstrap is waiting, and logs the reason if it has changed.
     fn wait_for(&self, why: &str) {
-        let news = self.trouble.send_if_modified(|trouble| {
-            let news = trouble.as_deref() != Some(why);
+        let has_changed = self.trouble.send_if_modified(|trouble| {
+            let has_changed = trouble.as_deref() != Some(why);
             *trouble = Some(why.to_owned());
-            news
+            has_changed
         });
-        if news {
+        if has_changed {
             tracing::info!(event = "waiting", "{why}");
         }
     }
@@ -379,8 +395,10 @@ impl Inner {
 
     /// Returns this node's reply to `Question::Hello`.
     pub(super) fn introduce(&self) -> Introduction {
-        let (map, begun) = (self.map(), self.has_begun());
+        let map = self.map();
+        let begun = self.has_begun();
         let arrival = self.arrival.lock();
+
         let state = if map.is_founded() {
             BootstrapState::Member { cluster: map.cluster }
         } else if begun {
@@ -425,6 +443,7 @@ impl Inner {
         let life = self.lives.after(row.info.life);
         let epoch = row.info.epoch.max(self.info.epoch);
         let is_registered = self.leader().is_some() && *self.registered_at.lock() == self.leader();
+
         let info = if life == row.info.life || is_registered {
             NodeInfo { epoch, life: row.info.life, protocol: row.info.protocol, ..map.storable(&self.info) }
         } else {

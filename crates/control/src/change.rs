@@ -206,6 +206,7 @@ impl State {
         if let Some((_, answers)) = self.answered.iter().rev().find(|(id, _)| *id == proposal.id) {
             return answers.clone();
         }
+
         let apply = |change: &Change| match change {
             Change::Piece { of, at, text } => self.pieces.add(*of, *at, text),
             Change::Whole { of, bytes } => self.pieces.apply(*of, *bytes, Change::Functions, &mut self.map),
@@ -213,11 +214,13 @@ impl State {
             change => self.map.apply(change),
         };
         let answers = Answers(proposal.changes.iter().map(apply).collect());
-        let changed =
+
+        let changes_map =
             |answer: &Result<Applied, Refused>| matches!(answer, Ok(done) if *done != Applied::Outdated);
-        if answers.0.iter().any(changed) {
+        if answers.0.iter().any(changes_map) {
             self.map.version += 1;
         }
+
         if self.answered.len() == ANSWERS_KEPT_MAX {
             self.answered.pop_front();
         }

@@ -43,7 +43,8 @@ impl Control {
 
     /// Returns the claim of another cluster that has displaced this node, or that has arrived recently.
     pub fn claim(&self) -> Option<Claim> {
-        let (map, (claim, arrived)) = (self.map(), self.0.claims.last.borrow().clone()?);
+        let map = self.map();
+        let (claim, arrived) = self.0.claims.last.borrow().clone()?;
         let is_current = self.is_displaced() || self.0.now().saturating_sub(arrived) < CLAIM_LIFE_MICROS;
         (is_current && map.is_founded() && claim.cluster != map.cluster).then_some(claim)
     }
@@ -53,8 +54,8 @@ impl Control {
     pub fn cluster_to_rejoin(&self) -> Option<Claim> {
         let ReceivedClaims { started, started_empty, .. } = self.0.claims;
         let is_new = started_empty && self.0.now().saturating_sub(started) < REJOIN_WITHIN_MICROS;
-        let claim = self.claim().filter(|claim| claim.only_copy_of.is_none() || self.0.replaces);
-        claim.filter(|_| is_new && self.is_displaced() && self.map().nodes.len() == 1)
+        let claim = self.claim().filter(|claim| claim.only_copy_of.is_none() || self.0.replaces)?;
+        (is_new && self.is_displaced() && self.map().nodes.len() == 1).then_some(claim)
     }
 
     /// Claims the nodes without a session in turn, until the node shuts down.
@@ -63,6 +64,7 @@ impl Control {
         // Nodes begin at different places, so that together they soon cover many absent nodes.
         for round in inner.boot >> 1.. {
             tokio::time::sleep(CLAIM_EVERY).await;
+
             let map = self.map();
             let mut absent = map.addresses();
             absent.retain(|(store, _)| *store != inner.me && !inner.links.is_up(*store));
@@ -70,13 +72,16 @@ impl Control {
             let Some((store, row)) = chosen.and_then(|(store, _)| map.nodes.get_key_value(store)) else {
                 continue;
             };
+
             let has_majority = self.reaches_majority();
             let has_waited = inner.now().saturating_sub(inner.claims.started) >= STORED_MAP_MICROS;
             let trusts_map = if has_majority { self.has_current_map() } else { has_waited };
             if !trusts_map || self.is_displaced() {
                 continue;
             }
-            let (name, peer) = (row.info.name.clone(), row.info.peer.clone());
+
+            let name = row.info.name.clone();
+            let peer = row.info.peer.clone();
             let addresses = other_addresses(&map, &peer);
             let caller = inner.info.name.clone();
             let only_copy_of = only_copy_on(&map, *store);
@@ -113,6 +118,7 @@ impl Inner {
         {
             return;
         }
+
         let displaces = map.is_founded() && (claim.has_majority || map.addresses().len() == 1);
         self.claims.last.send_replace(Some((claim, self.now())));
         self.claims.is_displaced.fetch_or(displaces, SeqCst);

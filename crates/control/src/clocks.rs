@@ -103,19 +103,22 @@ impl ClockComparison {
 impl Clocks {
     /// Records a heartbeat received at `boot_ms` on this node's boot clock. Returns whether the sender is
     /// waiting for this node's next heartbeat, because it knows nothing of this clock yet.
-    pub(crate) fn heard(&mut self, me: StoreId, from: StoreId, told: &ClockReport, boot_ms: u64) -> bool {
+    pub(crate) fn heard(&mut self, me: StoreId, from: StoreId, report: &ClockReport, boot_ms: u64) -> bool {
         let other = self.0.entry(from).or_default();
-        if told.boot_ms < other.last.0 {
+        if report.boot_ms < other.last.0 {
             // The heartbeat arrived out of order, or the sender's machine has rebooted.
             other.samples.clear();
         }
-        other.last = (told.boot_ms, boot_ms);
-        let Some((_, echo)) = told.heard.iter().find(|(store, _)| *store == me) else { return true };
+        other.last = (report.boot_ms, boot_ms);
+
+        let Some((_, echo)) = report.heard.iter().find(|(store, _)| *store == me) else { return true };
         let round_ms = boot_ms.saturating_sub(*echo);
         let origin_of = |unix_ms: u64| unix_ms.saturating_add(round_ms / 2).saturating_sub(boot_ms);
-        let origin_ms = origin_of(told.unix_ms);
-        other.agreed_ms = told.agreed_ms.map(origin_of);
-        (other.stored_ms, other.is_steady) = (told.stored_ms, told.is_steady);
+        let origin_ms = origin_of(report.unix_ms);
+        other.agreed_ms = report.agreed_ms.map(origin_of);
+        other.stored_ms = report.stored_ms;
+        other.is_steady = report.is_steady;
+
         if other.samples.len() == SAMPLES {
             other.samples.pop_front();
         }
@@ -150,7 +153,9 @@ impl Clocks {
         nodes: usize,
         skew_ms: u64,
     ) -> ClockComparison {
-        let (me, origin_ms) = (own.store, own.reading.origin_ms());
+        let me = own.store;
+        let origin_ms = own.reading.origin_ms();
+
         // Use the sample with the shortest round trip, and the newest one on a tie.
         let quickest =
             |other: &PeerClock| other.samples.iter().rev().copied().min_by_key(|sample| sample.round_ms);
@@ -159,22 +164,25 @@ impl Clocks {
             others.filter_map(|(store, other)| Some((*store, quickest(other)?))).collect();
         known.push((me, Sample { origin_ms, round_ms: 0 }));
         known.sort_by_key(|(_, sample)| sample.origin_ms);
-        let middle =
-            known.get((known.len() - 1) / 2).map_or(Sample { origin_ms, round_ms: 0 }, |(_, middle)| *middle);
+        let median =
+            known.get((known.len() - 1) / 2).map_or(Sample { origin_ms, round_ms: 0 }, |(_, median)| *median);
+
         let differs = |sample: &Sample| {
-            let allowed = skew_ms + (sample.round_ms + middle.round_ms) / 2;
-            sample.origin_ms.abs_diff(middle.origin_ms) > allowed
+            let allowed = skew_ms + (sample.round_ms + median.round_ms) / 2;
+            sample.origin_ms.abs_diff(median.origin_ms) > allowed
         };
         let differ: BTreeSet<StoreId> =
             known.iter().filter(|(_, sample)| differs(sample)).map(|(store, _)| *store).collect();
-        let ahead = |sample: &Sample| sample.origin_ms.cast_signed() - middle.origin_ms.cast_signed();
+
+        let ahead = |sample: &Sample| sample.origin_ms.cast_signed() - median.origin_ms.cast_signed();
         let is_steady = |store: &StoreId| self.0.get(store).map_or(own.is_steady, |other| other.is_steady);
         let is_sure = |(store, _): &&(StoreId, Sample)| !differ.contains(store) && is_steady(store);
         let is_known = known.len() * 2 > nodes;
         let agreed = known.iter().filter_map(|(store, _)| self.0.get(store)?.agreed_ms).min();
         let earliest = || if is_known { self.earliest(own, &known, skew_ms) } else { None };
+
         ClockComparison {
-            origin_ms: middle.origin_ms,
+            origin_ms: median.origin_ms,
             ahead_ms: known.iter().map(|(store, sample)| (*store, ahead(sample))).collect(),
             has_majority: (known.len() - differ.len()) * 2 > nodes,
             is_steady: known.iter().filter(is_sure).count() * 2 > nodes,

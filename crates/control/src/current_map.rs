@@ -28,10 +28,13 @@ impl Control {
     /// [`ControlError::Unknown`] if no leader with a majority replies in time.
     pub fn current_map(&self) -> Boxed<'_, Result<Arc<Map>, ControlError>> {
         Box::pin(async move {
-            let (inner, reads) = (&self.0, &self.0.map_reads);
+            let inner = &self.0;
+            let reads = &self.0.map_reads;
+
             // A confirmation that has already begun may miss a change that precedes this call.
             let needed = reads.begun.load(SeqCst) + 1;
             let mut last_error = "there is no leader".to_owned();
+
             let attempts = async {
                 let mut confirmed = reads.confirmed.lock().await;
                 let mut round = 0;
@@ -47,6 +50,7 @@ impl Control {
                     }
                 }
             };
+
             match tokio::time::timeout(inner.time_limit(DEADLINE), attempts).await {
                 Ok(()) => Ok(self.map()),
                 Err(_) => Err(ControlError::Unknown(last_error)),
@@ -56,7 +60,9 @@ impl Control {
 
     /// Returns the nodes that have not reported that they use the namespaces of this version of the map.
     pub fn nodes_behind(&self, version: u64) -> Vec<StoreId> {
-        let (map, detector) = (self.map(), self.0.detector.lock());
+        let map = self.map();
+        let detector = self.0.detector.lock();
+
         let others = map.addresses().into_iter().map(|(store, _)| store).filter(|store| *store != self.0.me);
         others.filter(|store| detector.applied_version(*store) < version).collect()
     }
@@ -73,6 +79,7 @@ impl Inner {
         if self.is_yielding() {
             return Err("the leadership is moving to another node".to_owned());
         }
+
         if self.leads() {
             let confirmed = tokio::time::timeout(timeout, self.raft.ensure_linearizable()).await;
             return confirmed
@@ -80,8 +87,9 @@ impl Inner {
                 .map(drop)
                 .map_err(|error| error.to_string());
         }
+
         let leader = self.leader().filter(|leader| self.links.is_up(*leader));
-        // A leader of release 0.3.0 cannot confirm its leadership, so its word has to do.
+        // A leader of release 0.3.0 cannot confirm its leadership, so its map is accepted unconfirmed.
         let is_old = |store: &StoreId| self.protocol_of(*store, &self.map()) < CURRENT_MAP_SINCE;
         let (to, call) = match (leader, round) {
             (Some(leader), _) if is_old(&leader) => (leader, Call::Map),
@@ -94,9 +102,12 @@ impl Inner {
                 (*relay.ok_or("there is no leader")?, self.map_call(true))
             }
         };
+
         let reply = self.links.call(to, encode(&call)?, timeout).await.map_err(|error| error.to_string())?;
-        if let Some(map) = decode::<Option<Map>>(&reply)? {
-            self.told.lock().iter().for_each(|maps| publish(maps, &map));
+        if let Some(map) = decode::<Option<Map>>(&reply)?
+            && let Some(sender) = &*self.map_sender.lock()
+        {
+            publish(sender, &map);
         }
         Ok(())
     }
@@ -114,6 +125,7 @@ impl Inner {
         if !may_relay && !self.leads() {
             return Err("the called node does not lead the control plane".to_owned());
         }
+
         self.confirm_map(None).await?;
         Ok(Some(self.map()).filter(|map| map.version > known))
     }

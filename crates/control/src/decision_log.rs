@@ -19,7 +19,9 @@ pub(crate) fn log(map: &Map, step: &Step) {
         | Step::Explain(_) => return,
     };
     let Some(decision) = decision else { return };
+
     let group = format!("{}/{}", map.namespace_name(decision.first.namespace), decision.shards());
-    let (action, reason) = (decision.action.word(), decision.reason.word());
+    let action = decision.action.word();
+    let reason = decision.reason.word();
     tracing::info!(event = "planner_decision", shard = group, action, reason, state, "{}", decision.detail);
 }

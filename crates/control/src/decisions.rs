@@ -212,7 +212,10 @@ impl Decisions {
             Step::End { first, is_done } => return self.end(*first, *is_done),
             Step::Hold(hold) => match self.holds.iter_mut().find(|state| state.hold == *hold) {
                 Some(state) if state.is_active => return false,
-                Some(state) => (state.is_active, state.repeats) = (true, state.repeats.saturating_add(1)),
+                Some(state) => {
+                    state.is_active = true;
+                    state.repeats = state.repeats.saturating_add(1);
+                }
                 None => self.holds.push(HoldState { hold: *hold, is_active: true, repeats: 0 }),
             },
             Step::Release(hold) => {
@@ -236,10 +239,12 @@ impl Decisions {
             return false;
         };
         let decision = self.running.remove(index);
+
         if is_done {
             let of_action = self.completed.entry(decision.action.word().to_owned()).or_default();
             *of_action.entry(decision.reason).or_default() += 1;
         }
+
         if self.ended.len() == HISTORY_MAX {
             self.ended.pop_front();
         }

@@ -44,11 +44,13 @@ pub struct Leaving {
 /// Returns the progress of a node that is being decommissioned.
 pub(crate) fn leaving(map: &Map, view: &View, store: StoreId) -> Leaving {
     let shards = map.shards().filter(|(_, row)| row.all_replicas().contains(&store)).count();
-    let stay: BTreeSet<StoreId> = map.eligible().map(|(store, _)| store).collect();
-    let told = view.remaining.get(&store).filter(|_| view.is_alive(store));
-    let told = told.filter(|told| told.among.iter().copied().collect::<BTreeSet<_>>() == stay);
-    let slots = told.map(|told| told.slots);
-    let away: Vec<StoreId> = stay.iter().copied().filter(|store| !view.is_alive(*store)).collect();
+    let staying: BTreeSet<StoreId> = map.eligible().map(|(store, _)| store).collect();
+    let is_current = |report: &&Remaining| {
+        view.is_alive(store) && report.among.iter().copied().collect::<BTreeSet<_>>() == staying
+    };
+    let slots = view.remaining.get(&store).filter(is_current).map(|report| report.slots);
+
+    let away: Vec<StoreId> = staying.iter().copied().filter(|store| !view.is_alive(*store)).collect();
     let waits = if !view.is_alive(store) {
         Some("it is unreachable: start it".to_owned())
     } else if away.is_empty() || (shards, slots) == (0, Some(0)) {
@@ -56,6 +58,7 @@ pub(crate) fn leaving(map: &Map, view: &View, store: StoreId) -> Leaving {
     } else {
         Some(format!("unreachable nodes that may be needed: {}", names(map, away.into_iter())))
     };
+
     let is_done = shards == 0 && slots == Some(0) && !map.voters.contains(&store);
     Leaving { shards, slots, waits, is_done }
 }
@@ -64,8 +67,9 @@ pub(crate) fn leaving(map: &Map, view: &View, store: StoreId) -> Leaving {
 /// cannot.
 pub(crate) fn may_leave(map: &Map, view: &View, store: StoreId) -> Result<Vec<String>, String> {
     let name = name_of(map, store);
-    let stay: Vec<StoreId> = map.eligible().map(|(store, _)| store).filter(|other| *other != store).collect();
-    if stay.is_empty() {
+    let staying: Vec<StoreId> =
+        map.eligible().map(|(store, _)| store).filter(|other| *other != store).collect();
+    if staying.is_empty() {
         return Err(format!("`{name}` is the last node: no other node can store its data"));
     }
     if !view.is_alive(store) {
@@ -75,21 +79,25 @@ pub(crate) fn may_leave(map: &Map, view: &View, store: StoreId) -> Result<Vec<St
         ));
     }
     check_control_majority(map, view)?;
-    let heard = |store: &&StoreId| view.is_alive(**store);
-    let alive = stay.iter().filter(heard).count();
+
+    let alive = staying.iter().filter(|store| view.is_alive(**store)).count();
     for row in in_use(map) {
-        if alive <= copies(row).min(stay.len()) / 2 {
-            let others = stay.len();
+        if alive <= copies(row).min(staying.len()) / 2 {
+            let others = staying.len();
             let row = &row.name;
             return Err(format!(
                 "only {alive} of the {others} remaining nodes are reachable, too few for `{row}`: start the others first"
             ));
         }
     }
-    let lowered = in_use(map).filter(|row| copies(row) == stay.len() + 1);
+
+    let lowered = in_use(map).filter(|row| copies(row) == staying.len() + 1);
     let lowered: Vec<String> = lowered.map(|row| format!("`{}`", row.name)).collect();
-    let nodes =
-        if stay.len() == 1 { "1 node remains".to_owned() } else { format!("{} nodes remain", stay.len()) };
+    let nodes = if staying.len() == 1 {
+        "1 node remains".to_owned()
+    } else {
+        format!("{} nodes remain", staying.len())
+    };
     let note = || format!("{nodes}: this limits the number of replicas of {}", listed(&lowered));
     Ok(if lowered.is_empty() { Vec::new() } else { vec![note()] })
 }
@@ -105,6 +113,7 @@ pub(crate) fn check_forced_removal(map: &Map, view: &View, store: StoreId) -> Re
         return Err(format!("`{name}` is running: remove it without --force, so that it transfers its data"));
     }
     check_control_majority(map, view)?;
+
     let mut notes = Vec::new();
     for (id, namespace) in map.namespaces.iter().filter(|(_, row)| !row.dropped) {
         let shards = map.groups.iter().filter(|(shard, _)| shard.namespace == *id).map(|(_, row)| row);
@@ -113,17 +122,19 @@ pub(crate) fn check_forced_removal(map: &Map, view: &View, store: StoreId) -> Re
             .map(|members| members.as_slice().to_vec())
             .filter(|members| members.contains(&store))
             .collect();
-        let alone = lists.iter().filter(|members| members.len() == 1).count();
-        let remain =
+
+        let sole_replicas = lists.iter().filter(|members| members.len() == 1).count();
+        let live_count =
             |members: &&Vec<StoreId>| members.iter().filter(|member| view.is_alive(**member)).count();
-        if lists.iter().any(|members| members.len() > 1 && remain(&members) <= members.len() / 2) {
+        if lists.iter().any(|members| members.len() > 1 && live_count(&members) <= members.len() / 2) {
             return Err(format!(
                 "`{}` has shards that have no majority without `{name}`: they would never have a leader again. Start the nodes that are down. If they are lost too: kvorum cluster recover --dry-run {}",
                 namespace.name,
                 unreachable(map, view)
             ));
         }
-        if alone > 0 {
+
+        if sole_replicas > 0 {
             notes.push(format!(
                 "lost: shards of `{}` that had their only replica on `{name}`",
                 namespace.name

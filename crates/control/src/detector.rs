@@ -65,7 +65,8 @@ pub(crate) struct Detector {
     nodes: BTreeMap<StoreId, LastHeartbeat>,
     /// For each node that has never sent a heartbeat, the time when one was first expected.
     awaited: BTreeMap<StoreId, u64>,
-    looked: u64,
+    /// The time of the last call of [`Detector::check_clock`].
+    last_check: u64,
     /// Pairs of running nodes of which one does not hear the other, and since when.
     silent_links: BTreeMap<(StoreId, StoreId), u64>,
 }
@@ -166,8 +167,10 @@ impl View {
 
     /// How long a node has been dead; 0 if another node still hears it.
     pub(crate) fn silent_micros(&self, store: StoreId) -> u64 {
-        let since = self.dead.get(&store).filter(|_| !self.is_running(store));
-        since.map_or(0, |since| self.now.saturating_sub(*since))
+        match self.dead.get(&store) {
+            Some(since) if !self.is_running(store) => self.now.saturating_sub(*since),
+            _ => 0,
+        }
     }
 
     /// Returns whether the link between `store` and some other running node is broken in either direction.
@@ -232,12 +235,15 @@ impl Detector {
         if before.is_some_and(|heard| heard.boot == heartbeat.boot && heard.number >= heartbeat.number) {
             return false;
         }
-        let news = before
+
+        let has_news = before
             .is_none_or(|heard| heard.reports != heartbeat.reports || heard.remaining != heartbeat.remaining);
-        let gap = |heard: &LastHeartbeat| now.saturating_sub(heard.last) >= DEAD_AFTER_MICROS;
-        let since = before
-            .filter(|heard| !gap(heard) && heard.boot == heartbeat.boot)
-            .map_or(now, |heard| heard.since);
+        let same_process = before.filter(|heard| heard.boot == heartbeat.boot);
+        let since = match same_process {
+            Some(heard) if now.saturating_sub(heard.last) < DEAD_AFTER_MICROS => heard.since,
+            _ => now,
+        };
+
         let heard = LastHeartbeat {
             boot: heartbeat.boot,
             number: heartbeat.number,
@@ -263,14 +269,12 @@ impl Detector {
             available: heartbeat.available,
             applied_version: heartbeat.applied_version.unwrap_or(heartbeat.map_version),
             stored_version: heartbeat.stored_version,
-            load: heartbeat
-                .load
-                .map(Arc::new)
-                .or_else(|| before.filter(|heard| heard.boot == heartbeat.boot)?.load.clone()),
+            load: heartbeat.load.map(Arc::new).or_else(|| same_process?.load.clone()),
         };
+
         self.nodes.insert(from, heard);
         self.awaited.remove(&from);
-        news
+        has_news
     }
 
     /// Detects whether this node was itself paused (stopped, suspended, starved) since the last call. It then
@@ -278,12 +282,17 @@ impl Detector {
     /// any query of the detector.
     pub(crate) fn check_clock(&mut self, map: &Map, now: u64) {
         if self.has_stalled(now) {
-            let stood = now.saturating_sub(self.looked);
+            let pause = now.saturating_sub(self.last_check);
             // A heartbeat that is newer than the last check may have arrived before the pause or after it.
-            self.nodes.values_mut().for_each(|heard| heard.last = (heard.last + stood).min(now));
-            self.awaited.values_mut().for_each(|at| *at += stood);
+            for heard in self.nodes.values_mut() {
+                heard.last = (heard.last + pause).min(now);
+            }
+            for expected_at in self.awaited.values_mut() {
+                *expected_at += pause;
+            }
         }
-        self.looked = now;
+        self.last_check = now;
+
         self.nodes.retain(|store, _| map.state(*store) != NodeState::Left);
         self.awaited.retain(|store, _| map.nodes.contains_key(store));
         for (store, row) in &map.nodes {
@@ -291,6 +300,7 @@ impl Detector {
                 self.awaited.entry(*store).or_insert(now);
             }
         }
+
         let silent = self.find_silent_links(map, now);
         self.silent_links = silent
             .into_iter()
@@ -300,17 +310,22 @@ impl Detector {
 
     /// Returns whether this node was paused, and [`Detector::check_clock`] has not allowed for that yet.
     pub(crate) fn has_stalled(&self, now: u64) -> bool {
-        self.looked > 0 && now.saturating_sub(self.looked) > STALL_MICROS
+        self.last_check > 0 && now.saturating_sub(self.last_check) > STALL_MICROS
     }
 
+    /// Returns the pairs of running nodes of which one does not hear the other, the lower store first.
     fn find_silent_links(&self, map: &Map, now: u64) -> BTreeSet<(StoreId, StoreId)> {
         let alive: Vec<_> = self.nodes.iter().filter(|(store, _)| self.is_alive(**store, now)).collect();
-        if alive.iter().all(|(_, heard)| heard.hears.iter().eq(alive.iter().map(|(store, _)| *store))) {
+        let is_fully_connected =
+            alive.iter().all(|(_, heard)| heard.hears.iter().eq(alive.iter().map(|(store, _)| *store)));
+        if is_fully_connected {
             return BTreeSet::new();
         }
+
         let heard = alive.iter().flat_map(|(store, heard)| heard.hears.iter().chain([*store]));
         let running: BTreeSet<StoreId> =
             heard.copied().filter(|store| map.state(*store) != NodeState::Left).collect();
+
         let mut links = BTreeSet::new();
         for (&listener, heard) in alive {
             let unheard = running.difference(&heard.hears).filter(|speaker| **speaker != listener);
@@ -353,8 +368,8 @@ impl Detector {
 
     /// Returns how long a live node takes to make an entry of the control plane's log durable.
     pub(crate) fn control_sync_micros(&self, store: StoreId, now: u64) -> Option<u64> {
-        let heard = self.nodes.get(&store).filter(|_| self.is_alive(store, now))?;
-        Some(heard.control_sync_micros)
+        let heard = self.nodes.get(&store)?;
+        self.is_alive(store, now).then_some(heard.control_sync_micros)
     }
 
     /// Returns the last known state of a node.
@@ -378,48 +393,63 @@ impl Detector {
 
     /// Returns the protocol version of a live node.
     pub(crate) fn protocol(&self, store: StoreId, now: u64) -> Option<u16> {
-        self.nodes.get(&store).filter(|_| self.is_alive(store, now)).map(|heard| heard.protocol)
+        let heard = self.nodes.get(&store)?;
+        self.is_alive(store, now).then_some(heard.protocol)
     }
 
     /// Returns the planner's input as of `now`.
     pub(crate) fn view(&self, now: u64) -> View {
         let mut view = View { now, ..View::default() };
-        for (&store, &at) in &self.awaited {
-            if now.saturating_sub(at) >= DEAD_AFTER_MICROS {
-                view.dead.insert(store, at);
+        for (&store, &expected_at) in &self.awaited {
+            if now.saturating_sub(expected_at) >= DEAD_AFTER_MICROS {
+                view.dead.insert(store, expected_at);
             }
         }
+
         let is_lasting = |(_, since): &(_, &u64)| now.saturating_sub(**since) >= LINK_BROKEN_AFTER_MICROS;
         view.broken_links = self.silent_links.iter().filter(is_lasting).map(|(link, _)| *link).collect();
+
         for (&store, heard) in &self.nodes {
             if !heard.zone.is_empty() {
                 view.zones.insert(store, heard.zone.clone());
             }
-            view.available.extend(heard.available.clone().map(|report| (store, report)));
+            if let Some(report) = &heard.available {
+                view.available.insert(store, report.clone());
+            }
+
             if !self.is_alive(store, now) {
                 view.dead.insert(store, heard.last);
                 continue;
             }
+
             view.alive.insert(store, heard.since);
             view.boots.insert(store, heard.boot);
-            view.terminating.extend(heard.is_terminating.then_some(store));
             view.stored_versions.insert(store, heard.stored_version);
-            view.loads.extend(heard.load.clone().map(|load| (store, load)));
             view.hears.insert(store, heard.hears.clone());
             view.sync_micros.insert(store, heard.sync_micros);
+            view.congested.extend(heard.congested.iter().map(|other| (store, *other)));
+
+            if heard.is_terminating {
+                view.terminating.insert(store);
+            }
             if heard.halted {
                 view.halted.insert(store);
             }
-            view.remaining.extend(heard.remaining.clone().map(|remaining| (store, remaining)));
-            if !heard.replicas.is_empty() {
-                view.replicas.insert(store, heard.replicas.clone());
-            }
-            view.congested.extend(heard.congested.iter().map(|other| (store, *other)));
             if heard.behind {
                 view.behind.insert(store);
             }
+
+            if let Some(load) = &heard.load {
+                view.loads.insert(store, load.clone());
+            }
+            if let Some(remaining) = &heard.remaining {
+                view.remaining.insert(store, remaining.clone());
+            }
+            if !heard.replicas.is_empty() {
+                view.replicas.insert(store, heard.replicas.clone());
+            }
             for report in &heard.reports {
-                view.take(store, report);
+                view.add_report(store, report);
             }
         }
         view
@@ -432,7 +462,7 @@ impl View {
         self.replicas.get(&store).is_some_and(ReplicaReport::has_full_disk)
     }
 
-    fn take(&mut self, from: StoreId, report: &Report) {
+    fn add_report(&mut self, from: StoreId, report: &Report) {
         match *report {
             Report::Led { shard, epoch } => {
                 self.led.entry(shard).or_default().insert(from, epoch);

@@ -36,6 +36,7 @@ pub(super) fn judge(peers: &[String], answers: &[(String, Option<Introduction>)]
     if !members.is_empty() {
         return DiscoveryStep::Join(members);
     }
+
     let mut nodes = BTreeMap::new();
     let mut first: Option<StoreId> = None;
     let mut missing = Vec::new();
@@ -51,11 +52,13 @@ pub(super) fn judge(peers: &[String], answers: &[(String, Option<Introduction>)]
                 theirs.join(", ")
             ));
         }
+
         if !voted {
             first = Some(first.map_or(*store, |first| first.min(*store)));
         }
         nodes.insert(*store, info.clone());
     }
+
     if !missing.is_empty() {
         return DiscoveryStep::Wait(format!("waiting for {}", missing.join(", ")));
     }
@@ -63,6 +66,7 @@ pub(super) fn judge(peers: &[String], answers: &[(String, Option<Introduction>)]
     if nodes.len() < answers.len() || names.len() < nodes.len() {
         return DiscoveryStep::Wait("two of the peers are the same node, or have the same name".to_owned());
     }
+
     DiscoveryStep::Ready { nodes, first }
 }
 
@@ -84,8 +88,8 @@ pub(super) fn obstacle_to_founding_alone(
 /// Chooses the initial voters. Their number is odd, because one more would enlarge the majority without
 /// tolerating more failures.
 pub(super) fn founders(nodes: &BTreeMap<StoreId, NodeInfo>, first: StoreId) -> BTreeMap<u64, NodeInfo> {
-    let most = nodes.len().min(VOTERS_MAX);
-    let count = if most.is_multiple_of(2) { most - 1 } else { most };
+    let count_max = nodes.len().min(VOTERS_MAX);
+    let count = if count_max.is_multiple_of(2) { count_max - 1 } else { count_max };
     let mut ranked: Vec<_> = nodes.iter().collect();
     ranked.sort_by_key(|(store, _)| **store != first);
     ranked.into_iter().take(count).map(|(store, info)| (store.0, info.clone())).collect()

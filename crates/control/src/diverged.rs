@@ -52,6 +52,7 @@ impl Inner {
         if self.diverged.swap(diverged, Relaxed) == diverged {
             return;
         }
+
         self.take_part_in_elections(!diverged);
         record(&self.log_tree, diverged);
     }
@@ -79,6 +80,7 @@ impl Inner {
             Call::LastEntry | Call::TakeOver { .. } => return Ok(()),
             _ => false,
         };
+
         if is_contradicted {
             self.set_diverged(true);
         }

@@ -70,9 +70,12 @@ fn open(
     let machine = StateMachine::open(log_tree.clone(), maps)?;
     let log = LogStore::open(log_tree.clone(), machine.snapshots())?;
     let map = machine.map_after(log.entries());
+
     let mut lives = Lives::read(&log_tree, store.path(), boot)?;
     lives.registered = map.nodes.get(&me).map(|row| row.info.epoch).unwrap_or_default();
-    let (joined, diverged) = (log_tree.get_json(FOUNDING)?, log_tree.get_json(DIVERGED)?.unwrap_or(false));
+    let joined = log_tree.get_json(FOUNDING)?;
+    let diverged = log_tree.get_json(DIVERGED)?.unwrap_or(false);
+
     Ok(LoadedState { log_tree, log, machine, joined, lives, map, diverged })
 }
 
@@ -94,6 +97,7 @@ impl LoadedState {
             links: &parts.links,
             clock: &parts.clock,
         };
+
         let why = match admission.ask().await {
             Ok(answers) => {
                 if diverged::is_contradicted_by_majority(&self.log, map, &answers) {
@@ -105,8 +109,8 @@ impl LoadedState {
             Err(Verdict::RolledBack(witness)) => return Err(io::Error::other(RolledBack(witness))),
             Err(Verdict::InUse(by)) if !self.lives.is_copy => format!("its store is in use by {by}"),
             Err(verdict) => {
-                let was = map.nodes.get(&parts.me).map_or(name, |row| &row.info.name);
-                eviction::reject(&self.log_tree, was, verdict != Verdict::Removed).await?
+                let former_name = map.nodes.get(&parts.me).map_or(name, |row| &row.info.name);
+                eviction::reject(&self.log_tree, former_name, verdict != Verdict::Removed).await?
             }
         };
         Err(io::Error::new(io::ErrorKind::ResourceBusy, why))
@@ -128,17 +132,21 @@ impl Control {
 
     async fn start_unboxed(parts: ControlParts) -> io::Result<Control> {
         let (sender, maps) = watch::channel(Arc::new(Map::default()));
-        let (store, me, boot, told) = (parts.store.clone(), parts.me, parts.boot, sender.clone());
-        let opened = tokio::task::spawn_blocking(move || open(&store, me, boot, sender)).await;
+        let map_sender = sender.clone();
+        let store = parts.store.clone();
+        let opened = tokio::task::spawn_blocking(move || open(&store, parts.me, parts.boot, sender)).await;
         let mut opened = opened.map_err(io::Error::other)??;
+
         let given = parts.bootstrap.addresses();
         opened.enter(&parts, &given).await?;
         let LoadedState { log_tree, log, machine, joined, lives, diverged, map } = opened;
+
         let begun = log.has_begun();
         let diverged = Arc::new(AtomicBool::new(diverged));
         let network = Network { links: parts.links.clone(), diverged: diverged.clone() };
         let raft = Raft::new(parts.me.0, raft::config(parts.stress), network, log.clone(), machine).await;
         let raft = raft.map_err(io::Error::other)?;
+
         let mut peers = match &parts.bootstrap {
             Bootstrap::Peers(peers) => peers.iter().map(|(_, address)| address.clone()).collect(),
             _ => Vec::new(),
@@ -147,6 +155,7 @@ impl Control {
         let has_own_data = parts.has_own_data;
         let arrival = BootstrapProgress { begun, peers, known: BTreeMap::new(), joined, has_own_data };
         let claims = ReceivedClaims::new(micros_of(&*parts.clock), parts.is_empty);
+
         let inner = Arc::new(Inner {
             me: parts.me,
             boot: parts.boot,
@@ -177,7 +186,7 @@ impl Control {
             log_tree,
             raft,
             maps,
-            told: Mutex::new(Some(told)),
+            map_sender: Mutex::new(Some(map_sender)),
             reports: Mutex::new(Reports::default()),
             detector: Mutex::new(Detector::default()),
             moved: Mutex::default(),
@@ -192,6 +201,7 @@ impl Control {
             plan_now: Notify::new(),
             tasks: Mutex::new(Vec::new()),
         });
+
         inner.spawn_tasks(parts.bootstrap, given);
         Ok(Control(inner))
     }
@@ -202,6 +212,7 @@ impl Inner {
         self.take_part_in_elections(!self.is_diverged());
         self.keep_pace();
         self.follow_map();
+
         let tasks = vec![
             spawn(self.clone().arrive(bootstrap)),
             spawn(self.clone().watch_map()),
@@ -223,21 +234,25 @@ impl Inner {
         if map.is_founded() {
             self.links.set_cluster(map.cluster, map.version);
         }
+
         if self.has_own_map(&map) {
             // Keep connections open to a removed node while it is still in the Raft membership, so that it
             // has time to learn of its removal.
-            let told = self.raft_nodes();
+            let raft_nodes = self.raft_nodes();
             let is_left = |row: &NodeRow| row.state == NodeState::Left;
-            let is_taken = |row: &NodeRow| {
+            let is_address_reused = |row: &NodeRow| {
                 map.nodes.values().any(|other| !is_left(other) && other.info.peer == row.info.peer)
             };
-            let is_peer =
-                |(store, row): &(&StoreId, &NodeRow)| !is_left(row) || told.contains(store) && !is_taken(row);
+            let is_peer = |(store, row): &(&StoreId, &NodeRow)| {
+                !is_left(row) || raft_nodes.contains(store) && !is_address_reused(row)
+            };
+
             let others = map.nodes.iter().filter(|(store, _)| **store != self.me);
             let (peers, left): (Vec<_>, Vec<_>) = others.partition(is_peer);
             let address = |(store, row): (&StoreId, &NodeRow)| (*store, self.address_of(*store, row));
             let name = |(store, row): &(&StoreId, &NodeRow)| (**store, row.info.name.clone());
             let names: Vec<_> = peers.iter().map(name).collect();
+
             self.links.set_peers(&peers.into_iter().map(address).collect::<Vec<_>>());
             self.links.set_names(&names);
             self.links.set_left(left.into_iter().map(|(store, _)| *store).collect());
@@ -257,9 +272,13 @@ impl Inner {
         self.know(&peers);
     }
 
+    /// Updates the transport's peers and wakes the planner when the map or the Raft state changes.
     async fn watch_map(self: Arc<Inner>) {
-        let (mut maps, mut metrics) = (self.maps.clone(), self.raft.metrics());
-        let (mut leads, mut nodes) = (false, BTreeSet::new());
+        let mut maps = self.maps.clone();
+        let mut metrics = self.raft.metrics();
+        let mut leads = false;
+        let mut nodes = BTreeSet::new();
+
         loop {
             let ended = tokio::select! {
                 changed = maps.changed() => {
@@ -275,6 +294,7 @@ impl Inner {
                         nodes = members;
                         self.follow_map();
                     }
+
                     // Wake the planner when the Raft leadership changes, so that a new leader plans changes
                     // to the cluster map at once.
                     if self.leads() != leads {
@@ -284,6 +304,7 @@ impl Inner {
                     changed.is_err()
                 }
             };
+
             if ended {
                 return;
             }
@@ -298,6 +319,7 @@ impl Inner {
             self.keep_pace();
             self.detector.lock().check_clock(&self.map(), self.now());
             self.heartbeat();
+
             // A new report is sent without waiting for the next regular heartbeat.
             let early = self.heartbeat_now.notified();
             drop(tokio::time::timeout_at(next_beat(every), early).await);
@@ -307,11 +329,13 @@ impl Inner {
     /// Sends a heartbeat to all nodes, so that each knows which nodes it can hear. Only voters receive the
     /// group reports and the load.
     fn heartbeat(&self) {
-        let (map, now) = (self.map(), self.now());
+        let map = self.map();
+        let now = self.now();
         let hears = self.detector.lock().heard(now);
         self.compare_clocks(&map, now);
         let clock = self.clocks.lock().report(self.own_clock());
         let congested = hears.iter().copied().filter(|store| self.links.is_congested(*store)).collect();
+
         let mut heartbeat = {
             let mut reports = self.reports.lock();
             reports.prune(&map, now);
@@ -344,21 +368,24 @@ impl Inner {
                 load: reports.load.take(),
             }
         };
-        let Ok(whole) = encode(&heartbeat) else { return };
+
+        let Ok(for_voters) = encode(&heartbeat) else { return };
         if self.detector.lock().heartbeat(self.me, heartbeat.clone(), now) {
             self.plan_now.notify_one();
         }
-        let plain = if heartbeat.reports.is_empty() && heartbeat.load.is_none() {
-            whole.clone()
+
+        let for_others = if heartbeat.reports.is_empty() && heartbeat.load.is_none() {
+            for_voters.clone()
         } else {
             heartbeat.reports.clear();
             heartbeat.load = None;
-            let Ok(plain) = encode(&heartbeat) else { return };
-            plain
+            let Ok(for_others) = encode(&heartbeat) else { return };
+            for_others
         };
+
         for (store, row) in &map.nodes {
             if *store != self.me && row.state != NodeState::Left {
-                let body = if map.voters.contains(store) { &whole } else { &plain };
+                let body = if map.voters.contains(store) { &for_voters } else { &for_others };
                 self.links.send(*store, body.clone());
             }
         }
@@ -380,42 +407,53 @@ impl Inner {
             // This node has not joined the cluster yet.
             return;
         }
+
         let alive = self.detector.lock().heard(now);
-        let nodes = map.nodes.values().filter(|row| row.state != NodeState::Left).count();
-        let own = self.own_clock();
+        let node_count = map.nodes.values().filter(|row| row.state != NodeState::Left).count();
+        let local_clock = self.own_clock();
         let compared = {
             let mut clocks = self.clocks.lock();
             clocks.retain(|store| map.state(store) != NodeState::Left);
-            clocks.compare(own, &alive, nodes, self.time.skew_ms())
+            clocks.compare(local_clock, &alive, node_count, self.time.skew_ms())
         };
-        let by_clocks =
-            if compared.differ.contains(&self.me) { compared.origin_ms } else { own.reading.origin_ms() };
-        let origin_ms = match own.agreed_ms {
+
+        let by_clocks = if compared.differ.contains(&self.me) {
+            compared.origin_ms
+        } else {
+            local_clock.reading.origin_ms()
+        };
+        let origin_ms = match local_clock.agreed_ms {
             _ if compared.has_majority => Some(by_clocks),
             Some(_) => None,
             None => compared.likely_ms,
         };
         self.time.set_cluster_time(origin_ms, compared.has_majority && compared.is_steady);
+
         if compared.is_known {
             self.knows_clocks.store(true, Relaxed);
         }
         *self.compared.lock() = compared;
     }
 
+    /// Runs planning rounds whenever this node is the Raft leader.
     async fn run_planner(self: Arc<Inner>) {
         let mut planner = None;
-        let mut parting = DepartedNodes::default();
-        let mut votes: Option<JoinHandle<()>> = None;
-        let mut planned = tokio::time::Instant::now();
+        let mut departed = DepartedNodes::default();
+        let mut voter_change: Option<JoinHandle<()>> = None;
+        let mut last_round = tokio::time::Instant::now();
+
         loop {
             let due =
                 if self.leads() { next_beat(PLAN_EVERY) } else { tokio::time::Instant::now() + CHECK_EVERY };
             if tokio::time::timeout_at(due, self.plan_now.notified()).await.is_ok() {
-                tokio::time::sleep_until(planned + PLAN_PAUSE).await;
+                tokio::time::sleep_until(last_round + PLAN_PAUSE).await;
             }
+
             self.keep_pace();
-            let (map, now) = (self.map(), self.now());
+            let map = self.map();
+            let now = self.now();
             self.detector.lock().check_clock(&map, now);
+
             if self.is_yielding() || self.is_diverged() || self.claims.is_displaced() {
                 // While this node gives up the Raft leadership or its log has diverged, it proposes nothing:
                 // the other voters would take a log entry as a heartbeat, and not hold an election.
@@ -426,20 +464,23 @@ impl Inner {
                 planner = None;
                 continue;
             }
+
             if map.is_founded() {
                 let mut view = self.detector.lock().view(now);
                 view.off = self.compared.lock().off();
                 view.unix_ms = self.time.machine().unix_ms;
                 let planner = planner.get_or_insert_with(|| Planner::new(self.planner_config.clone()));
                 self.change_map(planner.plan(&map, &view)).await;
-                if votes.as_ref().is_none_or(JoinHandle::is_finished) {
-                    let step = self.next_voters(&mut parting, now);
-                    votes = step.map(|step| tokio::spawn(self.clone().change_voters(step)));
+
+                if voter_change.as_ref().is_none_or(JoinHandle::is_finished) {
+                    let step = self.next_voters(&mut departed, now);
+                    voter_change = step.map(|step| tokio::spawn(self.clone().change_voters(step)));
                 }
             } else {
                 self.change_map(self.first_changes()).await;
             }
-            planned = tokio::time::Instant::now();
+
+            last_round = tokio::time::Instant::now();
         }
     }
 
@@ -449,6 +490,7 @@ impl Inner {
         if changes.is_empty() {
             return;
         }
+
         tracing::debug!(?changes, "proposing planned changes");
         let before = self.map();
         match self.propose(changes.clone()).await {
@@ -477,6 +519,7 @@ impl Inner {
             if self.has_left(&map) || self.is_overtaken(&map) {
                 return self.mark_removed(!self.has_left(&map)).await;
             }
+
             if let Some(change) = self.own_row_update(&map) {
                 let leader = self.leader();
                 match self.propose(vec![change]).await {
@@ -493,12 +536,14 @@ impl Inner {
                     }
                 }
             }
+
             if let Some(change) = self.protocol_version_update(&map)
                 && let Err(error) = self.propose(vec![change]).await
             {
                 tracing::info!("could not record a node's protocol version in the cluster map yet: {error}");
             }
             self.migrate_functions(&map).await;
+
             let is_registered = self.own_row_update(&map).is_none()
                 && !self.needs_function_migration(&map)
                 && !map.has_earlier_releases();

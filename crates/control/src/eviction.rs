@@ -77,8 +77,8 @@ impl Control {
     /// for the operator.
     pub async fn removed(&self) -> String {
         let mut removed = self.0.removed.subscribe();
-        let told = removed.wait_for(Option::is_some).await;
-        match told.ok().and_then(|told| told.clone()) {
+        let outcome = removed.wait_for(Option::is_some).await;
+        match outcome.ok().and_then(|message| message.clone()) {
             Some(why) => why,
             // The node shut down without being removed.
             None => std::future::pending().await,
@@ -106,11 +106,12 @@ impl Inner {
         let removed = RemovalRecord { name: self.info.name.clone(), is_copy };
         while self.removed.borrow().is_none() {
             let mut batch = Batch::new();
-            let noted = match self.log_tree.put_json(&mut batch, REMOVED, &removed) {
+            let recorded = match self.log_tree.put_json(&mut batch, REMOVED, &removed) {
                 Ok(()) => self.log_tree.write_synced(&batch).await,
                 Err(error) => Err(error),
             };
-            match noted {
+
+            match recorded {
                 Ok(()) => {
                     let text = removed.text();
                     tracing::warn!(event = "removed", "{text}");
@@ -129,7 +130,9 @@ impl Inner {
     pub(super) async fn ask_unresponsive(self: Arc<Inner>) {
         for round in 0_usize.. {
             tokio::time::sleep(ASK_EVERY).await;
-            let (map, now) = (self.map(), self.now());
+
+            let map = self.map();
+            let now = self.now();
             let silent: Vec<(StoreId, String)> = {
                 let detector = self.detector.lock();
                 let is_silent = |store: StoreId| detector.silent_micros(store, now) >= SILENT_MICROS;
@@ -137,10 +140,12 @@ impl Inner {
                 others.filter(|(store, _)| is_silent(*store)).collect()
             };
             let Some((_, address)) = silent.get(round % silent.len().max(1)) else { continue };
+
             let question = Question::Known { store: self.me, cluster: map.cluster };
             if let Ok(Known::Left) = self.ask::<Known>(address, &question, REPLY_TIMEOUT).await {
                 return self.mark_removed(false).await;
             }
+
             let lives = self.lives.all().to_vec();
             let question = Question::InUse { store: self.me, cluster: map.cluster, lives, committed: None };
             let usage = self.ask::<StoreUsage>(address, &question, REPLY_TIMEOUT).await;
@@ -161,6 +166,7 @@ impl Inner {
         let Some(row) = map.nodes.get(&store) else {
             return StoreUsage::unknown(self.me);
         };
+
         let life = row.info.life.number;
         let heard = |silent_micros| LastSeenProcess {
             name: row.info.name.clone(),
@@ -169,6 +175,7 @@ impl Inner {
             is_connected: store == self.me || self.links.is_up(store),
         };
         let liveness = self.detector.lock().liveness(store, self.now());
+
         StoreUsage {
             by: self.me,
             is_overtaken: life != 0 && !lives.contains(&life),

@@ -24,6 +24,7 @@ impl Inner {
         if text.len() <= PIECE_BYTES {
             return self.version_after(Change::Functions(change)).await;
         }
+
         let of = self.send_pieces(&text).await?;
         self.version_after(Change::Whole { of, bytes: text.len() }).await
     }

@@ -38,7 +38,8 @@ pub struct Health {
 impl Control {
     /// The health of the cluster.
     pub fn health(&self) -> Health {
-        let (map, view) = (self.map(), self.view());
+        let map = self.map();
+        let view = self.view();
         let available = AvailableReplicas::of(&map, &view);
         let mut health = Health {
             fetching: available.fetching(),
@@ -53,8 +54,11 @@ impl Control {
             broken_links: view.broken_links,
             ..Health::default()
         };
+
         for (store, report) in view.replicas {
-            health.full.extend(report.is_full.then_some(store));
+            if report.is_full {
+                health.full.insert(store);
+            }
             health.damaged.extend(report.damaged);
             let incomplete = report.rebuilding.union(&report.receiving);
             health.incomplete.extend(incomplete.map(|shard| (*shard, store)));
@@ -88,7 +92,8 @@ impl Control {
     /// Whether so many voters are known to be silent that no majority is left. Unlike the opposite of
     /// [`Control::reaches_majority`], this is false just after this node has started or was paused.
     pub fn has_lost_majority(&self) -> bool {
-        let (map, now) = (self.map(), self.0.now());
+        let map = self.map();
+        let now = self.0.now();
         let detector = self.0.detector.lock();
         let view = detector.view(now);
         let may_run = map.voters.iter().filter(|voter| view.is_running(**voter) || !view.is_dead(**voter));
@@ -97,7 +102,8 @@ impl Control {
 
     /// Whether this node reaches a majority, and no node that it hears has announced a newer map.
     pub fn has_current_map(&self) -> bool {
-        let (map, now) = (self.map(), self.0.now());
+        let map = self.map();
+        let now = self.0.now();
         let newest = {
             let detector = self.0.detector.lock();
             detector.heard(now).into_iter().map(|store| detector.liveness(store, now).map_version).max()
@@ -138,7 +144,7 @@ impl Control {
         safety::obstacles_to_replacing(&self.map(), &self.view(), store)
     }
 
-    /// Returns the `obstacles`, and that there are none only by a current map.
+    /// Returns the `obstacles`. If there are none, checks again with a current map before it says so.
     pub(crate) async fn confirmed(&self, obstacles: impl Fn() -> Vec<String>) -> Vec<String> {
         let found = obstacles();
         if !found.is_empty() {
@@ -152,8 +158,12 @@ impl Control {
 
     /// The number of replicas that this node still has to receive; `None` if it has caught up.
     pub fn catching_up(&self) -> Option<usize> {
-        let (map, view, me) = (self.map(), self.view(), self.0.me);
-        (!safety::has_caught_up(&map, &view, me)).then(|| safety::missing_replicas(&map, &view, me))
+        let map = self.map();
+        let view = self.view();
+        if safety::has_caught_up(&map, &view, self.0.me) {
+            return None;
+        }
+        Some(safety::missing_replicas(&map, &view, self.0.me))
     }
 
     /// Whether this node has brought data into a cluster of several peers, of which no other has received it yet.
@@ -162,10 +172,13 @@ impl Control {
             let arrival = self.0.arrival.lock();
             arrival.has_own_data && arrival.peers.len() > 1
         };
-        has_brought_data && {
-            let (map, view) = (self.map(), self.view());
-            !view.alive.keys().any(|store| *store != self.0.me && safety::has_caught_up(&map, &view, *store))
+        if !has_brought_data {
+            return false;
         }
+
+        let map = self.map();
+        let view = self.view();
+        !view.alive.keys().any(|store| *store != self.0.me && safety::has_caught_up(&map, &view, *store))
     }
 
     /// Returns a test of whether the planner would leave the leadership of a group with a node.
@@ -181,7 +194,8 @@ impl Control {
 
     /// Returns the running nodes to which this node's link is broken, each with a node that reaches both.
     pub fn relays(&self) -> BTreeMap<StoreId, StoreId> {
-        let (view, me) = (self.view(), self.0.me);
+        let view = self.view();
+        let me = self.0.me;
         let is_broken =
             |one: StoreId, other: StoreId| view.broken_links.contains(&(one.min(other), one.max(other)));
         let relay_to = |&target: &StoreId| {
@@ -197,13 +211,12 @@ impl Control {
 
     /// Whether another member of the shard's group is running and has no damaged file in that shard.
     pub fn has_sound_copy(&self, shard: ShardId) -> bool {
-        let (map, view) = (self.map(), self.view());
-        map.group_of(shard).is_some_and(|(group, row)| {
-            row.acting()
-                .as_slice()
-                .iter()
-                .any(|store| *store != self.0.me && view.has_sound_copy(group, shard, *store))
-        })
+        let map = self.map();
+        let view = self.view();
+        let Some((group, row)) = map.group_of(shard) else { return false };
+
+        let members = row.acting().as_slice();
+        members.iter().any(|store| *store != self.0.me && view.has_sound_copy(group, shard, *store))
     }
 
     /// Whether the planner can be expected to move the leadership of a damaged replica away from this node.
@@ -213,11 +226,13 @@ impl Control {
 
     /// Whether another member of the group is running and has no damaged file, so that it can take over.
     fn has_sound_replica(&self, shard: ShardId) -> bool {
-        let (map, view) = (self.map(), self.view());
-        let members = map.group_of(shard).map(|(_, row)| row.acting().as_slice()).unwrap_or_default();
-        let shard = map.group_of(shard).map_or(shard, |(shards, _)| shards.first);
-        members
-            .iter()
-            .any(|store| *store != self.0.me && view.is_alive(*store) && view.is_sound(shard, *store))
+        let map = self.map();
+        let view = self.view();
+        let Some((group, row)) = map.group_of(shard) else { return false };
+
+        let can_take_over = |store: &StoreId| {
+            *store != self.0.me && view.is_alive(*store) && view.is_sound(group.first, *store)
+        };
+        row.acting().as_slice().iter().any(can_take_over)
     }
 }

@@ -244,20 +244,23 @@ impl Reports {
             map.groups.get(shard).is_some_and(|row| row.register.epoch() == *epoch && !row.is_led())
                 || epoch_of(shard).is_some_and(|known| known < *epoch)
         });
+
         self.ready.retain(|(shard, store), epoch| {
             map.groups
                 .get(shard)
                 .is_some_and(|row| row.register.epoch() == *epoch && row.learners.contains(*store))
         });
+
         self.sealed.retain(|shard, epoch| {
             map.groups.get(shard).is_some_and(|row| row.sealed_in.is_some() && row.register.epoch() <= *epoch)
         });
-        let lives = |at: u64| now.saturating_sub(at) < REPORT_LIFE_MICROS;
-        self.wants.retain(|shard, (above, _, at)| {
-            lives(*at) && epoch_of(shard).is_some_and(|known| known <= *above)
+
+        let is_fresh = |reported_at: u64| now.saturating_sub(reported_at) < REPORT_LIFE_MICROS;
+        self.wants.retain(|shard, (above, _, reported_at)| {
+            is_fresh(*reported_at) && epoch_of(shard).is_some_and(|known| known <= *above)
         });
-        self.missing.retain(|shard, (epoch, _, at)| {
-            lives(*at) && epoch_of(shard).is_some_and(|known| known <= *epoch)
+        self.missing.retain(|shard, (epoch, _, reported_at)| {
+            is_fresh(*reported_at) && epoch_of(shard).is_some_and(|known| known <= *epoch)
         });
     }
 
@@ -270,6 +273,7 @@ impl Reports {
         let ready =
             self.ready.iter().map(|(&(shard, store), &epoch)| Report::LearnerReady { shard, epoch, store });
         let sealed = self.sealed.iter().map(|(&shard, &epoch)| Report::Sealed { shard, epoch });
+
         wants.chain(missing).chain(led).chain(sealed).chain(ready).take(HEARTBEAT_REPORTS_MAX).collect()
     }
 }

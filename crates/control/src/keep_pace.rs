@@ -10,22 +10,26 @@ use xxhash_rust::xxh3::xxh3_64;
 impl Inner {
     /// Updates the timeouts from the current sync and round-trip times.
     pub(super) fn keep_pace(&self) {
-        let (metrics, is_founded, now) = (self.raft.metrics(), self.map().is_founded(), self.now());
+        let metrics = self.raft.metrics();
+        let is_founded = self.map().is_founded();
+        let now = self.now();
         let (voters, term): (Vec<StoreId>, u64) = {
             let metrics = metrics.borrow();
             (metrics.membership_config.voter_ids().map(StoreId).collect(), metrics.current_term)
         };
+
         let others = {
             let detector = self.detector.lock();
             // Before there is a cluster map no heartbeats report the other voters' sync latencies, so assume
             // zero.
             let sync =
                 |store| detector.control_sync_micros(store, now).or_else(|| (!is_founded).then_some(0));
-            let of = |store: &StoreId| Some(sync(*store)? + self.links.round_trip_micros(*store));
-            voters.iter().filter(|store| **store != self.me).filter_map(of).collect()
+            let latency_of = |store: &StoreId| Some(sync(*store)? + self.links.round_trip_micros(*store));
+            voters.iter().filter(|store| **store != self.me).filter_map(latency_of).collect()
         };
         let need = quorum_latency_micros(self.log_tree.sync_micros(), others, voters.len());
         self.quorum_latency_micros.store(need, Relaxed);
+
         // Draw a new random factor in each term, so that a failed election does not repeat.
         let chance = xxh3_64(&[self.boot.to_le_bytes(), term.to_le_bytes()].concat());
         Pace::of(need, chance as f64 / u64::MAX as f64).keep();

@@ -211,7 +211,7 @@ struct Inner {
     maps: watch::Receiver<Arc<Map>>,
     /// Holds the map channel open until shutdown. After a storage error openraft stops permanently and drops
     /// its sender, but the node's groups continue with the last map.
-    told: Mutex<Option<watch::Sender<Arc<Map>>>>,
+    map_sender: Mutex<Option<watch::Sender<Arc<Map>>>>,
     reports: Mutex<Reports>,
     detector: Mutex<Detector>,
     /// The nodes that were found at an address other than the one in the map.
@@ -361,8 +361,10 @@ impl Control {
 
     /// Returns whether all live nodes have this version of the map, or a newer one.
     pub fn all_have_map_version(&self, version: u64) -> bool {
-        let (map, now) = (self.map(), self.0.now());
+        let map = self.map();
+        let now = self.0.now();
         let detector = self.0.detector.lock();
+
         let mut others = map.nodes.keys().filter(|store| **store != self.0.me);
         map.version >= version
             && others.all(|store| {
@@ -376,11 +378,13 @@ impl Control {
             Ok(heartbeat) => {
                 let now = self.0.now();
                 self.0.note_map_version(from, heartbeat.map_version);
-                if let Some(told) = &heartbeat.clock
-                    && self.0.clocks.lock().heard(self.0.me, from, told, self.0.time.boot_ms())
+
+                if let Some(clock_report) = &heartbeat.clock
+                    && self.0.clocks.lock().heard(self.0.me, from, clock_report, self.0.time.boot_ms())
                 {
                     self.0.heartbeat_now.notify_one();
                 }
+
                 if self.0.detector.lock().heartbeat(from, heartbeat, now) {
                     self.0.plan_now.notify_one();
                 }
@@ -398,9 +402,11 @@ impl Control {
             if !self.0.accepts_calls_from(from) {
                 return Err(format!("{from} is not known here yet"));
             }
+
             let raft = &self.0.raft;
             let call = decode_call(body)?;
             self.0.check_history(&call)?;
+
             match call {
                 Call::Append(request) => {
                     encode(&raft.append_entries(request).await.map_err(|error| error.to_string())?)
@@ -448,9 +454,9 @@ impl Control {
                 }
                 Question::InUse { store, cluster, lives, committed } => {
                     let map = self.map();
-                    let of_others = StoreUsage::unknown(self.0.me);
+                    let unknown = StoreUsage::unknown(self.0.me);
                     let is_ours = map.is_founded() && map.cluster == cluster;
-                    encode(&if is_ours { self.0.usage(store, &lives, committed, &map) } else { of_others })
+                    encode(&if is_ours { self.0.usage(store, &lives, committed, &map) } else { unknown })
                 }
             }
         })
@@ -461,11 +467,20 @@ impl Control {
         let map = self.map();
         let metrics = self.0.raft.metrics().borrow().clone();
         let is_any_leaving = map.nodes.values().any(|row| row.state == NodeState::Leaving);
-        let (view, now) = (is_any_leaving.then(|| self.view()), self.0.now());
+        let view = is_any_leaving.then(|| self.view());
+        let now = self.0.now();
         let detector = self.0.detector.lock();
-        let node = |store: StoreId| {
+
+        let node_status = |store: StoreId| {
             let row = &map.nodes[&store];
             let liveness = detector.liveness(store, now);
+            let leaving = match &view {
+                Some(view) if row.state == NodeState::Leaving => {
+                    Some(decommission::leaving(&map, view, store))
+                }
+                _ => None,
+            };
+
             let status = NodeStatus {
                 name: row.info.name.clone(),
                 state: row.state,
@@ -477,20 +492,18 @@ impl Control {
                 halted: liveness.halted,
                 map_version: liveness.map_version,
                 problems: liveness.problems,
-                leaving: view
-                    .as_ref()
-                    .filter(|_| row.state == NodeState::Leaving)
-                    .map(|view| decommission::leaving(&map, view, store)),
+                leaving,
             };
             (store, status)
         };
-        let stopped = metrics.running_state.err().map(|error| error.to_string());
+
+        let raft_error = metrics.running_state.err().map(|error| error.to_string());
         ControlStatus {
             me: self.0.me,
             leader: self.0.leader(),
             term: metrics.current_term,
-            nodes: map.nodes.keys().copied().map(node).collect(),
-            trouble: self.0.trouble.borrow().clone().or(stopped),
+            nodes: map.nodes.keys().copied().map(node_status).collect(),
+            trouble: self.0.trouble.borrow().clone().or(raft_error),
             map: map.clone(),
         }
     }
@@ -499,13 +512,18 @@ impl Control {
     pub fn shutdown(&self) -> Boxed<'_, ()> {
         Box::pin(async move {
             let tasks = std::mem::take(&mut *self.0.tasks.lock());
-            tasks.iter().for_each(JoinHandle::abort);
-            drop(self.0.told.lock().take());
+            for task in &tasks {
+                task.abort();
+            }
+
+            drop(self.0.map_sender.lock().take());
             if let Err(error) = self.0.raft.shutdown().await {
                 tracing::warn!(%error, "the control plane did not shut down cleanly");
             }
-            let row = self.map().nodes.get(&self.0.me).map(|row| row.info.life.number);
-            if let Err(error) = self.0.lives.record_shutdown(&self.0.log_tree, row == Some(self.0.boot)) {
+
+            let registered_boot = self.map().nodes.get(&self.0.me).map(|row| row.info.life.number);
+            let is_registered = registered_boot == Some(self.0.boot);
+            if let Err(error) = self.0.lives.record_shutdown(&self.0.log_tree, is_registered) {
                 tracing::debug!(%error, "could not record the clean shutdown");
             }
         })
@@ -540,10 +558,12 @@ impl Inner {
     /// down.
     fn accepts_calls_from(&self, from: StoreId) -> bool {
         let map = self.map();
-        let is_ahead = || self.ahead.borrow().is_some_and(|(store, _)| store == from);
-        map.nodes.get(&from).map_or_else(is_ahead, |row| row.state != NodeState::Left)
-            || self.arrival.lock().knows(from)
-            || self.raft_nodes().contains(&from)
+        let is_member_or_ahead = match map.nodes.get(&from) {
+            Some(row) => row.state != NodeState::Left,
+            None => self.ahead.borrow().is_some_and(|(store, _)| store == from),
+        };
+
+        is_member_or_ahead || self.arrival.lock().knows(from) || self.raft_nodes().contains(&from)
     }
 
     fn raft_nodes(&self) -> BTreeSet<StoreId> {

@@ -53,37 +53,38 @@ pub(super) struct Lives {
     /// The epoch in this node's row of the locally stored cluster map, when this process started. It rises
     /// with every restart that the map registers, so it shows whether another node's map is older.
     pub(super) registered: Epoch,
-    noted: StoredLives,
+    stored: StoredLives,
 }
 
 impl Lives {
     /// Reads the runs of the process that are recorded in the directory. May block on disk I/O.
     pub(super) fn read(log_tree: &LogTree, folder: &Path, own: u64) -> io::Result<Lives> {
-        let mut noted: StoredLives = log_tree.get_json(LIVES)?.unwrap_or_default();
+        let mut stored: StoredLives = log_tree.get_json(LIVES)?.unwrap_or_default();
         let folder_id = directory_id_of(folder);
-        let is_copy = ![&folder_id, &noted.folder_id].iter().any(|folder_id| folder_id.is_empty())
-            && folder_id != noted.folder_id;
-        let is_whole = std::mem::replace(&mut noted.is_whole, false);
-        noted.folder_id = folder_id;
-        if noted.lives.len() == LIVES_MAX {
+        let are_ids_known = !folder_id.is_empty() && !stored.folder_id.is_empty();
+        let is_copy = are_ids_known && folder_id != stored.folder_id;
+        let is_whole = std::mem::replace(&mut stored.is_whole, false);
+
+        stored.folder_id = folder_id;
+        if stored.lives.len() == LIVES_MAX {
             // Drop the second oldest record of a process run. The oldest may be the one registered in the
             // cluster map.
-            noted.lives.remove(1);
+            stored.lives.remove(1);
         }
-        noted.lives.push(own);
-        Ok(Lives { own, is_copy, is_whole, registered: Epoch::ZERO, noted })
+        stored.lives.push(own);
+        Ok(Lives { own, is_copy, is_whole, registered: Epoch::ZERO, stored })
     }
 
     /// Creates the record of a directory on which only the process run `own` has been started.
     #[cfg(test)]
     pub(super) fn of(own: u64) -> Lives {
-        let noted = StoredLives { lives: vec![own], ..StoredLives::default() };
-        Lives { own, is_copy: false, is_whole: false, registered: Epoch::ZERO, noted }
+        let stored = StoredLives { lives: vec![own], ..StoredLives::default() };
+        Lives { own, is_copy: false, is_whole: false, registered: Epoch::ZERO, stored }
     }
 
     /// Returns whether `life` is a run of the process that this directory has recorded, or is unspecified.
     pub(super) fn knows(&self, life: Life) -> bool {
-        life.number == 0 || self.noted.lives.contains(&life.number)
+        life.number == 0 || self.stored.lives.contains(&life.number)
     }
 
     /// Returns whether a map that lists this store with `epoch` is at least as recent as the map stored in
@@ -95,7 +96,7 @@ impl Lives {
 
     /// Returns the ids of all runs of the process that this directory has recorded.
     pub(super) fn all(&self) -> &[u64] {
-        &self.noted.lives
+        &self.stored.lives
     }
 
     /// Returns the value that registers the current run of the process in the map, as the successor of the
@@ -108,7 +109,7 @@ impl Lives {
     /// cluster.
     pub(super) async fn note(&self, log_tree: &LogTree) -> io::Result<()> {
         let mut batch = Batch::new();
-        log_tree.put_json(&mut batch, LIVES, &self.noted)?;
+        log_tree.put_json(&mut batch, LIVES, &self.stored)?;
         log_tree.write_synced(&batch).await
     }
 
@@ -116,11 +117,11 @@ impl Lives {
     /// not wait for a sync: if the record is lost, a copy of the directory is merely treated as possibly
     /// incomplete.
     pub(super) fn record_shutdown(&self, log_tree: &LogTree, is_registered: bool) -> io::Result<()> {
-        let all = &self.noted.lives;
+        let all = &self.stored.lives;
         let dropped = if is_registered { all.len().saturating_sub(FORMER_LIVES) } else { 0 };
         let lives = all.iter().skip(dropped).copied().collect();
         let mut batch = Batch::new();
-        log_tree.put_json(&mut batch, LIVES, &StoredLives { lives, is_whole: true, ..self.noted.clone() })?;
+        log_tree.put_json(&mut batch, LIVES, &StoredLives { lives, is_whole: true, ..self.stored.clone() })?;
         log_tree.write_once(&batch)
     }
 }
@@ -128,9 +129,9 @@ impl Lives {
 /// Returns an id that distinguishes a directory from its copies: its inode number and its creation time,
 /// which copy tools cannot set. The id is empty if it cannot be determined.
 fn directory_id_of(folder: &Path) -> String {
-    let Ok(found) = std::fs::metadata(folder) else { return String::new() };
-    let born = found.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
-    format!("{}.{}", found.ino(), born.unwrap_or_default().as_nanos())
+    let Ok(metadata) = std::fs::metadata(folder) else { return String::new() };
+    let created = metadata.created().ok().and_then(|created| created.duration_since(UNIX_EPOCH).ok());
+    format!("{}.{}", metadata.ino(), created.unwrap_or_default().as_nanos())
 }
 
 #[cfg(test)]

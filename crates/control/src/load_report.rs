@@ -52,6 +52,7 @@ fn thin_out(rates: &mut Vec<ShardValue>, random: u64) {
     if rates.len() <= RATES_MAX {
         return;
     }
+
     let step = rates.iter().map(|(_, _, rate)| rate).sum::<u64>().div_ceil(RATES_MAX as u64).max(1);
     let mut carried = random % step;
     rates.retain_mut(|(_, _, rate)| {

@@ -63,18 +63,20 @@ impl LogStore {
         snapshots: watch::Receiver<Option<LogId>>,
     ) -> io::Result<LogStore> {
         let purged: Option<LogId> = log_tree.get_json(PURGED)?;
-        let mut expected = None;
+
+        let mut next_index = None;
         let mut entries = BTreeMap::new();
         for (index, entry) in log_tree.entries::<Entry>()? {
             if purged.is_some_and(|purged| index <= purged.index) {
                 continue;
             }
-            if expected.is_some_and(|expected| index != expected) || entry.log_id.index != index {
+            if next_index.is_some_and(|next_index| index != next_index) || entry.log_id.index != index {
                 return Err(damaged(&log_key(index), "the entry that follows the one before"));
             }
-            expected = Some(index + 1);
+            next_index = Some(index + 1);
             entries.insert(index, entry);
         }
+
         let log =
             Log { entries, purged, vote: log_tree.get_json(VOTE)?, committed: log_tree.get_json(COMMITTED)? };
         Ok(LogStore { log_tree, log: Arc::new(Mutex::new(log)), snapshots })
@@ -108,7 +110,7 @@ impl LogStore {
     /// Returns whether another entry is committed at the index of `other`.
     pub(crate) fn has_committed_instead_of(&self, other: EntryId) -> bool {
         let index = other.log_id.index;
-        self.committed_up_to(index).is_some_and(|own| own.log_id.index == index && own != other)
+        self.committed_up_to(index).is_some_and(|local| local.log_id.index == index && local != other)
     }
 
     /// Returns whether a leader whose log contains `id` lacks an entry that is committed on this node.
@@ -120,13 +122,14 @@ impl LogStore {
         id: &LogId,
     ) -> bool {
         let log = self.log.lock();
-        let at = |index| log.entries.get(&index).map(|entry| entry.log_id);
+        let id_at = |index| log.entries.get(&index).map(|entry| entry.log_id);
         let covers =
             |committed: Option<LogId>| committed.is_some_and(|committed| id.index <= committed.index);
+
         // The uncommitted entries of a deposed leader may legitimately differ. Raft refuses its calls anyway,
         // because its vote is outdated.
-        let counts = log.vote.is_none_or(|own| *vote >= own) || covers(committed_there);
-        counts && covers(log.last_committed()) && at(id.index).is_some_and(|own| own != *id)
+        let is_authoritative = log.vote.is_none_or(|local| *vote >= local) || covers(committed_there);
+        is_authoritative && covers(log.last_committed()) && id_at(id.index).is_some_and(|local| local != *id)
     }
 
     /// Returns whether the log was ever initialized, by this node or another.
@@ -161,7 +164,8 @@ impl RaftLogReader<Types> for LogStore {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
         let end = end.clamp(start, start.saturating_add(READ_ENTRIES_MAX));
-        let (log, mut bytes) = (self.log.lock(), 0);
+        let log = self.log.lock();
+        let mut bytes = 0;
         let fits = |(index, entry): &(&u64, &Entry)| {
             bytes += piece_bytes(entry);
             **index == start || bytes <= READ_BYTES_MAX
@@ -187,6 +191,7 @@ impl RaftLogStorage<Types> for LogStore {
         let mut batch = Batch::new();
         self.log_tree.put_json(&mut batch, VOTE, vote).map_err(&failed)?;
         self.log_tree.write_synced(&batch).await.map_err(&failed)?;
+
         self.log.lock().vote = Some(*vote);
         Ok(())
     }
@@ -202,6 +207,7 @@ impl RaftLogStorage<Types> for LogStore {
         // No sync is needed. If a crash loses this write, a node that restarts while all others are down
         // merely has a slightly older cluster map.
         drop(self.log_tree.write(&batch, Durability::Written).await.map_err(&failed)?);
+
         self.log.lock().committed = committed;
         Ok(())
     }
@@ -221,9 +227,12 @@ impl RaftLogStorage<Types> for LogStore {
         for entry in &entries {
             self.log_tree.put_json(&mut batch, &log_key(entry.log_id.index), entry).map_err(&failed)?;
         }
-        let (began, log_tree) = (tokio::time::Instant::now(), self.log_tree.clone());
+
+        let began = tokio::time::Instant::now();
+        let log_tree = self.log_tree.clone();
         let commit = self.log_tree.write(&batch, Durability::Synced).await.map_err(&failed)?;
         self.log.lock().entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
+
         tokio::task::spawn_blocking(move || {
             let durable = commit.wait().map_err(io::Error::other);
             log_tree.synced(began);
@@ -237,10 +246,11 @@ impl RaftLogStorage<Types> for LogStore {
         let mut batch = Batch::new();
         {
             let log = self.log.lock();
-            log.entries
-                .range(log_id.index..)
-                .for_each(|(index, _)| self.log_tree.delete(&mut batch, &log_key(*index)));
+            for (index, _) in log.entries.range(log_id.index..) {
+                self.log_tree.delete(&mut batch, &log_key(*index));
+            }
         }
+
         self.log_tree.write_synced(&batch).await.map_err(&failed)?;
         self.log.lock().entries.split_off(&log_id.index);
         Ok(())
@@ -254,15 +264,19 @@ impl RaftLogStorage<Types> for LogStore {
         covered.map_err(|_| {
             failed(io::Error::other("the state machine has stopped before storing its snapshot"))
         })?;
+
         let mut batch = Batch::new();
         self.log_tree.put_json(&mut batch, PURGED, &log_id).map_err(&failed)?;
         {
             let log = self.log.lock();
-            let gone = log.entries.range(..=log_id.index);
-            gone.for_each(|(index, _)| self.log_tree.delete(&mut batch, &log_key(*index)));
+            for (index, _) in log.entries.range(..=log_id.index) {
+                self.log_tree.delete(&mut batch, &log_key(*index));
+            }
         }
+
         // No sync is needed: entries that reappear after a crash are purged again.
         drop(self.log_tree.write(&batch, Durability::Written).await.map_err(&failed)?);
+
         let mut log = self.log.lock();
         log.entries = log.entries.split_off(&(log_id.index + 1));
         log.purged = Some(log_id);

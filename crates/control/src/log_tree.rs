@@ -83,6 +83,7 @@ impl LogTree {
         for entry in tree.range(.., &View::newest(), Direction::Forward).map_err(io::Error::other)? {
             version = version.max(entry.map_err(io::Error::other)?.1.version);
         }
+
         // Continue far above the highest version found, because deleted keys may have had higher versions.
         // One run of the process never uses enough versions to close this gap.
         let version = AtomicU64::new(version + VERSION_GAP);
@@ -130,6 +131,7 @@ impl LogTree {
             if !found.is_value() {
                 continue;
             }
+
             let index = key.strip_prefix(LOG).and_then(|rest| rest.try_into().ok()).map(u64::from_be_bytes);
             let index = index.ok_or_else(|| damaged(&key, "an index of eight bytes"))?;
             entries.push((index, decode(&key, &found.value)?));
@@ -140,7 +142,7 @@ impl LogTree {
     /// Writes a batch, retrying while the store is busy or its disk is full. Both conditions are temporary,
     /// but openraft stops permanently at the first error that it sees.
     pub(crate) async fn write(&self, batch: &Batch, durability: Durability) -> io::Result<Commit> {
-        let mut told = false;
+        let mut has_warned = false;
         loop {
             let written = match self.store.write(batch, durability) {
                 // Use the reserved space: the control plane must keep working in a cluster whose disks are
@@ -148,13 +150,14 @@ impl LogTree {
                 Err(Error::DiskFull { .. }) => self.store.write_reserved(batch, durability),
                 written => written,
             };
+
             let wait = match written {
                 Ok(commit) => return Ok(commit),
                 Err(Error::Busy { retry_after }) => retry_after,
                 Err(error @ Error::DiskFull { .. }) => {
-                    if !told {
+                    if !has_warned {
                         tracing::warn!(%error, "the control plane is waiting for disk space");
-                        told = true;
+                        has_warned = true;
                     }
                     DISK_FULL_WAIT
                 }
@@ -182,8 +185,9 @@ impl LogTree {
     pub(crate) fn synced(&self, began: Instant) {
         let took = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
         // A slow sync raises the estimate at once, while fast ones lower it gradually.
-        let seen = |before: u64| Some(took.max(lowered(before)));
-        let _ = self.sync_micros.fetch_update(Relaxed, Relaxed, seen);
+        let updated = |before: u64| Some(took.max(lowered(before)));
+        let _ = self.sync_micros.fetch_update(Relaxed, Relaxed, updated);
+
         if took > QUICK_MICROS {
             self.slow_sync.notify_one();
         }
@@ -200,10 +204,12 @@ impl LogTree {
         loop {
             self.slow_sync.notified().await;
             tokio::time::sleep(PROBE_PAUSE).await;
+
             while self.sync_micros() > QUICK_MICROS {
                 let before = self.sync_micros();
                 let mut batch = Batch::new();
                 self.delete(&mut batch, b"probe");
+
                 if self.write_synced(&batch).await.is_err() {
                     return;
                 }

@@ -240,7 +240,8 @@ pub struct Origin {
 impl GroupRow {
     /// Returns the row of a group that has not had a leader yet.
     pub fn new(shards: u16, members: Members) -> GroupRow {
-        let (register, learners) = (Register::new(members), Members::of(&[]));
+        let register = Register::new(members);
+        let learners = Members::of(&[]);
         GroupRow { shards, origin: None, sealed_in: None, register, nomination: None, learners }
     }
 
@@ -350,7 +351,8 @@ impl Map {
     /// Returns the replica group that contains a shard, or `None` if its namespace is not in use.
     pub fn group_of(&self, shard: ShardId) -> Option<(ShardRange, &GroupRow)> {
         let (first, row) = self.groups.range(..=shard).next_back()?;
-        Some((row.range(*first), row)).filter(|(range, _)| range.contains(shard))
+        let range = row.range(*first);
+        range.contains(shard).then_some((range, row))
     }
 
     /// Returns the replica groups of a namespace, in order.
@@ -397,9 +399,9 @@ impl Map {
     /// Returns the nodes that stay in the cluster and keep their data, including dead ones that may still
     /// return.
     pub fn eligible(&self) -> impl Iterator<Item = (StoreId, &NodeRow)> {
-        let keeps =
+        let is_eligible =
             |row: &NodeRow| matches!(row.state, NodeState::Up | NodeState::Down | NodeState::Draining);
-        self.nodes.iter().filter(move |(_, row)| keeps(row)).map(|(store, row)| (*store, row))
+        self.nodes.iter().filter(move |(_, row)| is_eligible(row)).map(|(store, row)| (*store, row))
     }
 
     /// A node's state; a node that the map does not know has left.
@@ -415,9 +417,9 @@ impl Map {
 
     /// Returns the node with this name, ignoring removed nodes.
     pub fn named(&self, name: &str) -> Option<StoreId> {
-        let found =
+        let (store, _) =
             self.nodes.iter().find(|(_, row)| row.info.name == name && row.state != NodeState::Left)?;
-        Some(*found.0)
+        Some(*store)
     }
 
     /// Returns the id of the namespace with this name, ignoring dropped ones.
@@ -432,19 +434,19 @@ impl Map {
 
     /// Returns the peer addresses of all nodes that have not left.
     pub fn addresses(&self) -> Vec<(StoreId, String)> {
-        let here = self.nodes.iter().filter(|(_, row)| row.state != NodeState::Left);
-        here.map(|(store, row)| (*store, row.info.peer.clone())).collect()
+        let members = self.nodes.iter().filter(|(_, row)| row.state != NodeState::Left);
+        members.map(|(store, row)| (*store, row.info.peer.clone())).collect()
     }
 
     /// Returns the number of groups that each node stores, counting joining members and learners.
     pub fn kept(&self) -> BTreeMap<StoreId, usize> {
-        let mut kept: BTreeMap<StoreId, usize> = self.nodes.keys().map(|store| (*store, 0)).collect();
+        let mut counts: BTreeMap<StoreId, usize> = self.nodes.keys().map(|store| (*store, 0)).collect();
         for row in self.groups.values() {
             for store in row.all_replicas() {
-                *kept.entry(store).or_default() += 1;
+                *counts.entry(store).or_default() += 1;
             }
         }
-        kept
+        counts
     }
 
     /// Returns, for each node, the number of groups that it was last nominated to lead.

@@ -258,6 +258,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 /// Serializes a call.
 pub(crate) fn encode_call(call: &mut Call) -> Result<Bytes, String> {
     let Call::Snapshot(piece) = call else { return encode(call) };
+
     let data = std::mem::take(&mut piece.data);
     let head = serde_json::to_vec(call).map_err(|error| error.to_string())?;
     let length = u32::try_from(head.len()).map_err(|error| error.to_string())?;
@@ -279,10 +280,12 @@ fn without_gap(call: Call) -> Result<Call, String> {
 /// Parses a call from untrusted bytes.
 pub(crate) fn decode_call(bytes: &[u8]) -> Result<Call, String> {
     let Some(rest) = bytes.strip_prefix(&[PIECE]) else { return decode(bytes).and_then(without_gap) };
+
     let short = "truncated snapshot chunk";
     let (length, rest) = rest.split_first_chunk().ok_or(short)?;
     let length = usize::try_from(u32::from_le_bytes(*length)).map_err(|_| short)?;
     let (head, data) = rest.split_at_checked(length).ok_or(short)?;
+
     let mut call: Call =
         serde_json::from_slice(head).map_err(|error| format!("invalid snapshot chunk: {error}"))?;
     match &mut call {

@@ -52,7 +52,9 @@ impl Inner {
         if given.is_empty() {
             return;
         }
-        let (mut told_at, mut pause) = (None, CHECK_EVERY);
+
+        let mut announced_to = None;
+        let mut pause = CHECK_EVERY;
         loop {
             tokio::time::sleep(pause).await;
             let map = self.map();
@@ -60,36 +62,42 @@ impl Inner {
                 pause = CHECK_EVERY;
                 continue;
             }
+
             pause = (pause * 5 / 4).min(CHECK_EVERY_MAX);
             for address in &given {
-                let found = self.ask::<Introduction>(address, &Question::Hello, REPLY_TIMEOUT).await;
-                let Some(found) = found.ok().map(|found| found.store) else { continue };
-                self.found(&map, found, address);
+                let reply = self.ask::<Introduction>(address, &Question::Hello, REPLY_TIMEOUT).await;
+                let Some(store) = reply.ok().map(|introduction| introduction.store) else { continue };
+                self.record_address(&map, store, address);
+
                 let is_registered = map.nodes.get(&self.me).is_none_or(|row| row.info.peer == self.info.peer);
                 if !is_registered
-                    && told_at.as_ref() != Some(address)
+                    && announced_to.as_ref() != Some(address)
                     && self.announce_address(&map, address).await
                 {
-                    told_at = Some(address.clone());
+                    announced_to = Some(address.clone());
                 }
             }
         }
     }
 
     fn has_silent_node(&self, map: &Map) -> bool {
-        let (detector, now) = (self.detector.lock(), self.now());
+        let detector = self.detector.lock();
+        let now = self.now();
         let is_silent = |store: StoreId| detector.silent_micros(store, now) >= SILENT_MICROS;
         map.addresses().iter().any(|(store, _)| *store != self.me && is_silent(*store))
     }
 
     /// Records that `store` replied at `address`.
-    fn found(&self, map: &Map, store: StoreId, address: &str) {
-        let Some(row) = map.nodes.get(&store).filter(|_| store != self.me) else { return };
-        if self.address_of(store, row) == address {
+    fn record_address(&self, map: &Map, store: StoreId, address: &str) {
+        let Some(row) = map.nodes.get(&store) else { return };
+        if store == self.me || self.address_of(store, row) == address {
             return;
         }
-        let (name, former) = (&row.info.name, &row.info.peer);
+
+        let name = &row.info.name;
+        let former = &row.info.peer;
         tracing::info!(event = "peer_moved", peer = name, "`{name}` is at {address} now, not at {former}");
+
         let moved = NewAddress { from: row.info.peer.clone(), to: address.to_owned() };
         self.moved.lock().insert(store, moved);
         self.follow_map();
@@ -100,7 +108,7 @@ impl Inner {
     async fn announce_address(&self, map: &Map, address: &str) -> bool {
         let info = NodeInfo { life: Life::default(), ..self.info.clone() };
         let question = Question::Join { store: self.me, info, cluster: Some(map.cluster), replaces: false };
-        let told = self.ask::<JoinReply>(address, &question, ANNOUNCE_TIMEOUT).await;
-        matches!(told, Ok(JoinReply::In { .. }))
+        let reply = self.ask::<JoinReply>(address, &question, ANNOUNCE_TIMEOUT).await;
+        matches!(reply, Ok(JoinReply::In { .. }))
     }
 }

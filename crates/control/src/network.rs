@@ -110,9 +110,11 @@ impl Connection {
         if diverged.load(Relaxed) {
             return Err(failed(io::Error::other("this node has diverged from its cluster")));
         }
+
         let body = encode_call(&mut call).map_err(|text| failed(io::Error::other(text)))?;
         let to = StoreId(self.to);
         let deadline = pace::time_limit(deadline) + pace::link_time(body.len(), links.round_trip_micros(to));
+
         let answer = links.call(to, body, deadline).await;
         let answer = answer.map_err(|error| failed(io::Error::other(error)))?;
         decode(&answer).map_err(|text| failed(io::Error::other(text)))

@@ -30,8 +30,8 @@ pub(crate) fn publish(maps: &watch::Sender<Arc<Map>>, map: &Map) {
 impl Inner {
     /// Records the version of the map that a heartbeat has announced.
     pub(super) fn note_map_version(&self, from: StoreId, version: u64) {
-        let own = self.map();
-        if own.is_founded() && version > own.version {
+        let map = self.map();
+        if map.is_founded() && version > map.version {
             self.ahead.send_replace(Some((from, version)));
         }
     }
@@ -44,9 +44,12 @@ impl Inner {
             if self.map().version >= version || self.is_diverged() {
                 continue;
             }
+
             match self.fetch_map(store).await {
                 Ok(map) if map.cluster == self.map().cluster => {
-                    self.told.lock().iter().for_each(|maps| publish(maps, &map));
+                    if let Some(sender) = &*self.map_sender.lock() {
+                        publish(sender, &map);
+                    }
                 }
                 Ok(_) => {}
                 Err(error) => tracing::debug!(%store, error, "could not fetch a newer cluster map"),

@@ -37,6 +37,7 @@ impl Pieces {
         if at + piece.len() > CHANGE_BYTES_MAX {
             return Err(Refused(format!("a change has at most {CHANGE_BYTES_MAX} bytes")));
         }
+
         self.text.push_str(piece);
         Ok(Applied::Outdated)
     }
@@ -50,6 +51,7 @@ impl Pieces {
         map: &mut Map,
     ) -> Result<Applied, Refused> {
         self.check(of, bytes)?;
+
         let text = std::mem::take(self).text;
         let whole = serde_json::from_str(&text).map_err(|error| Refused(error.to_string()))?;
         map.apply(&change(whole))
@@ -67,14 +69,16 @@ impl Pieces {
 
 /// Splits a text into pieces, each with its byte offset.
 pub(crate) fn cut(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let mut at = 0;
+    let mut offset = 0;
     std::iter::from_fn(move || {
-        let rest = text.get(at..).filter(|rest| !rest.is_empty())?;
+        let rest = text.get(offset..).filter(|rest| !rest.is_empty())?;
         // A UTF-8 character has at most four bytes.
         let end = (PIECE_BYTES - 3..=PIECE_BYTES).rev().find(|end| rest.is_char_boundary(*end));
         let piece = end.and_then(|end| rest.get(..end)).unwrap_or(rest);
-        at += piece.len();
-        Some((at - piece.len(), piece))
+
+        let start = offset;
+        offset += piece.len();
+        Some((start, piece))
     })
 }
 

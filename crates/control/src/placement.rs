@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 pub(crate) fn choose(
     shard: ShardId,
     candidates: impl Iterator<Item = StoreId>,
-    kept: &BTreeMap<StoreId, usize>,
+    replica_counts: &BTreeMap<StoreId, usize>,
     count: usize,
 ) -> Vec<StoreId> {
-    let load = |store: &StoreId| kept.get(store).copied().unwrap_or_default();
+    let load = |store: &StoreId| replica_counts.get(store).copied().unwrap_or_default();
     let mut ranked: Vec<_> = candidates.map(|store| (load(&store), weight(shard, store), store)).collect();
     ranked.sort_unstable();
     ranked.into_iter().take(count).map(|(_, _, store)| store).collect()
@@ -23,27 +23,31 @@ pub(crate) fn choose(
 /// Divides the `shards` shards of a namespace into `groups` groups whose sizes differ by at most one.
 pub(crate) fn even_groups(namespace: u16, shards: u16, groups: u16) -> Vec<ShardRange> {
     let start = |group: u16| (u32::from(group) * u32::from(shards) / u32::from(groups)) as u16;
-    let group =
-        |at| ShardRange { first: ShardId { namespace, index: start(at) }, count: start(at + 1) - start(at) };
+    let group = |number| ShardRange {
+        first: ShardId { namespace, index: start(number) },
+        count: start(number + 1) - start(number),
+    };
     (0..groups).map(group).collect()
 }
 
 /// Chooses the initial members of the replica groups of a namespace. Draining nodes are used only if there
 /// are not enough others.
 pub(crate) fn first_members(map: &Map, groups: Vec<ShardRange>) -> Vec<(ShardRange, Vec<StoreId>)> {
-    let mut kept = map.kept();
-    let of = |drains: bool| {
+    let mut replica_counts = map.kept();
+    let candidates = |drains: bool| {
         let fits = move |store: &StoreId| (map.state(*store) == NodeState::Draining) == drains;
         map.eligible().map(|(store, _)| store).filter(fits)
     };
+
     groups
         .into_iter()
         .map(|shards| {
-            let (shard, wanted) = (shards.first, map.wanted(shards.first.namespace));
-            let mut members = choose(shard, of(false), &kept, wanted);
-            members.extend(choose(shard, of(true), &kept, wanted - members.len()));
+            let shard = shards.first;
+            let wanted = map.wanted(shard.namespace);
+            let mut members = choose(shard, candidates(false), &replica_counts, wanted);
+            members.extend(choose(shard, candidates(true), &replica_counts, wanted - members.len()));
             for store in &members {
-                *kept.entry(*store).or_default() += 1;
+                *replica_counts.entry(*store).or_default() += 1;
             }
             (shards, members)
         })

@@ -46,11 +46,12 @@ impl Control {
     pub fn change(&self, change: Change) -> Boxed<'_, Result<Applied, ControlError>> {
         Box::pin(async move {
             // A node of an earlier release could not read such a change from the log.
-            if let Some(Err(error)) =
-                change.feature().map(|feature| feature.check(self.map().cluster_version()))
+            if let Some(feature) = change.feature()
+                && let Err(error) = feature.check(self.map().cluster_version())
             {
                 return Err(ControlError::Refused(error.to_string()));
             }
+
             let Answers(answers) = self.0.propose(vec![change]).await?;
             let answer = answers.into_iter().next();
             let answer = answer.ok_or_else(|| ControlError::Unknown("empty reply".to_owned()))?;
@@ -73,30 +74,34 @@ impl Inner {
                 "this node's name and address belong to another cluster".to_owned(),
             ));
         }
+
         let proposal = self.proposal(changes);
-        let mut last = "there is no leader".to_owned();
-        let tries = async {
+        let mut last_error = "there is no leader".to_owned();
+        let attempts = async {
             let mut hint = None;
             for round in 0.. {
                 let leader = hint.take().or_else(|| self.leader()).or_else(|| self.guide(round));
-                let proposed = match self.relay_for(leader, round) {
+                let reply = match self.relay_for(leader, round) {
                     Some(relay) => self.call_with(relay, Call::Relay(proposal.clone())).await,
                     None => self.propose_at(leader, &proposal).await,
                 };
-                match proposed {
+
+                match reply {
                     ProposeReply::Applied(answers) => return Some(answers),
                     ProposeReply::NotLeader(Some(other)) if Some(other) != leader => hint = Some(other),
                     ProposeReply::NotLeader(_) => {}
-                    ProposeReply::Unknown(why) => last = why,
+                    ProposeReply::Unknown(why) => last_error = why,
                 }
+
                 if hint.is_none() {
                     tokio::time::sleep(PAUSE).await;
                 }
             }
             None
         };
-        let done = tokio::time::timeout(self.timeout_for_change(DEADLINE), tries).await;
-        done.ok().flatten().ok_or(ControlError::Unknown(last))
+
+        let outcome = tokio::time::timeout(self.timeout_for_change(DEADLINE), attempts).await;
+        outcome.ok().flatten().ok_or(ControlError::Unknown(last_error))
     }
 
     /// Returns the timeout for a change. The leader's sync, another voter's sync and the apply step happen in
@@ -111,7 +116,9 @@ impl Inner {
         if self.raft.metrics().borrow().running_state.is_ok() {
             return None;
         }
-        let (map, heard) = (self.map(), self.detector.lock().heard(self.now()));
+
+        let map = self.map();
+        let heard = self.detector.lock().heard(self.now());
         let voters: Vec<StoreId> =
             heard.into_iter().filter(|store| *store != self.me && map.voters.contains(store)).collect();
         voters.get(round % voters.len().max(1)).copied()
@@ -121,7 +128,7 @@ impl Inner {
     pub(super) fn leader(&self) -> Option<StoreId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
-        metrics.current_leader.map(StoreId).filter(|_| metrics.running_state.is_ok())
+        if metrics.running_state.is_ok() { metrics.current_leader.map(StoreId) } else { None }
     }
 
     /// Returns a node that can relay a proposal if a broken link separates this node from the leader. Each
@@ -130,9 +137,11 @@ impl Inner {
         if leader.is_some_and(|leader| leader == self.me || self.links.is_up(leader)) {
             return None;
         }
+
         let view = self.detector.lock().view(self.now());
         let others: Vec<StoreId> = view.alive.keys().copied().filter(|store| *store != self.me).collect();
-        others.get(round % others.len().max(1)).copied().filter(|_| view.has_broken_link(self.me))
+        let relay = *others.get(round % others.len().max(1))?;
+        view.has_broken_link(self.me).then_some(relay)
     }
 
     pub(super) async fn propose_at(&self, leader: Option<StoreId>, proposal: &Proposal) -> ProposeReply {
@@ -148,6 +157,7 @@ impl Inner {
             Ok(body) => body,
             Err(error) => return ProposeReply::Unknown(error),
         };
+
         match self.links.call(to, body, self.timeout_for_change(ATTEMPT_TIMEOUT)).await {
             Ok(answer) => decode(&answer).unwrap_or_else(ProposeReply::Unknown),
             Err(error) => ProposeReply::Unknown(format!("{}: {error}", name_of(&self.map(), to))),
@@ -159,13 +169,10 @@ impl Inner {
         if self.is_yielding() {
             return ProposeReply::NotLeader(None);
         }
-        match tokio::time::timeout(
-            self.timeout_for_change(ATTEMPT_TIMEOUT),
-            write(&self.raft, proposal.clone()),
-        )
-        .await
-        {
-            Ok(proposed) => proposed,
+
+        let timeout = self.timeout_for_change(ATTEMPT_TIMEOUT);
+        match tokio::time::timeout(timeout, write(&self.raft, proposal.clone())).await {
+            Ok(reply) => reply,
             Err(_) => {
                 ProposeReply::Unknown("no majority of the voters accepted the change in time".to_owned())
             }

@@ -34,8 +34,8 @@ impl NodeInfo {
 impl Map {
     /// Returns the minimum protocol version that a node needs to apply this map.
     pub(crate) fn required_protocol(&self) -> u16 {
-        let anew = self.namespaces.iter().any(|(id, row)| row.is_recreated_database(*id));
-        self.finalizing.max(if anew { 2 } else { 1 })
+        let has_recreated_database = self.namespaces.iter().any(|(id, row)| row.is_recreated_database(*id));
+        self.finalizing.max(if has_recreated_database { 2 } else { 1 })
     }
 
     /// Returns whether the map lists a node with an earlier protocol version.
@@ -67,8 +67,9 @@ impl Inner {
     /// Returns a change that records a node's protocol version, if the map has an outdated one.
     pub(super) fn protocol_version_update(&self, map: &Map) -> Option<Change> {
         self.leader()?;
-        let here = map.nodes.iter().filter(|(_, row)| row.state != NodeState::Left);
-        here.into_iter().find_map(|(store, row)| {
+
+        let mut members = map.nodes.iter().filter(|(_, row)| row.state != NodeState::Left);
+        members.find_map(|(store, row)| {
             let protocol = self.protocol_of(*store, map);
             let info = NodeInfo { protocol, ..row.info.clone() };
             (protocol > row.info.protocol_version()).then_some(Change::Join {

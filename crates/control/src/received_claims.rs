@@ -37,6 +37,7 @@ impl ReceivedClaims {
         if !self.started_empty {
             return None;
         }
+
         let mut claims = self.last.subscribe();
         let last = tokio::time::timeout(FOUNDING_DELAY, claims.wait_for(Option::is_some)).await.ok()?.ok()?;
         last.clone().map(|(claim, _)| claim)

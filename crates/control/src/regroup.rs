@@ -22,7 +22,8 @@ impl Map {
     /// Returns the rows of `groups`, if they are neighbours, are still in the given epochs, and have a
     /// leader, the same members and no learners.
     fn steady_rows(&self, groups: &[(ShardId, Epoch)]) -> Option<Vec<&GroupRow>> {
-        let (mut rows, mut next) = (Vec::<&GroupRow>::new(), groups.first()?.0);
+        let mut next = groups.first()?.0;
+        let mut rows: Vec<&GroupRow> = Vec::new();
         for (shard, epoch) in groups {
             let row = self.groups.get(shard).filter(|row| row.register.epoch() == *epoch && row.is_led())?;
             let is_alike = rows.first().is_none_or(|first| first.members() == row.members());
@@ -45,14 +46,18 @@ impl Map {
     pub(crate) fn seal(&mut self, groups: &[(ShardId, Epoch)]) -> Answer {
         let Some(rows) = self.steady_rows(groups) else { return Ok(Applied::Outdated) };
         let above = self.highest_epoch(&rows);
+
         // Check that a next epoch exists before changing any group, so that either all groups get a new epoch
         // or none does.
         let sealed_in = after(above)?;
+
         let leaders: Vec<(StoreId, Members)> =
             rows.iter().filter_map(|row| Some((row.manager()?.1, row.members().clone()))).collect();
         for (&(shard, last), (manager, members)) in groups.iter().zip(leaders) {
             self.nominate(shard, last, above, manager, &members)?;
-            self.groups.entry(shard).and_modify(|row| row.sealed_in = Some(sealed_in));
+            if let Some(row) = self.groups.get_mut(&shard) {
+                row.sealed_in = Some(sealed_in);
+            }
         }
         Ok(Applied::Done)
     }
@@ -71,19 +76,21 @@ impl Map {
         let Some(sealed_in) = sealed_in.or(self.is_standalone().then_some(Epoch::ZERO)) else {
             return Ok(Applied::Outdated);
         };
+
         let members = first.members().clone();
         let shards: u32 = rows.iter().map(|row| u32::from(row.shards)).sum();
         let is_valid = |(count, leader): &(u16, StoreId)| *count > 0 && members.contains(*leader);
-        if into.iter().map(|(count, _)| u32::from(*count)).sum::<u32>() != shards
-            || !into.iter().all(is_valid)
-        {
+        let new_shards: u32 = into.iter().map(|(count, _)| u32::from(*count)).sum();
+        if new_shards != shards || !into.iter().all(is_valid) {
             return refuse(
                 "the new groups must have the shards of the old ones, and a member as their leader",
             );
         }
+
         // The new groups must begin above all epochs of the old ones. A value's version consists of an epoch
         // and a serial number, so versions keep rising only if epochs do.
         let origin = Origin { epoch: after(self.highest_epoch(&rows))?, sealed_in };
+
         let mut successors = Vec::new();
         for &(count, manager) in into {
             let mut row = GroupRow { origin: Some(origin), ..GroupRow::new(count, members.clone()) };
@@ -93,7 +100,10 @@ impl Map {
             successors.push((next, row));
             next.index += count;
         }
-        groups.iter().for_each(|(shard, _)| _ = self.groups.remove(shard));
+
+        for (shard, _) in groups {
+            self.groups.remove(shard);
+        }
         self.groups.extend(successors);
         Ok(Applied::Done)
     }

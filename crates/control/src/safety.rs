@@ -48,34 +48,40 @@ fn obstacles(map: &Map, view: &View, store: StoreId, need: Need) -> Vec<String> 
             && map.stop_permit.holder_other_than(store) != Some(other)
             && map.state(other) != NodeState::Left
     };
+
     let mut obstacles = Vec::new();
     if map.voters.iter().filter(|voter| runs(**voter)).count() <= map.voters.len() / 2 {
         obstacles.push(format!("the control plane would have no majority without {name}"));
     }
+
     let lagging = view.lagging();
     let mut stopped: BTreeMap<u16, usize> = BTreeMap::new();
     for (shard, row) in &map.groups {
-        let counts =
+        let is_up_to_date =
             |other: &StoreId| runs(*other) && !lagging.contains(other) && view.is_sound(*shard, *other);
-        let needs_it = |members: &Members| {
-            members.contains(store) && !members.is_majority(members.as_slice().iter().copied().filter(counts))
+        let needs_store = |members: &Members| {
+            members.contains(store)
+                && !members.is_majority(members.as_slice().iter().copied().filter(is_up_to_date))
         };
-        if needs_it(row.members()) || needs_it(row.acting()) {
+        if needs_store(row.members()) || needs_store(row.acting()) {
             *stopped.entry(shard.namespace).or_default() += usize::from(row.shards);
         }
     }
     for (namespace, shards) in stopped {
-        let (shards, namespace) = (count_of_shards(shards), map.namespace_name(namespace));
+        let shards = count_of_shards(shards);
+        let namespace = map.namespace_name(namespace);
         obstacles.push(format!(
             "{shards} of the namespace `{namespace}` would have no majority of up-to-date replicas without {name}"
         ));
     }
+
     for namespace in AvailableReplicas::of(map, view).depending_on(store, need) {
         let namespace = map.namespace_name(namespace);
         obstacles.push(format!(
             "the available namespace `{namespace}` would have no quorum of complete replicas without {name}"
         ));
     }
+
     if !obstacles.is_empty() {
         obstacles.extend(causes(map, view, store));
     }
@@ -94,6 +100,7 @@ fn causes(map: &Map, view: &View, store: StoreId) -> Vec<String> {
     let is_fetching = |other: &StoreId| fetching.iter().any(|node| node.store == *other);
     let is_damaged =
         |other: &StoreId| view.available.get(other).is_some_and(|report| !report.damaged.is_empty());
+
     let lists = [
         ("not reachable", names(map, others().filter(|other| !view.is_alive(*other)))),
         ("shutting down", names(map, others().filter(|other| view.is_stopping(*other)))),
@@ -112,6 +119,7 @@ fn causes(map: &Map, view: &View, store: StoreId) -> Vec<String> {
 pub(crate) fn missing_replicas(map: &Map, view: &View, store: StoreId) -> usize {
     let can_take = matches!(map.state(store), NodeState::Up | NodeState::Down | NodeState::Draining);
     let stays = |member: &StoreId| map.state(*member) != NodeState::Left;
+
     let is_missing = |(shard, row): &(&ShardId, &GroupRow)| {
         let members = row.members().as_slice().iter().copied();
         if !row.members().is_majority(members.clone().filter(stays)) {
@@ -131,6 +139,7 @@ pub(crate) fn missing_replicas(map: &Map, view: &View, store: StoreId) -> usize 
 pub(crate) fn has_caught_up(map: &Map, view: &View, store: StoreId) -> bool {
     let removed_voters = map.voters.iter().filter(|voter| map.state(**voter) == NodeState::Left).count();
     let awaits_vote = removed_voters > 0 && 2 * removed_voters < map.voters.len();
+
     // A removed member still counts towards the size of a majority. A group of four that has one cannot lose
     // another member, although it has all three of its replicas. A new store becomes a member only afterwards.
     let awaits_removal = map.groups.values().filter(|row| !row.members().contains(store)).any(|row| {
@@ -138,13 +147,14 @@ pub(crate) fn has_caught_up(map: &Map, view: &View, store: StoreId) -> bool {
         row.members().is_majority(row.members().as_slice().iter().copied().filter(stays))
             && ![row.members(), row.acting()].iter().flat_map(|members| members.as_slice()).all(stays)
     });
+
     // Only a group's leader knows how far behind a replica is, so the node cannot count as caught up while
     // the first heartbeat of some leader is still expected.
-    let managers = map.groups.values().filter_map(GroupRow::manager);
+    let mut managers = map.groups.values().filter_map(GroupRow::manager);
     map.nodes.contains_key(&store)
         && !awaits_vote
         && !awaits_removal
-        && !managers.into_iter().any(|(_, manager)| view.is_awaited(map, manager))
+        && !managers.any(|(_, manager)| view.is_awaited(map, manager))
         && !view.lagging().contains(&store)
         && missing_replicas(map, view, store) == 0
         && (AvailableReplicas::of(map, view).has_fetched(store) || is_mutated!("ready-without-entries"))
@@ -165,6 +175,7 @@ pub(crate) fn zones_at_risk(map: &Map, view: &View) -> Vec<(String, String)> {
             let outside = stores.iter().filter(|store| view.zones.get(store) != Some(zone)).count();
             outside < stores.len() && outside <= stores.len() / 2
         };
+
         // Ignore groups with one or two replicas: they lose their majority with any replica, whichever zones
         // they are in.
         let is_replicated = |shard: &ShardId| map.wanted(shard.namespace) >= 3;
@@ -173,11 +184,13 @@ pub(crate) fn zones_at_risk(map: &Map, view: &View) -> Vec<(String, String)> {
         });
         let at_risk = settled.filter(|(_, row)| is_needed(row.members().as_slice()));
         let shards: usize = at_risk.map(|(_, row)| usize::from(row.shards)).sum();
+
         let voters: Vec<StoreId> = map.voters.iter().copied().collect();
         let control = (voters.len() >= 3 && is_needed(&voters)).then(|| "the control plane".to_owned());
         let is_in_zone = |store| view.zones.get(&store) == Some(zone);
         let keys = available.iter().filter(|id| !map.has_quorum_without(**id, is_in_zone));
         let keys = keys.map(|id| format!("keys of `{}`", map.namespace_name(*id)));
+
         let parts: Vec<String> =
             control.into_iter().chain((shards > 0).then(|| count_of_shards(shards))).chain(keys).collect();
         (!parts.is_empty()).then(|| (zone.clone(), parts.join(" and ")))

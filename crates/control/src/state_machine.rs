@@ -45,11 +45,13 @@ impl StoredSnapshot {
         if *stored.borrow() > self.meta.last_log_id {
             return Ok(());
         }
-        let head = serde_json::to_vec(&self.meta)?;
-        let length = u32::try_from(head.len()).map_err(io::Error::other)?;
+
+        let header = serde_json::to_vec(&self.meta)?;
+        let length = u32::try_from(header.len()).map_err(io::Error::other)?;
         let mut batch = Batch::new();
-        log_tree.put(&mut batch, SNAPSHOT, &[&length.to_le_bytes()[..], &head, &self.state].concat());
+        log_tree.put(&mut batch, SNAPSHOT, &[&length.to_le_bytes()[..], &header, &self.state].concat());
         log_tree.write_synced(&batch).await?;
+
         stored.send_replace(self.meta.last_log_id);
         Ok(())
     }
@@ -57,12 +59,14 @@ impl StoredSnapshot {
     /// Loads the stored snapshot, if there is one. May block on disk I/O.
     fn load(log_tree: &LogTree) -> io::Result<Option<StoredSnapshot>> {
         let Some(bytes) = log_tree.get(SNAPSHOT)? else { return Ok(None) };
+
         let split = || {
             let (length, rest) = bytes.split_first_chunk()?;
             rest.split_at_checked(usize::try_from(u32::from_le_bytes(*length)).ok()?)
         };
-        let (head, state) = split().ok_or_else(|| damaged(SNAPSHOT, "a header of the stated length"))?;
-        let meta = serde_json::from_slice(head).map_err(|error| damaged(SNAPSHOT, &error.to_string()))?;
+        let (header, state) = split().ok_or_else(|| damaged(SNAPSHOT, "a header of the stated length"))?;
+
+        let meta = serde_json::from_slice(header).map_err(|error| damaged(SNAPSHOT, &error.to_string()))?;
         Ok(Some(StoredSnapshot { meta, state: state.to_vec() }))
     }
 }
@@ -81,6 +85,7 @@ impl StateMachine {
             stored: Arc::new(tokio::sync::Mutex::new(stored)),
             snapshots,
         };
+
         if let Some(saved) = saved {
             let state = machine.read(&saved.state)?;
             machine.restore_snapshot(&saved.meta, state);
@@ -96,7 +101,9 @@ impl StateMachine {
     /// Returns the map as it would be after these entries. The last ones may be uncommitted, which is good
     /// enough for finding the other nodes.
     pub(crate) fn map_after(&self, entries: Vec<Entry>) -> Map {
-        let (mut state, mut voters) = (self.state.clone(), None);
+        let mut state = self.state.clone();
+        let mut voters = None;
+
         for entry in entries.into_iter().filter(|entry| Some(entry.log_id) > self.applied) {
             match entry.payload {
                 EntryPayload::Blank => {}
@@ -106,6 +113,7 @@ impl StateMachine {
                 }
             }
         }
+
         Map { voters: voters.unwrap_or(state.map.voters), ..state.map }
     }
 
@@ -165,6 +173,7 @@ impl RaftStateMachine<Types> for StateMachine {
                 }
             });
         }
+
         self.publish();
         Ok(answers)
     }
@@ -177,6 +186,7 @@ impl RaftStateMachine<Types> for StateMachine {
             last_membership: self.membership.clone(),
             snapshot_id: format!("{term}-{index}"),
         };
+
         Builder {
             log_tree: self.log_tree.clone(),
             stored: self.stored.clone(),
@@ -196,9 +206,11 @@ impl RaftStateMachine<Types> for StateMachine {
     ) -> Result<(), StorageError> {
         reach!("control/snapshot-installed");
         let saved = StoredSnapshot { meta: meta.clone(), state: snapshot.into_inner() };
+
         // Parse the snapshot first, so that an unreadable one is never stored.
         let state = self.read(&saved.state).map_err(failed(ErrorVerb::Read))?;
         saved.store(&self.log_tree, &self.stored).await.map_err(failed(ErrorVerb::Write))?;
+
         self.restore_snapshot(&saved.meta, state);
         Ok(())
     }
@@ -223,6 +235,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError> {
         let state =
             serde_json::to_vec(&self.state).map_err(|error| failed(ErrorVerb::Write)(error.into()))?;
+
         let saved = StoredSnapshot { meta: self.meta.clone(), state };
         saved.store(&self.log_tree, &self.stored).await.map_err(failed(ErrorVerb::Write))?;
         Ok(saved.open())

@@ -41,7 +41,8 @@ impl PermitTimer {
             *self = PermitTimer { serial, since: view.now };
         }
 
-        let running = view.boots.contains_key(&holder).then(|| registered_boot(map, view, holder)).flatten();
+        let running =
+            if view.boots.contains_key(&holder) { registered_boot(map, view, holder) } else { None };
         let has_restarted = boot.zip(running).is_some_and(|(former, current)| former != current);
         let is_back = has_restarted && safety::has_caught_up(map, view, holder);
         let has_expired = view.now.saturating_sub(self.since) >= ENDS_AFTER_MICROS;

@@ -94,6 +94,7 @@ impl Control {
             name: crate::decommission::name_of(map, store),
             newest: self.0.detector.lock().protocol(store, self.0.now()),
         };
+
         let mut nodes: Vec<NodeRelease> = map.addresses().into_iter().map(release).collect();
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
         let finalizing = map.finalizing > map.finalized;
@@ -110,6 +111,7 @@ impl Control {
             silent_micros
                 .is_some_and(|silent| (now.saturating_sub(begun)..DEAD_AFTER_MICROS).contains(&silent))
         };
+
         while map.addresses().iter().any(is_awaited) {
             tokio::time::sleep(Duration::from_micros(HEARTBEAT_EVERY_MICROS)).await;
         }
@@ -126,10 +128,12 @@ impl Control {
             if map.finalizing >= NEWEST {
                 return Ok(());
             }
+
             self.await_new_heartbeats(&map).await;
             if let Some(obstacle) = self.upgrade_of(&map).obstacle() {
                 return Err(ControlError::Refused(obstacle));
             }
+
             let nodes = map.addresses().into_iter().map(|(store, _)| store).collect();
             match self.change(Change::Finalize { to: NEWEST, nodes }).await? {
                 Applied::Outdated if self.map().finalizing < NEWEST => {

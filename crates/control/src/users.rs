@@ -29,6 +29,7 @@ impl Inner {
             let of = self.send_pieces(&text).await?;
             Change::WholeUsers { of, bytes: text.len() }
         };
+
         let Answers(answers) = self.propose(vec![change]).await?;
         match answers.into_iter().next() {
             Some(Ok(Applied::Users(version))) => Ok(Some(version)),

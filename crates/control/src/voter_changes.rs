@@ -30,9 +30,11 @@ impl Inner {
                 let voters = if new.contains(&self.me.0) { new } else { old };
                 return Some(VoterStep::Vote(voters.iter().copied().map(StoreId).collect()));
             }
+
             let nodes = membership.nodes().map(|(id, _)| StoreId(*id)).collect();
             (nodes, membership.voter_ids().map(StoreId).collect())
         };
+
         let map = self.map();
         let now = if is_mutated!("voters-after-recovery") { round_began } else { self.now() };
         let view = self.detector.lock().view(now);
@@ -40,9 +42,10 @@ impl Inner {
     }
 
     pub(super) async fn change_voters(self: Arc<Inner>, step: VoterStep) {
-        let told = step.describe(&self.map());
-        tracing::info!(event = "voters_changing", "the control plane: {told}");
-        let done = match &step {
+        let description = step.describe(&self.map());
+        tracing::info!(event = "voters_changing", "the control plane: {description}");
+
+        let outcome = match &step {
             VoterStep::Learn(store) => {
                 let info = self.map().nodes.get(store).map(|row| row.info.clone()).unwrap_or_default();
                 self.raft.add_learner(store.0, info, false).await
@@ -55,7 +58,7 @@ impl Inner {
                 tokio::select! {
                     biased;
                     () = self.until_next_term(), if !is_mutated!("voters-after-recovery") => return,
-                    done = self.raft.change_membership(voters, true) => done,
+                    outcome = self.raft.change_membership(voters, true) => outcome,
                 }
             }
             VoterStep::Yield => return self.yield_lead().await,
@@ -63,9 +66,10 @@ impl Inner {
                 self.raft.change_membership(ChangeMembers::RemoveNodes([store.0].into()), true).await
             }
         };
-        if let Err(error) = done {
+
+        if let Err(error) = outcome {
             tracing::warn!(
-                "a membership change of the control plane failed and will be retried: {told}: {error}"
+                "a membership change of the control plane failed and will be retried: {description}: {error}"
             );
         }
     }
@@ -74,7 +78,7 @@ impl Inner {
         let mut metrics = self.raft.metrics();
         let term = metrics.borrow().current_term;
         // An error means that openraft has stopped, which also ends the term.
-        drop(metrics.wait_for(|now| now.current_term != term).await);
+        drop(metrics.wait_for(|latest| latest.current_term != term).await);
     }
 
     /// Returns whether this leader is waiting for a successor. It must then neither append nor confirm anything, because
@@ -88,13 +92,16 @@ impl Inner {
         reach!("control/leader-yields");
         self.yields.store(true, Relaxed);
         self.take_part_in_elections(false);
+
         let mut metrics = self.raft.metrics();
-        let (me, led) = (self.me.0, openraft::ServerState::Leader);
-        let another =
-            metrics.wait_for(|now| now.state != led && now.current_leader.is_some_and(|id| id != me));
-        if tokio::time::timeout(YIELD_WITHIN, another).await.is_err() {
+        let me = self.me.0;
+        let succeeded = metrics.wait_for(|latest| {
+            latest.state != openraft::ServerState::Leader && latest.current_leader.is_some_and(|id| id != me)
+        });
+        if tokio::time::timeout(YIELD_WITHIN, succeeded).await.is_err() {
             tracing::warn!("no other node has become the control plane's leader yet; will retry");
         }
+
         self.take_part_in_elections(!self.is_diverged());
         self.yields.store(false, Relaxed);
     }

@@ -24,8 +24,9 @@ impl DepartedNodes {
     pub(crate) fn over(&mut self, map: &Map, now: u64) -> BTreeSet<StoreId> {
         let left = map.nodes.iter().filter(|(_, row)| row.state == NodeState::Left);
         self.0 = left.map(|(store, _)| (*store, self.0.get(store).copied().unwrap_or(now))).collect();
-        let over = |(_, since): &(&StoreId, &u64)| now.saturating_sub(**since) >= DEPARTURE_GRACE_MICROS;
-        self.0.iter().filter(over).map(|(store, _)| *store).collect()
+
+        let is_over = |(_, since): &(&StoreId, &u64)| now.saturating_sub(**since) >= DEPARTURE_GRACE_MICROS;
+        self.0.iter().filter(is_over).map(|(store, _)| *store).collect()
     }
 }
 
@@ -69,23 +70,26 @@ pub(crate) fn next_step(
     if let Some(new) = map.nodes.keys().find(|store| belongs(store) && !nodes.contains(store)) {
         return Some(VoterStep::Learn(*new));
     }
+
     let chosen = choose(map, view, me, nodes, voters);
-    let heard = |store: &&StoreId| view.is_alive(**store);
-    let majority = |list: &BTreeSet<StoreId>| list.iter().filter(heard).count() > list.len() / 2;
-    if chosen != *voters && majority(&chosen) && majority(voters) {
-        let goes = voters.contains(&me) && !chosen.contains(&me);
+    let is_alive = |store: &&StoreId| view.is_alive(**store);
+    let has_live_majority = |list: &BTreeSet<StoreId>| list.iter().filter(is_alive).count() > list.len() / 2;
+    if chosen != *voters && has_live_majority(&chosen) && has_live_majority(voters) {
+        let loses_vote = voters.contains(&me) && !chosen.contains(&me);
         let has_transfer_target = voters.iter().any(|store| *store != me && view.is_alive(*store));
-        return Some(match (goes, has_transfer_target) {
+        return Some(match (loses_vote, has_transfer_target) {
             (false, _) => VoterStep::Vote(chosen),
             (true, true) => VoterStep::Yield,
             (true, false) => VoterStep::Vote(chosen.into_iter().chain([me]).collect()),
         });
     }
+
     let gone =
         nodes.iter().find(|store| !belongs(store) && !voters.contains(store) && parted.contains(store));
     gone.copied().map(VoterStep::Forget)
 }
 
+/// Returns the nodes that should be the voters.
 fn choose(
     map: &Map,
     view: &View,
@@ -102,8 +106,10 @@ fn choose(
         NodeState::Leaving => voters.contains(store) && leads(store),
         _ => true,
     };
+
     let rank = |store: &StoreId| {
-        let (votes, lost) = (voters.contains(store), view.silent_micros(*store) >= REPLACE_AFTER_MICROS);
+        let votes = voters.contains(store);
+        let lost = view.silent_micros(*store) >= REPLACE_AFTER_MICROS;
         let drains = map.state(*store) == NodeState::Draining && !leads(store);
         // Only reachable nodes become voters; those that vote already may stay.
         let index = match (votes, lost, view.is_alive(*store)) {
@@ -117,10 +123,12 @@ fn choose(
         };
         Some((index, *store))
     };
+
     let ranked: Vec<_> = nodes.iter().filter(|store| stays(store)).filter_map(rank).collect();
-    let most = ranked.len().min(VOTERS_MAX);
-    let count = if most.is_multiple_of(2) { most.saturating_sub(1) } else { most };
+    let count_max = ranked.len().min(VOTERS_MAX);
+    let count = if count_max.is_multiple_of(2) { count_max.saturating_sub(1) } else { count_max };
     let order = spread_over_zones(view, ranked, count);
+
     let survives_a_zone =
         |voters: &&[StoreId]| voters.iter().all(|voter| view.in_same_zone(*voter, voters) < voters.len() / 2);
     // Three voters in three zones are safer than five of which three share a zone.

@@ -45,15 +45,18 @@ impl Inner {
         if let Some(other) = cluster.filter(|cluster| *cluster != map.cluster) {
             return JoinReply::Refused(format!("it belongs to the cluster {other}, this is {}", map.cluster));
         }
-        let (least, protocol_version) = (map.required_protocol(), info.protocol_version());
+
+        let least = map.required_protocol();
+        let protocol_version = info.protocol_version();
         if protocol_version < least {
             return JoinReply::Refused(format!(
                 "it speaks version {protocol_version} of the peer protocol, but this cluster uses features of version {least}: start it with the same release as the other nodes"
             ));
         }
+
         let namesake = map.named(&info.name).filter(|other| *other != store);
-        let before = namesake.and_then(|other| Some((other, map.nodes.get(&other)?)));
-        if let Some((other, row)) = before {
+        let holder = namesake.and_then(|other| Some((other, map.nodes.get(&other)?)));
+        if let Some((other, row)) = holder {
             let now = self.now();
             let silent = if other == self.me { 0 } else { self.detector.lock().silent_micros(other, now) };
             let name_reuse_delay = name_reuse_delay(row, &info, replaces);
@@ -61,13 +64,14 @@ impl Inner {
                 return JoinReply::Later(taken(row, silent, name_reuse_delay));
             }
         }
+
         let now = self.now();
-        let lives = |other: StoreId| {
+        let may_be_running = |other: StoreId| {
             other == self.me || self.detector.lock().silent_micros(other, now) < REPLACED_AFTER_MICROS
         };
         let neighbour = map.nodes.iter().find(|(other, row)| {
             let is_another = **other != store && Some(**other) != namesake && row.state != NodeState::Left;
-            is_another && row.info.peer == info.peer && lives(**other)
+            is_another && row.info.peer == info.peer && may_be_running(**other)
         });
         if let Some((_, row)) = neighbour {
             return JoinReply::Later(format!(
@@ -75,6 +79,7 @@ impl Inner {
                 row.info.name, info.peer
             ));
         }
+
         // Without a majority the replacement would stay in the log. If the former store returned, for example because
         // its volume is mounted again, its own vote would then remove it.
         if namesake.is_some() && !self.confirms_majority().await {
@@ -83,6 +88,7 @@ impl Inner {
                 info.name
             ));
         }
+
         let change = Change::Join { store, info, replaces: namesake };
         match self.propose(vec![change]).await {
             Ok(answers) => match answers.0.into_iter().next() {
@@ -110,6 +116,7 @@ fn taken(row: &NodeRow, silent: u64, name_reuse_delay: u64) -> String {
             "this node replaces `{name}` at {peer} once a majority of the cluster has noticed that it is gone"
         );
     }
+
     let state = if silent < DEAD_AFTER_MICROS { "is running" } else { "may come back" };
     format!(
         "the node `{name}` at {peer} {state}. If this is another node, give it a different --name. Otherwise it replaces `{name}` once that node has been \

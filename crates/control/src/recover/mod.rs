@@ -28,6 +28,7 @@ use std::time::Duration;
 /// The maximum number of proposals in one recovery. The map may change while a recovery is proposed, for
 /// example by the first plan of a new leader.
 const ROUNDS_MAX: usize = 64;
+
 /// How long this node may take to see a change that it has proposed.
 const SEEN_WITHIN: Duration = Duration::from_secs(10);
 
@@ -37,7 +38,8 @@ impl Control {
     /// # Errors
     /// [`ControlError::Refused`] if a node in `lost` is running, or any other node is not running.
     pub fn plan_recovery(&self, lost: &[String]) -> Result<Recovery, ControlError> {
-        let (map, view) = (self.map(), self.view());
+        let map = self.map();
+        let view = self.view();
         let survivors = self.survivors(lost)?;
         Ok(Recovery::of(&map, &view, &survivors, self.0.needs_take_over(&survivors)))
     }
@@ -53,19 +55,23 @@ impl Control {
             let recovery = self.plan_recovery(lost)?;
             // Resolve the names now. Once the control plane works again, empty replacement nodes can take them.
             let lost: Vec<StoreId> = lost.iter().filter_map(|name| self.map().named(name)).collect();
+
             if recovery.control_plane {
                 self.0.take_over_by_best(&survivors).await.map_err(ControlError::Unknown)?;
             }
+
             for _ in 0..ROUNDS_MAX {
                 let version = self.map().version;
                 let changes = self.next_recovery_changes(&survivors, &lost);
                 if changes.is_empty() {
                     return Ok(recovery);
                 }
+
                 let answers = self.0.propose(changes).await?;
                 if let Some(refused) = answers.0.into_iter().find_map(Result::err) {
                     return Err(ControlError::Unknown(refused.0));
                 }
+
                 let mut maps = self.changes();
                 // Wait until the local map has the changes. A timeout is harmless: the same changes are proposed
                 // again, and are found to be outdated.
@@ -88,7 +94,9 @@ impl Control {
     /// to a cluster that has gone on without their data.
     fn next_recovery_changes(&self, survivors: &BTreeSet<StoreId>, lost: &[StoreId]) -> Vec<Change> {
         reach!("recover/changes-planned");
-        let (map, view) = (self.map(), self.view());
+        let map = self.map();
+        let view = self.view();
+
         // The map refuses to remove its last staying node. Release 0.3.0 does not know the return of a leaving node.
         let leaving = survivors.iter().copied().filter(|store| map.is_leaving(*store));
         let is_needed = Feature::CancelledRemovals.is_in(map.cluster_version())
@@ -96,6 +104,7 @@ impl Control {
         let returns = leaving.filter(|_| is_needed && !is_mutated!("recovery-keeps-removals"));
         let returns =
             returns.map(|store| Change::SetNode { store, from: NodeState::Leaving, to: NodeState::Up });
+
         let gone = lost.iter().copied().filter(|store| !map.has_left(*store));
         let remove = |store| Change::SetNode { store, from: map.state(store), to: NodeState::Left };
         let mut changes: Vec<Change> = returns.chain(gone.map(remove)).collect();
@@ -103,6 +112,7 @@ impl Control {
             changes.extend(notices_to_standbys(&map));
             return changes;
         }
+
         // A node that has joined meanwhile may already be a member of a recovered group.
         let running = map.nodes.keys().filter(|store| !map.has_left(**store) && view.is_alive(**store));
         let survivors: BTreeSet<StoreId> = survivors.iter().chain(running).copied().collect();

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A node counts as lost only after this much silence, so that a restart is not mistaken for a loss.
 const SILENT_MICROS_MIN: u64 = 5_000_000;
+
 /// The lost majority may have given out epochs that no survivor has heard of. Recovery skips this many.
 const EPOCHS_SKIPPED: u32 = 1024;
 
@@ -38,10 +39,12 @@ impl Recovery {
         let mut removed: Vec<String> = gone.map(|(store, _)| name_of(map, store)).collect();
         removed.sort_unstable();
         let mut recovery = Recovery { removed, control_plane, ..Recovery::default() };
+
         if control_plane {
             let text = "the control plane continues from the newest surviving log: the last changes to users, functions and namespaces may be lost";
             recovery.notes.push(text.to_owned());
         }
+
         let mut counts: BTreeMap<(u16, bool), usize> = BTreeMap::new();
         for (shard, row) in &map.groups {
             if surviving_members(view, survivors, *shard, row).is_some() {
@@ -50,8 +53,10 @@ impl Recovery {
                 *counts.entry((shard.namespace, has_copy)).or_default() += usize::from(row.shards);
             }
         }
+
         for ((namespace, has_copy), count) in counts {
-            let (shards, namespace) = (count_of_shards(count), map.namespace_name(namespace));
+            let shards = count_of_shards(count);
+            let namespace = map.namespace_name(namespace);
             let (total, loss) = match has_copy {
                 true => (
                     &mut recovery.shards_recovered,
@@ -62,12 +67,15 @@ impl Recovery {
             *total += count;
             recovery.notes.push(format!("{shards} of the namespace `{namespace}`: {loss}"));
         }
-        let available =
-            map.namespaces.values().filter(|row| !row.dropped && row.settings.mode == Mode::Available);
-        for row in available.filter(|_| !recovery.removed.is_empty()) {
-            recovery
-                .notes
-                .push(format!("the namespace `{}`: entries that only removed nodes had are lost", row.name));
+
+        if !recovery.removed.is_empty() {
+            let available =
+                map.namespaces.values().filter(|row| !row.dropped && row.settings.mode == Mode::Available);
+            for row in available {
+                let note =
+                    format!("the namespace `{}`: entries that only removed nodes had are lost", row.name);
+                recovery.notes.push(note);
+            }
         }
         recovery
     }
@@ -78,14 +86,17 @@ pub(super) fn survivors(map: &Map, view: &View, lost: &[String]) -> Result<BTree
     if !map.is_founded() {
         return Err("this node has not joined a cluster; ask a node that survived with its data".to_owned());
     }
+
     // A node that an interrupted recovery has removed may be named again.
     if let Some(unknown) = lost.iter().find(|name| map.nodes.values().all(|row| row.info.name != **name)) {
         let all = names(map, map.addresses().into_iter().map(|(store, _)| store));
         return Err(format!("the cluster has no node `{unknown}`; its nodes are {all}"));
     }
+
     let nodes = map.nodes.iter().filter(|(_, row)| row.state != NodeState::Left).map(|(store, _)| *store);
     let (named, survivors): (BTreeSet<_>, BTreeSet<_>) =
         nodes.partition(|store| lost.contains(&name_of(map, *store)));
+
     let running =
         names(map, named.iter().copied().filter(|store| view.silent_micros(*store) < SILENT_MICROS_MIN));
     if !running.is_empty() {
@@ -97,9 +108,11 @@ pub(super) fn survivors(map: &Map, view: &View, lost: &[String]) -> Result<BTree
             "not reachable, and not named as lost: {silent}. Start these nodes or name them"
         ));
     }
+
     Ok(survivors)
 }
 
+/// Returns whether `store` survives, and is not rebuilding its replica of the group.
 fn counts_in(view: &View, survivors: &BTreeSet<StoreId>, shard: ShardId, store: StoreId) -> bool {
     survivors.contains(&store) && !view.is_rebuilding(shard, store)
 }
@@ -114,12 +127,14 @@ pub(super) fn surviving_members(
     let counts = |store: &StoreId| counts_in(view, survivors, shard, *store);
     let has_majority =
         |members: &Members| members.is_majority(members.as_slice().iter().copied().filter(counts));
+
     // A group whose only replica survives needs no recovery, even if that replica is being rebuilt: there is
     // no other replica to wait for.
     let is_sole_survivor = matches!(row.all_replicas().as_slice(), [only] if survivors.contains(only));
     if is_sole_survivor || has_majority(row.members()) && has_majority(row.acting()) {
         return None;
     }
+
     // A learner may hold writes that the surviving members lack.
     let mut members: Vec<StoreId> = row.all_replicas().into_iter().filter(counts).collect();
     members.sort_by_key(|store| row.learners.contains(*store));
@@ -143,22 +158,25 @@ pub(super) fn force_members(map: &Map, shard: ShardId, row: &GroupRow, target: &
     // The nominated replica must be a member before and after each step, so one member, the anchor, is kept
     // throughout.
     let anchor = list.iter().copied().find(|store| target.contains(store)).unwrap_or(first);
+
     let mut steps = Vec::new();
-    while let Some(at) = list.iter().position(|store| *store != anchor && !target.contains(store)) {
-        list.remove(at);
+    while let Some(index) = list.iter().position(|store| *store != anchor && !target.contains(store)) {
+        list.remove(index);
         steps.push((anchor, Members::of(&list)));
     }
     while let Some(&added) = target.iter().find(|store| !list.contains(store)) {
         list.push(added);
         steps.push((anchor, Members::of(&list)));
     }
+
     // Nominate the leader twice with the target members. The first step removes the member that was kept
     // through all earlier steps, if its node is lost; the second is the real nomination.
     steps.extend([(leader, Members::of(target)), (leader, Members::of(target))]);
 
     let known = map.nodes.values().map(|node| node.info.epoch).chain([row.register.epoch()]).max();
     let mut above = known.unwrap_or_default().get() + EPOCHS_SKIPPED;
-    let (mut last, mut changes) = (row.register.epoch(), Vec::new());
+    let mut last = row.register.epoch();
+    let mut changes = Vec::new();
     for (manager, members) in steps {
         let (Some(floor), Some(epoch)) = (Epoch::new(above), Epoch::new(above + 1)) else {
             return Vec::new();
@@ -172,8 +190,11 @@ pub(super) fn force_members(map: &Map, shard: ShardId, row: &GroupRow, target: &
             why: LeaderChange::Timeout,
         });
         changes.push(Change::Led { shard, epoch });
-        (last, above) = (epoch, above + 1);
+        last = epoch;
+        above += 1;
     }
+
+    // The last nomination is the real one, so its leader must report by itself that it leads.
     changes.pop();
     changes
 }

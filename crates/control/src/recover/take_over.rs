@@ -18,9 +18,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Survivors without a leader keep raising their terms. The term of the forced membership entry is this much
 /// higher, so that it stays ahead.
 const TERMS_SKIPPED: u64 = 100;
+
 /// The leader that the forced entry claims to come from. No store has this id.
 const NO_NODE: u64 = 0;
 
@@ -36,20 +38,22 @@ impl Inner {
 
     /// Makes the survivor with the newest log the only voter.
     pub(super) async fn take_over_by_best(&self, survivors: &BTreeSet<StoreId>) -> Result<(), String> {
-        let (mut term, last) = self.last_entry();
-        let mut best = (last, self.me);
+        let (mut term, mut best_entry) = self.last_entry();
+        let mut best_store = self.me;
         for store in survivors.iter().copied().filter(|store| *store != self.me) {
             let (its_term, its_last): (u64, Option<LogId>) = self.call(store, &Call::LastEntry).await?;
             term = term.max(its_term);
-            if its_last > best.0 {
-                best = (its_last, store);
+            if its_last > best_entry {
+                best_entry = its_last;
+                best_store = store;
             }
         }
+
         let term = term + TERMS_SKIPPED;
-        if best.1 == self.me {
+        if best_store == self.me {
             self.take_over(term).await
         } else {
-            self.call(best.1, &Call::TakeOver { term }).await
+            self.call(best_store, &Call::TakeOver { term }).await
         }
     }
 
@@ -73,6 +77,7 @@ impl Inner {
         let mut nodes: BTreeMap<u64, NodeInfo> =
             membership.nodes().map(|(id, info)| (*id, info.clone())).collect();
         nodes.insert(self.me.0, self.info.clone());
+
         let last = self.log.last_id();
         let entry = Entry {
             log_id: LogId::new(CommittedLeaderId::new(term, NO_NODE), last.map_or(0, |last| last.index + 1)),
@@ -84,10 +89,12 @@ impl Inner {
             entries: vec![entry],
             leader_commit: None,
         };
+
         let answer = self.raft.append_entries(request).await.map_err(|error| error.to_string())?;
         if !answer.is_success() {
             return Err("the log of the control plane changed meanwhile; run the recovery again".to_owned());
         }
+
         self.set_diverged(false);
         Ok(())
     }
