@@ -40,6 +40,7 @@ impl Time {
         let steady =
             SteadyClockTracker::new(clock.boot_id(), found.clock.as_deref(), *found == Found::default());
         let last = found.time_ms;
+
         Time {
             clock,
             skew_ms,
@@ -65,6 +66,7 @@ impl Time {
             // Read the wall clock after loading `last`, so that a lower value can only mean that the clock
             // was stepped back.
             let now = self.unix_ms();
+
             // Most calls see the same millisecond; avoid writing to the shared cache line for them.
             if now <= last && self.is_within_skew(last, now) {
                 return last;
@@ -85,9 +87,10 @@ impl Time {
     /// last comparison.
     fn unix_ms(&self) -> u64 {
         let Some(origin_ms) = self.origin_ms() else { return self.clock.unix_ms() };
+
         let Reading { boot_ms, unix_ms } = self.machine();
-        let by_others = origin_ms.saturating_add(boot_ms);
-        if unix_ms.abs_diff(by_others) <= self.skew_ms { unix_ms } else { by_others }
+        let cluster_ms = origin_ms.saturating_add(boot_ms);
+        if unix_ms.abs_diff(cluster_ms) <= self.skew_ms { unix_ms } else { cluster_ms }
     }
 
     /// Returns the Unix time of this machine's boot, according to the time that the nodes last agreed on.
@@ -131,8 +134,8 @@ impl Time {
         // Load in the opposite order of the stores in `note`, so that the sequence belongs to the loaded time
         // or to a later one.
         let noted = self.noted.load(Acquire);
-        let is_good = expires_at <= noted && self.is_within_skew(noted, self.last.load(Acquire));
-        is_good.then(|| self.recorded_at_sequence.load(Acquire))
+        let is_recorded = expires_at <= noted && self.is_within_skew(noted, self.last.load(Acquire));
+        is_recorded.then(|| self.recorded_at_sequence.load(Acquire))
     }
 
     /// Returns whether the next write batch should also persist the time used for key expiry, because the
@@ -246,6 +249,7 @@ impl HybridClock {
     /// Returns the next timestamp. The caller must have checked [`HybridClock::is_bounded`].
     pub fn stamp(&self, unix_ms: u64) -> u64 {
         let wall = unix_ms.saturating_sub(BASE_UNIX_MS).min(MS_MAX) << COUNTER_BITS;
+
         let next = |last: u64| wall.max(last + 1);
         let last = self.last.fetch_update(AcqRel, Relaxed, |last| Some(next(last))).unwrap_or_default();
         (next(last) << NODE_BITS) | self.node_slot.load(Relaxed)
@@ -292,7 +296,7 @@ impl HybridClock {
     /// Sets the durable upper bound on timestamps like [`HybridClock::raise`], but may also lower it. Called
     /// after [`HybridClock::go_back`].
     pub fn lower<E>(&self, unix_ms: u64, persist: impl FnOnce(u64) -> Result<(), E>) -> Result<(), E> {
-        let _one = self.raising.lock();
+        let _raising = self.raising.lock();
         let bound = self.bound_with(&NEW_HEADROOM, unix_ms);
         persist(bound)?;
         self.bound.store(bound, Release);
@@ -308,22 +312,24 @@ impl HybridClock {
     /// Returns whether hybrid timestamps may be issued now. They must stay safely below the upper bound that
     /// is persisted in the store, above which the clock resumes after a restart.
     pub fn is_bounded(&self, unix_ms: u64) -> bool {
-        self.has(&HEADROOM_MIN, unix_ms)
+        self.has_headroom(&HEADROOM_MIN, unix_ms)
     }
 
     /// Returns whether the clock is in use and will soon reach the durable upper bound on its timestamps.
     pub fn wants_raise(&self, unix_ms: u64) -> bool {
-        let used = BASE_UNIX_MS + (self.last.load(Acquire) >> COUNTER_BITS) + LOW_HEADROOM.wall_ms > unix_ms;
-        used && !self.has(&LOW_HEADROOM, unix_ms)
+        let last_ms = BASE_UNIX_MS + (self.last.load(Acquire) >> COUNTER_BITS);
+        let is_in_use = last_ms + LOW_HEADROOM.wall_ms > unix_ms;
+        is_in_use && !self.has_headroom(&LOW_HEADROOM, unix_ms)
     }
 
     /// Raises the durable upper bound on timestamps. `persist` receives the new bound and must make it
     /// durable. Blocks.
     pub fn raise<E>(&self, unix_ms: u64, persist: impl FnOnce(u64) -> Result<(), E>) -> Result<(), E> {
-        let _one = self.raising.lock();
-        if self.has(&LOW_HEADROOM, unix_ms) {
+        let _raising = self.raising.lock();
+        if self.has_headroom(&LOW_HEADROOM, unix_ms) {
             return Ok(());
         }
+
         let bound = self.bound_with(&NEW_HEADROOM, unix_ms);
         persist(bound)?;
         self.bound.fetch_max(bound, AcqRel);
@@ -351,7 +357,7 @@ impl HybridClock {
         by_last.max(unix_ms.saturating_sub(BASE_UNIX_MS) + headroom.wall_ms)
     }
 
-    fn has(&self, headroom: &Headroom, unix_ms: u64) -> bool {
+    fn has_headroom(&self, headroom: &Headroom, unix_ms: u64) -> bool {
         self.bound.load(Acquire) >= self.bound_with(headroom, unix_ms)
     }
 }

@@ -47,11 +47,13 @@ impl Commit {
         if self.is_done() {
             return Ok(());
         }
+
         tokio::task::yield_now().await;
         // Another task may have performed the group commit while this one yielded.
         if self.is_done() {
             return Ok(());
         }
+
         let store = &self.store;
         store.lead_to(self.durability);
         store.commit_at(self.sequence, self.durability).await.map_err(unknown)

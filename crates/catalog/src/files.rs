@@ -42,7 +42,9 @@ pub fn failed(action: &'static str, path: &Path, error: io::Error) -> Error {
 
 /// Returns the error for a file with unexpected contents.
 pub fn damaged(path: &Path, offset: u64, expected: impl Into<String>, found: impl Into<String>) -> Error {
-    let (path, expected, found) = (path.to_owned(), expected.into(), found.into());
+    let path = path.to_owned();
+    let expected = expected.into();
+    let found = found.into();
     kvorum_engine::Error::Damaged { path, offset, expected, found }.into()
 }
 
@@ -64,6 +66,7 @@ pub fn read_pieces(fs: &dyn Fs, path: &Path, each: &mut dyn FnMut(&[u8]) -> Resu
     let file = fs.open(path, false).map_err(|error| failed("open", path, error))?;
     let mut buffer = vec![0; PIECE_BYTES];
     let mut offset = 0;
+
     loop {
         let read = file.read_at(&mut buffer, offset).map_err(|error| failed("read", path, error))?;
         let piece = buffer.get(..read).expect_or_default();
@@ -102,10 +105,12 @@ pub fn replace_settings_file(
     // Several clients may ask at once, and replacements of one file must not overlap.
     static TURN: Mutex<()> = Mutex::new(());
     let _turn = TURN.lock();
+
     let path = match std::fs::canonicalize(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => path.to_owned(),
         resolved => resolved?,
     };
+
     let prepare = |new: &Path| permissions.map_or(Ok(()), |all| std::fs::set_permissions(new, all.clone()));
     replace_file_with(&StdFs, &path, content, &prepare).map_err(io::Error::other)
 }
@@ -157,6 +162,7 @@ pub fn create_durably(fs: &dyn Fs, dir: &Path) -> Result<()> {
     if !fs.exists(&parent).map_err(|error| failed("look for", &parent, error))? {
         create_durably(fs, &parent)?;
     }
+
     fs.create_dir_all(dir).map_err(|error| failed("create", dir, error))?;
     fs.sync_dir(&parent).map_err(|error| failed("sync", &parent, error))
 }
@@ -180,6 +186,7 @@ pub fn remove_all(fs: &dyn Fs, dir: &Path) -> Result<()> {
     if !fs.exists(dir).map_err(|error| failed("look for", dir, error))? {
         return Ok(());
     }
+
     for entry in list(fs, dir)? {
         let path = dir.join(&entry.name);
         if entry.is_dir {
@@ -188,6 +195,7 @@ pub fn remove_all(fs: &dyn Fs, dir: &Path) -> Result<()> {
             fs.remove(&path).map_err(|error| failed("remove", &path, error))?;
         }
     }
+
     fs.remove_dir(dir).map_err(|error| failed("remove", dir, error))
 }
 

@@ -45,10 +45,10 @@ pub struct LibraryRow {
 
 impl LibraryRow {
     fn bytes(&self, name: &str) -> usize {
-        let of_function = |function: &FunctionRow| {
+        let function_bytes = |function: &FunctionRow| {
             function.name.len() + function.description.as_ref().map_or(0, String::len) + ENTRY_BYTES
         };
-        name.len() + self.text.len() + ENTRY_BYTES + self.functions.iter().map(of_function).sum::<usize>()
+        name.len() + self.text.len() + ENTRY_BYTES + self.functions.iter().map(function_bytes).sum::<usize>()
     }
 }
 
@@ -114,12 +114,14 @@ impl Libraries {
             }
             return Ok(());
         }
+
         let mut rows = match change {
             FunctionsChange::Flush | FunctionsChange::Restore { policy: RestorePolicy::Flush, .. } => {
                 BTreeMap::new()
             }
             _ => self.rows.clone(),
         };
+
         match change {
             FunctionsChange::Load { name, library, replaces } => add(&mut rows, name, library, *replaces)?,
             FunctionsChange::Delete { name } => {
@@ -141,6 +143,7 @@ impl Libraries {
                 }
             }
         }
+
         let bytes: usize = rows.iter().map(|(name, row)| row.bytes(name)).sum();
         if bytes > LIBRARIES_BYTES_MAX {
             return Err(format!(
@@ -148,6 +151,7 @@ impl Libraries {
             ));
         }
         check_owners(&rows)?;
+
         self.rows = rows;
         self.version += 1;
         Ok(())
@@ -201,6 +205,7 @@ fn add(
     if rows.remove(name).is_some() && !replaces {
         return Err(format!("Library '{name}' already exists"));
     }
+
     let is_taken = |wanted: &&FunctionRow| {
         rows.values()
             .flat_map(|row| &row.functions)
@@ -209,6 +214,7 @@ fn add(
     if let Some(taken) = library.functions.iter().find(is_taken) {
         return Err(format!("Function {} already exists", taken.name));
     }
+
     rows.insert(name.to_owned(), library.clone());
     Ok(())
 }

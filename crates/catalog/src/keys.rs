@@ -77,6 +77,7 @@ pub fn with_user_key<R>(key: &[u8], then: impl FnOnce(&[u8]) -> R) -> R {
         rest.copy_from_slice(key);
         return then(space);
     }
+
     then(&user_key(key))
 }
 
@@ -96,17 +97,18 @@ pub fn sibling_key(key: &[u8]) -> Vec<u8> {
 /// Converts a bound on the tree keys of user keys to the matching bound on sibling keys. An unbounded `bound`
 /// becomes the start of the sibling keys if `is_low`, and their end otherwise.
 pub fn sibling_bound(bound: Bound<&[u8]>, is_low: bool) -> Bound<Vec<u8>> {
-    let of_sibling = |key: &[u8]| {
+    let to_sibling_key = |key: &[u8]| {
         let (kind, rest) = key.split_first().unwrap_or((&(KeyKind::User as u8), &[]));
         let kind = kind - KeyKind::User as u8 + KeyKind::Sibling as u8;
         [&[kind], rest].concat()
     };
+
     match bound {
         Bound::Unbounded => {
             let first = KeyKind::Sibling as u8;
             if is_low { Bound::Included(vec![first]) } else { Bound::Excluded(vec![first + 1]) }
         }
-        bound => bound.map(of_sibling),
+        bound => bound.map(to_sibling_key),
     }
 }
 

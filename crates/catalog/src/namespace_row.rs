@@ -32,18 +32,21 @@ impl Row {
     /// Encodes the row in the format shown in the module documentation.
     pub fn encode(&self) -> Vec<u8> {
         let Row::Kept { name, settings } = self else { return vec![b'D'] };
+
         let plain = NamespaceSettings { shards: settings.shards, ..NamespaceSettings::new(settings.mode) };
         let is_plain = *settings == plain;
         let mode = match settings.mode {
             Mode::Strong => b'S',
             Mode::Available => b'A',
         };
+
         let mut row = vec![if is_plain { mode } else { mode.to_ascii_lowercase() }];
         row.extend_from_slice(&settings.shards.to_le_bytes());
         if !is_plain {
             // Names have at most 64 bytes.
             row.push(name.len() as u8);
         }
+
         row.extend_from_slice(name.as_bytes());
         if !is_plain {
             for (word, value) in settings.pairs() {
@@ -70,6 +73,7 @@ impl Row {
         if *kind == b'D' {
             return Ok(Row::Dropped);
         }
+
         let mode = match kind.to_ascii_uppercase() {
             b'S' => Mode::Strong,
             b'A' => Mode::Available,
@@ -77,6 +81,7 @@ impl Row {
         };
         let (shards, rest) = rest.split_first_chunk().ok_or("the number of shards")?;
         let shards = u16::from_le_bytes(*shards);
+
         let (name, text) = if kind.is_ascii_uppercase() {
             (rest, &[][..])
         } else {
@@ -85,6 +90,7 @@ impl Row {
         };
         let name = std::str::from_utf8(name).map_err(|_| "a name in UTF-8")?;
         let text = std::str::from_utf8(text).map_err(|_| "settings in UTF-8")?;
+
         let mut changes = vec![NamespaceChange::Mode(mode), NamespaceChange::Shards(shards)];
         for line in text.lines() {
             let (word, value) = line.split_once('=').ok_or("a setting and its value")?;
@@ -95,6 +101,7 @@ impl Row {
                 _ => NamespaceChange::parse(word, value).map_err(|_| "known settings")?,
             });
         }
+
         let settings =
             NamespaceSettings::from_changes(&changes).map_err(|_| "a valid combination of settings")?;
         Ok(Row::Kept { name: name.to_owned(), settings })

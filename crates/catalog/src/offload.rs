@@ -55,6 +55,7 @@ pub async fn allow<T: Send + 'static>(task: impl Future<Output = T> + Send + 'st
         if let Some(output) = output.await {
             return output;
         }
+
         match Box::pin(run_in_pool(task)).await {
             Ok(output) => return output,
             Err(unfinished) => task = unfinished,
@@ -78,6 +79,7 @@ async fn move_to(place: Place) {
         if !std::mem::take(&mut is_moving) {
             return Poll::Ready(());
         }
+
         WANTED.set(Some(place));
         context.waker().wake_by_ref();
         Poll::Pending
@@ -95,6 +97,7 @@ fn poll_at<T>(place: Place, task: &mut Task<T>, context: &mut Context<'_>) -> (P
             WANTED.set(self.0);
         }
     }
+
     let _outer = Restore(WANTED.replace(Some(place)));
     (task.as_mut().poll(context), WANTED.get().unwrap_or(place))
 }
@@ -114,18 +117,22 @@ impl Wake for Wakeup {
 async fn run_in_pool<T: Send + 'static>(mut task: Task<T>) -> Result<T, Task<T>> {
     let Some(pool) = &*POOL else { return Err(task) };
     let wakeup = Arc::new(Wakeup::default());
+
     loop {
-        let (runtime, waker) = (Handle::current(), Waker::from(Arc::clone(&wakeup)));
+        let runtime = Handle::current();
+        let waker = Waker::from(Arc::clone(&wakeup));
         let polled = pool.spawn_blocking(move || {
             let _entered = runtime.enter();
             (poll_at(Place::Pool, &mut task, &mut Context::from_waker(&waker)), task)
         });
+
         // The pool is never shut down, so the only failure is a panic of the task.
         match polled.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())) {
             ((Poll::Ready(output), _), _) => return Ok(output),
             ((Poll::Pending, Place::OwnThread), unfinished) => return Err(unfinished),
             ((Poll::Pending, Place::Pool), unfinished) => task = unfinished,
         }
+
         wakeup.0.notified().await;
     }
 }

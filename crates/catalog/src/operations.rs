@@ -124,6 +124,7 @@ impl Operations {
         let status = OperationStatus { kind, subject: subject.to_owned(), done: 0, total: 0, unit };
         let state = Mutex::new(State { status, is_cancelled: false, release: None });
         let operation = Arc::new(Operation { state, cancelled: Condvar::new() });
+
         let mut running = self.running.lock();
         running.retain(|other| other.strong_count() > 0);
         running.push(Arc::downgrade(&operation));
@@ -149,10 +150,13 @@ impl Operations {
         if kind == OperationKind::Transfer {
             *self.transfers_paused_until.lock() = boot_time::now().after_micros(TRANSFER_PAUSE_MICROS);
         }
-        self.all()
-            .iter()
-            .filter(|operation| operation.state.lock().status.kind == kind)
-            .for_each(|operation| operation.cancel());
+
+        for operation in &self.all() {
+            let has_kind = operation.state.lock().status.kind == kind;
+            if has_kind {
+                operation.cancel();
+            }
+        }
     }
 
     /// Returns whether transfers have been cancelled recently.
@@ -165,7 +169,8 @@ impl Operation {
     /// Records that `done` of `total` units are done.
     pub fn show(&self, done: u64, total: u64) {
         let status = &mut self.state.lock().status;
-        (status.done, status.total) = (done, total.max(done));
+        status.done = done;
+        status.total = total.max(done);
     }
 
     /// Sets what frees the resources of a cancelled operation whose thread is waiting for something else.
@@ -178,8 +183,11 @@ impl Operation {
         state.is_cancelled = true;
         let release = state.release.take();
         drop(state);
+
         self.cancelled.notify_all();
-        release.into_iter().for_each(|release| release());
+        if let Some(release) = release {
+            release();
+        }
     }
 
     /// Returns whether an operator has cancelled the operation.

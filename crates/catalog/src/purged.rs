@@ -28,6 +28,7 @@ impl PurgeFilter {
             let (key, found) = entry?;
             coming.extend(PURGE_KEYS.range(&key, found.version, &found.value));
         }
+
         coming.reverse();
         Ok(PurgeFilter { coming, active: Vec::new() })
     }
@@ -37,6 +38,7 @@ impl PurgeFilter {
         if key.starts_with(&[PURGE_KEYS.marker]) {
             return true;
         }
+
         while self.coming.last().is_some_and(|next| *next.start <= *key) {
             self.active.extend(self.coming.pop());
         }

@@ -98,12 +98,13 @@ fn segment_bounds(tree: &Tree, dice: &mut fastrand::Rng) -> Result<Vec<Bytes>> {
 pub fn weighted_start(weights: &[u64], dice: &mut fastrand::Rng) -> usize {
     let total: u64 = weights.iter().sum();
     let mut rest = dice.u64(..total.max(1));
-    let lies_in = |weight: &u64| {
-        let lies = rest < *weight;
+
+    let contains_choice = |weight: &u64| {
+        let is_chosen = rest < *weight;
         rest = rest.saturating_sub(*weight);
-        lies
+        is_chosen
     };
-    weights.iter().position(lies_in).unwrap_or(0)
+    weights.iter().position(contains_choice).unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -58,6 +58,7 @@ impl ScanCursors {
                 self.bytes += key.len();
             }
         }
+
         while self.keys.len() > CURSORS_MAX || self.bytes > CURSORS_BYTES_MAX {
             let Some(oldest) = self.ages.pop_front() else { break };
             self.bytes -= self.keys.remove(&oldest).map_or(0, |key| key.len());

@@ -80,7 +80,7 @@ pub(crate) struct SteadyClockTracker {
     /// Whether a step of the wall clock has been detected since startup.
     was_set: bool,
     /// Whether the clock history in `known` has changed since it was last persisted.
-    is_news: bool,
+    has_changed: bool,
     is_steady: bool,
     /// Whether a majority of nodes have steady clocks that agree. `None` if the node has never compared its
     /// clock.
@@ -89,17 +89,17 @@ pub(crate) struct SteadyClockTracker {
 }
 
 impl SteadyClockTracker {
-    /// Creates the tracker. `run` is the machine's boot id, `kept` is the state persisted before the last
+    /// Creates the tracker. `run` is the machine's boot id, `persisted` is the state from before the last
     /// restart, and `is_new` is true if the store has never been written to.
-    pub(crate) fn new(run: Option<String>, kept: Option<&[u8]>, is_new: bool) -> SteadyClockTracker {
+    pub(crate) fn new(run: Option<String>, persisted: Option<&[u8]>, is_new: bool) -> SteadyClockTracker {
         // Ignore state that cannot be parsed, such as that of a later release.
-        let known = kept.and_then(|kept| serde_json::from_slice::<ClockHistory>(kept).ok());
+        let known = persisted.and_then(|persisted| serde_json::from_slice::<ClockHistory>(persisted).ok());
         SteadyClockTracker {
             known: known.filter(|known| run.is_some() && known.run == run),
             run,
             is_new,
             was_set: false,
-            is_news: false,
+            has_changed: false,
             is_steady: is_new,
             majority: None,
             passed_ms: 0,
@@ -109,9 +109,11 @@ impl SteadyClockTracker {
     /// Returns the clock history to persist for the next run of the process, if it has changed since the last
     /// call.
     pub(crate) fn take_changed(&mut self) -> Option<Vec<u8>> {
-        let is_news = std::mem::take(&mut self.is_news) && self.run.is_some();
-        let known = self.known.as_ref().filter(|_| is_news)?;
-        serde_json::to_vec(known).ok()
+        let has_changed = std::mem::take(&mut self.has_changed);
+        if !has_changed || self.run.is_none() {
+            return None;
+        }
+        serde_json::to_vec(self.known.as_ref()?).ok()
     }
 
     /// Returns whether the node's own wall clock is steady: it has not been stepped for an hour, or since the
@@ -131,11 +133,13 @@ impl SteadyClockTracker {
         let (since_ms, is_all) = self.follow(now, skew_ms);
         let agreed_ms = now.boot_ms.saturating_sub(since_ms);
         self.is_steady = agreed_ms >= AGREED_FOR_MS || is_all;
+
         let has_passed = match self.majority {
             Some(is_steady) if !self.was_set => is_steady && agreed_ms >= HEARD_WITHIN_MS,
             Some(is_steady) => is_steady && self.is_steady,
             None => self.is_steady,
         };
+
         let latest = now.unix_ms.saturating_sub(MARGIN_MS);
         self.passed_ms = if has_passed { latest } else { self.passed_ms.min(latest) };
         self.passed_ms
@@ -153,20 +157,22 @@ impl SteadyClockTracker {
     fn follow(&mut self, now: Reading, skew_ms: u64) -> (u64, bool) {
         let known = self.known.take();
         self.was_set |= known.as_ref().is_some_and(|known| !known.base.advances_steadily(now, skew_ms));
+
         let known = match known {
             Some(known) if known.base.advances_steadily(now, skew_ms) => {
                 let is_old = now.boot_ms - known.base.boot_ms >= AGREED_FOR_MS;
-                self.is_news |= is_old;
+                self.has_changed |= is_old;
                 ClockHistory { base: if is_old { now } else { known.base }, ..known }
             }
             before => {
-                self.is_news = true;
+                self.has_changed = true;
                 let is_all = self.is_new && before.is_none();
                 let before_steps =
                     before.map(|before| before.before_recent_steps(now).unwrap_or(before.base));
                 ClockHistory { run: self.run.clone(), base: now, since_ms: now.boot_ms, is_all, before_steps }
             }
         };
+
         let found = (known.since_ms, known.is_all);
         self.known = Some(known);
         found

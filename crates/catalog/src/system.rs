@@ -104,8 +104,9 @@ impl System {
         for entry in tree.range(.., &View::newest(), Direction::Forward)? {
             let (key, entry) = entry?;
             version = version.max(entry.version);
-            found.take(&key, &entry.value)?;
+            found.add_entry(&key, &entry.value)?;
         }
+
         let state = Mutex::new(State {
             version,
             epoch: found.epoch,
@@ -132,18 +133,22 @@ impl System {
             found.created_at = version::NEWEST;
             if let Some(shards) = database_shards {
                 found.namespaces = new_databases(shards);
-                found.namespaces.iter().for_each(|(id, row)| self.put_namespace(&mut batch, *id, row));
+                for (id, row) in &found.namespaces {
+                    self.put_namespace(&mut batch, *id, row);
+                }
             }
         }
-        let anew: Vec<u16> = recreated_databases(&found.namespaces).collect();
+
+        let recreated: Vec<u16> = recreated_databases(&found.namespaces).collect();
         for namespace in namespace::built_in() {
-            if namespace.number().is_some_and(|number| anew.contains(&number)) {
+            if namespace.number().is_some_and(|number| recreated.contains(&number)) {
                 if found.namespaces.get(&namespace.id()) != Some(&Row::Dropped) {
                     self.put_namespace(&mut batch, namespace.id(), &Row::Dropped);
                     found.namespaces.insert(namespace.id(), Row::Dropped);
                 }
                 continue;
             }
+
             let name = namespace::built_in_name(namespace, entity);
             let row = match found.namespaces.get(&namespace.id()) {
                 Some(Row::Kept { name: known, .. }) if *known == name => continue,
@@ -153,6 +158,7 @@ impl System {
             self.put_namespace(&mut batch, namespace.id(), &row);
             found.namespaces.insert(namespace.id(), row);
         }
+
         let epoch = self.next_epoch(&mut batch)?;
         store.write_reserved(batch, Durability::Synced)?.wait().map_err(Error::from)?;
         Ok(epoch)
@@ -178,6 +184,7 @@ impl System {
                 "epoch {EPOCH_MAX} was the last one: export the data to a new store"
             )));
         }
+
         state.epoch += 1;
         state.version += 1;
         let epoch = state.epoch;
@@ -199,13 +206,17 @@ impl System {
         let mut batch = Batch::new();
         self.put(&mut batch, EPOCH, &epoch.to_le_bytes());
         self.put_stamp_bound(&mut batch, stamp_bound);
-        namespaces.iter().for_each(|(id, row)| self.put_namespace(&mut batch, *id, row));
+        for (id, row) in namespaces {
+            self.put_namespace(&mut batch, *id, row);
+        }
+
         if !functions.is_untouched() {
             self.put_functions(&mut batch, functions);
         }
         if !users.is_untouched() {
             self.put_users(&mut batch, users);
         }
+
         store.write(batch, Durability::Synced)?.wait().map_err(Error::from)
     }
 
@@ -225,6 +236,7 @@ impl System {
         let mut batch = Batch::new();
         self.put(&mut batch, STORE_ID, &id);
         let promised = self.forget_cluster(&mut batch, promised_epoch)?;
+
         {
             let mut state = self.state.lock();
             // Advance the epoch by one less than the gap: `next_epoch` adds the final 1, and fails if the epochs
@@ -232,14 +244,16 @@ impl System {
             let known = if state.epoch == 0 { EPOCH_MAX / 2 } else { state.epoch.max(promised) };
             state.epoch = (known + restore_gap(known, id) - 1).min(EPOCH_MAX);
         }
+
         let epoch = self.next_epoch(&mut batch)?;
         store.write_reserved(batch, Durability::Synced)?.wait().map_err(Error::from)?;
+
         let trees = store.tree_names();
-        let of_cluster: Vec<&str> = [CONTROL_TREE, HINTS_TREE]
+        let cluster_trees: Vec<&str> = [CONTROL_TREE, HINTS_TREE]
             .into_iter()
             .filter(|name| trees.iter().any(|tree| **tree == **name))
             .collect();
-        store.drop_trees(&of_cluster)?;
+        store.drop_trees(&cluster_trees)?;
         Ok(epoch)
     }
 
@@ -253,9 +267,11 @@ impl System {
             if !entry.is_value() || !is_of_cluster || key == FUNCTIONS || key == CREDENTIALS {
                 continue;
             }
+
             if key.starts_with(SHARD) {
                 promised = promised.max(promised_epoch(&entry.value).unwrap_or(0));
             }
+
             let mut state = self.state.lock();
             state.version += 1;
             batch.delete(&self.tree, &key, state.version, Attributes::default());
@@ -316,6 +332,7 @@ impl System {
         if recreated_database_number(id, row).is_some() {
             self.put(batch, DATABASES, &[]);
         }
+
         let mut state = self.state.lock();
         state.namespace = state.namespace.max(id);
     }
@@ -339,10 +356,13 @@ impl System {
             let (key, entry) = entry?;
             let Some(index) = key.strip_prefix(&prefix[..]) else { break };
             let index = std::str::from_utf8(index).ok().and_then(|index| index.parse().ok());
-            if let Some(index) = index.filter(|_| entry.is_value()) {
+            if let Some(index) = index
+                && entry.is_value()
+            {
                 states.push((ShardId { namespace, index }, entry.value));
             }
         }
+
         states.sort_unstable();
         Ok(states)
     }
@@ -361,6 +381,7 @@ impl System {
         if mark.is_some_and(|mark| mark.is_value()) {
             return Ok(true);
         }
+
         for entry in self.tree.range(SHARD.., &View::newest(), Direction::Forward)? {
             let (key, entry) = entry?;
             if !key.starts_with(SHARD) {
@@ -433,6 +454,7 @@ fn new_databases(shards: u16) -> BTreeMap<u16, Row> {
     if shards == namespace::SHARDS_DEFAULT {
         return BTreeMap::new();
     }
+
     let settings = NamespaceSettings { shards, ..NamespaceSettings::new(Mode::Strong) };
     let rows = namespace::numbered().zip(namespace::BUILT_IN..).flat_map(|(before, id)| {
         [(before.id(), Row::Dropped), (id, Row::kept(before.id().to_string(), settings.clone()))]
@@ -467,7 +489,8 @@ fn restore_gap(epoch: u64, id: [u8; 16]) -> u64 {
 const WRITERS_MAX: u64 = 65_536;
 
 impl Found {
-    fn take(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
+    /// Decodes an entry of the system tree into the field that it belongs to.
+    fn add_entry(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         match key {
             STORE_ID => self.store_id = Some(fixed(key, value)?),
             EPOCH => self.epoch = u64::from_le_bytes(fixed(key, value)?),
@@ -514,7 +537,8 @@ impl Found {
 
 fn fixed<const N: usize>(key: &[u8], value: &[u8]) -> Result<[u8; N]> {
     value.try_into().map_err(|_| {
-        let (key, length) = (key.escape_ascii(), value.len());
+        let key = key.escape_ascii();
+        let length = value.len();
         Error::Storage(format!(
             "the entry `{key}` of the tree {SYSTEM_TREE} has {length} bytes instead of {N}"
         ))
@@ -522,13 +546,15 @@ fn fixed<const N: usize>(key: &[u8], value: &[u8]) -> Result<[u8; N]> {
 }
 
 fn namespace_row(key: &[u8], value: &[u8]) -> Result<(u16, Row)> {
-    let wrong = |expected: &str| {
-        let (key, value) = (key.escape_ascii(), value.escape_ascii());
+    let lacks_field = |expected: &str| {
+        let key = key.escape_ascii();
+        let value = value.escape_ascii();
         Error::Storage(format!("the entry `{key}` of the tree {SYSTEM_TREE} lacks {expected}: `{value}`"))
     };
+
     let id = key.get(NAMESPACE.len()..).and_then(|id| std::str::from_utf8(id).ok()?.parse().ok());
-    let id = id.ok_or_else(|| wrong("a namespace's id"))?;
-    Ok((id, Row::decode(value).map_err(wrong)?))
+    let id = id.ok_or_else(|| lacks_field("a namespace's id"))?;
+    Ok((id, Row::decode(value).map_err(lacks_field)?))
 }
 
 #[cfg(test)]

@@ -14,28 +14,37 @@ pub type Boxed<'f, T> = Pin<Box<dyn Future<Output = T> + Send + 'f>>;
 
 /// Runs the futures concurrently and returns their results in input order. Intended for small numbers of
 /// futures, such as one per shard or per concurrent command.
-pub async fn join<T>(all: Vec<Boxed<'_, T>>) -> Vec<T> {
+pub async fn join<T>(futures: Vec<Boxed<'_, T>>) -> Vec<T> {
     let mut running: Vec<(Option<Boxed<'_, T>>, Option<T>)> =
-        all.into_iter().map(|one| (Some(one), None)).collect();
+        futures.into_iter().map(|future| (Some(future), None)).collect();
+
     poll_fn(|context| {
         let mut is_done = true;
         for (future, answer) in &mut running {
             let Some(running) = future else { continue };
             match running.as_mut().poll(context) {
-                Poll::Ready(found) => (*future, *answer) = (None, Some(found)),
+                Poll::Ready(output) => {
+                    *future = None;
+                    *answer = Some(output);
+                }
                 Poll::Pending => is_done = false,
             }
         }
         if is_done { Poll::Ready(()) } else { Poll::Pending }
     })
     .await;
+
     running.into_iter().filter_map(|(_, answer)| answer).collect()
 }
 
 /// Runs the futures concurrently until one has finished, and returns its result. Never resolves without futures.
-pub async fn first<T>(mut all: Vec<Boxed<'_, T>>) -> T {
+pub async fn first<T>(mut futures: Vec<Boxed<'_, T>>) -> T {
     poll_fn(|context| {
-        all.iter_mut().map(|one| one.as_mut().poll(context)).find(Poll::is_ready).unwrap_or(Poll::Pending)
+        futures
+            .iter_mut()
+            .map(|future| future.as_mut().poll(context))
+            .find(Poll::is_ready)
+            .unwrap_or(Poll::Pending)
     })
     .await
 }

@@ -89,6 +89,7 @@ impl Users {
         if change.seen != self.version {
             return Ok(false);
         }
+
         let mut rows = self.rows.clone();
         for (name, rules) in &change.rows {
             match rules {
@@ -96,6 +97,7 @@ impl Users {
                 None => _ = rows.remove(name),
             }
         }
+
         let bytes = |(name, rules): (&Text, &Text)| name.0.len() + rules.0.len();
         if rows.len() > USERS_MAX {
             return Err(format!("there can be at most {USERS_MAX} users"));
@@ -106,6 +108,7 @@ impl Users {
         if rows.iter().map(bytes).sum::<usize>() > USERS_BYTES_MAX {
             return Err(format!("the rules of all users are limited to {USERS_BYTES_MAX} bytes in total"));
         }
+
         self.rows = rows;
         self.version = change.next.unwrap_or(self.version + 1);
         Ok(true)

@@ -136,6 +136,7 @@ impl Feature {
         if self.is_in(version) {
             return Ok(());
         }
+
         Err(Error::Invalid(format!(
             "{name} needs cluster version {needed}, and the version is {version}: upgrade all nodes, then run `kvorum cluster upgrade --finalize`"
         )))

@@ -165,13 +165,15 @@ impl NamespaceSettings {
             NamespaceChange::Mode(mode) => Some(*mode),
             _ => None,
         });
+
         let mut settings = NamespaceSettings::new(mode.unwrap_or(Mode::Strong));
         for change in changes {
             if let NamespaceChange::Shards(shards) = change {
                 settings.shards = *shards;
             }
-            settings.take(change.clone());
+            settings.apply_change(change.clone());
         }
+
         settings.check()?;
         Ok(settings)
     }
@@ -192,13 +194,15 @@ impl NamespaceSettings {
             if !fixed.is_empty() {
                 return Err(Error::Invalid(format!("{fixed} cannot be changed after creation")));
             }
-            settings.take(change.clone());
+            settings.apply_change(change.clone());
         }
+
         settings.check()?;
         Ok(settings)
     }
 
-    fn take(&mut self, change: NamespaceChange) {
+    /// Applies a change without validating it. The mode and the number of shards are left as they are.
+    fn apply_change(&mut self, change: NamespaceChange) {
         match change {
             NamespaceChange::Mode(_) | NamespaceChange::Shards(_) => {}
             NamespaceChange::Replication(copies) => self.replication = copies,
@@ -238,14 +242,15 @@ impl NamespaceSettings {
         if self.history_ms > TIME_MAX_MS || self.grace_ms > TIME_MAX_MS {
             return invalid("history and grace must be at most ten years".to_owned());
         }
-        let plain = NamespaceSettings::new(self.mode);
+
+        let defaults = NamespaceSettings::new(self.mode);
         match self.mode {
-            Mode::Strong if self.grace_ms != plain.grace_ms => invalid(only("grace", "available")),
-            Mode::Strong if self.conflicts != plain.conflicts => invalid(only("conflicts", "available")),
-            Mode::Available if self.history_ms != plain.history_ms => invalid(only("history", "strong")),
-            Mode::Available if self.read != plain.read => invalid(only("read", "strong")),
-            Mode::Available if self.events != plain.events => invalid(only("events", "strong")),
-            Mode::Available if self.groups != plain.groups => invalid(only("groups", "strong")),
+            Mode::Strong if self.grace_ms != defaults.grace_ms => invalid(only("grace", "available")),
+            Mode::Strong if self.conflicts != defaults.conflicts => invalid(only("conflicts", "available")),
+            Mode::Available if self.history_ms != defaults.history_ms => invalid(only("history", "strong")),
+            Mode::Available if self.read != defaults.read => invalid(only("read", "strong")),
+            Mode::Available if self.events != defaults.events => invalid(only("events", "strong")),
+            Mode::Available if self.groups != defaults.groups => invalid(only("groups", "strong")),
             Mode::Available if self.leader_zone.is_some() => invalid(only("leader-zone", "strong")),
             Mode::Available if self.history_bytes_max.is_some() => invalid(only("history-size", "strong")),
             Mode::Available if !self.indexes.is_empty() => Err(Error::NeedsStrong),
@@ -322,14 +327,15 @@ fn only(setting: &str, mode: &str) -> String {
 
 /// Checks that `name` is a valid namespace name.
 pub fn check_name(name: &str) -> Result<()> {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
-    let fits = (1..=64).contains(&name.len())
-        && name.bytes().all(plain)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
+    let is_valid = (1..=64).contains(&name.len())
+        && name.bytes().all(is_allowed)
         && name.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '_')
         && !name.bytes().all(|byte| byte.is_ascii_digit());
-    if fits {
+    if is_valid {
         return Ok(());
     }
+
     Err(Error::Invalid(format!(
         "{name:?} is not a valid namespace name: use 1 to 64 letters, digits, `.`, `-`, `_`, beginning with a letter, digit or `_`, and not a number"
     )))

@@ -20,6 +20,7 @@ impl NamespaceSettings {
             ("replication", copies),
             ("durability", durability.to_owned()),
         ];
+
         match self.mode {
             Mode::Strong => {
                 pairs.push(("history", duration_text(self.history_ms)));
@@ -34,6 +35,7 @@ impl NamespaceSettings {
                 pairs.push(("conflicts", conflicts.to_owned()));
             }
         }
+
         pairs.extend(self.history_bytes_max.map(|bytes| ("history-size", size_text(bytes))));
         pairs.extend(self.bytes_max.map(|bytes| ("max-size", size_text(bytes))));
         pairs.extend((!self.eviction.is_off()).then(|| ("eviction", self.eviction.name().to_owned())));
@@ -52,11 +54,12 @@ impl NamespaceChange {
     /// [`Error::Invalid`], with a message that lists the valid names or values.
     pub fn parse(word: &str, value: &str) -> Result<NamespaceChange> {
         let value = value.trim();
-        let default = value.eq_ignore_ascii_case("default");
+        let is_default = value.eq_ignore_ascii_case("default");
+
         let parsed = match word.to_ascii_lowercase().as_str() {
             "mode" => (parse_mode(value).map(NamespaceChange::Mode), "strong or available"),
             "shards" => (value.parse().ok().map(NamespaceChange::Shards), "a number"),
-            "groups" if default || value.eq_ignore_ascii_case("auto") => {
+            "groups" if is_default || value.eq_ignore_ascii_case("auto") => {
                 (Some(NamespaceChange::Groups(None)), "")
             }
             "groups" => {
@@ -65,25 +68,25 @@ impl NamespaceChange {
             "pipelines" => {
                 (parse_unordered(value).map(NamespaceChange::UnorderedPipelines), "ordered or unordered")
             }
-            "leader-zone" if default || value.eq_ignore_ascii_case("any") => {
+            "leader-zone" if is_default || value.eq_ignore_ascii_case("any") => {
                 (Some(NamespaceChange::LeaderZone(None)), "")
             }
             "leader-zone" => (parse_zone(value), zone::NAME_RULE),
             "expiry" => (parse_expiry(value), "active or held"),
-            "eviction" if default => (Some(NamespaceChange::Eviction(Eviction::Off)), ""),
+            "eviction" if is_default => (Some(NamespaceChange::Eviction(Eviction::Off)), ""),
             "eviction" => (Eviction::from_name(value).map(NamespaceChange::Eviction), Eviction::NAMES),
-            "replication" if default => (Some(NamespaceChange::Replication(None)), ""),
+            "replication" if is_default => (Some(NamespaceChange::Replication(None)), ""),
             "replication" => {
                 let copies = value.parse().ok().map(|copies| NamespaceChange::Replication(Some(copies)));
                 (copies, "a number of replicas, or default")
             }
-            "durability" if default => (Some(NamespaceChange::Durability(None)), ""),
+            "durability" if is_default => (Some(NamespaceChange::Durability(None)), ""),
             "durability" => {
                 let class = parse_durability(value);
                 let change = class.map(|class| NamespaceChange::Durability(Some(class)));
                 (change, "synced, written, buffered or default")
             }
-            "history" if default || value.eq_ignore_ascii_case("off") => {
+            "history" if is_default || value.eq_ignore_ascii_case("off") => {
                 (Some(NamespaceChange::HistoryMs(0)), "")
             }
             "history" => (
@@ -110,6 +113,7 @@ impl NamespaceChange {
                 )));
             }
         };
+
         let (change, wanted) = parsed;
         change.ok_or_else(|| Error::Invalid(format!("{word} must be {wanted}, not {value:?}")))
     }
@@ -185,6 +189,7 @@ fn size_limit(text: &str) -> Option<Option<u64>> {
 fn size_bytes(text: &str) -> Option<u64> {
     let digits = text.find(|byte: char| !byte.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at_checked(digits)?;
+
     let is_unit = |(name, _): &(&str, u64)| unit.trim_start().eq_ignore_ascii_case(name);
     let unit = if unit.is_empty() { 1 } else { SIZES.into_iter().find(is_unit)?.1 };
     number.parse::<u64>().ok()?.checked_mul(unit).filter(|bytes| *bytes >= MAX_SIZE_MIN_BYTES)
