@@ -24,11 +24,15 @@ pub fn copy_namespace(
     observer: &dyn Observer,
 ) -> Result<Counts> {
     let options = ScanOptions { only: Some(from), ..ScanOptions::default() };
-    let (mut scanner, mut loader) = (Scanner::open(source, &options)?, Loader::connect(target)?);
+    let mut scanner = Scanner::open(source, &options)?;
+    let mut loader = Loader::connect(target)?;
+
     // A copy keeps no state, so the name is fixed: the next copy then deletes the key of one that was killed.
     let mut bookmark = Bookmark::with_id(0);
-    (bookmark.expires, bookmark.may_be_evicted) = (true, true);
+    bookmark.expires = true;
+    bookmark.may_be_evicted = true;
     bookmark.place(&mut loader.client, into)?;
+
     let result = copy_keys(&mut scanner, &mut loader, into, observer).and_then(|counts| {
         if let Some(namespace) = bookmark.advance(&mut loader.client)? {
             fail!("{}", describe_loss(&namespace));
@@ -50,8 +54,9 @@ fn copy_keys(
     into: &str,
     observer: &dyn Observer,
 ) -> Result<Counts> {
-    let (into, mut counts, mut progress) =
-        (Namespace::from(into), Counts::default(), Progress::new("copying", scanner.total));
+    let into = Namespace::from(into);
+    let mut counts = Counts::default();
+    let mut progress = Progress::new("copying", scanner.total);
     loop {
         let has_more = scanner.next_page(&mut |item| {
             counts.read += 1;
@@ -69,6 +74,7 @@ fn copy_keys(
             }
             Ok(())
         })?;
+
         if !has_more {
             loader.flush()?;
         }

@@ -70,7 +70,8 @@ impl Write for HashedFile<'_> {
 
 /// Returns the hash of up to `length` bytes of a file.
 fn hash_file(path: &Path, length: u64, format: Format) -> Result<Xxh3> {
-    let (mut file, mut hasher) = (File::open(path).context(path.display())?, Xxh3::new());
+    let mut file = File::open(path).context(path.display())?;
+    let mut hasher = Xxh3::new();
     // The header of a snapshot changes when the file is completed.
     let header: &[u8] = if format == Format::Rdb { rdb::HEADER } else { b"" };
     file.seek(SeekFrom::Start(header.len() as u64))?;
@@ -91,6 +92,7 @@ pub fn export(source: &Endpoint, options: &ExportOptions, observer: &dyn Observe
     if is_for_redis && options.file.is_none() && io::stdout().is_terminal() {
         fail!("this format is binary: name a file, or redirect the output");
     }
+
     let scan = ScanOptions {
         only: options.from.as_deref(),
         prefix: &options.prefix,
@@ -98,16 +100,23 @@ pub fn export(source: &Endpoint, options: &ExportOptions, observer: &dyn Observe
         ..ScanOptions::default()
     };
     let mut scanner = Scanner::open(source, &scan)?;
-    scanner.notes.iter().for_each(|note| observer.note(note));
+    for note in &scanner.notes {
+        observer.note(note);
+    }
     if let Some(when) = &options.at {
         scanner.read_as_of(options.from.as_deref(), when)?;
     }
+
     let named = scanner.position.namespaces.iter().find(|name| name.parse::<u64>().is_err());
-    if let Some(name) = named.filter(|_| is_for_redis && options.from.is_none()) {
+    if is_for_redis
+        && options.from.is_none()
+        && let Some(name) = named
+    {
         fail!(
             "this format has only numbered databases, but namespace {name} contains keys: export each with --from, or use jsonl"
         );
     }
+
     let progress = Progress::new("exporting", scanner.total);
     let mut writer = Writer { format, state: Checkpoint::default(), selected: None, progress, observer };
     match &options.file {
@@ -124,6 +133,7 @@ pub fn export(source: &Endpoint, options: &ExportOptions, observer: &dyn Observe
         }
         None => writer.write_all(&mut scanner, io::stdout(), &mut |_| Ok(()))?,
     }
+
     if writer.state.rdb_version >= 12 {
         observer.note(
             "some hash fields expire, so the file needs Redis 7.4 or later; for Valkey 9, export as resp",
@@ -149,16 +159,19 @@ impl Writer<'_> {
             Ok(_) if !options.overwrite => fail!("{} exists: pass --overwrite to replace it", path.display()),
             _ => {}
         }
-        let (saved, partial) =
-            (StateFile::lock(with_suffix(path, ".kvorum-export"))?, with_suffix(path, ".partial"));
+
+        let saved = StateFile::lock(with_suffix(path, ".kvorum-export"))?;
+        let partial = with_suffix(path, ".partial");
         if options.restart || !partial.exists() {
             saved.remove()?;
         }
+
         self.state.identity =
             format!("{} {:?}", scanner.identity, (self.format, &options.from, &options.prefix));
         if let Some(when) = &options.at {
             self.state.identity += &format!(" {when:?}");
         }
+
         let hasher = RefCell::new(match saved.load()? {
             Some(state) => self.resume(scanner, state, &partial)?,
             None => Xxh3::new(),
@@ -167,6 +180,7 @@ impl Writer<'_> {
         if self.format == Format::Rdb {
             self.recall_keys(scanner, &partial, options)?;
         }
+
         let mut save = |state: &mut Checkpoint| {
             file.sync_data()?;
             state.bytes = file.metadata()?.len();
@@ -175,9 +189,11 @@ impl Writer<'_> {
         };
         self.write_all(scanner, HashedFile { file: &file, hasher: &hasher }, &mut save)
             .context("the export is incomplete, and the same command resumes it")?;
+
         if hash_file(&partial, u64::MAX, self.format)?.digest() != hasher.borrow().digest() {
             fail!("{} was changed during the export: pass --restart", partial.display());
         }
+
         if self.format == Format::Rdb {
             rdb::finish(&File::options().read(true).write(true).open(&partial)?, self.state.rdb_version)?;
         }
@@ -195,10 +211,12 @@ impl Writer<'_> {
         if state.identity != self.state.identity {
             fail!("{name} belongs to an export with another server or other options: pass --restart");
         }
+
         let hasher = hash_file(partial, state.bytes, self.format)?;
         if state.checksum != Some(hasher.digest()) {
             fail!("{name} was shortened or changed since the export was interrupted: pass --restart");
         }
+
         self.observer.note(&format!("resuming after {} records", state.counts.read));
         scanner.resume(state.position.clone())?;
         self.progress.records = state.counts.read;
@@ -229,13 +247,14 @@ impl Writer<'_> {
         to: impl Write,
         save: &mut dyn FnMut(&mut Checkpoint) -> Result<()>,
     ) -> Result<()> {
-        let (mut to, mut interval) =
-            (BufWriter::with_capacity(256 << 10, to), Interval::of_seconds(SAVE_EVERY_SECONDS));
+        let mut to = BufWriter::with_capacity(256 << 10, to);
+        let mut interval = Interval::of_seconds(SAVE_EVERY_SECONDS);
         match (self.format, self.state.bytes) {
             (Format::Rdb, 0) => to.write_all(rdb::HEADER)?,
             (Format::Csv, 0) => to.write_all(csv_export::HEADER)?,
             _ => {}
         }
+
         while scanner.next_page(&mut |item| self.write_item(&item, &mut to))? {
             if self.format == Format::Rdb && scanner.may_repeat_keys() {
                 fail!(
@@ -254,6 +273,7 @@ impl Writer<'_> {
     fn write_item(&mut self, item: &Item, to: &mut dyn Write) -> Result<()> {
         self.state.counts.read += 1;
         self.progress.advance(item.bytes(), self.observer);
+
         match (item, self.format) {
             (Item::Record(record), _) => self.write_record(record, to)?,
             (Item::Library(code), Format::Rdb) => rdb::write_library(code, to)?,
@@ -294,9 +314,13 @@ impl Writer<'_> {
                 _ => {}
             }
         }
+
         match self.format {
-            Format::Rdb => rdb::write_record(record, to)
-                .map(|version| self.state.rdb_version = self.state.rdb_version.max(version)),
+            Format::Rdb => {
+                let version = rdb::write_record(record, to)?;
+                self.state.rdb_version = self.state.rdb_version.max(version);
+                Ok(())
+            }
             Format::Resp | Format::Aof => resp::write_record(record, to),
             Format::JsonLines => jsonl_export::write_record(record, to),
             Format::Csv => csv_export::write_record(record, to),

@@ -91,10 +91,12 @@ fn read(from: &mut impl BufRead, depth: usize) -> io::Result<Reply> {
     if depth > DEPTH_MAX {
         return Err(wrong("a reply that is nested too deeply"));
     }
+
     let line = line(from)?;
     let (kind, rest) = line.split_first().ok_or_else(|| wrong("an empty line"))?;
     let text = || String::from_utf8_lossy(rest).into_owned();
     let number = || text().parse::<i64>().map_err(|_| wrong(&format!("{:?} is not a number", text())));
+
     Ok(match kind {
         b'+' => Reply::Status(rest.to_vec()),
         b'-' => Reply::Error(rest.to_vec()),
@@ -142,6 +144,7 @@ fn line(from: &mut impl BufRead) -> io::Result<Vec<u8>> {
     if !line.ends_with(b"\r\n") {
         return Err(wrong("a line that does not end with CRLF"));
     }
+
     line.truncate(line.len() - 2);
     Ok(line)
 }
@@ -158,6 +161,7 @@ fn bytes(from: &mut impl BufRead, length: i64) -> io::Result<Vec<u8>> {
     if !bytes.ends_with(b"\r\n") {
         return Err(wrong("a string that does not end with CRLF"));
     }
+
     bytes.truncate(bytes.len() - 2);
     Ok(bytes)
 }

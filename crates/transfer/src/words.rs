@@ -2,12 +2,14 @@
 
 /// The words of a line; `None`: a quote is not closed, or text follows it without a space.
 pub fn split(line: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let (mut words, mut rest) = (Vec::new(), line);
+    let mut words = Vec::new();
+    let mut rest = line;
     loop {
         rest = rest.trim_ascii_start();
         if rest.is_empty() {
             return Some(words);
         }
+
         let mut word = Vec::new();
         loop {
             match rest {
@@ -32,7 +34,9 @@ pub fn split(line: &[u8]) -> Option<Vec<Vec<u8>>> {
 /// Splits input into its commands: one for each line, except that a line break within quotes is part of a
 /// word. A quote that is never closed takes all that follows it, so that none of that is executed.
 pub fn commands(input: &[u8]) -> Vec<&[u8]> {
-    let (mut commands, mut start, mut rest) = (Vec::new(), input, input);
+    let mut commands = Vec::new();
+    let mut start = input;
+    let mut rest = input;
     while let [byte, after @ ..] = rest {
         if matches!(byte, b'\n' | b'\r') {
             commands.push(&start[..start.len() - rest.len()]);
@@ -41,6 +45,7 @@ pub fn commands(input: &[u8]) -> Vec<&[u8]> {
         let is_quote = matches!(byte, b'"' | b'\'');
         rest = if is_quote { quoted(*byte, after, &mut Vec::new()).unwrap_or_default() } else { after };
     }
+
     commands.push(start);
     commands.retain(|command| !command.trim_ascii().is_empty());
     commands

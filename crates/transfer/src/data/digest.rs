@@ -17,10 +17,13 @@ fn hash(data: &impl Hash) -> u64 {
 
 /// Returns the hash of the value as it will be at `time_ms`, or `None` if it will have expired.
 pub(crate) fn digest(record: &Record, time_ms: u64) -> Result<Option<u64>> {
-    let (value, mut sum, mut count) = (&record.value, 0u64, 0u64);
+    let value = &record.value;
+    let mut sum = 0u64;
+    let mut count = 0u64;
     if record.expires_at.is_some_and(|at| at < time_ms) {
         return Ok(None);
     }
+
     value.for_each_piece(&mut |elements| {
         for element in elements {
             sum = sum.wrapping_add(match *element {
@@ -45,6 +48,7 @@ pub(crate) fn digest(record: &Record, time_ms: u64) -> Result<Option<u64>> {
         }
         Ok(())
     })?;
+
     // Delivery times and counts are left out, because Redis does not replicate all their changes.
     for group in value.stream.iter().flat_map(|state| &state.groups) {
         sum = sum.wrapping_add(hash(&(&group.name, group.last_id)));
@@ -53,6 +57,7 @@ pub(crate) fn digest(record: &Record, time_ms: u64) -> Result<Option<u64>> {
             sum = sum.wrapping_add(hash(&(&group.name, pending.id, consumer)));
         }
     }
+
     let last_id = value.stream.as_ref().map(|state| state.last_id);
     Ok((count > 0 || last_id.is_some()).then(|| hash(&(value.value_type, sum, last_id))))
 }
@@ -85,6 +90,7 @@ fn registers(string: &[u8]) -> Option<Vec<u8>> {
         }
         return Some(registers);
     }
+
     let mut bytes = body.iter();
     while let Some(byte) = bytes.next().filter(|_| registers.len() <= REGISTERS) {
         let (value, run) = match byte >> 6 {

@@ -31,12 +31,14 @@ pub(crate) fn read_value(from: &mut Reader<'_>, kind: u8, version: u16) -> Resul
 pub(crate) fn collect_value(
     read: impl FnOnce(&mut dyn FnMut(Element<'_>) -> Result<(), Unreadable>) -> Result<Decoded, Unreadable>,
 ) -> Result<MaybeValue> {
-    let (mut value, mut stored) = (Value::default(), Ok(()));
+    let mut value = Value::default();
+    let mut stored = Ok(());
     let decoded = read(&mut |element| {
         stored = value.push(element);
         if stored.is_ok() { Ok(()) } else { Err(Unreadable::Damaged) }
     });
     stored?;
+
     match decoded? {
         Decoded::Plain(value_type) => value.value_type = value_type,
         Decoded::Stream(state) => {
@@ -80,11 +82,13 @@ pub(crate) fn write_value(value: &Value, to: &mut dyn Write) -> Result<()> {
         return Ok(to.write_all(&body)?);
     }
 
-    let (mut body, earliest) = (Vec::with_capacity(BUFFER_BYTES), value.earliest_field_expiry());
+    let mut body = Vec::with_capacity(BUFFER_BYTES);
+    let earliest = value.earliest_field_expiry();
     body.extend(earliest.into_iter().flat_map(u64::to_le_bytes));
     if value.as_string().is_none() {
         write_length(&mut body, value.count());
     }
+
     value.for_each_piece(&mut |elements| {
         for element in elements {
             match *element {
@@ -111,17 +115,21 @@ pub(crate) fn write_value(value: &Value, to: &mut dyn Write) -> Result<()> {
 
 fn write_stream(value: &Value, state: &rdb::DumpedStream, to: &mut dyn Write) -> Result<()> {
     // The number of listpacks precedes them, so they are collected first.
-    let (mut packed, mut listpacks, mut first_id) = (Value::new(kvorum_model::ValueType::List), 0, None);
+    let mut packed = Value::new(kvorum_model::ValueType::List);
+    let mut listpacks = 0;
+    let mut first_id = None;
     value.for_each_piece(&mut |elements| {
         let entry = |element: &Element<'_>| match *element {
             Element::Entry(id, words) => Some((id, words.to_vec())),
             _ => None,
         };
-        let (entries, mut body) = (elements.iter().filter_map(entry).collect::<Vec<_>>(), Vec::new());
+        let entries = elements.iter().filter_map(entry).collect::<Vec<_>>();
+        let mut body = Vec::new();
         first_id = first_id.or(entries.first().map(|(id, _)| *id));
         listpacks += rdb::write_stream_entries(&mut body, &entries);
         packed.push(Element::Item(&body))
     })?;
+
     let mut body = Vec::new();
     write_length(&mut body, listpacks);
     to.write_all(&body)?;
@@ -133,6 +141,7 @@ fn write_stream(value: &Value, state: &rdb::DumpedStream, to: &mut dyn Write) ->
         }
         Ok(())
     })?;
+
     body.clear();
     rdb::write_stream_state(&mut body, state, value.count(), first_id.unwrap_or(0));
     Ok(to.write_all(&body)?)

@@ -25,7 +25,8 @@ pub(crate) fn push_record(batch: &mut Batch, record: &Record) -> Result<()> {
     if let Some(string) = value.as_string() {
         push_set(batch, key, string, *expires_at);
     } else {
-        let (time, payload) = (expires_at.unwrap_or(0).to_string(), to_payload(value)?);
+        let time = expires_at.unwrap_or(0).to_string();
+        let payload = to_payload(value)?;
         batch.push(&[b"RESTORE", key, time.as_bytes(), &payload, b"REPLACE", b"ABSTTL"]);
     }
     Ok(())
@@ -37,6 +38,7 @@ pub(crate) fn rebuild(key: &[u8], value: &Value, each: &mut dyn FnMut(&Batch) ->
     if let Some(text) = value.as_document() {
         return each(&Batch::of(&[b"JSON.SET", key, b"$", text]));
     }
+
     match &value.stream {
         None if value.value_type == ValueType::Bloom => rebuild_filter(key, value, each),
         Some(state) => rebuild_stream(key, value, state, each),
@@ -59,7 +61,9 @@ fn additions(key: &[u8], value_type: ValueType, elements: &[Element<'_>]) -> Res
             fail!("a value of the type {} cannot be built from elements", value_type.name())
         }
     };
-    let (mut batch, mut words) = (Batch::default(), vec![Cow::from(name), key.into()]);
+
+    let mut batch = Batch::default();
+    let mut words = vec![Cow::from(name), key.into()];
     for element in elements {
         match *element {
             Element::Item(word) => words.push(word.into()),
@@ -70,6 +74,7 @@ fn additions(key: &[u8], value_type: ValueType, elements: &[Element<'_>]) -> Res
             Element::Entry(..) => unreachable!("a stream has a state"),
         }
     }
+
     if words.len() > 2 {
         batch.push_words(&words);
     }

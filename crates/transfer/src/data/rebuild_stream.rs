@@ -34,12 +34,15 @@ pub(super) fn rebuild_stream(
     let mut restored = DumpedStream { last_id: 0, max_deleted_id: 0, ..state.clone() };
     let mut claims: Vec<Claim<'_>> = Vec::new();
     if state_bytes(&restored) > RESTORED_BYTES_MAX {
-        restored.groups.iter_mut().for_each(|group| group.pending = Vec::new());
+        for group in &mut restored.groups {
+            group.pending = Vec::new();
+        }
         for group in &state.groups {
             claims.extend(group.pending.iter().map(|pending| (group, pending)));
         }
         claims.sort_by_key(|(_, pending)| pending.id);
     }
+
     let mut created: &[DumpedGroup] = &[];
     if state_bytes(&restored) > RESTORED_BYTES_MAX {
         restored.groups.clear();

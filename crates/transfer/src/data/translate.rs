@@ -77,6 +77,7 @@ fn check(words: &Words) -> Option<String> {
     if assignment_name(words).is_some() {
         return None;
     }
+
     let slices: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
     match resolve(Args::new(&slices)) {
         Ok(spec) if !matches!(spec.run, Run::Session(_)) || runs_outside_transactions(words) => None,
@@ -89,7 +90,8 @@ fn check(words: &Words) -> Option<String> {
 
 /// Removes the options that have no effect on a replica, and describes any option that Kvorum lacks.
 fn adapt_stream_options(words: &mut Words) -> Option<String> {
-    let (mut index, mut is_exact) = (2, true);
+    let mut index = 2;
+    let mut is_exact = true;
     loop {
         match words.get(index)?.to_ascii_uppercase().as_slice() {
             b"KEEPREF" => _ = words.remove(index),
@@ -167,6 +169,7 @@ fn expiry_argument(words: &Words) -> Option<(usize, u64)> {
         b"MSETEX" => usize::try_from(parse_i64(words.get(1)?)?).ok()?.checked_add(1)?.checked_mul(2)?,
         _ => return None,
     };
+
     let mut options = words.iter().enumerate().skip(first_option);
     loop {
         let (index, word) = options.next()?;

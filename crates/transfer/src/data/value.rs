@@ -108,6 +108,7 @@ impl Value {
         if self.piece.len() >= PIECE_BYTES || self.piece_elements == PIECE_ELEMENTS {
             self.spill().context("cannot write a large value to a temporary file (see TMPDIR)")?;
         }
+
         self.count += 1;
         self.piece_elements += 1;
         match element {
@@ -125,7 +126,9 @@ impl Value {
             Element::Entry(id, words) => {
                 self.piece.extend_from_slice(&id.to_le_bytes());
                 self.piece.extend_from_slice(&words.len().to_le_bytes());
-                words.iter().for_each(|word| self.push_word(word));
+                for word in words {
+                    self.push_word(word);
+                }
             }
         }
         Ok(())
@@ -146,6 +149,7 @@ impl Value {
         };
         file.write_all(&self.piece.len().to_le_bytes())?;
         file.write_all(&self.piece)?;
+
         self.spilled_bytes += (size_of::<usize>() + self.piece.len()) as u64;
         self.piece.clear();
         self.piece_elements = 0;
@@ -154,8 +158,11 @@ impl Value {
 
     /// Passes the elements to `each`, a piece at a time. An empty stream has one empty piece.
     pub(crate) fn for_each_piece(&self, each: &mut dyn FnMut(&[Element<'_>]) -> Result<()>) -> Result<()> {
-        let (mut offset, mut piece) = (0, Vec::new());
-        while let Some(file) = self.spilled.as_ref().filter(|_| offset < self.spilled_bytes) {
+        let mut offset = 0;
+        let mut piece = Vec::new();
+        while let Some(file) = &self.spilled
+            && offset < self.spilled_bytes
+        {
             let mut length = [0; size_of::<usize>()];
             file.read_exact_at(&mut length, offset)?;
             piece.resize(usize::from_le_bytes(length), 0);
@@ -167,14 +174,17 @@ impl Value {
     }
 
     fn decode<'p>(&self, piece: &'p [u8], entries: &'p mut Vec<StreamEntry>) -> Vec<Element<'p>> {
-        let (mut from, mut elements) = (Cursor(piece), Vec::with_capacity(self.piece_elements));
+        let mut from = Cursor(piece);
+        let mut elements = Vec::with_capacity(self.piece_elements);
         while !from.0.is_empty() {
             match self.value_type {
                 ValueType::SortedSet => {
                     elements.push(Element::Scored(from.word(), f64::from_le_bytes(from.fixed())));
                 }
                 ValueType::Hash => {
-                    let (field, value, at) = (from.word(), from.word(), u64::from_le_bytes(from.fixed()));
+                    let field = from.word();
+                    let value = from.word();
+                    let at = u64::from_le_bytes(from.fixed());
                     elements.push(Element::Field(
                         field,
                         value,
@@ -182,7 +192,8 @@ impl Value {
                     ));
                 }
                 ValueType::Stream => {
-                    let (id, count) = (u128::from_le_bytes(from.fixed()), usize::from_le_bytes(from.fixed()));
+                    let id = u128::from_le_bytes(from.fixed());
+                    let count = usize::from_le_bytes(from.fixed());
                     entries.push((id, (0..count).map(|_| from.word().to_vec()).collect()));
                 }
                 ValueType::String

@@ -45,11 +45,14 @@ impl Layout {
             | [b'"', b's', b'e', b'p', b'=', separator, b'"', ..] => Some(*separator),
             _ => None,
         };
+
         let candidates = options
             .separator
             .or(declared)
             .map_or(SEPARATORS.map(|(byte, _)| byte).to_vec(), |byte| vec![byte]);
-        let (mut layouts, mut failure) = (Vec::new(), None);
+
+        let mut layouts = Vec::new();
+        let mut failure = None;
         for separator in candidates {
             let mut records = Records::new(open()?, separator, options.has_quotes);
             let declaration = if declared.is_some() { records.next()?.map_or(0, |row| row.line) } else { 0 };
@@ -66,6 +69,7 @@ impl Layout {
                 Err(error) => failure = failure.or(Some(error)),
             }
         }
+
         let rank = |layout: &Layout| (layout.columns.len() > 1).then_some(layout.even_rows);
         layouts.sort_by_key(|layout| std::cmp::Reverse(rank(layout)));
         if let [best, next, ..] = &layouts[..]
@@ -78,10 +82,12 @@ impl Layout {
                 next.describe()
             );
         }
+
         let best = layouts
             .into_iter()
             .next()
             .ok_or_else(|| failure.expect("a separator gives a layout or an error"))?;
+
         let mut names = BTreeSet::new();
         if let Some(name) = best.columns.iter().find(|name| !name.is_empty() && !names.insert(*name)) {
             fail!(
@@ -104,6 +110,7 @@ impl Layout {
                 true => (1..=row.fields.len()).map(|number| number.to_string()).collect(),
                 false => row.fields.iter().map(|field| column_name(field).to_owned()).collect(),
             };
+
             let has_all =
                 wanted.iter().all(|name| self.columns.iter().any(|column| column.eq_ignore_ascii_case(name)));
             if has_all && options.header_line.is_none_or(|line| line == row.line) {
@@ -117,6 +124,7 @@ impl Layout {
                 self.even_rows = rows.filter(|row| row.fields.len() == self.columns.len()).count();
                 return Ok(self);
             }
+
             if self.skipped.len() < SAMPLE_ROWS {
                 self.skipped.push(format!("line {}: {}", row.line, printable(row.text.trim_ascii_end())));
             } else if options.header_line.is_none_or(|line| line < row.line) {
@@ -126,6 +134,7 @@ impl Layout {
                 break;
             }
         }
+
         let Some(first) = self.skipped.first() else { fail!("the table is empty") };
         fail!(
             "no header has the columns {} (see --separator, --header-line and --no-header); the table starts with {first}",
@@ -152,8 +161,8 @@ impl Layout {
     }
 
     pub(crate) fn read(&self, input: impl BufRead, options: &TableOptions, sink: Sink<'_>) -> Result<()> {
-        let (mapper, mut records) =
-            (RowMapper::new(options)?, Records::new(input, self.separator, options.has_quotes));
+        let mapper = RowMapper::new(options)?;
+        let mut records = Records::new(input, self.separator, options.has_quotes);
         records.is_padded = self.is_padded;
         while let Some(row) = records.next()? {
             // Spreadsheets quote the cells of tab-separated text, and databases do not.
@@ -164,18 +173,20 @@ impl Layout {
                     row.line
                 );
             }
+
             if row.line > self.header_line {
-                sink(
-                    self.convert(&row, &mapper, options)
-                        .unwrap_or_else(|why| invalid(row.line, &why, &row.text)),
-                )?;
+                let item = self
+                    .convert(&row, &mapper, options)
+                    .unwrap_or_else(|why| invalid(row.line, &why, &row.text));
+                sink(item)?;
             }
         }
         Ok(())
     }
 
     fn convert(&self, row: &Row, mapper: &RowMapper<'_>, options: &TableOptions) -> Result<Item, String> {
-        let (fields, columns) = (&row.fields, &self.columns);
+        let fields = &row.fields;
+        let columns = &self.columns;
         let label =
             fields.iter().map(|field| field.trim()).find(|field| !field.is_empty()).unwrap_or_default();
         if !options.keep_totals
@@ -183,12 +194,10 @@ impl Layout {
         {
             return Err("looks like a totals row (see --keep-totals)".to_owned());
         }
-        if fields
-            .iter()
-            .skip(columns.len())
-            .chain(columns.iter().skip(fields.len()))
-            .any(|extra| !extra.is_empty())
-        {
+
+        // Only one of the two has a rest: fields without a column, or columns without a field.
+        let mut unmatched = fields.iter().skip(columns.len()).chain(columns.iter().skip(fields.len()));
+        if unmatched.any(|extra| !extra.is_empty()) {
             return Err(format!("{} fields instead of {}", fields.len(), columns.len()));
         }
         if !options.no_header && fields.iter().map(|field| column_name(field)).eq(columns) {
@@ -204,6 +213,7 @@ impl Layout {
                 "text follows a closing quote (quote the whole field, and double its quotes)".to_owned()
             );
         }
+
         let unnamed = (1..)
             .zip(columns.iter().zip(fields))
             .filter(|(_, (name, text))| name.is_empty() && !text.is_empty());

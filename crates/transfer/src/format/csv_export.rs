@@ -32,6 +32,7 @@ pub(crate) fn write_record(record: &Record, to: &mut dyn Write) -> Result<()> {
             time.into_iter().chain(record.expires_at).min().map(|at| at.to_string()).unwrap_or_default();
         write!(to, "{start},{id},{},{},{time}\r\n", cell(field), cell(value))
     };
+
     record.value.for_each_piece(&mut |elements| {
         if elements.is_empty() {
             row("", b"", b"", None)?;

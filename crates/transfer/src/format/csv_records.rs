@@ -58,9 +58,12 @@ impl<R: BufRead> Records<R> {
     }
 
     fn read_row(&mut self) -> Result<Option<Row>> {
-        let (mut row, mut field, mut output) =
-            (Row { line: self.line, ..Row::default() }, Vec::new(), [0; 512]);
-        let (mut skips_spaces, mut field_start) = (false, 0);
+        let mut row = Row { line: self.line, ..Row::default() };
+        let mut field = Vec::new();
+        let mut output = [0; 512];
+        let mut skips_spaces = false;
+        let mut field_start = 0;
+
         loop {
             let input = self.input.fill_buf()?;
             if input.is_empty() && row.text.is_empty() {
@@ -72,11 +75,13 @@ impl<R: BufRead> Records<R> {
                     row.line
                 );
             }
+
             if skips_spaces && input[0] == b' ' {
                 self.input.consume(1);
                 continue;
             }
             skips_spaces = false;
+
             let (result, read, written) = self.parser.read_field(input, &mut output);
             for &byte in &input[..read] {
                 self.line += u64::from(byte == b'\r' || byte == b'\n' && self.last_byte != b'\r');
@@ -89,6 +94,7 @@ impl<R: BufRead> Records<R> {
             }
             self.input.consume(read);
             field.extend_from_slice(&output[..written]);
+
             let bytes_max = within_memory(ROW_BYTES_MAX);
             if row.text.len() > bytes_max || row.fields.len() > FIELDS_MAX {
                 fail!(
@@ -96,6 +102,7 @@ impl<R: BufRead> Records<R> {
                     row.line
                 );
             }
+
             if let ReadFieldResult::Field { record_end } = result {
                 let Ok(text) = String::from_utf8(std::mem::take(&mut field)) else {
                     fail!("line {} {NOT_UTF8}", row.line)
@@ -104,6 +111,7 @@ impl<R: BufRead> Records<R> {
                 if let Some((_separator, original)) = row.text[field_start..].split_last() {
                     row.has_lost_quotes |= self.has_quotes != Some(false) && has_text_after_quote(original);
                 }
+
                 field_start = row.text.len();
                 skips_spaces = self.is_padded;
                 if record_end {

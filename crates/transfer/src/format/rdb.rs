@@ -62,6 +62,7 @@ impl Read for Summed<'_> {
         if length == 0 && !buffer.is_empty() {
             self.failure = Some("the file ends too early: it is truncated or damaged".to_owned());
         }
+
         self.digest.update(&buffer[..length]);
         self.offset += length as u64;
         Ok(length)
@@ -84,6 +85,7 @@ pub(crate) fn read_within(input: &mut dyn BufRead, value_bytes_max: usize, sink:
         foreign_slots: BTreeSet::new(),
         value_bytes_max,
     };
+
     loop {
         let offset = input.offset;
         match next_item(&mut Reader::of_file(&mut input, STRING_BYTES_MAX), &mut file) {
@@ -95,6 +97,7 @@ pub(crate) fn read_within(input: &mut dyn BufRead, value_bytes_max: usize, sink:
             Err(error) => return Err(error),
         }
     }
+
     let mut stored = [0; 8];
     if version >= VERSION_WITH_CHECKSUM {
         input.input.read_exact(&mut stored).context("the file is truncated in its checksum")?;
@@ -174,7 +177,8 @@ fn next_item(from: &mut Reader<'_>, file: &mut FileState) -> Result<Option<Item>
             MODULE_DATA => _ = skip_module_data(from)?,
             opcode @ 128.. => return Err(Error::Refused(format!("unknown opcode {opcode}"))),
             kind => {
-                let (namespace, key) = (file.namespace.clone(), from.string()?.into_owned());
+                let namespace = file.namespace.clone();
+                let key = from.string()?.into_owned();
                 return Ok(Some(match file.read_value(from, kind) {
                     Ok(_) if !file.foreign_slots.is_empty() && file.foreign_slots.contains(&slot(&key)) => {
                         Item::Unsupported {
@@ -214,11 +218,13 @@ pub(crate) fn write_library(code: &[u8], to: &mut dyn Write) -> Result<()> {
 
 /// Writes a key, and returns the format version that it needs.
 pub(crate) fn write_record(record: &Record, to: &mut dyn Write) -> Result<u16> {
-    let (mut bytes, kind) = (Vec::new(), type_byte(&record.value));
+    let mut bytes = Vec::new();
+    let kind = type_byte(&record.value);
     if let Some(at) = record.expires_at {
         bytes.push(EXPIRY_MS);
         bytes.extend(at.to_le_bytes());
     }
+
     bytes.push(kind);
     write_string(&mut bytes, &record.key);
     to.write_all(&bytes)?;
@@ -230,6 +236,7 @@ pub(crate) fn finish(file: &File, version: u16) -> Result<()> {
     let length = file.metadata()?.len();
     file.write_all_at(format!("REDIS{:04}", version.max(version_for(0))).as_bytes(), 0)?;
     file.write_all_at(&[END], length)?;
+
     let mut input = io::BufReader::new(file);
     let mut input = Summed::new(&mut input);
     io::copy(&mut input, &mut io::sink())?;

@@ -78,7 +78,8 @@ impl<R: BufRead> CommandReader<R> {
                 io::Error::other("the command is too large (see the ulimit for the memory of this process)")
             })?;
 
-            let (mut word, mut end) = (vec![0; length.min(EAGER_BYTES_MAX) as usize], [0; 2]);
+            let mut word = vec![0; length.min(EAGER_BYTES_MAX) as usize];
+            let mut end = [0; 2];
             self.input.read_exact(&mut word)?;
             if length > EAGER_BYTES_MAX {
                 (&mut self.input).take(length - EAGER_BYTES_MAX).read_to_end(&mut word)?;
@@ -87,6 +88,7 @@ impl<R: BufRead> CommandReader<R> {
             if end != *b"\r\n" {
                 return Err(io::Error::other("an argument does not have its stated length"));
             }
+
             bytes_left -= length;
             self.offset += length + 2;
             words.push(word);
@@ -97,9 +99,11 @@ impl<R: BufRead> CommandReader<R> {
 
 /// Reads a file of commands. An append-only file (`is_log`) has no inline commands.
 pub(crate) fn read(input: impl BufRead, is_log: bool, sink: Sink<'_>) -> Result<()> {
-    let (mut reader, mut namespace, mut is_in_transaction) =
-        (CommandReader::new(input, !is_log), Namespace::from("0"), false);
+    let mut reader = CommandReader::new(input, !is_log);
+    let mut namespace = Namespace::from("0");
+    let mut is_in_transaction = false;
     let advice = if is_log { "; `redis-check-aof --fix` removes the incomplete end" } else { "" };
+
     for number in 1u64.. {
         let words = match reader.next() {
             Ok(Some(words)) => words,
@@ -109,13 +113,17 @@ pub(crate) fn read(input: impl BufRead, is_log: bool, sink: Sink<'_>) -> Result<
             }
             Err(error) => fail!("command {number}: {error}"),
         };
+
         let is = |name: &[u8]| words.first().is_some_and(|word| word.eq_ignore_ascii_case(name));
         if is(b"DISCARD") {
             fail!("command {number}: DISCARD is not supported; remove the discarded transaction");
         }
         is_in_transaction = is(b"MULTI") || is_in_transaction && !is(b"EXEC");
-        interpret(&mut namespace, words).map_or(Ok(()), &mut *sink)?;
+        if let Some(item) = interpret(&mut namespace, words) {
+            sink(item)?;
+        }
     }
+
     if is_in_transaction {
         fail!("the file is truncated between MULTI and EXEC{advice}");
     }
@@ -132,6 +140,7 @@ pub(crate) fn write_record(Record { key, expires_at, value, .. }: &Record, to: &
         push_set(&mut batch, key, string, *expires_at);
         return Ok(to.write_all(&batch.bytes)?);
     }
+
     rebuild(key, value, &mut |batch| Ok(to.write_all(&batch.bytes)?))?;
     expires_at.map_or(Ok(()), |at| write_command(&[b"PEXPIREAT", key, at.to_string().as_bytes()], to))
 }

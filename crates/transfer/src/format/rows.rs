@@ -62,7 +62,8 @@ fn position(cells: &[Cell<'_>], name: &str) -> Result<usize, String> {
 
 impl<'o> RowMapper<'o> {
     pub(super) fn new(options: &'o TableOptions) -> Result<RowMapper<'o>> {
-        let (mut rest, mut key) = (options.key.as_deref().unwrap_or_default(), Vec::new());
+        let mut rest = options.key.as_deref().unwrap_or_default();
+        let mut key = Vec::new();
         // Only the innermost braces name a column, so `{{id}}` gives a hash tag.
         while let Some((before, after)) = rest.split_once('}') {
             match before.rsplit_once('{') {
@@ -74,6 +75,7 @@ impl<'o> RowMapper<'o> {
             rest = after;
         }
         key.push(KeyPart::Text(rest.to_owned()));
+
         if !key.iter().any(|part| matches!(part, KeyPart::Column(_))) {
             fail!("--key must name a column in braces, as in --key 'user:{{id}}'");
         }
@@ -101,6 +103,7 @@ impl<'o> RowMapper<'o> {
                 numeric.push(index);
             }
         }
+
         let mut key = Vec::new();
         for part in &self.key {
             key.extend_from_slice(match part {
@@ -111,6 +114,7 @@ impl<'o> RowMapper<'o> {
                 },
             });
         }
+
         let value = if let Some(name) = &self.options.value {
             Value::string(cells[position(&cells, name)?].1.as_bytes())
         } else if self.options.as_json {
@@ -148,11 +152,13 @@ fn normalize_number(text: &str, decimal_comma: bool) -> Option<String> {
         Some((text, exponent)) => (text, format!("e{}", exponent.parse::<i16>().ok()?)),
         None => (text, String::new()),
     };
+
     let (whole, fraction) = text.split_once(mark).unwrap_or((text, ""));
     let groups: Vec<&str> = whole.split([thousands, ' ', '\u{a0}', '\u{202f}', '\'', '’']).collect();
     let is_grouped = (1..=3).contains(&groups[0].len())
         && !whole.starts_with('0')
         && groups[1..].iter().all(|group| group.len() == 3);
+
     let whole = groups.concat();
     let are_digits = whole.bytes().chain(fraction.bytes()).all(|byte| byte.is_ascii_digit());
     let point = if fraction.is_empty() { "" } else { "." };

@@ -31,6 +31,7 @@ pub(crate) fn decode<'i>(
         _ => (UTF_8, 0),
     };
     input.consume(mark_bytes);
+
     if encoding == UTF_8 {
         return Ok((Box::new(input), encoding.name()));
     }
@@ -53,6 +54,7 @@ impl<R: BufRead> Read for Converter<R> {
             let (result, read, written) = decoder.decode_to_utf8_without_replacement(bytes, buffer, is_last);
             self.input.consume(read);
             self.offset += read;
+
             if let DecoderResult::Malformed(..) = result {
                 return Err(io::Error::other(format!(
                     "invalid {} before byte {}",
@@ -60,7 +62,9 @@ impl<R: BufRead> Read for Converter<R> {
                     self.offset
                 )));
             }
-            self.decoder.take_if(|_| is_last);
+            if is_last {
+                self.decoder = None;
+            }
             if written > 0 {
                 return Ok(written);
             }

@@ -29,7 +29,8 @@ struct InputFile {
 
 impl InputFile {
     fn open(path: &Path) -> Result<InputFile> {
-        let (name, file) = (path.display().to_string(), File::open(path).context(path.display())?);
+        let name = path.display().to_string();
+        let file = File::open(path).context(path.display())?;
         let metadata = file.metadata()?;
         if metadata.is_file() {
             Ok(InputFile { name, file, length: metadata.len() })
@@ -79,6 +80,7 @@ impl Input {
             }
             None => (vec![InputFile::spool("standard input".to_owned(), io::stdin())?], options.format),
         };
+
         let format = detect(&files[0], named, &options.table).context(&files[0].name)?;
         let layout = (format == Format::Csv).then(|| agree_on_layout(&files[0], &options.table, observer));
         Ok(Input {
@@ -107,20 +109,22 @@ impl Input {
     fn read_file(&self, file: &InputFile, observer: &dyn Observer, sink: Sink<'_>) -> Result<()> {
         let mut reader = file.reader()?;
         if matches!(self.format, Format::Rdb | Format::Aof) {
-            if (self.format == Format::Rdb || rdb::is_rdb(reader.fill_buf()?))
-                && !rdb::read_within(&mut reader, self.value_bytes_max, sink)?
-            {
+            let has_snapshot = self.format == Format::Rdb || rdb::is_rdb(reader.fill_buf()?);
+            if has_snapshot && !rdb::read_within(&mut reader, self.value_bytes_max, sink)? {
                 observer.note("the snapshot was saved without a checksum, so damage may go unnoticed");
             }
+
             let mut rest = Vec::new();
             if self.format == Format::Rdb {
                 (&mut reader).take(END_MARK_BYTES as u64 + 1).read_to_end(&mut rest)?;
             }
-            if !(rest.is_empty() || rest.len() == END_MARK_BYTES && rest.iter().all(u8::is_ascii_hexdigit)) {
+            let is_end_mark = rest.len() == END_MARK_BYTES && rest.iter().all(u8::is_ascii_hexdigit);
+            if !rest.is_empty() && !is_end_mark {
                 fail!("data follows the end of the snapshot: the file is damaged, or needs --format aof");
             }
             return resp::read(reader, true, sink);
         }
+
         let (text, _) = text::decode(reader, self.table.encoding.as_deref())?;
         match &self.layout {
             Some(layout) => layout.read(text, &self.table, sink),
@@ -137,6 +141,7 @@ impl Input {
 fn detect(file: &InputFile, named: Option<Format>, table: &TableOptions) -> Result<Format> {
     let (mut text, _) = text::decode(file.reader()?, table.encoding.as_deref())?;
     let start = text.fill_buf()?.trim_ascii_start();
+
     let format = match (start, named) {
         ([0x1f, 0x8b, ..], _) => fail!("the file is compressed: use `zcat FILE | kvorum import -`"),
         ([0x28, 0xb5, 0x2f, 0xfd, ..], _) => {
@@ -153,6 +158,7 @@ fn detect(file: &InputFile, named: Option<Format>, table: &TableOptions) -> Resu
         // Commands are not detected, because only an append-only file is replayed with expiry held.
         _ => fail!("the format is unknown: pass --format aof, resp or csv"),
     };
+
     if table.key.is_some() && !matches!(format, Format::Csv | Format::JsonLines) {
         fail!("--key applies only to CSV and JSON Lines");
     }
@@ -162,16 +168,21 @@ fn detect(file: &InputFile, named: Option<Format>, table: &TableOptions) -> Resu
     Ok(format)
 }
 
+/// Detects the layout of a table and describes it. A layout that is a guess must be confirmed.
 fn agree_on_layout(file: &InputFile, table: &TableOptions, observer: &dyn Observer) -> Result<Layout> {
     let open = || text::decode(file.reader()?, table.encoding.as_deref());
     let layout = Layout::detect(&|| open().map(|(text, _)| text), table)?;
+
     observer.note(&format!(
         "{}, {}, key = {}",
         open()?.1,
         layout.describe(),
         table.key.as_deref().unwrap_or_default()
     ));
-    layout.skipped.iter().for_each(|line| observer.note(&format!("ignoring {line}")));
+    for line in &layout.skipped {
+        observer.note(&format!("ignoring {line}"));
+    }
+
     let is_guess = !layout.skipped.is_empty() && table.header_line.is_none()
         || table.no_header && table.separator.is_none();
     if is_guess && !observer.confirm() {
@@ -210,12 +221,14 @@ fn append_only_files(path: &Path) -> Result<Vec<PathBuf>> {
             .take(2)
             .collect();
     }
+
     let [manifest] = &manifests[..] else {
         fail!("expected an appendonlydir with exactly one .manifest file")
     };
     if manifest.metadata()?.len() > MANIFEST_BYTES_MAX {
         fail!("the manifest is larger than {MANIFEST_BYTES_MAX} bytes");
     }
+
     let mut files = Vec::new();
     for (number, line) in (1..).zip(fs::read_to_string(manifest)?.lines()) {
         let words = crate::words::split(line.as_bytes()).unwrap_or_default();
@@ -232,6 +245,7 @@ fn append_only_files(path: &Path) -> Result<Vec<PathBuf>> {
             _ => fail!("line {number} of the manifest is invalid"),
         }
     }
+
     if files.is_empty() {
         fail!("the manifest lists no files");
     }

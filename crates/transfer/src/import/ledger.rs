@@ -64,14 +64,17 @@ impl Ledger {
         if let Some(directory) = &options.work_dir {
             base = directory.join(base.file_name().map_or(Path::new("input"), Path::new));
         }
+
         let file = StateFile::lock(with_suffix(&base, ".kvorum-import"))
             .context("cannot save the position (see --work-dir)")?;
+
         // `--restart` must also work if the file is damaged.
         let (saved, discarded) = if options.restart {
             (None, file.load().unwrap_or(None))
         } else {
             (file.load::<Checkpoint>()?, None)
         };
+
         let identity = format!("{identity} {:?}", (&options.from, &options.into, &options.table));
         let state = match saved {
             Some(state) if state.identity == identity => state,
@@ -81,6 +84,7 @@ impl Ledger {
             ),
             None => Checkpoint::new(identity),
         };
+
         Ok(Ledger { file, state, discarded, rejected_path: with_suffix(&base, ".rejected"), rejected: None })
     }
 
@@ -95,6 +99,7 @@ impl Ledger {
             Some(file) => file,
             none => none.insert(BufWriter::new(open_at(&self.rejected_path, self.state.rejected_bytes)?)),
         };
+
         self.state.first_rejected.get_or_insert_with(|| printable(description.as_bytes()));
         self.state.rejected_bytes += description.len() as u64 + 1;
         writeln!(file, "{description}").context(self.rejected_path.display())
@@ -104,6 +109,7 @@ impl Ledger {
         if !self.state.counts.is_balanced() {
             fail!("some records are not accounted for: {}", self.state.counts);
         }
+
         if let Some(file) = &mut self.rejected {
             file.flush().and_then(|()| file.get_ref().sync_data()).context(self.rejected_path.display())?;
         }

@@ -35,7 +35,9 @@ pub fn import(
     options: &ImportOptions,
     observer: &dyn Observer,
 ) -> Result<Counts> {
-    let (import, loader) = (Import { source, target, options, observer }, Loader::connect(target)?);
+    let import = Import { source, target, options, observer };
+    let loader = Loader::connect(target)?;
+
     match source {
         Source::Path(path) => {
             import.read_files(&Input::open(Some(path), options, &loader, observer)?, loader)
@@ -57,12 +59,14 @@ impl<'i> Import<'i> {
         if self.options.bytes_per_second.is_some() || self.options.single_node {
             fail!("--max-rate and --single-node apply only to a server");
         }
+
         let fingerprint = input.fingerprint()?;
         let survey = self.check(input, &loader).context("nothing was imported")?;
         let mut writer = self.writer(&fingerprint, survey.namespaces.clone(), survey.has_commands, loader)?;
         if survey.has_commands && input.format == Format::Aof {
             writer.claim_namespaces().context("cannot replay an append-only file")?;
         }
+
         let result = self.write_files(input, &survey, &mut writer).and_then(|()| {
             if input.fingerprint()? != fingerprint {
                 fail!("the input has changed since it was checked");
@@ -70,6 +74,7 @@ impl<'i> Import<'i> {
             writer.finish(survey.has_commands)
         });
         let counts = self.conclude(&writer, result)?;
+
         if self.options.verify {
             self.verify(counts, true, &mut |sink| input.read(&Silent, sink))?;
         }
@@ -81,6 +86,7 @@ impl<'i> Import<'i> {
         if survey.items == 0 {
             self.observer.note("warning: the input has no records");
         }
+
         match survey.unsupported() {
             Some((_, list)) if self.options.skip_unsupported => self.observer.note(&list),
             Some((_, list)) if self.options.is_automatic => fail!("{list}"),
@@ -89,13 +95,16 @@ impl<'i> Import<'i> {
             }
             None => {}
         }
+
         if survey.has_commands && (self.options.verify || self.options.from.is_some()) {
             fail!("--verify and --from do not apply to files of commands");
         }
         if survey.has_commands && self.options.into.is_some() && survey.namespaces.len() > 1 {
             fail!("--into does not apply to a file of commands that uses several databases");
         }
-        if let Some(from) = self.options.from.as_ref().filter(|_| survey.namespaces.is_empty()) {
+        if let Some(from) = &self.options.from
+            && survey.namespaces.is_empty()
+        {
             fail!("the input has no keys in database {from}");
         }
         Ok(survey)
@@ -107,8 +116,9 @@ impl<'i> Import<'i> {
         if survey.has_commands && done < survey.items {
             writer.begin_replay()?;
         }
-        let (mut progress, mut interval) =
-            (Progress::new("importing", Some(survey.items)), Interval::of_seconds(SAVE_EVERY_SECONDS));
+
+        let mut progress = Progress::new("importing", Some(survey.items));
+        let mut interval = Interval::of_seconds(SAVE_EVERY_SECONDS);
         input.read(&Silent, &mut |item| {
             let is_due = progress.advance(item.bytes(), self.observer) && interval.is_due();
             if progress.records > done {
@@ -116,6 +126,7 @@ impl<'i> Import<'i> {
             }
             if is_due { writer.checkpoint() } else { Ok(()) }
         })?;
+
         if progress.records != survey.items {
             fail!("the input has changed since it was checked");
         }
@@ -131,6 +142,7 @@ impl<'i> Import<'i> {
         {
             fail!("the source is also the target: name the target with --resp");
         }
+
         let options = ScanOptions {
             only: self.options.from.as_deref(),
             bytes_per_second: self.options.bytes_per_second,
@@ -140,11 +152,15 @@ impl<'i> Import<'i> {
         };
         let open = || Scanner::open(server, &options);
         let mut scanner = open()?;
-        scanner.notes.iter().for_each(|note| self.observer.note(note));
+        for note in &scanner.notes {
+            self.observer.note(note);
+        }
+
         let namespaces = scanner.position.namespaces.iter().cloned().collect();
         let mut writer = self.writer(&scanner.identity, namespaces, false, loader)?;
         let result = self.write_scan(&mut scanner, &mut writer);
         let counts = self.conclude(&writer, result)?;
+
         if self.options.verify {
             self.verify(counts, Fetcher::connect(server)?.has_exact_times, &mut |sink| {
                 let mut scanner = open()?;
@@ -160,14 +176,17 @@ impl<'i> Import<'i> {
         if writer.ledger.state.is_complete {
             return writer.finish(false);
         }
+
         if let Some(position) = &writer.ledger.state.scan {
             scanner.resume(position.clone())?;
         }
+
         let mut progress = Progress {
             records: writer.ledger.state.counts.read,
             ..Progress::new("importing", scanner.total)
         };
         let mut interval = Interval::of_seconds(SAVE_EVERY_SECONDS);
+
         while scanner.next_page(&mut |item| {
             progress.advance(item.bytes(), self.observer);
             writer.write(item)
@@ -177,6 +196,7 @@ impl<'i> Import<'i> {
                 writer.checkpoint()?;
             }
         }
+
         writer.ledger.state.scan = Some(scanner.position.clone());
         writer.finish(false)
     }
@@ -198,6 +218,7 @@ impl<'i> Import<'i> {
             }
             namespaces = [into.clone()].into();
         }
+
         let advice =
             if self.options.is_automatic { "" } else { " (see `kvorum namespace create` and --into)" };
         for namespace in &namespaces {
@@ -206,6 +227,7 @@ impl<'i> Import<'i> {
                 .call(namespace, &[b"PING"])
                 .context(format_args!("nothing was imported{advice}"))?;
         }
+
         let mut ledger =
             Ledger::open(self.source, &format!("{identity} {}", self.target.address), self.options)?;
         resume::confirm_position(&mut ledger, &mut loader.client, &namespaces, has_commands, self.observer)?;
@@ -221,6 +243,7 @@ impl<'i> Import<'i> {
                 state.counts.written
             );
         }
+
         if let Some(first) = &state.first_rejected {
             self.observer.note(&format!(
                 "rejected {first}\nall rejected records are listed in {}",
@@ -236,16 +259,21 @@ impl<'i> Import<'i> {
         has_exact_times: bool,
         read: &mut dyn FnMut(Sink<'_>) -> Result<()>,
     ) -> Result<()> {
-        let (mut comparer, mut progress) =
-            (Comparer::connect(self.target, has_exact_times)?, Progress::new("verifying", Some(counts.read)));
+        let mut comparer = Comparer::connect(self.target, has_exact_times)?;
+        let mut progress = Progress::new("verifying", Some(counts.read));
+
         let result = read(&mut |item| {
             progress.advance(item.bytes(), self.observer);
-            let (true, Item::Record(record)) = (self.options.selects(&item), item) else { return Ok(()) };
+            if !self.options.selects(&item) {
+                return Ok(());
+            }
+            let Item::Record(record) = item else { return Ok(()) };
             comparer.push(Record {
                 namespace: self.options.into.as_deref().map_or(record.namespace, Into::into),
                 ..record
             })
         });
+
         let compared = result
             .and_then(|()| comparer.finish())
             .context(format_args!("{counts}, but the verification failed"))?;

@@ -30,9 +30,11 @@ pub(super) fn confirm_position(
                 ),
             }
         }
+
         observer.note(&format!("{why}; beginning again"));
         ledger.reset();
     }
+
     if let Some(earlier) = ledger.discarded.take() {
         // The earlier run may have had another target, or namespaces that no longer exist.
         for namespace in namespaces.union(&earlier.bookmark.namespaces) {
@@ -41,6 +43,7 @@ pub(super) fn confirm_position(
         }
         ledger.file.remove()?;
     }
+
     if ledger.state.counts.read > 0 {
         observer
             .note(&format!("resuming after {} records; --restart begins again", ledger.state.counts.read));
@@ -58,6 +61,7 @@ fn objection(
     if let Some(namespace) = state.bookmark.find_loss(client)? {
         return Ok(Some(describe_loss(&namespace)));
     }
+
     let is_confirmed = match namespaces.first() {
         _ if state.counts.read == 0 => true,
         None => false,

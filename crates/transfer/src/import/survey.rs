@@ -30,6 +30,7 @@ pub(crate) fn within_limits(item: Item, loader: &Loader) -> Item {
         Item::Command(_, words) => loader.exceeded_limit(0, words.iter().map(Vec::len).max().unwrap_or(0)),
         _ => None,
     };
+
     match (item, exceeded) {
         (Item::Record(record), Some(kind)) => {
             Item::Unsupported { namespace: record.namespace, kind, key: Some(record.key) }
@@ -48,8 +49,11 @@ impl Survey {
         loader: &Loader,
         observer: &dyn Observer,
     ) -> Result<Survey> {
-        let (mut survey, mut progress) = (Survey::default(), Progress::new("checking", None));
-        let (mut seen, mut duplicates) = (RecentKeys::default(), 0u64);
+        let mut survey = Survey::default();
+        let mut progress = Progress::new("checking", None);
+        let mut seen = RecentKeys::default();
+        let mut duplicates = 0u64;
+
         input.read(observer, &mut |item| {
             progress.advance(item.bytes(), observer);
             if let (Item::Record(record), Format::Csv | Format::JsonLines) = (&item, input.format) {
@@ -57,6 +61,7 @@ impl Survey {
             }
             if options.selects(&item) { survey.add(within_limits(item, loader)) } else { Ok(()) }
         })?;
+
         if duplicates > 0 {
             observer.note(&format!("{duplicates} records repeat an earlier key; the last one wins"));
         }
@@ -74,10 +79,11 @@ impl Survey {
             Item::Unsupported { namespace, kind, key } => {
                 let fits = self.unsupported.len() < KINDS_MAX || self.unsupported.contains_key(&kind);
                 let kind = if fits { kind } else { "other kinds".to_owned() };
-                self.unsupported
+                let (count, _) = self
+                    .unsupported
                     .entry(kind)
-                    .or_insert_with(|| (0, describe_unsupported(&namespace, key.as_deref())))
-                    .0 += 1;
+                    .or_insert_with(|| (0, describe_unsupported(&namespace, key.as_deref())));
+                *count += 1;
                 Ok(())
             }
             _ => Ok(()),

@@ -65,9 +65,12 @@ impl<'o> Writer<'o> {
         if state.is_complete {
             return Ok(());
         }
-        (state.bookmark.expires, state.bookmark.may_be_evicted) = (!has_commands, state.held.is_empty());
+
+        state.bookmark.expires = !has_commands;
+        state.bookmark.may_be_evicted = state.held.is_empty();
         // A later run can delete the key only if it finds the name.
         self.ledger.save()?;
+
         for namespace in &self.namespaces {
             if !self.ledger.state.bookmark.place(&mut self.loader.client, namespace)? {
                 observer.note(&format!(
@@ -84,6 +87,7 @@ impl<'o> Writer<'o> {
         for namespace in &state.held {
             self.loader.time_floor = hold(&mut self.loader.client, namespace)?;
         }
+
         let home = self.namespaces.first().map_or("0", String::as_str);
         let mut replayer =
             Replayer::open(&self.loader.client.endpoint, home, &state.position_key, state.committed)?;
@@ -121,6 +125,7 @@ impl<'o> Writer<'o> {
             Item::Missing => self.ledger.state.counts.expired += 1,
         }
         self.ledger.state.counts.read += 1;
+
         // A later run does not execute a command again, so it could not find the rejection.
         if self.replayer.as_ref().is_some_and(|replayer| !replayer.outcome.rejected.is_empty()) {
             return self.checkpoint();
@@ -130,7 +135,10 @@ impl<'o> Writer<'o> {
 
     fn begin_loading(&mut self) -> Result<()> {
         let was_loading = std::mem::replace(&mut self.is_loading, true);
-        self.replayer.as_mut().filter(|_| !was_loading).map_or(Ok(()), Replayer::flush)
+        if !was_loading && let Some(replayer) = &mut self.replayer {
+            replayer.flush()?;
+        }
+        Ok(())
     }
 
     fn write_command(&mut self, namespace: Namespace, mut words: Words) -> Result<()> {
@@ -139,16 +147,20 @@ impl<'o> Writer<'o> {
             self.ledger.state.counts.written += 1;
             return Ok(());
         }
+
         let name = assignment_name(&words);
-        self.streak = (name, if name.is_some() && name == self.streak.0 { self.streak.1 + 1 } else { 0 });
+        let continues_streak = name.is_some() && name == self.streak.0;
+        self.streak = (name, if continues_streak { self.streak.1 + 1 } else { 0 });
         if self.streak.1 > STREAK_MIN {
             self.begin_loading()?;
             return self.loader.assign(&namespace, &words);
         }
+
         // Whole keys must not be written again once a command may have changed them.
         if self.is_loading {
             self.checkpoint()?;
         }
+
         delay_expiry(&mut words, self.loader.time_floor);
         match &mut self.replayer {
             Some(replayer) => replayer.push(words, Position { offset, namespace }),
@@ -156,6 +168,7 @@ impl<'o> Writer<'o> {
         }
     }
 
+    /// Moves the counts and the rejections of the replayer and the loader to the ledger.
     fn collect(&mut self) -> Result<()> {
         for outcome in
             self.replayer.iter_mut().map(|replayer| &mut replayer.outcome).chain([&mut self.loader.outcome])
@@ -172,12 +185,14 @@ impl<'o> Writer<'o> {
         if self.ledger.state.is_complete {
             return Ok(());
         }
+
         self.loader.flush()?;
         self.is_loading = false;
         if let Some(replayer) = &mut self.replayer {
             replayer.flush()?;
             self.ledger.state.committed = replayer.committed.offset;
         }
+
         self.collect()?;
         let bookmark = &mut self.ledger.state.bookmark;
         if let Some(namespace) = bookmark.advance(&mut self.loader.client)? {
@@ -186,6 +201,7 @@ impl<'o> Writer<'o> {
         if let Some(replayer) = &mut self.replayer {
             replayer.bookmark.clone_from(bookmark);
         }
+
         self.ledger.save()
     }
 
@@ -194,12 +210,16 @@ impl<'o> Writer<'o> {
         self.checkpoint()?;
         self.ledger.state.is_complete = true;
         self.ledger.save()?;
-        let (client, state) = (&mut self.loader.client, &self.ledger.state);
+
+        let client = &mut self.loader.client;
+        let state = &self.ledger.state;
         state.bookmark.remove(client)?;
-        if let Some(home) = self.namespaces.first().filter(|_| has_commands) {
+        if has_commands && let Some(home) = self.namespaces.first() {
             client.call(home, &[b"DEL", state.position_key.as_bytes()])?;
         }
-        state.held.iter().try_for_each(|namespace| release(client, namespace))?;
+        for namespace in &state.held {
+            release(client, namespace)?;
+        }
         self.ledger.file.remove()
     }
 }

@@ -28,6 +28,7 @@ pub(super) fn check(
             "the source must be Redis 6.2 or later, which can pause writes: pass --no-pause, or use `kvorum import`"
         );
     }
+
     check_permissions(source, options)?;
     if options.scan {
         check_notifications(source, observer)?;
@@ -35,6 +36,7 @@ pub(super) fn check(
     if !options.no_pause && options.sentinels.is_empty() && has_sentinels(source)? {
         observer.note(&format!("warning: {NAME_SENTINELS}"));
     }
+
     if let Err(error) = target.ask(&[b"NAMESPACE", b"LIST"]) {
         fail!(
             "the target {} (see --resp) must be a Kvorum node whose namespaces you may manage: {error}",
@@ -45,10 +47,11 @@ pub(super) fn check(
     let databases = if options.from.is_some() { info.listed_databases() } else { source.databases()? };
     let (selected, others): (Vec<_>, Vec<_>) =
         databases.into_keys().partition(|database| options.selects(database));
-    selected
-        .iter()
-        .filter(|_| !options.recopy)
-        .try_for_each(|database| require_empty(target, options.namespace_of(database)))?;
+    if !options.recopy {
+        for database in &selected {
+            require_empty(target, options.namespace_of(database))?;
+        }
+    }
     if let Some(database) = &options.from {
         if selected.is_empty() {
             observer
@@ -59,10 +62,12 @@ pub(super) fn check(
             others.len()
         ));
     }
+
     let difference = source.time_ms()?.abs_diff(target.time_ms()?);
     if difference > CLOCK_DIFFERENCE_MS_MAX {
         observer.note(&format!("warning: the clocks of source and target differ by {difference} ms, which shifts all expiry times"));
     }
+
     let limits = source.setting("client-output-buffer-limit")?;
     let limit = limits
         .split(' ')
@@ -79,6 +84,7 @@ pub(super) fn check(
         ));
         Vec::new()
     });
+
     let missing = missing.join(", ");
     match (missing.is_empty(), options.ignore_commands || options.recopy) {
         (true, _) => {}
@@ -108,14 +114,15 @@ fn check_permissions(source: &mut Client, options: &MigrateOptions) -> Result<()
     let pauses = ["CLIENT PAUSE x WRITE", "PUBSUB NUMSUB"].into_iter().filter(|_| !options.no_pause);
     let optional =
         ["PEXPIRETIME kvorum-migrate"].into_iter().chain(options.from.is_none().then_some("FUNCTION DUMP"));
-    for (probe, may_be_unknown) in
-        reads.into_iter().chain(pauses).map(|probe| (probe, false)).chain(optional.map(|probe| (probe, true)))
-    {
+
+    let required = reads.into_iter().chain(pauses).map(|probe| (probe, false));
+    for (probe, may_be_unknown) in required.chain(optional.map(|probe| (probe, true))) {
         let why = match source.ask(&Vec::from_iter(probe.split(' ').map(str::as_bytes))) {
             Ok(_) | Err(Error::Moved(_)) => continue,
             Err(Error::Refused(why)) => why,
             Err(error) => return Err(error),
         };
+
         if why.starts_with("NOPERM") || !may_be_unknown && why.to_lowercase().contains("unknown") {
             let user = source.endpoint.user.as_deref().unwrap_or("default");
             fail!(
@@ -149,6 +156,7 @@ pub(super) fn may_hide_new_filters(source: &mut Client) -> Result<bool> {
     if notifies_of(source, b"n")? == Some(true) {
         return Ok(false);
     }
+
     let Ok(statistics) = refusable(source.info("commandstats"))? else { return Ok(true) };
     Ok(statistics.0.keys().any(|name| name.starts_with("cmdstat_bf.")))
 }

@@ -36,11 +36,13 @@ pub fn request_switch(directory: &Path, pause_seconds: u16) -> Result<(String, b
             }
         }
     };
+
     let mut reply = String::new();
     // A broken connection leaves the reply empty.
     let _ = stream
         .write_all(&pause_seconds.to_le_bytes())
         .and_then(|()| stream.take(REPORT_BYTES_MAX).read_to_string(&mut reply));
+
     match reply.split_at_checked(1) {
         Some((mark @ ("+" | "?"), report)) => Ok((report.to_owned(), mark == "+")),
         Some((_, why)) => fail!("{why}"),
@@ -62,6 +64,7 @@ impl Control {
     pub(super) fn listen(directory: &Path) -> Result<Control> {
         let path = directory.join(SOCKET);
         remove_if_present(&path)?;
+
         let listener = UnixListener::bind(&path)
             .context(format_args!("cannot create {} (see --work-dir)", path.display()))?;
         listener.set_nonblocking(true)?;
@@ -70,11 +73,14 @@ impl Control {
 
     /// Returns a waiting request. Broken and cancelled ones are dropped.
     pub(super) fn poll(&self) -> Option<Request> {
-        let ((mut stream, _), mut seconds) = (self.0.accept().ok()?, [0; 2]);
+        let (mut stream, _) = self.0.accept().ok()?;
+        let mut seconds = [0; 2];
         stream.set_nonblocking(false).and_then(|()| stream.set_read_timeout(Some(STARTS_WITHIN))).ok()?;
         stream.read_exact(&mut seconds).and_then(|()| stream.set_nonblocking(true)).ok()?;
-        Some(Request { stream, pause: Duration::from_secs(u16::from_le_bytes(seconds).into()) })
-            .filter(Request::is_waiting)
+
+        let pause = Duration::from_secs(u16::from_le_bytes(seconds).into());
+        let request = Request { stream, pause };
+        request.is_waiting().then_some(request)
     }
 }
 

@@ -31,15 +31,20 @@ impl Follower {
         offered: Option<FullSync>,
     ) -> Result<Follower> {
         let is_new = offered.is_some() || target.state.copies[index].replication_id.is_empty();
-        let connection = is_new.then(|| snapshot::download(target, index, locator, offered)).transpose()?;
+        let connection =
+            if is_new { Some(snapshot::download(target, index, locator, offered)?) } else { None };
+
         let directory = directory_of(&target.options.work_dir, index);
         let (link, worker) = Link::start(&directory, &target.state.copies[index], locator, connection)?;
         snapshot::load(target, index)?;
-        let (home, copy) = (target.claim_all()?, &target.state.copies[index]);
+
+        let home = target.claim_all()?;
+        let copy = &target.state.copies[index];
         let mut replayer =
             Replayer::open(&target.loader.client.endpoint, &home, &position_key(index), copy.committed)?;
-        (replayer.into, replayer.unsettled) =
-            (target.options.into.as_deref().map(Into::into), Some(Vec::new()));
+        replayer.into = target.options.into.as_deref().map(Into::into);
+        replayer.unsettled = Some(Vec::new());
+
         let mut position = replayer.committed.clone();
         position.offset = position.offset.max(copy.snapshot_offset);
         Ok(Follower { index, link, worker, position, replayer })
@@ -52,28 +57,32 @@ impl Follower {
 
     /// Applies some commands and returns whether there were any.
     pub(super) fn advance(&mut self, target: &mut Target<'_>, pending: &mut Pending) -> Result<bool> {
-        let (link, before) = (Arc::clone(&self.link), self.position.offset);
-        let (origin, copy) = (locked(&link.origin).clone(), &mut target.state.copies[self.index]);
+        let link = Arc::clone(&self.link);
+        let start_offset = self.position.offset;
+
+        let origin = locked(&link.origin).clone();
+        let copy = &mut target.state.copies[self.index];
         if origin.0 != copy.replication_id {
             (copy.replication_id, copy.address) = origin;
             target.save()?;
         }
+
         self.share_namespaces(target);
-        link.spool.read(before, u64::MAX, &mut |words, offset| {
+        link.spool.read(start_offset, u64::MAX, &mut |words, offset| {
             self.position.offset = offset;
             self.apply(target, pending, words)
         })?;
         self.replayer.flush()?;
+
         self.replayer.outcome.rejected.clear();
-        for (database, words, has_succeeded) in
-            self.replayer.unsettled.replace(Vec::new()).unwrap_or_default()
-        {
+        let unsettled = self.replayer.unsettled.replace(Vec::new()).unwrap_or_default();
+        for (database, words, has_succeeded) in unsettled {
             pending.note_command(&database, &words, has_succeeded);
             if !has_succeeded && words[0].starts_with(b"FLUSH") {
                 pending.note_gap();
             }
         }
-        Ok(self.position.offset > before)
+        Ok(self.position.offset > start_offset)
     }
 
     fn share_namespaces(&mut self, target: &Target<'_>) {
@@ -83,8 +92,10 @@ impl Follower {
 
     fn apply(&mut self, target: &mut Target<'_>, pending: &mut Pending, mut words: Words) -> Result<()> {
         let Some(support) = adapt(&mut self.position.namespace, &mut words) else { return Ok(()) };
-        let (options, database, other) =
-            (target.options, self.position.namespace.clone(), other_namespace(&words));
+        let options = target.options;
+        let database = self.position.namespace.clone();
+        let other = other_namespace(&words);
+
         let is_selected = match words[0].as_slice() {
             b"FLUSHALL" | b"SWAPDB" => true,
             b"FUNCTION" | b"SCRIPT" => options.from.is_none(),
@@ -95,6 +106,7 @@ impl Follower {
         if !is_selected || pending.is_foreign(&words) {
             return Ok(());
         }
+
         pending.writes += u64::from(!may_be_expiration(&words));
         match words[0].as_slice() {
             b"SWAPDB" => pending.note_gap(),
@@ -103,7 +115,9 @@ impl Follower {
             _ if other.is_some() => {
                 let databases =
                     other.into_iter().chain([database]).filter(|database| options.selects(database));
-                databases.for_each(|database| pending.note_command(&database, &words, false));
+                for database in databases {
+                    pending.note_command(&database, &words, false);
+                }
             }
             _ if support.is_err()
                 || target
@@ -122,6 +136,7 @@ impl Follower {
                 {
                     target.note_library(code)?;
                 }
+
                 pending.note_command(&database, &words, true);
                 delay_expiry(&mut words, target.loader.time_floor);
                 self.replayer.push(words, self.position.clone())?;
@@ -136,20 +151,25 @@ impl Follower {
         namespaces.retain(|name| {
             words[0] == b"FLUSHALL" || name == target.options.namespace_of(&self.position.namespace)
         });
+
         if target.state.copies.len() == 1 && !namespaces.is_empty() {
             return self.replayer.push(words, self.position.clone());
         }
+
         // The keys of the other primaries stay.
         self.replayer.flush()?;
-        namespaces.iter().try_for_each(|namespace| target.delete_keys_of(self.index, namespace))
+        for namespace in &namespaces {
+            target.delete_keys_of(self.index, namespace)?;
+        }
+        Ok(())
     }
 
     /// Records the position, and deletes the stream that is no longer needed.
     pub(super) fn trim(&mut self, target: &mut Target<'_>) -> Result<()> {
         self.replayer.skip_to(&self.position)?;
         // The previous position is used, because the target may not have synced the latest one to disk.
-        self.link
-            .spool
-            .trim(std::mem::replace(&mut target.state.copies[self.index].committed, self.position.offset))
+        let previous =
+            std::mem::replace(&mut target.state.copies[self.index].committed, self.position.offset);
+        self.link.spool.trim(previous)
     }
 }

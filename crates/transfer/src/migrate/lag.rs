@@ -34,8 +34,10 @@ impl Lag {
             return format!("lag {} s, because a primary cannot be reached", seconds.max(silence.as_secs()));
         }
 
-        let has_grown = std::mem::replace(&mut self.reported_bytes, self.bytes) < self.bytes && seconds > 0;
+        let previous_bytes = std::mem::replace(&mut self.reported_bytes, self.bytes);
+        let has_grown = previous_bytes < self.bytes && seconds > 0;
         self.growing_reports = if has_grown { self.growing_reports + 1 } else { 0 };
+
         let warning = "\nwarning: the lag is growing, so no switch is possible: wait for a quieter time, or make the target faster";
         format!(
             "lag {} bytes, {seconds} s{}",

@@ -36,7 +36,11 @@ struct Late {
 
 impl Late {
     fn count(&mut self, is_write: bool) {
-        *(if is_write { &mut self.writes } else { &mut self.deletions }) += 1;
+        if is_write {
+            self.writes += 1;
+        } else {
+            self.deletions += 1;
+        }
     }
 }
 
@@ -50,9 +54,9 @@ impl Witness {
     fn collect(&mut self, target: &Target<'_>, late: &mut Late) -> Result<bool> {
         match self {
             Witness::Stream(link, worker, position) => {
-                let before = position.offset;
+                let start_offset = position.offset;
                 let received = link.spool.end();
-                link.spool.read(before, u64::MAX, &mut |mut words, after| {
+                link.spool.read(start_offset, u64::MAX, &mut |mut words, after| {
                     position.offset = after;
                     if adapt(&mut position.namespace, &mut words).is_some()
                         && target.options.selects(&position.namespace)
@@ -64,11 +68,12 @@ impl Witness {
                     }
                     Ok(())
                 })?;
+
                 // What has arrived is saved before a failure of the link is reported.
-                if position.offset == before && !matches!(worker.poll(target.observer), Ok(None)) {
+                if position.offset == start_offset && !matches!(worker.poll(target.observer), Ok(None)) {
                     fail!("{UNKNOWN}");
                 }
-                Ok(!worker.has_ended() || position.offset > before || link.spool.end() > received)
+                Ok(!worker.has_ended() || position.offset > start_offset || link.spool.end() > received)
             }
             Witness::Notifications(subscription) => {
                 subscription.worker.poll(target.observer).context(UNKNOWN)?;
@@ -76,6 +81,7 @@ impl Witness {
                 if events.has_gap {
                     fail!("{UNKNOWN}");
                 }
+
                 for ((database, key), is_write) in events.keys {
                     late.count(is_write);
                     if is_write {
@@ -97,14 +103,19 @@ pub(super) fn record(
     let path =
         target.options.work_dir.join(if target.options.scan { "late-keys.txt" } else { "late-writes.resp" });
     // The spool keeps everything since the switch, so each run writes the whole file.
-    let (mut file, mut interval, mut late, mut reported) =
-        (open_at(&path, 0)?, Interval::of_seconds(1), Late::default(), 0);
+    let mut file = open_at(&path, 0)?;
+    let mut interval = Interval::of_seconds(1);
+    let mut late = Late::default();
+    let mut reported = 0;
+
     loop {
         let mut is_done = true;
         for witness in &mut witnesses {
             is_done &= !witness.collect(target, &mut late)?;
         }
-        let (bytes, Late { writes, deletions, .. }) = (std::mem::take(&mut late.unsaved).bytes, &late);
+
+        let bytes = std::mem::take(&mut late.unsaved).bytes;
+        let Late { writes, deletions, .. } = &late;
         file.write_all(&bytes).context(path.display())?;
         if is_done || *writes > reported && interval.is_due() {
             reported = *writes;
@@ -113,9 +124,11 @@ pub(super) fn record(
                 path.display()
             ));
         }
+
         if is_done {
             return Ok(file.sync_all().map(|()| *writes)?);
         }
+
         upkeep(target)?;
         if bytes.is_empty() {
             clock::pause(Duration::from_millis(50));

@@ -37,6 +37,7 @@ fn handshake(source: &Endpoint, id: &str, offset: &str) -> Result<(Connection, S
     // Valkey sends hashes with expiring fields only to a replica of version 9. Redis refuses the option.
     _ = refusable(connection.call(&[b"REPLCONF", b"version", b"9.0.0"]))?;
     _ = refusable(connection.call(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"]))?;
+
     connection.send(&Batch::of(&[b"PSYNC", id.as_bytes(), offset.as_bytes()]))?;
     let reply =
         refusable(connection.read_line())?.context("the source refuses PSYNC, which --scan does not need")?;
@@ -73,20 +74,25 @@ impl FullSync {
         } else {
             u64::MAX
         };
-        let (mut progress, mut buffer, mut tail) =
-            (Progress::new("downloading", None), vec![0; 256 << 10], Vec::new());
+
+        let mut progress = Progress::new("downloading", None);
+        let mut buffer = vec![0; 256 << 10];
+        let mut tail = Vec::new();
         while progress.bytes < length && (mark.is_empty() || tail != mark) {
             let bytes = match (&mut connection.stream).take(length - progress.bytes).read(&mut buffer) {
                 Ok(0) => return Err(connection.lost(&ErrorKind::UnexpectedEof.into())),
                 Ok(read) => &buffer[..read],
                 Err(error) => return Err(connection.lost(&error)),
             };
+
             file.write_all(bytes).context("cannot save the snapshot")?;
             tail.extend_from_slice(&bytes[bytes.len().saturating_sub(mark.len())..]);
             tail.drain(..tail.len().saturating_sub(mark.len()));
+
             progress.bytes += bytes.len() as u64;
             observer.progress(progress);
         }
+
         file.set_len(progress.bytes - mark.len() as u64)?;
         file.sync_all()?;
         Ok(connection)
@@ -131,7 +137,9 @@ impl Link {
             origin: Mutex::new((copy.replication_id.clone(), copy.address.clone())),
             contact: Mutex::new(Contact::before(&segment)),
         });
-        let (shared, locator) = (Arc::clone(&link), Arc::clone(locator));
+
+        let shared = Arc::clone(&link);
+        let locator = Arc::clone(locator);
         let worker = Worker::start(move |signals| {
             match open.map_or(Ok(()), |connection| shared.receive(connection, &mut segment, signals)) {
                 Err(Error::Transient(why)) => signals.note(format!("{why}; reconnecting")),
@@ -153,12 +161,14 @@ impl Link {
         if !continues(info, &id) {
             return Err(other_history(&primary.address));
         }
+
         let (connection, reply) = handshake(primary, &id, &(self.spool.end() + 1).to_string())?;
         let Some(new_id) = reply.strip_prefix("+CONTINUE ") else {
             let sync = FullSync::parse(primary, connection, &reply)?;
             // A replica may have been promoted without the last writes.
             return if has_kept(info, &id) { Ok(Some(sync)) } else { Err(other_history(&primary.address)) };
         };
+
         *locked(&self.origin) = (new_id.to_owned(), primary.address.clone());
         signals.note(format!("{} continues the replication stream", primary.address));
         self.receive(connection, segment, signals).map(|()| None)
@@ -189,7 +199,7 @@ impl Link {
         let mut buffer = vec![0; 256 << 10];
         let mut interval = Interval::of_seconds(1);
         let mut owes_ack = true;
-        let mut is_asked = false;
+        let mut is_ack_requested = false;
         let mut is_stopping = false;
 
         while signals.is_wanted() {
@@ -201,18 +211,20 @@ impl Link {
                 let offset = self.spool.end().saturating_sub((!is_complete).into());
                 connection.send(&Batch::of(&[b"REPLCONF", b"ACK", offset.to_string().as_bytes()]))?;
             }
+
             match connection.stream.read(&mut buffer) {
                 Ok(0) => return Err(connection.lost(&ErrorKind::UnexpectedEof.into())),
                 Ok(read) => {
                     self.spool.append(segment, &buffer[..read])?;
                     locked(&self.contact).last_at = clock::now();
                     // A client is waiting in `WAIT`. A value with this text causes only a needless acknowledgement.
-                    is_asked = buffer[..read].windows(6).any(|bytes| bytes == b"GETACK");
-                    (owes_ack, is_stopping) = (is_asked, false);
+                    is_ack_requested = buffer[..read].windows(6).any(|bytes| bytes == b"GETACK");
+                    owes_ack = is_ack_requested;
+                    is_stopping = false;
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock && self.silence() < SILENCE_MAX => {
                     owes_ack = true;
-                    is_stopping |= std::mem::take(&mut is_asked) && self.is_source_stopping();
+                    is_stopping |= std::mem::take(&mut is_ack_requested) && self.is_source_stopping();
                 }
                 Err(error) => return Err(connection.lost(&error)),
             }

@@ -57,6 +57,7 @@ impl Locator {
             Some(sentinels) => sentinels.primary().and_then(|address| self.primary_at(&address)),
             None => self.primary_known_to(&self.seed.address),
         };
+
         if self.slot.is_some() || self.is_switched.load(SeqCst) {
             let servers = locked(&self.servers).clone();
             for address in servers.iter().chain(&self.peers) {
@@ -70,10 +71,10 @@ impl Locator {
         let mut client = self.connect(address)?;
         if let Some(slot) = self.slot {
             let owner = owners(&mut client)?.into_iter().find(|(_, slots)| slots.contains(&slot));
-            return self.primary_at(
-                &owner.ok_or_else(|| Error::Transient(format!("slot {slot} has no primary")))?.0,
-            );
+            let (owner, _) = owner.ok_or_else(|| Error::Transient(format!("slot {slot} has no primary")))?;
+            return self.primary_at(&owner);
         }
+
         let info = client.info("replication")?;
         match info.get("master_host") {
             "" => self.primary_at(address),
@@ -88,15 +89,18 @@ impl Locator {
 
     /// Returns a section of `INFO` that includes the replication. Fails unless the server is a primary.
     pub(super) fn inspect(&self, client: &mut Client, section: &str) -> Result<Info> {
-        let (info, address) = (client.info(section)?, client.endpoint.address.clone());
+        let info = client.info(section)?;
+        let address = client.endpoint.address.clone();
         if info.get("role") != "master" {
             return Err(Error::Transient(format!("{address} is not a primary")));
         }
+
         // A migration appears as a replica with the port 0.
         let replicas = info.0.values().filter_map(|row| {
             let (host, rest) = row.strip_prefix("ip=")?.split_once(",port=")?;
             rest.split(',').next().filter(|port| *port != "0").map(|port| join_address(host, port))
         });
+
         let mut servers = locked(&self.servers);
         if servers.len() > SERVERS_MAX {
             servers.clear();

@@ -33,21 +33,31 @@ pub(super) struct Migration<'m> {
 
 impl<'m> Migration<'m> {
     pub(super) fn new(target: Target<'m>, primaries: Vec<Primary>) -> Migration<'m> {
-        let ([sample, report, upkeep], (findings, final_deadline, lag)) =
-            ([1, 10, 1].map(Interval::of_seconds), Default::default());
-        Migration { target, primaries, findings, final_deadline, lag, sample, report, upkeep }
+        Migration {
+            target,
+            primaries,
+            findings: Findings::default(),
+            final_deadline: None,
+            lag: Lag::default(),
+            sample: Interval::of_seconds(1),
+            report: Interval::of_seconds(10),
+            upkeep: Interval::of_seconds(1),
+        }
     }
 
     /// Takes in some writes of each primary, and returns whether there were any.
     pub(super) fn advance(&mut self) -> Result<bool> {
-        let (mut is_busy, mut applied, mut received) = (false, 0, 0);
+        let mut is_busy = false;
+        let mut applied = 0;
+        let mut received = 0;
         for primary in &mut self.primaries {
             is_busy |= primary.advance(&mut self.target)?;
             if let Feed::Stream(follower) = &primary.feed {
-                (applied, received) =
-                    (applied + follower.position.offset, received + follower.link.spool.end());
+                applied += follower.position.offset;
+                received += follower.link.spool.end();
             }
         }
+
         if self.sample.is_due() {
             self.lag.sample(applied, received, clock::now());
         }
@@ -107,10 +117,11 @@ impl<'m> Migration<'m> {
 
     pub(super) fn catch_up(&mut self) -> Attempt<()> {
         let deadline = self.deadline();
-        self.primaries.iter_mut().try_for_each(|primary| {
+        for primary in &mut self.primaries {
             primary.check_slots(&mut self.target)?;
-            primary.catch_up(&mut self.target, deadline)
-        })
+            primary.catch_up(&mut self.target, deadline)?;
+        }
+        Ok(())
     }
 
     /// Checks the primaries and settles the keys that are due, once a second. Returns whether it was time for that.
@@ -118,7 +129,10 @@ impl<'m> Migration<'m> {
         if !self.upkeep.is_due() {
             return Ok(false);
         }
-        self.primaries.iter_mut().try_for_each(|primary| primary.check_slots(&mut self.target))?;
+
+        for primary in &mut self.primaries {
+            primary.check_slots(&mut self.target)?;
+        }
         self.settle(Some(clock::now()), &|| Ok(u64::MAX))?;
         // A comparison gets its turn, however long this has taken.
         self.upkeep = Interval::of_seconds(1);
@@ -133,8 +147,9 @@ impl<'m> Migration<'m> {
     ) -> Attempt<()> {
         for index in 0..self.primaries.len() {
             for (database, keys) in self.primaries[index].pending.list(due_at) {
-                keys.chunks(PAGE_KEYS)
-                    .try_for_each(|page| self.reconcile(index, &database, page, bytes_max()?))?;
+                for page in keys.chunks(PAGE_KEYS) {
+                    self.reconcile(index, &database, page, bytes_max()?)?;
+                }
             }
         }
         Ok(())
@@ -148,8 +163,11 @@ impl<'m> Migration<'m> {
         bytes_max: u64,
     ) -> Attempt<()> {
         self.advance()?;
-        let (deadline, is_final) = (self.deadline(), self.final_deadline.is_some());
-        let (target, primary, findings) = (&mut self.target, &mut self.primaries[index], &mut self.findings);
+        let deadline = self.deadline();
+        let is_final = self.final_deadline.is_some();
+        let target = &mut self.target;
+        let primary = &mut self.primaries[index];
+        let findings = &mut self.findings;
         Round { target, primary, findings, database, deadline, is_final }.run(keys, bytes_max)
     }
 
@@ -157,18 +175,23 @@ impl<'m> Migration<'m> {
     pub(super) fn compare_all(&mut self, check: Check<'_>) -> Attempt<()> {
         self.catch_up()?;
         self.target.check_still_held()?;
+
         self.findings = Findings::default();
         let had_gap = self.has_gap();
         for Primary { pending, .. } in &mut self.primaries {
-            (pending.has_gap, pending.is_comparing) = (false, true);
+            pending.has_gap = false;
+            pending.is_comparing = true;
         }
+
         // Writes that the scans have overtaken must still be listed.
         let result = self
             .find_extra_keys(check)
             .and_then(|()| self.compare_source_keys(check))
             .and_then(|()| self.catch_up());
+
         for Primary { pending, .. } in &mut self.primaries {
-            (pending.has_gap, pending.is_comparing) = (pending.has_gap || had_gap && result.is_err(), false);
+            pending.has_gap |= had_gap && result.is_err();
+            pending.is_comparing = false;
         }
         result
     }
@@ -188,6 +211,7 @@ impl<'m> Migration<'m> {
                     keys.retain(|key| self.primaries[index].pending.owns(key));
                     check()?;
                     self.reconcile(index, &database.as_str().into(), &keys, u64::MAX)?;
+
                     self.findings.keys += keys.len() as u64;
                     self.target.observer.progress(Progress {
                         records: self.findings.keys,
@@ -202,7 +226,8 @@ impl<'m> Migration<'m> {
 
     fn find_extra_keys(&mut self, check: Check<'_>) -> Attempt<()> {
         for namespace in self.target.state.claimed.clone() {
-            let (database, mut cursor) = (self.target.options.database_of(&namespace), KeyCursor::default());
+            let database = self.target.options.database_of(&namespace);
+            let mut cursor = KeyCursor::default();
             while let Some(keys) = cursor.next(&mut self.target.loader.client, &namespace)? {
                 check()?;
                 for index in 0..self.primaries.len() {
@@ -211,16 +236,13 @@ impl<'m> Migration<'m> {
                             .map(Vec::as_slice)
                             .filter(|key| self.target.state.copies[index].owns(key)),
                     );
+
                     let found = self.primaries[index].ask(|client| {
                         ask_each(client, &database, &keys, |batch, _, key| batch.push(&[b"EXISTS", key]))
                     })?;
                     let extra = keys.iter().zip(found).filter(|(_, found)| *found != Ok(Reply::Integer(1)));
-                    self.reconcile(
-                        index,
-                        &database,
-                        &Vec::from_iter(extra.map(|(key, _)| key.to_vec())),
-                        u64::MAX,
-                    )?;
+                    let extra_keys = Vec::from_iter(extra.map(|(key, _)| key.to_vec()));
+                    self.reconcile(index, &database, &extra_keys, u64::MAX)?;
                 }
                 self.upkeep()?;
             }

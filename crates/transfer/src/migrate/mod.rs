@@ -62,11 +62,14 @@ pub fn migrate(
 ) -> Result<u64> {
     let directory = options.work_dir.as_path();
     DirBuilder::new().recursive(true).mode(0o700).create(directory).context(directory.display())?;
+
     let mut target = Target::open(source, target, options, observer)?;
-    let (control, sentinels) = (Control::listen(directory)?, Sentinels::of(source, &options.sentinels));
+    let control = Control::listen(directory)?;
+    let sentinels = Sentinels::of(source, &options.sentinels);
     if !target.state.is_switched() {
         prepare(source, &mut target)?;
     }
+
     let locators = locators_of(source, options, &target.state.copies);
     let witnesses = if target.state.is_switched() {
         resume_after_switch(&mut target, &locators)?
@@ -79,18 +82,21 @@ pub fn migrate(
         let mut migration = Migration::new(target, primaries);
         follow(&mut migration, &control, sentinels.as_ref())?;
         target = migration.target;
+
         let witness = |primary: Primary| match primary.feed {
             Feed::Stream(follower) => Witness::Stream(follower.link, follower.worker, follower.position),
             Feed::Notifications(subscription) => Witness::Notifications(subscription),
         };
         migration.primaries.into_iter().map(witness).collect()
     };
-    locators.iter().for_each(|locator| locator.is_switched.store(true, SeqCst));
+
+    for locator in &locators {
+        locator.is_switched.store(true, SeqCst);
+    }
     let late = late_writes::record(&mut target, witnesses, &|target| {
-        control
-            .poll()
-            .into_iter()
-            .for_each(|request| request.reply(&target.state, "the migration has already switched"));
+        if let Some(request) = control.poll() {
+            request.reply(&target.state, "the migration has already switched");
+        }
         pause::release_sentinels(target, sentinels.as_ref(), false)
     });
     pause::release_sentinels(&mut target, sentinels.as_ref(), true)?;
@@ -117,6 +123,7 @@ fn prepare(source: &Endpoint, target: &mut Target<'_>) -> Result<()> {
             return target.confirm_position();
         }
     }
+
     let locator = Locator::new(source, &options.sentinels, None);
     let (mut client, info) = locator.find()?;
     let mut copies = vec![CopyState { address: client.endpoint.address.clone(), ..CopyState::default() }];
@@ -131,6 +138,7 @@ fn prepare(source: &Endpoint, target: &mut Target<'_>) -> Result<()> {
             .map(|(address, slots)| CopyState { address, slots: Some(slots), ..CopyState::default() })
             .collect();
     }
+
     for copy in &copies {
         check::check(
             &mut locator.connect(&copy.address)?,
@@ -139,6 +147,7 @@ fn prepare(source: &Endpoint, target: &mut Target<'_>) -> Result<()> {
             target.observer,
         )?;
     }
+
     target.begin_again()?;
     target.state.copies = copies;
     target.save()
@@ -150,6 +159,7 @@ fn resume_after_switch(target: &mut Target<'_>, locators: &[Arc<Locator>]) -> Re
     if target.options.scan {
         fail!("{}", late_writes::UNKNOWN);
     }
+
     let resume = |(index, (copy, locator))| {
         Ok(Witness::resumed(
             Link::start(&directory_of(&target.options.work_dir, index), copy, locator, None)?,
@@ -161,12 +171,15 @@ fn resume_after_switch(target: &mut Target<'_>, locators: &[Arc<Locator>]) -> Re
 
 /// Returns after the switch.
 fn follow(migration: &mut Migration<'_>, control: &Control, sentinels: Option<&Sentinels>) -> Result<()> {
-    let (observer, mut last_trouble) = (migration.target.observer, String::new());
+    let observer = migration.target.observer;
+    let mut last_trouble = String::new();
     observer.note("following the source; run `kvorum migrate --switch` when you are ready");
+
     while !migration.target.state.is_switched() {
         if !migration.advance()? {
             clock::pause(POLL_EVERY);
         }
+
         match repair(migration, sentinels) {
             Err(Failure::Fatal(error)) => return Err(error),
             Err(Failure::Declined(why)) if why != last_trouble => {
@@ -175,12 +188,14 @@ fn follow(migration: &mut Migration<'_>, control: &Control, sentinels: Option<&S
             }
             _ => {}
         }
+
         let Some(request) = control.poll() else { continue };
         let report = match switch::switch(migration, sentinels, &request) {
             Ok(report) => report,
             Err(Failure::Declined(why)) => format!("not switched: {why}"),
             Err(Failure::Fatal(error)) => return Err(error),
         };
+
         migration.final_deadline = None;
         migration.set_ignores_expirations(false);
         observer.note(&report);

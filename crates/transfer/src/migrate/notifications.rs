@@ -46,11 +46,12 @@ pub(super) struct Subscription {
 
 impl Subscription {
     pub(super) fn start(locator: &Arc<Locator>, database: Option<&str>) -> Result<Subscription> {
-        let (inbox, pattern) =
-            (Arc::<Mutex<Inbox>>::default(), format!("__keyevent@{}__:*", database.unwrap_or("*")));
+        let inbox = Arc::<Mutex<Inbox>>::default();
+        let pattern = format!("__keyevent@{}__:*", database.unwrap_or("*"));
         locked(&inbox).contact_at = Some(clock::now());
 
-        let (shared, locator) = (Arc::clone(&inbox), Arc::clone(locator));
+        let shared = Arc::clone(&inbox);
+        let locator = Arc::clone(locator);
         let worker = Worker::start(move |signals| {
             signals.repeat(&locator, |primary, _| {
                 let ended = listen(primary, &pattern, &shared, signals);
@@ -80,7 +81,7 @@ impl Subscription {
     pub(super) fn has_passed(&self, server: &str) -> Option<bool> {
         let mut inbox = locked(&self.inbox);
         // A former primary may still be running. The thread then subscribes again.
-        inbox.server.take_if(|own| own != server);
+        inbox.server.take_if(|subscribed| subscribed != server);
         inbox.server.is_some().then_some(inbox.passed == inbox.requested)
     }
 }
@@ -100,18 +101,22 @@ fn listen(primary: &Endpoint, pattern: &str, inbox: &Mutex<Inbox>, signals: &Sig
         let Inbox { requested, server: Some(_), .. } = *locked(inbox) else {
             return Err(connection.lost(&std::io::Error::other("it is no longer the primary")));
         };
+
         if requested > sent || keep_alive.is_due() {
-            (sent, awaited) = (requested, awaited + 1);
+            sent = requested;
+            awaited += 1;
             connection.send(&Batch::of(&[b"PING", sent.to_string().as_bytes()]))?;
         }
         if awaited == 0 && !has_data(&mut connection)? {
             continue;
         }
+
         let message = connection.read()?;
         locked(inbox).contact_at = Some(clock::now());
         if message.at(0).bytes() == b"pong" {
-            (locked(inbox).passed, awaited) =
-                (message.at(1).text().parse().unwrap_or(0), awaited.saturating_sub(1));
+            let barrier = message.at(1).text().parse().unwrap_or(0);
+            locked(inbox).passed = barrier;
+            awaited = awaited.saturating_sub(1);
         } else {
             locked(inbox).events.add(&message, &previous);
         }
@@ -125,6 +130,7 @@ fn has_data(connection: &mut Connection) -> Result<bool> {
     if !connection.stream.buffer().is_empty() {
         return Ok(true);
     }
+
     connection.socket.set_read_timeout(Some(POLL_EVERY))?;
     let is_silent = connection.stream.fill_buf().is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
     connection.socket.set_read_timeout(Some(TIMEOUT))?;
@@ -133,7 +139,8 @@ fn has_data(connection: &mut Connection) -> Result<bool> {
 
 impl Events {
     fn add(&mut self, message: &Reply, previous: &Reply) {
-        let (channel, key) = (printable(message.at(2).bytes()), message.at(3).bytes());
+        let channel = printable(message.at(2).bytes());
+        let key = message.at(3).bytes();
         let parts = channel.strip_prefix("__keyevent@").and_then(|rest| rest.split_once("__:"));
         // The migration's own reads cause misses.
         let Some((database, event)) =
@@ -150,9 +157,10 @@ impl Events {
         if self.bytes > BYTES_MAX {
             *self = Events { has_gap: true, ..Events::default() };
         }
-        *self.keys.entry((database.to_owned(), key.to_vec())).or_insert_with(|| {
+        let is_write = self.keys.entry((database.to_owned(), key.to_vec())).or_insert_with(|| {
             self.bytes += key.len() + ENTRY_BYTES;
             false
-        }) |= !is_expiration;
+        });
+        *is_write |= !is_expiration;
     }
 }

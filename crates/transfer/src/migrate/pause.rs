@@ -23,17 +23,20 @@ pub(super) fn require_sentinels(migration: &mut Migration<'_>) -> Attempt<()> {
 }
 
 pub(super) fn hold_sentinels(target: &mut Target<'_>, sentinels: &Sentinels, pause: Duration) -> Attempt<()> {
-    let (timeouts, extra_ms) = (sentinels.timeouts().or_else(decline)?, pause.as_millis() as u64 + MARGIN_MS);
+    let timeouts = sentinels.timeouts().or_else(decline)?;
+    let extra_ms = pause.as_millis() as u64 + MARGIN_MS;
+
     // A timeout that an earlier attempt has lengthened is not the one to restore.
     for (address, ms) in &timeouts {
         target.state.sentinel_timeouts.entry(address.clone()).or_insert(*ms);
     }
     target.state.paused_until_ms = target.loader.client.time_ms()? + extra_ms;
     target.save()?;
-    timeouts
-        .iter()
-        .try_for_each(|(address, ms)| sentinels.set_timeout(address, ms.saturating_add(extra_ms)))
-        .or_else(decline)
+
+    for (address, ms) in &timeouts {
+        sentinels.set_timeout(address, ms.saturating_add(extra_ms)).or_else(decline)?;
+    }
+    Ok(())
 }
 
 /// Restores the timeouts of the sentinels, if the pause is over or the source has stopped.
@@ -47,6 +50,7 @@ pub(super) fn release_sentinels(
     {
         return Ok(());
     }
+
     for (address, ms) in std::mem::take(&mut target.state.sentinel_timeouts) {
         if sentinels.is_none_or(|sentinels| sentinels.set_timeout(&address, ms).is_err()) {
             target.observer.note(&format!("warning: if the sentinel {address} stays in use, set its down-after-milliseconds back to {ms}"));
@@ -57,14 +61,13 @@ pub(super) fn release_sentinels(
 
 pub(super) fn begin(migration: &mut Migration<'_>, pause: Duration) -> Attempt<()> {
     let ms = pause.as_millis().to_string();
-    migration.primaries.iter_mut().try_for_each(|primary| {
+    for primary in &mut migration.primaries {
         primary.set_rate(None);
-        primary
-            .ask(|client| {
-                client.ask(&[b"CLIENT", b"PAUSE", ms.as_bytes(), b"WRITE"]).context("cannot pause the source")
-            })
-            .map(drop)
-    })
+        primary.ask(|client| {
+            client.ask(&[b"CLIENT", b"PAUSE", ms.as_bytes(), b"WRITE"]).context("cannot pause the source")
+        })?;
+    }
+    Ok(())
 }
 
 /// Where this fails, the pause ends by itself.
@@ -74,11 +77,13 @@ pub(super) fn cancel(migration: &mut Migration<'_>) {
     if is_shared {
         migration.target.observer.note("the source stays paused for the announced time; CLIENT UNPAUSE ends that, which is safe unless another of its databases is being switched");
     }
+
     let mut has_ended = true;
     for primary in &mut migration.primaries {
         primary.set_rate(migration.target.options.bytes_per_second);
         has_ended &= !is_shared && primary.ask(|client| client.ask(&[b"CLIENT", b"UNPAUSE"])).is_ok();
     }
+
     if has_ended && let Ok(now_ms) = migration.target.loader.client.time_ms() {
         migration.target.state.paused_until_ms = now_ms + MARGIN_MS;
     }

@@ -60,11 +60,13 @@ impl Pending {
 
     /// Returns whether a command concerns a slot of another primary. A node that imports a slot passes on its writes.
     pub(super) fn is_foreign(&self, words: &Words) -> bool {
-        self.slots.is_some() && {
-            let words = Vec::from_iter(words.iter().map(Vec::as_slice));
-            resolve(Args::new(&words))
-                .is_ok_and(|spec| spec.keys_of(Args::new(&words)).any(|key| !self.owns(key)))
+        if self.slots.is_none() {
+            return false;
         }
+
+        let words = Vec::from_iter(words.iter().map(Vec::as_slice));
+        resolve(Args::new(&words))
+            .is_ok_and(|spec| spec.keys_of(Args::new(&words)).any(|key| !self.owns(key)))
     }
 
     /// Returns whether a switch must not leave a key unread.
@@ -76,6 +78,7 @@ impl Pending {
         if self.bytes > BYTES_MAX {
             self.note_gap();
         }
+
         self.keys.entry(database.clone()).or_default().entry(key.to_vec()).or_insert_with(|| {
             self.bytes += key.len() + ENTRY_BYTES;
             Entry { is_wrong: false, is_written: true, reads: 0, due: clock::now() + DELAY }
@@ -86,13 +89,15 @@ impl Pending {
     pub(super) fn add(&mut self, database: &Namespace, key: &[u8], is_wrong: bool) {
         if !is_own_key(key) && self.owns(key) {
             let entry = self.entry(database, key);
-            (entry.is_written, entry.is_wrong) = (true, entry.is_wrong || is_wrong);
+            entry.is_written = true;
+            entry.is_wrong |= is_wrong;
         }
     }
 
     pub(super) fn begin_read(&mut self, database: &Namespace, key: &[u8]) {
         let entry = self.entry(database, key);
-        (entry.is_written, entry.reads) = (false, (entry.reads + 1).min(DOUBLINGS_MAX));
+        entry.is_written = false;
+        entry.reads = (entry.reads + 1).min(DOUBLINGS_MAX);
         entry.due = clock::now() + DELAY * (1 << entry.reads);
     }
 
@@ -104,11 +109,15 @@ impl Pending {
 
     pub(super) fn note_gap(&mut self) {
         self.knows_all_misses = false;
-        (self.keys, self.bytes, self.has_gap) = (BTreeMap::new(), 0, true);
+        self.keys = BTreeMap::new();
+        self.bytes = 0;
+        self.has_gap = true;
     }
 
     pub(super) fn note_flush(&mut self) {
-        self.keys.values_mut().flat_map(HashMap::values_mut).for_each(|entry| entry.is_written = true);
+        for entry in self.keys.values_mut().flat_map(HashMap::values_mut) {
+            entry.is_written = true;
+        }
     }
 
     /// Records a command of the source. What it computes from a listed key may be wrong too.
@@ -116,12 +125,14 @@ impl Pending {
         if is_replayed && self.bytes == 0 && !self.is_comparing {
             return;
         }
+
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         let keys: Vec<&[u8]> = match resolve(Args::new(&words)) {
             Ok(spec) => spec.keys_of(Args::new(&words)).collect(),
             // Any argument of an unknown command may be a key.
             Err(_) => words[1..].iter().copied().filter(|word| word.len() <= u16::MAX.into()).collect(),
         };
+
         let worst = keys.iter().filter_map(|key| self.get(database, key)).map(|entry| entry.is_wrong).max();
         let ignores_old_values = matches!(
             words[..],
@@ -129,6 +140,7 @@ impl Pending {
         );
         // The patterns of `SORT` read keys that it does not name.
         let is_suspect = !ignores_old_values && (worst.is_some() || self.is_comparing || words[0] == b"SORT");
+
         for key in keys {
             if !is_replayed || is_suspect || self.get(database, key).is_some() {
                 self.add(database, key, !is_replayed || is_suspect && worst == Some(true));

@@ -62,17 +62,20 @@ impl Primary {
         } else {
             Feed::Stream(Box::new(Follower::open(target, index, &locator, None)?))
         };
-        let (copy, mut pending, (reader, silent_commands)) =
-            (&target.state.copies[index], Pending::default(), Default::default());
-        (pending.slots, pending.knows_all_misses) = (copy.slots.clone(), is_new && copy.counts.rejected == 0);
+
+        let copy = &target.state.copies[index];
+        let mut pending = Pending::default();
+        pending.slots = copy.slots.clone();
+        pending.knows_all_misses = is_new && copy.counts.rejected == 0;
+
         Ok(Primary {
             index,
             locator,
             feed,
             pending,
-            reader,
+            reader: None,
             bytes_per_second: target.options.bytes_per_second,
-            silent_commands,
+            silent_commands: String::new(),
         })
     }
 
@@ -93,7 +96,9 @@ impl Primary {
 
     pub(super) fn set_rate(&mut self, bytes_per_second: Option<u64>) {
         self.bytes_per_second = bytes_per_second;
-        self.reader.iter_mut().for_each(|reader| reader.set_rate(bytes_per_second));
+        if let Some(reader) = &mut self.reader {
+            reader.set_rate(bytes_per_second);
+        }
     }
 
     /// Takes in some of the writes that have arrived. Returns whether more may be waiting.
@@ -106,6 +111,7 @@ impl Primary {
                     **follower = Follower::open(target, self.index, &self.locator, Some(offered))?;
                     self.pending.note_gap();
                 }
+
                 // After a failover, the reader is connected to a replica.
                 let address = locked(&follower.link.origin).1.clone();
                 self.reader.take_if(|reader| reader.fetcher.client.endpoint.address != address);
@@ -117,6 +123,7 @@ impl Primary {
                 if events.has_gap {
                     self.pending.note_gap();
                 }
+
                 for ((database, key), is_write) in events.keys {
                     self.pending.writes += u64::from(is_write);
                     if is_write || !self.pending.ignores_expirations {
@@ -135,12 +142,14 @@ impl Primary {
         if let Feed::Notifications(subscription) = &self.feed {
             subscription.request_barrier();
         }
+
         loop {
             let has_arrived = match &self.feed {
                 Feed::Stream(follower) => (locked(&follower.link.origin).0 == info.get("master_replid"))
                     .then(|| follower.position.offset >= info.number("master_repl_offset")),
                 Feed::Notifications(subscription) => subscription.has_passed(&address),
             };
+
             match has_arrived {
                 Some(true) if target.options.scan => return Ok(self.advance(target).map(drop)?),
                 Some(true) => return Ok(()),
@@ -161,22 +170,26 @@ impl Primary {
 
     /// Returns the primary's `INFO` and its address.
     pub(super) fn inspect(&mut self, target: &mut Target<'_>) -> Attempt<(Info, String)> {
-        let (locator, section) =
-            (Arc::clone(&self.locator), if target.options.scan { "all" } else { "replication" });
+        let locator = Arc::clone(&self.locator);
+        let section = if target.options.scan { "all" } else { "replication" };
         let (info, address) =
             self.ask(|client| Ok((locator.inspect(client, section)?, client.endpoint.address.clone())))?;
         if !target.options.scan {
             return Ok((info, address));
         }
-        let (copy, run_id, id) =
-            (&mut target.state.copies[self.index], info.get("run_id"), info.get("master_replid"));
+
+        let copy = &mut target.state.copies[self.index];
+        let run_id = info.get("run_id");
+        let id = info.get("master_replid");
         if copy.run_id != run_id || copy.replication_id != id {
             if !copy.run_id.is_empty() && copy.run_id != run_id && !has_kept(&info, &copy.replication_id) {
                 return Err(other_history(&address).into());
             }
-            (copy.run_id, copy.replication_id) = (run_id.to_owned(), id.to_owned());
+            copy.run_id = run_id.to_owned();
+            copy.replication_id = id.to_owned();
             target.save()?;
         }
+
         let statistics =
             ["cmdstat_flushdb", "cmdstat_flushall", "cmdstat_swapdb"].map(|name| info.get(name)).concat();
         if statistics != self.silent_commands {
@@ -189,10 +202,11 @@ impl Primary {
     /// Stops the migration if the primary's slots have changed. Two streams have no order between them, so the deletion
     /// of a moved key could overtake its arrival.
     pub(super) fn check_slots(&mut self, target: &mut Target<'_>) -> Attempt<()> {
-        let found =
-            target.state.copies[self.index].slots.is_some().then(|| self.ask(settled_slots)).transpose()?;
+        let is_in_cluster = target.state.copies[self.index].slots.is_some();
+        let found = if is_in_cluster { Some(self.ask(settled_slots)?) } else { None };
         // A primary that has failed over has lost its slots too.
         let (_, address) = self.inspect(target)?;
+
         let both = found.as_ref().zip(target.state.copies[self.index].slots.as_ref());
         if let Some(slot) = both.and_then(|(found, known)| found.symmetric_difference(known).next()) {
             let advice = "move it back and repeat this command, or wait until the cluster has settled";

@@ -57,16 +57,21 @@ pub(super) struct Round<'r, 't> {
 impl Round<'_, '_> {
     /// Settles keys, except those above `bytes_max` that only await their comparison.
     pub(super) fn run(&mut self, keys: &[Vec<u8>], bytes_max: u64) -> Attempt<()> {
-        let (database, keys) = (self.database, Vec::from_iter(keys.iter().map(Vec::as_slice)));
+        let database = self.database;
+        let keys = Vec::from_iter(keys.iter().map(Vec::as_slice));
         let sizes = self.primary.ask(|client| estimate_sizes(client, database, &keys))?;
         let sized = keys
             .into_iter()
             .zip(sizes)
             .filter(|(key, bytes)| self.should_read(key, *bytes, bytes_max))
             .collect();
+
         for page in split_by_size(sized, |(_, bytes)| *bytes, PAGE_BYTES) {
             let (keys, sizes): (Vec<_>, Vec<_>) = page.into_iter().unzip();
-            keys.iter().for_each(|key| self.primary.pending.begin_read(database, key));
+            for key in &keys {
+                self.primary.pending.begin_read(database, key);
+            }
+
             let mut items = Vec::new();
             self.primary.read(|reader| {
                 reader.read_sized(database, &keys, &sizes, &mut |index, item| {
@@ -75,6 +80,7 @@ impl Round<'_, '_> {
                 })
             })?;
             self.primary.catch_up(self.target, self.deadline)?;
+
             // Without a replay, an outdated value does no harm.
             let is_usable = |key| {
                 self.primary
@@ -89,7 +95,8 @@ impl Round<'_, '_> {
     }
 
     fn should_read(&mut self, key: &[u8], bytes: u64, bytes_max: u64) -> bool {
-        let (pending, database) = (&mut self.primary.pending, self.database);
+        let pending = &mut self.primary.pending;
+        let database = self.database;
         // Reading a large key in vain is costly for the source, so it must first have been quiet for a while.
         if bytes > PAGE_BYTES
             && !self.is_final
@@ -102,24 +109,31 @@ impl Round<'_, '_> {
     }
 
     fn store(&mut self, items: Vec<(&[u8], Item)>) -> Attempt<()> {
-        let (database, options) = (self.database, self.target.options);
+        let database = self.database;
+        let options = self.target.options;
         let namespace = Namespace::from(options.namespace_of(database));
         let has_exact_times = self.primary.read(|reader| Ok(reader.fetcher.has_exact_times))?;
         self.target.claim(&namespace)?;
-        let (keys, mut stored) = (Vec::from_iter(items.iter().map(|(key, _)| *key)), vec![None; items.len()]);
+
+        let keys = Vec::from_iter(items.iter().map(|(key, _)| *key));
+        let mut stored = vec![None; items.len()];
         self.target.fetcher.fetch(&namespace, &keys, &mut |index, item| {
-            summary(&item, has_exact_times).map(|found| stored[index] = found)
+            stored[index] = summary(&item, has_exact_times)?;
+            Ok(())
         })?;
+
         let now_ms = self.target.loader.client.time_ms()?;
         for ((key, item), stored) in items.into_iter().zip(stored) {
             let Some(entry) = self.primary.pending.get(database, key) else { continue };
             let item = within_limits(item, &self.target.loader);
+
             let differs = summary(&item, has_exact_times)? != stored;
             // A paused source hides its expired keys, but does not delete them yet.
             let has_expired = stored.is_some_and(|(_, time)| time.is_some_and(|at| at <= now_ms));
             if differs && !entry.is_wrong && !options.scan && !has_expired {
                 self.note_difference(key);
             }
+
             // Consumer groups and Bloom filters change without a notification.
             let changes_silently =
                 |record: &Record| matches!(record.value.value_type, ValueType::Stream | ValueType::Bloom);
@@ -131,9 +145,11 @@ impl Round<'_, '_> {
             } else if !entry.is_written {
                 self.primary.pending.remove(database, key);
             }
+
             if let Item::Unsupported { kind, .. } = &item {
                 self.findings.note_unsupported(format!("{}: {kind}", describe_key(database, key)));
             }
+
             match item {
                 // The summary leaves out the details of consumer groups that Redis does not replicate.
                 Item::Record(record)
@@ -149,11 +165,11 @@ impl Round<'_, '_> {
                 _ => {}
             }
         }
+
         self.target.loader.flush()?;
-        std::mem::take(&mut self.target.loader.outcome)
-            .rejected
-            .into_iter()
-            .for_each(|text| self.findings.note_unsupported(text));
+        for description in std::mem::take(&mut self.target.loader.outcome).rejected {
+            self.findings.note_unsupported(description);
+        }
         Ok(())
     }
 
@@ -171,6 +187,6 @@ impl Round<'_, '_> {
 /// Returns the hash and the expiry time of a key that exists.
 fn summary(item: &Item, has_exact_times: bool) -> Result<Option<(u64, Option<u64>)>> {
     let Item::Record(record) = item else { return Ok(None) };
-    Ok(digest(record, 0)?
-        .map(|digest| (digest, record.expires_at.map(|at| if has_exact_times { at } else { 0 }))))
+    let expiry = record.expires_at.map(|at| if has_exact_times { at } else { 0 });
+    Ok(digest(record, 0)?.map(|digest| (digest, expiry)))
 }

@@ -67,8 +67,10 @@ impl Sentinels {
 
     /// Returns the timeouts of all sentinels that respond. Fails if the others could start a failover.
     pub(super) fn timeouts(&self) -> Result<BTreeMap<String, u64>> {
-        let ((best, primary), mut timeouts) = (self.best()?, BTreeMap::new());
+        let (best, primary) = self.best()?;
         let others = self.ask(best, "SENTINELS", &[])?;
+
+        let mut timeouts = BTreeMap::new();
         let mut silent = Vec::new();
         for address in others.items().iter().map(address_of).chain([best.to_owned()]) {
             match self.ask(&address, "MASTER", &[]) {
@@ -76,6 +78,7 @@ impl Sentinels {
                 row => _ = timeouts.insert(address, number(&row?, DOWN_AFTER)),
             }
         }
+
         if silent.len() as u64 >= number(&primary, "quorum") {
             fail!("the sentinels {} do not respond, and could fail over during the pause", silent.join(", "));
         }

@@ -38,6 +38,7 @@ pub(super) fn download(
             }
             result => return result,
         }
+
         clock::pause(Duration::from_millis(200) * attempts * attempts);
         attempts += 1;
     }
@@ -52,15 +53,20 @@ fn request(copy: &CopyState, locator: &Locator) -> Result<FullSync> {
 }
 
 fn save(target: &mut Target<'_>, primary: usize, sync: FullSync) -> Result<Connection> {
-    let (address, replication_id, snapshot_offset) = (sync.address.clone(), sync.id.clone(), sync.offset);
+    let address = sync.address.clone();
+    let replication_id = sync.id.clone();
+    let snapshot_offset = sync.offset;
     target.observer.note(&format!("waiting for a snapshot of {address}"));
+
     let directory = directory_of(&target.options.work_dir, primary);
     std::fs::create_dir_all(&directory)?;
     // Until the download is complete, the old id keeps an emptied source from replacing the copy.
     let connection = sync.download(&open_at(&directory.join(SNAPSHOT), 0)?, target.observer)?;
+
     let slots = target.state.copies[primary].slots.take();
     target.state.copies[primary] = CopyState { slots, address, snapshot_offset, ..CopyState::default() };
     target.save()?;
+
     Spool::reset(&directory, snapshot_offset)?;
     target.state.copies[primary].replication_id = replication_id;
     target.save().map(|()| connection)
@@ -76,8 +82,10 @@ pub(super) fn load(target: &mut Target<'_>, primary: usize) -> Result<()> {
 }
 
 fn load_rest(target: &mut Target<'_>, primary: usize, path: &Path) -> Result<()> {
-    let (options, observer) = (target.options, target.observer);
+    let options = target.options;
+    let observer = target.observer;
     let import = ImportOptions { from: options.from.clone(), ..ImportOptions::default() };
+
     let unreadable = |error| Error::Failed(format!("{error}\n{RECOPY}"));
     let input = Input::open(Some(path), &import, &target.loader, observer).map_err(unreadable)?;
     let survey = Survey::of(&input, &import, &target.loader, observer).map_err(unreadable)?;
@@ -86,6 +94,7 @@ fn load_rest(target: &mut Target<'_>, primary: usize, path: &Path) -> Result<()>
             "warning: {list}\nthe switch needs --skip-unsupported while the source has such keys"
         ));
     }
+
     if !target.state.copies[primary].is_cleared {
         target.clear(primary)?;
         target.state.copies[primary].is_cleared = true;
@@ -93,8 +102,9 @@ fn load_rest(target: &mut Target<'_>, primary: usize, path: &Path) -> Result<()>
     for database in &survey.namespaces {
         target.claim(options.namespace_of(database))?;
     }
-    let (mut progress, mut interval) =
-        (Progress::new("copying", Some(survey.items)), Interval::of_seconds(SAVE_EVERY_SECONDS));
+
+    let mut progress = Progress::new("copying", Some(survey.items));
+    let mut interval = Interval::of_seconds(SAVE_EVERY_SECONDS);
     input.read(&Silent, &mut |item| {
         let is_due = progress.advance(item.bytes(), observer) && interval.is_due();
         let copy = &mut target.state.copies[primary];
@@ -110,8 +120,10 @@ fn load_rest(target: &mut Target<'_>, primary: usize, path: &Path) -> Result<()>
             Some(Item::Library(code)) => target.load_library(&code)?,
             _ => copy.counts.skipped += 1,
         }
+
         if is_due { checkpoint(target, primary, progress.records) } else { Ok(()) }
     })?;
+
     checkpoint(target, primary, progress.records)?;
     target.state.copies[primary].is_loaded = true;
     observer.note(&format!("copied the snapshot; {}", target.state.copies[primary].counts));

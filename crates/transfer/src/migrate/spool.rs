@@ -43,9 +43,9 @@ fn segment_starts(directory: &Path) -> Result<Vec<u64>> {
 impl Spool {
     /// Replaces the stream with an empty one that starts at `offset`.
     pub(super) fn reset(directory: &Path, offset: u64) -> Result<()> {
-        segment_starts(directory)?
-            .into_iter()
-            .try_for_each(|start| fs::remove_file(segment_path(directory, start)))?;
+        for start in segment_starts(directory)? {
+            fs::remove_file(segment_path(directory, start))?;
+        }
         open_private(&segment_path(directory, offset)).map(drop)
     }
 
@@ -55,10 +55,8 @@ impl Spool {
             fail!("the replication stream is missing from {}\n{RECOPY}", directory.display())
         };
         let last = open_private(&segment_path(directory, start))?;
-        Ok((
-            Spool { directory: directory.to_owned(), end: AtomicU64::new(start + last.metadata()?.len()) },
-            last,
-        ))
+        let end = AtomicU64::new(start + last.metadata()?.len());
+        Ok((Spool { directory: directory.to_owned(), end }, last))
     }
 
     pub(super) fn end(&self) -> u64 {
@@ -71,6 +69,7 @@ impl Spool {
             last.sync_data()?;
             *last = open_private(&segment_path(&self.directory, self.end()))?;
         }
+
         last.write_all(bytes).context(self.directory.display())?;
         self.end.fetch_add(bytes.len() as u64, SeqCst);
         Ok(())
@@ -87,16 +86,19 @@ impl Spool {
         if from >= to {
             return Ok(());
         }
+
         let starts = segment_starts(&self.directory)?;
         let Some(first) = starts.iter().rposition(|start| *start <= from) else {
             fail!("the replication stream at offset {from} is no longer on disk\n{RECOPY}")
         };
+
         let mut input: Box<dyn Read> = Box::new(io::empty());
         for start in starts[first..].iter().take(SEGMENTS_PER_READ) {
             let mut file = File::open(segment_path(&self.directory, *start))?;
             file.seek(SeekFrom::Start(from.saturating_sub(*start)))?;
             input = Box::new(input.chain(file));
         }
+
         let mut reader = CommandReader::new(BufReader::with_capacity(64 << 10, input.take(to - from)), false);
         while reader.offset < READ_BYTES {
             match reader.next() {

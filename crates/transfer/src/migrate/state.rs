@@ -80,7 +80,8 @@ impl State {
         if let Some(OnlyCopy { copy, failure, bookmark }) = self.copy.take() {
             let address = self.addresses.split(' ').nth(1).unwrap_or_default().to_owned();
             self.copies = vec![CopyState { address, switched: self.switched.take(), ..copy }];
-            (self.failure, self.bookmark) = (failure, bookmark);
+            self.failure = failure;
+            self.bookmark = bookmark;
         }
         self
     }

@@ -32,41 +32,54 @@ pub(super) fn switch(
     request: &Request,
 ) -> Attempt<String> {
     let is_wanted = || if request.is_waiting() { Ok(()) } else { decline("the request was cancelled") };
-    let (options, address) =
-        (migration.target.options, migration.target.loader.client.endpoint.address.clone());
+    let options = migration.target.options;
+    let address = migration.target.loader.client.endpoint.address.clone();
     if options.no_pause {
         let summary = conclude(migration, UNLIMITED, true, &is_wanted)?;
         return Ok(format!("{summary}switched: point the clients to {address} now"));
     }
+
     pause::require_sentinels(migration)?;
     let comparison_began = clock::now();
     migration.compare_all(&is_wanted)?;
     let fits_in_pause = comparison_began.elapsed() < request.pause / 4;
+
     for _ in 0..ROUNDS_MAX {
-        let (began, before) = (clock::now(), migration.pending_keys());
+        let began = clock::now();
+        let pending_before = migration.pending_keys();
         migration.settle(None, &|| is_wanted().map(|()| u64::MAX))?;
         migration.catch_up()?;
-        if began.elapsed() <= ROUND_MAX || before > 0 && migration.pending_keys() >= before {
+        if began.elapsed() <= ROUND_MAX || pending_before > 0 && migration.pending_keys() >= pending_before {
             break;
         }
     }
+
     // The target builds its indexes meanwhile, and one that it refuses ends the switch before the pause.
     copy_search_indexes(migration)?;
     describe_unsupported(migration)?;
+
+    // Whether the source may have written keys without a notification.
     let mut is_blind = false;
-    for primary in migration.primaries.iter_mut().filter(|_| options.scan) {
-        is_blind |= primary.ask(notifies_of_all_writes)? != Some(true);
+    if options.scan {
+        for primary in &mut migration.primaries {
+            is_blind |= primary.ask(notifies_of_all_writes)? != Some(true);
+        }
     }
+
     is_wanted()?;
-    sentinels
-        .map_or(Ok(()), |sentinels| pause::hold_sentinels(&mut migration.target, sentinels, request.pause))?;
+    if let Some(sentinels) = sentinels {
+        pause::hold_sentinels(&mut migration.target, sentinels, request.pause)?;
+    }
+
     let paused = clock::now();
     let summary = pause::begin(migration, request.pause)
         .and_then(|()| {
             migration.final_deadline = Some(paused + request.pause / 2);
             migration.catch_up()?;
-            for primary in migration.primaries.iter_mut().filter(|_| options.scan) {
-                is_blind = is_blind || primary.ask(may_hide_new_filters)?;
+            if options.scan {
+                for primary in &mut migration.primaries {
+                    is_blind = is_blind || primary.ask(may_hide_new_filters)?;
+                }
             }
 
             // A source that keeps flushing a database always leaves a gap.
@@ -78,6 +91,7 @@ pub(super) fn switch(
                 pause::cancel(migration);
             }
         })?;
+
     Ok(format!(
         "{summary}switched after a pause of {} ms: point the clients to {address} now\nthe source accepts writes again in {} s; they will not be copied",
         paused.elapsed().as_millis(),
@@ -100,6 +114,7 @@ fn conclude(
             decline("the last keys took more than half of the pause: pass a longer --pause")
         }
     };
+
     migration.final_deadline = Some(began + pause / 2);
     migration.catch_up()?;
     migration.set_ignores_expirations(true);
@@ -107,22 +122,25 @@ fn conclude(
     let writes = |migration: &Migration<'_>| {
         migration.primaries.iter().map(|primary| primary.pending.writes).sum::<u64>()
     };
-    let before = writes(migration);
+    let writes_before = writes(migration);
     if compares_all {
         migration.compare_all(&is_in_time)?;
     }
+
     copy_libraries(migration)?;
     copy_search_indexes(migration)?;
     let bytes_max =
         || if began.elapsed() < pause / 4 { pause.as_secs().max(1) * COMPARED_BYTES_PER_SECOND } else { 0 };
     migration.catch_up()?;
+
     // Without a pause, keys go on expiring, but the target lets them expire too.
     let overdue = Vec::from_iter(migration.primaries.iter().map(|primary| primary.pending.list(None)));
     for _ in 0..3 {
         migration.settle(None, &|| is_in_time().map(|()| bytes_max()))?;
     }
+
     migration.catch_up()?;
-    if writes(migration) != before {
+    if writes(migration) != writes_before {
         return decline("the source has accepted writes during the switch");
     }
     if migration.has_gap() {
@@ -130,6 +148,7 @@ fn conclude(
             "the source has failed over or changed whole databases during the comparison; try again, if necessary with a longer --pause",
         );
     }
+
     let mut uncompared = Vec::new();
     for (primary, databases) in migration.primaries.iter().zip(overdue) {
         for (database, key) in
@@ -147,6 +166,7 @@ fn conclude(
             }
         }
     }
+
     let summary = summarize(migration, &uncompared)?;
     migration.target.check_still_held()?;
     migration.target.confirm_and_save()?;
@@ -160,10 +180,10 @@ fn copy_libraries(migration: &mut Migration<'_>) -> Attempt<()> {
     let Migration { target, primaries, findings, .. } = migration;
     if target.options.from.is_none() {
         target.replace_libraries(&primaries[0].ask(libraries)?)?;
-        std::mem::take(&mut target.loader.outcome).rejected.into_iter().for_each(|text| {
+        for text in std::mem::take(&mut target.loader.outcome).rejected {
             findings
                 .note_unsupported(text + " (if the target has an obsolete library, delete that one there)");
-        });
+        }
     }
     Ok(())
 }
@@ -182,7 +202,11 @@ fn copy_search_indexes(migration: &mut Migration<'_>) -> Attempt<()> {
 
         let client = &mut target.loader.client;
         match primaries[0].ask(|source| copy_indexes(source, &database, client, &namespace))? {
-            Ok(refused) => refused.into_iter().for_each(|text| findings.note_unsupported(text)),
+            Ok(refused) => {
+                for text in refused {
+                    findings.note_unsupported(text);
+                }
+            }
             Err(why) => {
                 target.observer.note(&format!("warning: the source does not list its search indexes: {why}"));
             }
@@ -192,10 +216,12 @@ fn copy_search_indexes(migration: &mut Migration<'_>) -> Attempt<()> {
 }
 
 fn summarize(migration: &Migration<'_>, uncompared: &[String]) -> Attempt<String> {
-    let (keys, differences) = (migration.findings.keys, migration.findings.differences);
+    let keys = migration.findings.keys;
+    let differences = migration.findings.differences;
     let noun = if keys == 1 { "key" } else { "keys" };
     let mut text =
         format!("compared {keys} {noun}, and corrected {differences}\n{}", describe_unsupported(migration)?);
+
     if keys == 0 {
         text += "warning: no keys were copied; check the source's address and --from before you move the clients\n";
     }
@@ -214,6 +240,7 @@ fn describe_unsupported(migration: &Migration<'_>) -> Attempt<String> {
     if all.is_empty() {
         return Ok(String::new());
     }
+
     let list = name_all(migration, "unsupported.txt", &all)?;
     if migration.target.options.skip_unsupported {
         return Ok(format!("skipped: {list}\n"));
@@ -238,6 +265,7 @@ fn release(migration: &mut Migration<'_>, uncompared: u64) -> Result<()> {
             Feed::Notifications(_) => Default::default(),
         });
     }
+
     state.uncompared = uncompared;
     migration.target.save()?;
     migration.target.release()

@@ -35,19 +35,25 @@ impl<'t> Target<'t> {
         observer: &'t dyn Observer,
     ) -> Result<Target<'t>> {
         let file = StateFile::lock(options.work_dir.join("state.json"))?;
-        let (mut state, mut loader) =
-            (file.load::<State>()?.unwrap_or_default().upgraded(), Loader::connect(target)?);
-        let (id, to) =
-            (server_id(&loader.client.info("default")?, false).to_owned(), format!(" to {}", target.address));
+        let mut state = file.load::<State>()?.unwrap_or_default().upgraded();
+        let mut loader = Loader::connect(target)?;
+        let id = server_id(&loader.client.info("default")?, false).to_owned();
+        let to = format!(" to {}", target.address);
+
         if state.claimed.is_empty() && !state.is_switched() {
             state = State::default();
-            (state.addresses, state.flags) = (format!("from {}{to}", source.address), options.fixed_flags());
+            state.addresses = format!("from {}{to}", source.address);
+            state.flags = options.fixed_flags();
         }
+
         // Another store at the same address lacks the bookmark, and another source has another replication id.
         if state.target_id != id && !state.addresses.ends_with(&to) || state.flags != options.fixed_flags() {
-            let (directory, addresses, flags) = (options.work_dir.display(), &state.addresses, &state.flags);
+            let directory = options.work_dir.display();
+            let addresses = &state.addresses;
+            let flags = &state.flags;
             fail!("{directory} belongs to the migration {addresses}{flags}: choose another --work-dir");
         }
+
         state.target_id = id;
         Ok(Target {
             options,
@@ -70,14 +76,17 @@ impl<'t> Target<'t> {
         if self.held.contains(namespace) && self.state.bookmark.namespaces.contains(namespace) {
             return Ok(false);
         }
+
         if !self.state.claimed.contains(namespace) {
             require_empty(&mut self.loader.client, namespace)?;
             self.state.claimed.insert(namespace.to_owned());
             self.state.home.get_or_insert_with(|| namespace.to_owned());
         }
+
         self.save()?;
         self.loader.time_floor = hold(&mut self.loader.client, namespace)?;
         self.held.insert(namespace.to_owned());
+
         if !self.state.bookmark.place(&mut self.loader.client, namespace)? {
             fail!("the user must be allowed to use the keys kvorum-import:* in namespace {namespace}");
         }
@@ -96,7 +105,8 @@ impl<'t> Target<'t> {
 
     /// Fails if the target no longer has what earlier runs have written.
     pub(super) fn confirm_position(&mut self) -> Result<()> {
-        let (state, client) = (&mut self.state, &mut self.loader.client);
+        let state = &mut self.state;
+        let client = &mut self.loader.client;
         let mut lost = state.bookmark.find_loss(client)?;
         for (index, copy) in state.copies.iter_mut().enumerate() {
             if let Some(home) = &state.home
@@ -109,8 +119,12 @@ impl<'t> Target<'t> {
                 copy.counts = Counts::default();
             }
         }
+
         // A supervisor repeats the command, and the source may have lost its data since the failure.
-        state.failure.clone().or(lost.as_deref().map(describe_loss)).map_or(Ok(()), |why| self.diverge(why))
+        match state.failure.clone().or(lost.as_deref().map(describe_loss)) {
+            Some(why) => self.diverge(why),
+            None => Ok(()),
+        }
     }
 
     /// Saves the state if the target still has all writes, which must be complete.
@@ -149,7 +163,8 @@ impl<'t> Target<'t> {
     pub(super) fn begin_again(&mut self) -> Result<()> {
         self.delete_positions()?;
         self.state.bookmark.namespaces.clear();
-        (self.state.copies, self.state.failure) = Default::default();
+        self.state.copies = Vec::new();
+        self.state.failure = None;
         Ok(())
     }
 
@@ -161,6 +176,7 @@ impl<'t> Target<'t> {
             self.state.bookmark.namespaces.clear();
             self.save()?;
         }
+
         for namespace in self.state.claimed.clone() {
             self.loader.client.call(&namespace, &[b"DEL", position_key(primary).as_bytes()])?;
             if is_only {
@@ -173,30 +189,35 @@ impl<'t> Target<'t> {
     }
 
     pub(super) fn delete_keys_of(&mut self, primary: usize, namespace: &str) -> Result<()> {
-        let (mut cursor, name) = (KeyCursor::default(), namespace.into());
+        let mut cursor = KeyCursor::default();
+        let name = namespace.into();
         while let Some(keys) = cursor.next(&mut self.loader.client, namespace)? {
             for key in keys.into_iter().filter(|key| self.state.copies[primary].owns(key)) {
                 self.loader.assign(&name, &vec![b"DEL".to_vec(), key])?;
             }
         }
+
         self.loader.flush()?;
-        std::mem::take(&mut self.loader.outcome)
-            .rejected
-            .first()
-            .map_or(Ok(()), |first| fail!("cannot delete the {first}"))
+        let outcome = std::mem::take(&mut self.loader.outcome);
+        if let Some(first) = outcome.rejected.first() {
+            fail!("cannot delete the {first}");
+        }
+        Ok(())
     }
 
     /// Remembers that a library comes from the source, before it is loaded.
     pub(super) fn note_library(&mut self, code: &[u8]) -> Result<()> {
-        if library_name(code).is_some_and(|name| self.state.libraries.insert(name)) {
-            self.save()
-        } else {
-            Ok(())
+        if let Some(name) = library_name(code)
+            && self.state.libraries.insert(name)
+        {
+            self.save()?;
         }
+        Ok(())
     }
 
     pub(super) fn load_library(&mut self, code: &[u8]) -> Result<()> {
-        self.note_library(code).and_then(|()| self.loader.load_library(code))
+        self.note_library(code)?;
+        self.loader.load_library(code)
     }
 
     /// Loads the source's libraries, and deletes those that it no longer has. The target's own libraries stay.
@@ -210,23 +231,33 @@ impl<'t> Target<'t> {
                 _ => {}
             }
         }
-        codes.iter().try_for_each(|code| self.load_library(code))
+
+        for code in codes {
+            self.load_library(code)?;
+        }
+        Ok(())
     }
 
     fn delete_positions(&mut self) -> Result<()> {
         let Some(home) = &self.state.home else { return Ok(()) };
-        (0..self.state.copies.len()).try_for_each(|index| {
-            self.loader.client.call(home, &[b"DEL", position_key(index).as_bytes()]).map(drop)
-        })
+        for index in 0..self.state.copies.len() {
+            self.loader.client.call(home, &[b"DEL", position_key(index).as_bytes()])?;
+        }
+        Ok(())
     }
 
     /// Makes the target ready for clients. This can be repeated after a crash.
     pub(super) fn release(&mut self) -> Result<()> {
         self.delete_positions()?;
         self.state.bookmark.remove(&mut self.loader.client)?;
-        self.state.claimed.iter().try_for_each(|namespace| release(&mut self.loader.client, namespace))?;
+        for namespace in &self.state.claimed {
+            release(&mut self.loader.client, namespace)?;
+        }
+
         // A later migration may use the same namespaces.
-        (self.state.home, self.state.claimed, self.state.bookmark) = Default::default();
+        self.state.home = None;
+        self.state.claimed = BTreeSet::new();
+        self.state.bookmark = Default::default();
         self.save()
     }
 }

@@ -69,10 +69,12 @@ impl<T: Send + 'static> Worker<T> {
 
     /// Shows the thread's latest message, and returns its result once.
     pub(super) fn poll(&mut self, observer: &dyn Observer) -> Result<Option<T>> {
-        locked(&self.signals.note).take().inspect(|text| observer.note(text));
-        let ended = self.thread.take_if(|thread| thread.is_finished());
-        ended
-            .map_or(Ok(None), |thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        if let Some(text) = locked(&self.signals.note).take() {
+            observer.note(&text);
+        }
+
+        let Some(thread) = self.thread.take_if(|thread| thread.is_finished()) else { return Ok(None) };
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
     /// Returns whether [`Worker::poll`] has seen the end of the thread.

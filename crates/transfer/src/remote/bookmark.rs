@@ -77,12 +77,14 @@ impl Bookmark {
         if self.namespaces.contains(namespace) {
             return Ok(true);
         }
+
         let key = self.key();
         for name in [b"GET", b"DEL"] {
             if refusable(client.call(namespace, &[name, key.as_bytes()]))?.is_err() {
                 return Ok(false);
             }
         }
+
         let is_placed = refusable(self.set(client, namespace, self.generation, None))?.is_ok();
         Ok(is_placed && self.namespaces.insert(namespace.to_owned()))
     }
@@ -117,13 +119,16 @@ impl Bookmark {
             if is_renewed {
                 continue;
             }
+
             let usage = if self.may_be_evicted { client.usage(&namespace)? } else { None };
-            if !usage.is_some_and(|usage| usage.evicts && usage.bytes >= usage.bytes_max / 2) {
+            let is_full_cache = usage.is_some_and(|usage| usage.evicts && usage.bytes >= usage.bytes_max / 2);
+            if !is_full_cache {
                 return Ok(Some(namespace));
             }
             // A full cache drops keys by design, and can no longer confirm a position.
             self.namespaces.remove(&namespace);
         }
+
         self.generation = next;
         Ok(None)
     }
@@ -132,6 +137,7 @@ impl Bookmark {
         if !self.is_intact(client, namespace)? {
             return Ok(false);
         }
+
         // The condition detects a flush since the read. An available namespace has no conditional writes.
         match refusable(self.set(client, namespace, generation, Some("XX")))? {
             Ok(reply) => Ok(reply != Reply::Nil),
@@ -142,8 +148,9 @@ impl Bookmark {
     /// Deletes the key. This can be repeated.
     pub(crate) fn remove(&self, client: &mut Client) -> Result<()> {
         let key = self.key();
-        self.namespaces
-            .iter()
-            .try_for_each(|namespace| client.call(namespace, &[b"DEL", key.as_bytes()]).map(drop))
+        for namespace in &self.namespaces {
+            client.call(namespace, &[b"DEL", key.as_bytes()])?;
+        }
+        Ok(())
     }
 }

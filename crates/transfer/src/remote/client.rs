@@ -113,6 +113,7 @@ impl Client {
                 connection.read_as_of(self.past.as_ref().map(|(_, moment)| moment))?;
                 work(&mut connection).inspect(|_| self.connection = Some(connection))
             });
+
             let Err(Error::Transient(why)) = result else { return result };
             if !self.retries {
                 return Err(Error::Transient(why));
@@ -126,6 +127,7 @@ impl Client {
             if first_failure.get_or_insert_with(clock::now).elapsed() > RETRY_FOR {
                 fail!("{why} (retried for {} s)", RETRY_FOR.as_secs());
             }
+
             clock::pause(pause);
             pause = (pause * 2).min(Duration::from_secs(2));
         }
@@ -184,7 +186,9 @@ impl Client {
     pub(crate) fn usage(&mut self, namespace: &str) -> Result<Option<Usage>> {
         let Ok(reply) = refusable(self.call(namespace, &[b"INFO", b"memory"]))? else { return Ok(None) };
         let info = Info::parse(&reply);
-        let (bytes, bytes_max) = (info.number("maxmemory_used"), info.number("maxmemory"));
+
+        let bytes = info.number("maxmemory_used");
+        let bytes_max = info.number("maxmemory");
         let evicts = info.get("maxmemory_policy") != "noeviction";
         Ok((bytes_max > 0).then_some(Usage { bytes, bytes_max, evicts }))
     }

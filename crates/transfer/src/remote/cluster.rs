@@ -35,7 +35,8 @@ struct Primary {
 impl Primary {
     fn read(seed: &Endpoint, address: &str) -> Result<Primary> {
         let mut client = Client::connect(&node_at(seed, address))?;
-        let (line, info) = (own_line(&mut client)?, client.info("server")?);
+        let line = own_line(&mut client)?;
+        let info = client.info("server")?;
         let (epoch, slots) = parse_line(&line);
         Ok(Primary { address: address.to_owned(), version: format!("{} {epoch}", info.get("run_id")), slots })
     }
@@ -69,7 +70,8 @@ pub(super) fn node_id(client: &mut Client) -> Result<String> {
 
 /// Returns the configuration epoch and the settled slots in a line of `CLUSTER NODES`.
 fn parse_line(line: &str) -> (&str, Slots) {
-    let (mut slots, mut moving) = (Slots::new(), Slots::new());
+    let mut slots = Slots::new();
+    let mut moving = Slots::new();
     for word in line.split(' ').skip(8) {
         if let Some(migration) = word.strip_prefix('[') {
             moving.extend(migration.split('-').next().and_then(|slot| slot.parse::<u16>().ok()));
@@ -80,12 +82,14 @@ fn parse_line(line: &str) -> (&str, Slots) {
             slots.extend(first..=last);
         }
     }
+
     (line.split(' ').nth(6).unwrap_or_default(), &slots - &moving)
 }
 
 /// Returns the addresses of the primaries, each with its slots as the node of `client` knows them.
 pub(crate) fn owners(client: &mut Client) -> Result<BTreeMap<String, Slots>> {
-    let (ranges, mut owners) = (client.ask(&[b"CLUSTER", b"SLOTS"])?, BTreeMap::<_, Slots>::new());
+    let ranges = client.ask(&[b"CLUSTER", b"SLOTS"])?;
+    let mut owners = BTreeMap::<_, Slots>::new();
     let own_host = client.endpoint.address.rsplit_once(':').map_or("", |(host, _)| host);
     for range in ranges.items() {
         let slot_at = |index| range.at(index).number().and_then(|slot| u16::try_from(slot).ok());
@@ -93,6 +97,7 @@ pub(crate) fn owners(client: &mut Client) -> Result<BTreeMap<String, Slots>> {
         else {
             fail!("invalid reply to CLUSTER SLOTS")
         };
+
         let address = match printable(range.at(2).at(0).bytes()).as_str() {
             "" => format!("{own_host}:{port}"),
             host if host.contains(':') => format!("[{host}]:{port}"),
@@ -174,6 +179,7 @@ impl ClusterScan {
                     Err(error) => return Err(error),
                 }
             }
+
             if began.elapsed() > WAIT_MAX {
                 fail!(
                     "{} slots of the cluster cannot be read, such as slot {example}: {why}",
@@ -188,18 +194,22 @@ impl ClusterScan {
     /// Leaves the slot of a `MOVED` or `ASK` error, and all others that have left the node, for a later scan.
     pub(super) fn postpone(&mut self, seed: &Endpoint, redirect: &str) -> Result<()> {
         let slot = redirect.split(' ').nth(1).and_then(|slot| slot.parse::<u16>().ok());
-        if !self.current.as_mut().zip(slot).is_some_and(|(node, slot)| node.slots.remove(&slot)) {
+        let was_current =
+            self.current.as_mut().zip(slot).is_some_and(|(node, slot)| node.slots.remove(&slot));
+        if !was_current {
             fail!("unexpected redirect: {redirect}");
         }
+
         self.repeats_slots = true;
         self.drop_unsettled(seed)
     }
 
     fn drop_unsettled(&mut self, seed: &Endpoint) -> Result<()> {
         let Some(node) = &mut self.current else { return Ok(()) };
-        let (now, before) = (Primary::read(seed, &node.address)?, node.slots.len());
+        let now = Primary::read(seed, &node.address)?;
+        let slots_before = node.slots.len();
         node.slots.retain(|slot| now.version == node.version && now.slots.contains(slot));
-        self.repeats_slots |= node.slots.len() < before;
+        self.repeats_slots |= node.slots.len() < slots_before;
         Ok(())
     }
 
@@ -208,6 +218,7 @@ impl ClusterScan {
         self.drop_unsettled(seed)?;
         let complete = self.current.take().map(|node| node.slots).unwrap_or_default();
         self.unread = &self.unread - &complete;
+
         self.fruitless_scans = if complete.is_empty() { self.fruitless_scans + 1 } else { 0 };
         if self.fruitless_scans == FRUITLESS_SCANS_MAX {
             fail!("the slots of the cluster keep moving: try again when it has settled");

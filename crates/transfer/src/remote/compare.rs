@@ -46,6 +46,7 @@ impl Comparer {
         if is_other_namespace || self.pending.len() == BATCH_KEYS || self.bytes >= BATCH_BYTES {
             self.flush()?;
         }
+
         self.bytes += record.value.bytes();
         self.pending.push(record);
         Ok(())
@@ -55,16 +56,20 @@ impl Comparer {
         let records = std::mem::take(&mut self.pending);
         let Some(namespace) = records.first().map(|first| &first.namespace) else { return Ok(()) };
         let keys: Vec<&[u8]> = records.iter().map(|record| record.key.as_slice()).collect();
-        let (began, began_ms) = (clock::now(), self.fetcher.client.time_ms()?);
+
+        let began = clock::now();
+        let began_ms = self.fetcher.client.time_ms()?;
         self.fetcher.fetch(namespace, &keys, &mut |index, found| {
             let time_ms = began_ms + began.elapsed().as_millis() as u64 + MARGIN_MS;
             let summary = |record: &Record| -> Result<_> {
                 let expiry = record.expires_at.map(|at| if self.has_exact_times { at } else { 0 });
                 Ok(digest(record, time_ms)?.map(|digest| (digest, expiry)))
             };
+
             let expected = summary(&records[index])?;
             let found = if let Item::Record(record) = &found { summary(record)? } else { None };
             self.compared += u64::from(expected.is_some());
+
             let hash = key_hash(namespace, keys[index]);
             if expected.is_none() || expected == found {
                 self.differences.remove(&hash);
@@ -73,6 +78,7 @@ impl Comparer {
             }
             Ok(())
         })?;
+
         self.bytes = 0;
         if self.differences.len() > DIFFERENCES_MAX { self.check() } else { Ok(()) }
     }

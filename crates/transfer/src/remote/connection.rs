@@ -54,13 +54,16 @@ impl Endpoint {
         for address in self.address.to_socket_addrs()? {
             socket = socket.or_else(|_| TcpStream::connect_timeout(&address, timeout));
         }
+
         let socket = socket?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(timeout))?;
+
         let stream = match &self.tls {
             Some(handshake) => handshake(&self.address, socket.try_clone()?)?,
             None => Box::new(socket.try_clone()?),
         };
+
         socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
         socket.set_write_timeout(Some(REPLY_TIMEOUT))?;
         Ok((socket, stream))
@@ -90,6 +93,7 @@ impl Connection {
             .connect(CONNECT_TIMEOUT)
             .map_err(|error| Error::Transient(format!("cannot connect to {address}: {error}")))?;
         socket.set_read_timeout(Some(timeout))?;
+
         let stream = BufReader::with_capacity(64 << 10, stream);
         Ok(Connection {
             stream,
@@ -103,12 +107,14 @@ impl Connection {
 
     pub(crate) fn with_timeout(endpoint: &Endpoint, timeout: Duration) -> Result<Connection> {
         let mut connection = Connection::without_login(endpoint, timeout)?;
+
         let password = endpoint.password.as_deref().unwrap_or_default().as_bytes();
         let greeted = match &endpoint.user {
             Some(user) => connection.call(&[b"AUTH", user.as_bytes(), password]),
             None if password.is_empty() => connection.call(&[b"PING"]),
             None => connection.call(&[b"AUTH", password]),
         };
+
         match greeted {
             Err(Error::Refused(why) | Error::Failed(why)) => {
                 // A proxy may quote the command that it has refused.
@@ -139,6 +145,7 @@ impl Connection {
         if self.namespace == namespace {
             return Ok(());
         }
+
         self.read_as_of(None)?;
         match self.call(&[b"SELECT", namespace.as_bytes()]) {
             Err(Error::Refused(why)) => fail!(
@@ -155,6 +162,7 @@ impl Connection {
         if self.namespace == database {
             return Ok(Ok(()));
         }
+
         let selected = refusable(self.call(&[b"SELECT", database.as_bytes()]))?;
         Ok(selected.map(|_| database.clone_into(&mut self.namespace)))
     }
@@ -165,6 +173,7 @@ impl Connection {
         if self.moment.as_ref() == moment {
             return Ok(());
         }
+
         match moment {
             Some(moment) => self.call(&[b"ASOF", b"CURSOR", moment.cursor.as_bytes()])?,
             None => self.call(&[b"ASOF", b"NOW"])?,
@@ -225,6 +234,7 @@ impl Connection {
                 return Err(self.lost(&ErrorKind::UnexpectedEof.into()));
             }
         }
+
         match line.trim_ascii() {
             [b'-', text @ ..] => Err(self.refusal(text)),
             line => Ok(printable(line)),

@@ -37,7 +37,9 @@ impl Fetcher {
         each: &mut dyn FnMut(usize, Item) -> Result<()>,
     ) -> Result<()> {
         let (time_command, time_base) = self.time_command()?;
-        let (mut next, mut large) = (0, Vec::new());
+        let mut next = 0;
+        let mut large = Vec::new();
+
         self.client.retry(namespace, |connection| {
             let mut batch = Batch::default();
             for key in &keys[next..] {
@@ -45,8 +47,10 @@ impl Fetcher {
                 batch.push(&[time_command, key]);
             }
             connection.send(&batch)?;
+
             while next < keys.len() {
-                let (value, time) = (refusable(read_dump(connection))?, connection.read()?);
+                let value = refusable(read_dump(connection))?;
+                let time = connection.read()?;
                 match value {
                     Ok(value) => each(next, to_item(namespace, keys[next], value, &time, time_base))?,
                     Err(_) => large.push(next),
@@ -55,6 +59,7 @@ impl Fetcher {
             }
             Ok(())
         })?;
+
         for index in large {
             let key = keys[index];
             let item = match self.fetch_with(namespace, key, &mut |connection| fetch_large(connection, key)) {
@@ -92,7 +97,8 @@ fn to_item(
     time: &Reply,
     time_base: u64,
 ) -> Item {
-    let (namespace, key) = (namespace.clone(), key.to_vec());
+    let namespace = namespace.clone();
+    let key = key.to_vec();
     let expires_at = time.number().map(|time| time.saturating_add(time_base));
     match value.filter(|_| *time != Reply::Integer(-2)) {
         Some(Ok(value)) if !value.is_void() => Item::Record(Record { namespace, key, expires_at, value }),
@@ -104,16 +110,19 @@ fn to_item(
 /// Reads the reply to `DUMP`. A refusal means that the key must be read with the commands of its type.
 fn read_dump(connection: &mut Connection) -> Result<Option<MaybeValue>> {
     let Some(length) = connection.read_length('$')? else { return Ok(None) };
-    let (mut reply, mut payload) = ((&mut connection.stream).take(length + 2), Vec::new());
+    let mut reply = (&mut connection.stream).take(length + 2);
+    let mut payload = Vec::new();
     let fits = length <= STRING_BYTES_MAX as u64;
     let read = if fits {
         reply.read_to_end(&mut payload).map(drop)
     } else {
         io::copy(&mut reply, &mut io::sink()).map(drop)
     };
+
     if reply.limit() > 0 {
         return Err(connection.lost(&read.err().unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into())));
     }
+
     let payload =
         payload.strip_suffix(b"\r\n").ok_or_else(|| Error::Refused("the payload is too large".to_owned()))?;
     from_payload(payload).map(Some)

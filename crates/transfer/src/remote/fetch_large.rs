@@ -60,16 +60,23 @@ fn fetch(
             };
         }
     };
+
     let width = if matches!(value_type, ValueType::Hash | ValueType::SortedSet) { 2 } else { 1 };
-    let (mut value, mut top_id) = (Value::new(value_type), 0);
+    let mut value = Value::new(value_type);
+    let mut top_id = 0;
     if connection.moment().is_some() || paging.is_some() {
         let bytes = paging.as_ref().map_or(0, |(bytes, _)| *bytes);
         let length = read_pages(connection, key, value_type, bytes, &mut |items| {
-            let (count, mut items, before) = (items.len() as u64 / width, items.into_iter(), value.bytes());
+            let count = items.len() as u64 / width;
+            let mut items = items.into_iter();
+            let bytes_before = value.bytes();
             let mut next = || Ok(items.next().unwrap_or(Reply::Nil));
-            (0..count).try_for_each(|_| push_element(&mut value, &mut top_id, &mut next))?;
+            for _ in 0..count {
+                push_element(&mut value, &mut top_id, &mut next)?;
+            }
+
             if let Some((_, after_page)) = &mut paging {
-                after_page(value.bytes() - before);
+                after_page(value.bytes() - bytes_before);
             }
             Ok(())
         })?;
@@ -85,6 +92,7 @@ fn fetch(
             push_element(&mut value, &mut top_id, &mut || connection.read())?;
         }
     }
+
     if value_type == ValueType::Stream {
         let mut state = stream_state(connection, key)?;
         // The stream may have been replaced since its entries were read.
@@ -121,7 +129,9 @@ fn read_filter(connection: &mut Connection, key: &[u8], mut paging: Option<Pagin
         }
 
         offset += bits.len() as u64;
-        bits.chunks(BLOOM_CHUNK_BYTES).try_for_each(|chunk| value.push(Element::Item(chunk)))?;
+        for chunk in bits.chunks(BLOOM_CHUNK_BYTES) {
+            value.push(Element::Item(chunk))?;
+        }
         if let Some((_, after_page)) = &mut paging {
             after_page(bits.len() as u64);
         }
@@ -161,6 +171,7 @@ fn with_field_times(connection: &mut Connection, key: &[u8], hash: &Value) -> Re
             Element::Field(field, value, _) => Some((field, value)),
             _ => None,
         });
+
         let count = elements.len().to_string();
         let mut words = vec![b"HPEXPIRETIME", key, b"FIELDS", count.as_bytes()];
         words.extend(pairs.clone().map(|(field, _)| field));
@@ -168,6 +179,7 @@ fn with_field_times(connection: &mut Connection, key: &[u8], hash: &Value) -> Re
             Err(why) if why.contains("unknown command") => Reply::Nil,
             other => other.context("cannot read the expiry times of fields")?,
         };
+
         for (index, (field, value)) in pairs.enumerate() {
             // A field that has expired since it was read must not become permanent.
             if *times.at(index) != Reply::Integer(-2) {
@@ -188,6 +200,7 @@ fn stream_state(connection: &mut Connection, key: &[u8]) -> Result<DumpedStream>
             seconds.parse::<u64>().context("invalid reply to TIME")?.saturating_mul(1000)
         }
     };
+
     let mut groups = Vec::new();
     for info in connection.call(&[b"XINFO", b"GROUPS", key])?.items() {
         let mut group = DumpedGroup {
@@ -199,6 +212,7 @@ fn stream_state(connection: &mut Connection, key: &[u8]) -> Result<DumpedStream>
         read_consumers(connection, key, &mut group, now_ms)?;
         groups.push(group);
     }
+
     let info = connection.call(&[b"XINFO", b"STREAM", key])?;
     Ok(DumpedStream {
         last_id: id_of(info.field("last-generated-id")),
@@ -222,9 +236,11 @@ fn read_consumers(
         seen_at: since(idle),
         active_at: None,
     };
+
     let known = connection.call(&[b"XINFO", b"CONSUMERS", key, &group.name])?;
     group.consumers =
         known.items().iter().map(|info| consumer(info.field("name"), info.field("idle"))).collect();
+
     while group.pending.len() < STRING_BYTES_MAX / size_of::<DumpedPending>() {
         let Some(start) = group.pending.last().map_or(Some(0), |last| last.id.checked_add(1)) else {
             return Ok(());
@@ -240,12 +256,14 @@ fn read_consumers(
         if page.items().is_empty() {
             return Ok(());
         }
+
         for entry in page.items() {
             let index = group.consumers.iter().position(|known| known.name == entry.at(1).bytes());
             let consumer = index.unwrap_or_else(|| {
                 group.consumers.push(consumer(entry.at(1), entry.at(2)));
                 group.consumers.len() - 1
             });
+
             let deliveries = entry.at(3).number().unwrap_or(1);
             group.pending.push(DumpedPending {
                 id: id_of(entry.at(0)),

@@ -27,6 +27,7 @@ pub(super) fn read_string(
         let start = string.len() as u64;
         let [first, last] = [start, start + IN_FLIGHT_BYTES_MAX - 1].map(|offset| offset.to_string());
         let page = connection.call(&[b"GETRANGE", key, first.as_bytes(), last.as_bytes()])?;
+
         string.extend_from_slice(page.bytes());
         after_page(page.bytes().len() as u64);
         if (page.bytes().len() as u64) < IN_FLIGHT_BYTES_MAX {
@@ -59,16 +60,24 @@ pub(super) fn read_pages(
             fail!("a value of the type {} has no elements", value_type.name())
         }
     };
+
     let Some(length) = connection.call(&[length_command, key])?.number() else {
         fail!("invalid reply to {}", length_command.escape_ascii())
     };
+
     let fitting = IN_FLIGHT_BYTES_MAX.saturating_mul(length).checked_div(bytes).unwrap_or(u64::MAX);
-    let (mut next, mut count, mut items) = (Some("0".to_owned()), fitting.clamp(1, PAGE_ELEMENTS_MAX), 0);
+    let mut next = Some("0".to_owned());
+    let mut count = fitting.clamp(1, PAGE_ELEMENTS_MAX);
+    let mut items = 0;
+
     // An element has at most two items. A collection that yields more is growing, and may never end.
-    while let Some(position) = next.as_ref().filter(|_| items / 2 <= length) {
+    while let Some(position) = &next
+        && items / 2 <= length
+    {
         match refusable(read_page(connection, page_command, key, position, count))? {
             Ok(page) => {
-                (next, items) = (page.next, items + page.items.len() as u64);
+                next = page.next;
+                items += page.items.len() as u64;
                 each(page.items)?;
             }
             // Large elements can exceed the limit for a reply.
@@ -86,7 +95,8 @@ fn read_page(
     position: &str,
     count: u64,
 ) -> Result<Page> {
-    let (start, count_text) = (position.as_bytes(), count.to_string());
+    let start = position.as_bytes();
+    let count_text = count.to_string();
     Ok(match command {
         b"LRANGE" => {
             let end = position.parse::<u64>().expect("the position in a list is an index") + count;

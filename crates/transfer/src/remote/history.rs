@@ -36,6 +36,7 @@ pub(crate) fn resolve(client: &mut Client, namespace: &str, when: &When) -> Resu
             return resolve(client, namespace, &When::Cursor(cursor));
         }
     };
+
     // An error drops the connection, so it never remains in the past.
     client.retry(namespace, |connection| {
         connection.call(words)?;
@@ -53,6 +54,7 @@ pub(crate) fn resolve_all(client: &mut Client, namespaces: &[String], when: &Whe
         When::Now if namespaces.len() > 1 => When::Time(finished_millisecond(client)?.to_string()),
         other => other.clone(),
     };
+
     let mut moments = Vec::new();
     for namespace in namespaces {
         let moment = resolve(client, namespace, &when).context(format_args!(

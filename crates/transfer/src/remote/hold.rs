@@ -33,11 +33,14 @@ pub(crate) fn hold(client: &mut Client, namespace: &str) -> Result<u64> {
     while client.time_ms()? <= floor {
         clock::pause(Duration::from_millis(1));
     }
-    let (mut probes, time) = (Batch::default(), floor.to_string());
+
+    let mut probes = Batch::default();
+    let time = floor.to_string();
     for key in (0..PROBES).map(|index| format!("{PROBE_PREFIX}{index}")) {
         probes.push(&[b"SET", key.as_bytes(), b"", b"PXAT", time.as_bytes()]);
         probes.push(&[b"DEL", key.as_bytes()]);
     }
+
     client.retry(namespace, |connection| {
         match connection.pipeline(&probes)?.iter().filter_map(|reply| reply.number()).sum() {
             PROBES => Ok(floor),

@@ -36,16 +36,19 @@ fn disturbed() -> Error {
 
 /// Writes the value to the temporary key. Appending cannot be repeated, so this starts with an empty key.
 pub(crate) fn build(connection: &mut Connection, temporary: &[u8], record: &Record) -> Result<()> {
-    let (renewal, mut exists) = ([b"EXPIRE", temporary, LIFETIME_SECONDS], false);
+    let renewal = [b"EXPIRE", temporary, LIFETIME_SECONDS];
+    let mut exists = false;
     rebuild(temporary, &record.value, &mut |piece| {
         let mut batch = Batch::of(&renewal);
         batch.append(piece);
         batch.push(&renewal);
         let replies = connection.pipeline(&batch)?;
+
         let [existed, exists_now] =
             [replies.first(), replies.last()].map(|reply| reply == Some(&Reply::Integer(1)));
         // If the key has expired or was evicted, the piece has begun a collection without the earlier ones.
-        if std::mem::replace(&mut exists, exists_now) && !existed { Err(disturbed()) } else { Ok(()) }
+        let should_exist = std::mem::replace(&mut exists, exists_now);
+        if should_exist && !existed { Err(disturbed()) } else { Ok(()) }
     })
 }
 
@@ -72,9 +75,11 @@ fn publish(connection: &mut Connection, temporary: &[u8], record: &Record) -> Re
     {
         return Err(disturbed());
     }
+
     let mut batch = Batch::of(&[b"MULTI"]);
     push_rename(&mut batch, temporary, record);
     batch.push(&[b"EXEC"]);
+
     match connection.pipeline(&batch)?.last().map_or(&Reply::Nil, |replies| replies.at(1)) {
         Reply::Nil => Err(disturbed()),
         Reply::Error(text) if have_all_fields_expired(text, record) => {

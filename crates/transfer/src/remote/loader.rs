@@ -58,7 +58,9 @@ struct Lane {
 impl Lane {
     fn start(endpoint: &Endpoint) -> Result<Lane> {
         let mut client = Client::connect(endpoint)?;
-        let ((jobs, queue), (done, results)) = (channel::<(String, Batch)>(), channel());
+        let (jobs, queue) = channel::<(String, Batch)>();
+        let (done, results) = channel();
+
         std::thread::Builder::new().name("load".to_owned()).spawn(move || {
             for (namespace, batch) in queue {
                 if done.send(write_batch(&mut client, &namespace, &batch)).is_err() {
@@ -73,6 +75,7 @@ impl Lane {
         if self.batch.len() == 0 {
             return Ok(());
         }
+
         self.wait(BATCHES_IN_FLIGHT - 1, outcome)?;
         self.in_flight += 1;
         self.jobs
@@ -96,6 +99,7 @@ fn write_batch(client: &mut Client, namespace: &str, batch: &Batch) -> Result<Ou
         connection.send(batch)?;
         // All replies are awaited before a retry, so that the rest of this attempt cannot overtake later writes.
         let replies: Vec<_> = batch.starts.iter().map(|_| connection.read().map(drop)).collect();
+
         let mut outcome = Outcome::default();
         for (start, reply) in batch.starts.iter().zip(replies) {
             let command = || Reply::read(&mut &batch.bytes[*start..]).unwrap_or(Reply::Nil);
@@ -143,8 +147,10 @@ impl Loader {
     pub(crate) fn put(&mut self, mut record: Record) -> Result<()> {
         record.expires_at = record.expires_at.map(|at| at.max(self.time_floor));
         record.value.time_floor = self.time_floor;
+
         let Record { namespace, key, expires_at, value } = &record;
-        if value.is_void() || self.time_floor == 0 && expires_at.is_some_and(|at| at < self.started_ms) {
+        let has_expired = self.time_floor == 0 && expires_at.is_some_and(|at| at < self.started_ms);
+        if value.is_void() || has_expired {
             self.outcome.expired += 1;
         } else if let Some(limit) = self.exceeded_limit(key.len(), value.longest_word()) {
             self.outcome.add(Err(limit), || describe_key(namespace, key));
@@ -175,6 +181,7 @@ impl Loader {
             self.submit_all()?;
             self.namespace = namespace.clone();
         }
+
         let lane = &mut self.lanes[usize::from(slot(key) / (SLOTS / LANES))];
         if lane.batch.len() >= BATCH_COMMANDS || lane.batch.bytes.len() >= BATCH_BYTES {
             lane.submit(namespace, &mut self.outcome)?;
@@ -183,7 +190,10 @@ impl Loader {
     }
 
     fn submit_all(&mut self) -> Result<()> {
-        self.lanes.iter_mut().try_for_each(|lane| lane.submit(&self.namespace, &mut self.outcome))
+        for lane in &mut self.lanes {
+            lane.submit(&self.namespace, &mut self.outcome)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn load_library(&mut self, code: &[u8]) -> Result<()> {
@@ -195,6 +205,9 @@ impl Loader {
     /// Waits until the server has answered all queued writes.
     pub(crate) fn flush(&mut self) -> Result<()> {
         self.submit_all()?;
-        self.lanes.iter_mut().try_for_each(|lane| lane.wait(0, &mut self.outcome))
+        for lane in &mut self.lanes {
+            lane.wait(0, &mut self.outcome)?;
+        }
+        Ok(())
     }
 }

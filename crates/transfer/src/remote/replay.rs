@@ -112,29 +112,31 @@ pub(crate) struct Replayer {
 impl Replayer {
     /// Continues at the position that `key` stores, which must be at least `offset_min`.
     pub(crate) fn open(endpoint: &Endpoint, namespace: &str, key: &str, offset_min: u64) -> Result<Replayer> {
-        let (mut client, marker) =
-            (Client::connect(endpoint)?, Marker { namespace: namespace.into(), key: key.to_owned() });
+        let mut client = Client::connect(endpoint)?;
+        let marker = Marker { namespace: namespace.into(), key: key.to_owned() };
+
         let committed = client.retry(namespace, |connection| {
             let position = marker.watch(connection)?.unwrap_or(Position { offset: 0, namespace: "0".into() });
             if position.offset < offset_min {
                 fail!("the target has lost writes of the interrupted run (see its key {key}): empty it, and start again");
             }
+
             // Writing the key aborts any transaction of a killed process that is still in flight.
             let mut batch = Batch::of(&[b"MULTI"]);
             marker.close(&mut batch, &position);
             execute(connection, &batch).map(|_| position)
         })?;
-        let (namespaces, bookmark, outcome, into, unsettled, pending) = Default::default();
+
         Ok(Replayer {
             client,
             marker,
             committed,
-            namespaces,
-            bookmark,
-            outcome,
-            into,
-            unsettled,
-            pending,
+            namespaces: BTreeSet::new(),
+            bookmark: Bookmark::default(),
+            outcome: Outcome::default(),
+            into: None,
+            unsettled: None,
+            pending: Vec::new(),
             words: 0,
             bytes: 0,
         })
@@ -145,6 +147,7 @@ impl Replayer {
         if runs_outside_transactions(&words) {
             return self.run_outside(Step { after, words });
         }
+
         self.words += words.len();
         self.bytes += words.iter().map(Vec::len).sum::<usize>();
         self.pending.push(Step { after, words });
@@ -152,7 +155,8 @@ impl Replayer {
     }
 
     pub(crate) fn flush(&mut self) -> Result<()> {
-        (self.words, self.bytes) = (0, 0);
+        self.words = 0;
+        self.bytes = 0;
         let steps = std::mem::take(&mut self.pending);
         self.commit_or_split(&steps)
     }
@@ -163,8 +167,11 @@ impl Replayer {
         if *position == self.committed { Ok(()) } else { self.commit(&[], position) }
     }
 
+    /// Adds a step to `unsettled`, if it or an earlier one is not known to have succeeded.
     fn settle(&mut self, step: &Step, has_succeeded: bool) {
-        if let Some(steps) = self.unsettled.as_mut().filter(|steps| !has_succeeded || !steps.is_empty()) {
+        if let Some(steps) = &mut self.unsettled
+            && (!has_succeeded || !steps.is_empty())
+        {
             steps.push((step.after.namespace.clone(), step.words.clone(), has_succeeded));
         }
     }
@@ -178,12 +185,14 @@ impl Replayer {
                 _ => {}
             }
         }
+
         let words: Vec<&[u8]> = step.words.iter().map(Vec::as_slice).collect();
         let result = match refusable(self.client.call(&step.after.namespace, &words))? {
             // An earlier attempt has deleted the library.
             Err(why) if why == "ERR Library not found" => Ok(()),
             other => other.map(drop),
         };
+
         self.outcome.add(result, || step.describe());
         self.commit(&[], &step.after)
     }
@@ -197,6 +206,7 @@ impl Replayer {
             self.outcome.add(Err(why), || last.describe());
             return Ok(());
         }
+
         let (first, second) = steps.split_at(steps.len() / 2);
         self.commit_or_split(first)?;
         self.commit_or_split(second)
@@ -214,6 +224,7 @@ impl Replayer {
                 ),
             }
         })?;
+
         self.committed = after.clone();
         for (step, index) in steps.iter().zip(indices) {
             let result = match replies.get(index) {
@@ -228,14 +239,16 @@ impl Replayer {
 
     /// Returns the transaction, and the index of each step's reply in that of `EXEC`.
     fn transaction(&self, steps: &[Step], after: &Position) -> (Batch, Vec<usize>) {
-        let (mut batch, mut indices, mut selected) =
-            (Batch::of(&[b"MULTI"]), Vec::new(), self.marker.namespace.clone());
+        let mut batch = Batch::of(&[b"MULTI"]);
+        let mut indices = Vec::new();
+        let mut selected = self.marker.namespace.clone();
         let mut select = |batch: &mut Batch, namespace: &str| {
             if *selected != *namespace {
                 batch.push(&[b"SELECT", namespace.as_bytes()]);
                 selected = namespace.into();
             }
         };
+
         // At `max-size` the last write can be refused alone, but the first takes all later ones with it.
         self.marker.push_set(&mut batch, after);
         let mut flushed = BTreeSet::new();
@@ -256,10 +269,12 @@ impl Replayer {
             }
             indices.push(batch.len().saturating_sub(2));
         }
+
         for namespace in flushed.into_iter().filter(|name| self.bookmark.namespaces.contains(*name)) {
             select(&mut batch, namespace);
             self.bookmark.push_set(&mut batch);
         }
+
         select(&mut batch, &self.marker.namespace);
         self.marker.close(&mut batch, after);
         (batch, indices)

@@ -68,9 +68,13 @@ pub(crate) struct Scanner {
 impl Scanner {
     /// Prepares a scan of one namespace or of all.
     pub(crate) fn open(endpoint: &Endpoint, options: &ScanOptions<'_>) -> Result<Scanner> {
-        let (mut fetcher, mut notes) = (Fetcher::connect(endpoint)?, Vec::new());
-        let (client, ScanOptions { only, prefix, .. }) = (&mut fetcher.client, *options);
-        let (info, listed) = (client.info("default")?, refusable(client.ask(&[b"NAMESPACE", b"LIST"]))?);
+        let mut fetcher = Fetcher::connect(endpoint)?;
+        let mut notes = Vec::new();
+        let client = &mut fetcher.client;
+        let ScanOptions { only, prefix, .. } = *options;
+        let info = client.info("default")?;
+        let listed = refusable(client.ask(&[b"NAMESPACE", b"LIST"]))?;
+
         let is_redis = listed.as_ref().is_err_and(|why| why.contains("unknown command"));
         let is_cluster_node = is_in_cluster(client, &info)?;
         let is_cluster = is_cluster_node && !options.single_node;
@@ -93,6 +97,7 @@ impl Scanner {
         if is_cluster_node && !is_redis && only.is_none() {
             keep_database_zero(&mut names, &sizes)?;
         }
+
         let mut position =
             ScanPosition { needs_libraries: only.is_none() && prefix.is_empty(), ..ScanPosition::default() };
         position.cluster = is_cluster.then(|| ClusterScan::new(names.clone()));
@@ -101,7 +106,9 @@ impl Scanner {
                 position.namespaces.push_back(name);
             }
         }
-        if let Some(name) = only.filter(|_| position.namespaces.is_empty()) {
+        if let Some(name) = only
+            && position.namespaces.is_empty()
+        {
             notes.push(format!("warning: database {name} has no keys"));
         }
 
@@ -146,6 +153,7 @@ impl Scanner {
             None => namespaces_with_history(client, &self.position.namespaces)?,
         };
         self.position.moments = names.iter().cloned().zip(resolve_all(client, &names, when)?).collect();
+
         self.position.namespaces.clear();
         for name in names {
             client.read_as_of(&name, &self.position.moments[&name]);
@@ -162,16 +170,22 @@ impl Scanner {
         if std::mem::take(&mut self.position.needs_libraries) {
             return self.read_libraries(sink).map(|()| true);
         }
-        if let Some(cluster) = self.position.cluster.as_mut().filter(|cluster| !cluster.is_at_node()) {
+
+        if let Some(cluster) = &mut self.position.cluster
+            && !cluster.is_at_node()
+        {
             let Some(node) = cluster.begin_node(&self.seed)? else { return Ok(false) };
             self.position.namespaces = cluster.namespaces.clone().into();
-            (self.position.cursor, self.position.evicted_keys) = (None, None);
+            self.position.cursor = None;
+            self.position.evicted_keys = None;
             self.reader.connect(&node)?;
         }
+
         let Some(namespace) = self.position.namespaces.front().map(|name| Namespace::from(name.as_str()))
         else {
             return Ok(false);
         };
+
         let client = &mut self.reader.fetcher.client;
         if let Some(moment) = self.position.moments.get(&*namespace) {
             client.read_as_of(&namespace, moment);
@@ -179,13 +193,16 @@ impl Scanner {
         if self.reader.is_redis && self.position.evicted_keys.is_none() {
             self.position.evicted_keys = Some(client.info("stats")?.number("evicted_keys"));
         }
+
         let cursor = self.position.cursor.as_deref().unwrap_or("0").as_bytes();
         let page = client.call(&namespace, &[b"SCAN", cursor, b"MATCH", &self.pattern, b"COUNT", b"500"])?;
         self.read_keys(&namespace, page.at(1).items(), sink)?;
+
         self.position.cursor = Some(page.at(0).text()).filter(|cursor| cursor != "0");
         if self.position.cursor.is_none() {
             self.position.namespaces.pop_front();
         }
+
         let has_no_slots = self.position.cluster.as_ref().is_some_and(|cluster| !cluster.is_at_node());
         if self.position.namespaces.is_empty() || has_no_slots {
             self.end_server(sink)?;
@@ -195,13 +212,15 @@ impl Scanner {
 
     fn read_keys(&mut self, namespace: &Namespace, listed: &[Reply], sink: Sink<'_>) -> Result<()> {
         loop {
-            let (cluster, seen) = (&mut self.position.cluster, &mut self.seen);
+            let cluster = &mut self.position.cluster;
+            let seen = &mut self.seen;
             let is_wanted = |key: &&[u8]| {
                 !is_own_key(key)
                     && !seen.contains(namespace, key)
-                    && cluster.as_ref().is_none_or(|it| it.wants(key))
+                    && cluster.as_ref().is_none_or(|cluster| cluster.wants(key))
             };
             let keys: Vec<&[u8]> = listed.iter().map(Reply::bytes).filter(is_wanted).collect();
+
             let result = self.reader.read(namespace, &keys, &mut |index, item| {
                 if !seen.insert(namespace, keys[index]) {
                     return Ok(());
@@ -212,6 +231,7 @@ impl Scanner {
                     other => other,
                 })
             });
+
             match (result, cluster) {
                 (Err(Error::Moved(redirect)), Some(cluster)) => cluster.postpone(&self.seed, &redirect)?,
                 (result, _) => return result,
@@ -223,10 +243,12 @@ impl Scanner {
     fn end_server(&mut self, sink: Sink<'_>) -> Result<()> {
         if let Some(before) = self.position.evicted_keys {
             let client = &mut self.reader.fetcher.client;
-            let (info, address) = (client.info("default")?, client.endpoint.address.clone());
+            let info = client.info("default")?;
+            let address = client.endpoint.address.clone();
             if self.position.cluster.is_none() && info.get("run_id") != self.run_id {
                 fail!("{address} has restarted during the scan, so keys may be missing: pass --restart");
             }
+
             // `SCAN` does not list a key that is evicted before the scan reaches it.
             let evicted = info.number("evicted_keys").saturating_sub(before);
             if evicted > 0 && info.get("maxmemory_policy").starts_with("allkeys") {
@@ -235,14 +257,16 @@ impl Scanner {
                 )))?;
             }
         }
+
         self.position.cluster.as_mut().map_or(Ok(()), |cluster| cluster.end_node(&self.seed))
     }
 
     fn read_libraries(&mut self, sink: Sink<'_>) -> Result<()> {
         // Libraries have no history, and the scan's own client may read the past.
-        libraries(&mut Client::connect(&self.seed)?)?
-            .into_iter()
-            .try_for_each(|code| sink(Item::Library(code)))
+        for code in libraries(&mut Client::connect(&self.seed)?)? {
+            sink(Item::Library(code))?;
+        }
+        Ok(())
     }
 }
 
@@ -271,17 +295,11 @@ impl KeyCursor {
             Some("0") => return Ok(None),
             cursor => cursor.unwrap_or("0"),
         };
+
         let page = client.call(namespace, &[b"SCAN", cursor.as_bytes(), b"COUNT", b"500"])?;
         self.0 = Some(page.at(0).text());
-        Ok(Some(
-            page.at(1)
-                .items()
-                .iter()
-                .map(Reply::bytes)
-                .filter(|key| !is_own_key(key))
-                .map(Vec::from)
-                .collect(),
-        ))
+        let keys = page.at(1).items().iter().map(Reply::bytes).filter(|key| !is_own_key(key));
+        Ok(Some(keys.map(Vec::from).collect()))
     }
 }
 

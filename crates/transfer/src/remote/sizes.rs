@@ -25,7 +25,9 @@ pub(crate) fn ask_each(
     push: impl Fn(&mut Batch, usize, &[u8]),
 ) -> Result<Vec<Result<Reply, String>>> {
     let mut batch = Batch::default();
-    keys.iter().enumerate().for_each(|(index, key)| push(&mut batch, index, key));
+    for (index, key) in keys.iter().enumerate() {
+        push(&mut batch, index, key);
+    }
     client.retry(namespace, |connection| connection.try_each(&batch))
 }
 
@@ -53,8 +55,10 @@ fn estimate_by_lengths(client: &mut Client, namespace: &str, keys: &[&[u8]]) -> 
             _ => (b"STRLEN", 1),
         }
     };
+
     let lengths =
         ask_each(client, namespace, keys, |batch, index, key| batch.push(&[measure(index).0, key]))?;
+
     let size = |(index, length): (usize, &Result<Reply, String>)| match length {
         Ok(length) => length.number().unwrap_or(0).saturating_mul(measure(index).1),
         // A key of unknown size is requested by itself.

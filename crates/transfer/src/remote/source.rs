@@ -47,7 +47,8 @@ impl SourceReader {
         reports_deletions: bool,
         bytes_per_second: Option<u64>,
     ) -> Result<SourceReader> {
-        let (throttle, reports_deletions) = (Throttle::new(bytes_per_second), reports_deletions || is_redis);
+        let throttle = Throttle::new(bytes_per_second);
+        let reports_deletions = reports_deletions || is_redis;
         let mut reader =
             SourceReader { fetcher, is_redis, reports_deletions, throttle, used_expirations: None };
         reader.used_expirations = reader.count_expirations()?;
@@ -65,6 +66,7 @@ impl SourceReader {
         if !self.is_redis {
             return Ok(None);
         }
+
         let info = self.fetcher.client.info("default")?;
         let counters = ["expired_keys", "expired_subkeys", "expired_fields"];
         Ok((info.get("role") == "master").then(|| counters.iter().map(|name| info.number(name)).sum()))
@@ -75,8 +77,11 @@ impl SourceReader {
         if !self.reports_deletions {
             return self.read_bounded(namespace, keys, each);
         }
-        let (began, client) = (clock::now(), &mut self.fetcher.client);
+
+        let began = clock::now();
+        let client = &mut self.fetcher.client;
         let lifetimes = ask_each(client, namespace, keys, |batch, _, key| batch.push(&[b"PTTL", key]))?;
+
         let mut missing = Vec::new();
         self.read_bounded(namespace, keys, &mut |index, item| match item {
             Item::Missing => {
@@ -85,6 +90,7 @@ impl SourceReader {
             }
             item => each(index, item),
         })?;
+
         let expirations = if missing.is_empty() { None } else { self.count_expirations()? };
         for (index, elapsed_ms) in missing {
             let has_expired = match &lifetimes[index] {
@@ -118,6 +124,7 @@ impl SourceReader {
         if !self.is_redis && self.throttle.bytes_per_second.is_none() {
             return self.fetcher.fetch(namespace, keys, each);
         }
+
         let sizes = estimate_sizes(&mut self.fetcher.client, namespace, keys)?;
         self.read_sized(namespace, keys, &sizes, each)
     }
@@ -164,6 +171,7 @@ impl SourceReader {
         if bytes <= affordable_bytes.min(DUMP_BYTES_MAX) {
             return self.dump(namespace, &[key], each);
         }
+
         let mut why = String::new();
         for _ in 0..PAGED_ATTEMPTS {
             let mut read =
@@ -173,9 +181,11 @@ impl SourceReader {
                 Err(refusal) => why = refusal,
             }
         }
+
         if bytes <= affordable_bytes.min(BUSY_DUMP_BYTES_MAX) {
             return self.dump(namespace, &[key], each);
         }
+
         let advice = "stop its writes, or use `kvorum migrate`";
         let key = describe_key(namespace, key);
         each(
@@ -195,6 +205,7 @@ fn read_unchanged(
     // For a user who may not use transactions, only a change of the length is detected.
     let is_watched = refusable(connection.call(&[b"WATCH", key]))?.is_ok();
     let value = fetch_in_pages(connection, key, bytes, &mut |bytes| throttle.wait(bytes))?;
+
     let mut check = Batch::of(&[b"MULTI"]);
     check.push(&[b"EXEC"]);
     if is_watched && connection.pipeline(&check)?.last() == Some(&Reply::Nil) {

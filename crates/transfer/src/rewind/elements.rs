@@ -52,7 +52,9 @@ impl ElementRestorer {
         let keys: Vec<_> = group.iter().map(|past| past.key.as_slice()).collect();
         let mut scripts =
             Scripts { batch: Batch::default(), keys: Vec::new(), totals: vec![None; keys.len()] };
-        let (now_ms, writer) = (self.writer.client.time_ms()?, &mut self.writer);
+        let now_ms = self.writer.client.time_ms()?;
+        let writer = &mut self.writer;
+
         self.until.fetch(&writer.namespace.clone(), &keys, &mut |index, item| match (
             &group[index].record,
             record_of(item)?,
@@ -70,6 +72,7 @@ impl ElementRestorer {
             _ => Ok(()),
         })?;
         writer.send(&mut scripts)?;
+
         let mut whole = Vec::new();
         for (past, totals) in group.into_iter().zip(scripts.totals) {
             match totals {
@@ -100,6 +103,7 @@ impl ElementWriter {
         let Some(record) = past.record.as_ref().filter(is_small).filter(has_names) else {
             return Ok(self.names.is_empty());
         };
+
         let mut has_others = false;
         record.value.for_each_piece(&mut |elements| {
             has_others |= elements
@@ -124,6 +128,7 @@ impl ElementWriter {
         let undoes_expiry = self.names.is_empty() && past.expires_at.is_none_or(|time| time > now_ms);
         let times =
             [if undoes_expiry { past } else { until }, until].map(|record| time_text(record.expires_at));
+
         let flag = |is_set: bool| if is_set { &b"1"[..] } else { b"0" };
         let command: &[u8] = if self.is_dry_run { b"EVAL_RO" } else { b"EVAL" };
         let head = [
@@ -137,10 +142,12 @@ impl ElementWriter {
             &times[0],
             &times[1],
         ];
+
         if times[0] != times[1] {
             scripts.batch.push(&head);
             scripts.keys.push(index);
         }
+
         let passes = (values[0].bytes() + values[1].bytes()).div_ceil(COMPARED_BYTES_MAX);
         // Removals come last, because the last element would take the key and its time to live with it.
         for (removes, pass) in
@@ -181,6 +188,7 @@ impl ElementWriter {
                 Ok(())
             })?;
         }
+
         let arguments = |(name, [mut past, mut until]): (Vec<u8>, [State; 2])| {
             if until.1.is_some_and(|time| time <= now_ms) {
                 until = State::default();
@@ -188,6 +196,7 @@ impl ElementWriter {
             if past.1.is_some_and(|time| time <= now_ms) {
                 past = if self.expires || until.0.is_empty() { State::default() } else { (past.0, until.1) };
             }
+
             let text = |(value, time): State| {
                 if value.is_empty() { value } else { [time_text(time), value].concat() }
             };

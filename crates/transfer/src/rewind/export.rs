@@ -21,33 +21,48 @@ pub fn export_changes(server: &Endpoint, namespace: &str, cursor: &str, path: &P
     if path.symlink_metadata().is_ok() {
         fail!("{} exists", path.display());
     }
-    let (mut client, mut fetcher) = (Client::connect(server)?, Fetcher::connect(server)?);
+
+    let mut client = Client::connect(server)?;
+    let mut fetcher = Fetcher::connect(server)?;
     resolve(&mut client, namespace, &When::Cursor(cursor.to_owned()))
         .context("the changes are unknown; save all keys with kvorum export")?;
     let now = resolve(&mut client, namespace, &When::Now)?;
     fetcher.client.read_as_of(namespace, &now);
+
     let partial = with_suffix(path, ".partial");
-    let (mut feed, mut to) = (Feed::new(client, namespace, b"", &now), BufWriter::new(open_at(&partial, 0)?));
-    let (mut next, mut seen, mut written, mut deleted) =
-        (Some(cursor.to_owned()), RecentKeys::default(), 0, 0);
+    let mut feed = Feed::new(client, namespace, b"", &now);
+    let mut to = BufWriter::new(open_at(&partial, 0)?);
+
+    let mut next = Some(cursor.to_owned());
+    let mut seen = RecentKeys::default();
+    let mut written = 0;
+    let mut deleted = 0;
     while let Some(cursor) = &next {
         let changed = feed.changed_keys(cursor)?;
         if changed.has_flush {
             deleted += 1;
             jsonl_export::write_deletion(namespace, None, &mut to)?;
         }
+
         let keys: Vec<_> =
             changed.keys.iter().map(Vec::as_slice).filter(|key| seen.insert(namespace, key)).collect();
         for keys in keys.chunks(BATCH_KEYS) {
             fetcher.fetch(&namespace.into(), keys, &mut |index, item| match record_of(item)? {
-                Some(record) => jsonl_export::write_record(&record, &mut to).map(|()| written += 1),
+                Some(record) => {
+                    jsonl_export::write_record(&record, &mut to)?;
+                    written += 1;
+                    Ok(())
+                }
                 None => {
-                    jsonl_export::write_deletion(namespace, Some(keys[index]), &mut to).map(|()| deleted += 1)
+                    jsonl_export::write_deletion(namespace, Some(keys[index]), &mut to)?;
+                    deleted += 1;
+                    Ok(())
                 }
             })?;
         }
         next = changed.next;
     }
+
     to.flush().and_then(|()| to.get_ref().sync_all())?;
     rename_durably(&partial, path).map(|()| (written, deleted))
 }

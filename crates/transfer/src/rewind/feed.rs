@@ -37,7 +37,8 @@ impl Change {
             b"flush" => Event::Flush,
             other => fail!("the history contains the unknown event \"{}\"", printable(other)),
         };
-        let (cursor, key) = (reply.field("cursor").text(), reply.field("key").bytes().to_vec());
+        let cursor = reply.field("cursor").text();
+        let key = reply.field("key").bytes().to_vec();
         Ok(Change {
             cursor,
             time_ms: reply.field("time").number(),
@@ -81,7 +82,8 @@ pub(super) struct Feed {
 
 impl Feed {
     pub(super) fn new(client: Client, namespace: &str, prefix: &[u8], until: &Moment) -> Feed {
-        let (namespace, prefix) = (namespace.to_owned(), prefix.to_vec());
+        let namespace = namespace.to_owned();
+        let prefix = prefix.to_vec();
         Feed { client, namespace, prefix, until: until.clone(), first_later: None, has_causes: None }
     }
 
@@ -89,6 +91,7 @@ impl Feed {
     pub(super) fn changed_keys(&mut self, cursor: &str) -> Result<ChangedKeys> {
         let (changes, next) = self.page(cursor)?;
         let first_later = self.first_later(changes.iter())?;
+
         let mut changed = ChangedKeys { next, ..ChangedKeys::default() };
         for change in changes {
             if first_later.as_ref() == Some(&change.cursor) {
@@ -110,6 +113,7 @@ impl Feed {
             Some(cursor) => Some(self.newest_changes(keys, Some(&cursor))?),
             None => None,
         };
+
         let describe = |(index, change): (usize, &Option<Change>)| {
             let Some(change) = change else {
                 return LastChange { is_after_period: false, has_removed_key: false };
@@ -136,14 +140,15 @@ impl Feed {
             if expired.is_empty() {
                 return Ok(newest);
             }
+
             let places: Vec<_> = expired
                 .iter()
                 .map(|(key, change)| (**key, change.as_ref().map(|change| change.cursor.clone())))
                 .collect();
-            expired
-                .into_iter()
-                .zip(self.changes_before(&places)?)
-                .for_each(|((_, change), earlier)| *change = earlier);
+            let earlier_changes = self.changes_before(&places)?;
+            for ((_, change), earlier) in expired.into_iter().zip(earlier_changes) {
+                *change = earlier;
+            }
         }
     }
 
@@ -154,6 +159,7 @@ impl Feed {
                 refusable(self.client.call(&self.namespace, &[b"CHANGES", b"$", b"WITHCAUSE"]))?.is_ok(),
             );
         }
+
         let mut batch = Batch::default();
         for (key, before) in keys {
             let mut words = vec![&b"HISTORY"[..], key, b"COUNT", b"1"];
@@ -161,6 +167,7 @@ impl Feed {
             words.extend((self.has_causes == Some(true)).then_some(&b"WITHCAUSE"[..]));
             batch.push(&words);
         }
+
         // This fails if the end of the period has left the history, in which case later changes may have too.
         batch.push(&[b"CHANGES", self.until.cursor.as_bytes(), b"COUNT", b"1"]);
         let replies = self.client.retry(&self.namespace, |connection| connection.pipeline(&batch))?;
@@ -173,8 +180,11 @@ impl Feed {
         if !changes.any(|change| change.time_ms == Some(self.until.time_ms)) {
             return Ok(None);
         }
+
         let mut next = Some(self.until.cursor.clone());
-        while let Some(cursor) = next.as_deref().filter(|_| self.first_later.is_none()) {
+        while let Some(cursor) = next.as_deref()
+            && self.first_later.is_none()
+        {
             let (changes, after) = self.page(cursor)?;
             self.first_later = changes.into_iter().next().map(|change| change.cursor);
             next = after;
@@ -186,15 +196,18 @@ impl Feed {
     fn page(&mut self, cursor: &str) -> Result<(Vec<Change>, Option<String>)> {
         let words = [b"CHANGES", cursor.as_bytes(), b"PREFIX", &self.prefix, b"COUNT", PAGE_CHANGES];
         let reply = self.client.call(&self.namespace, &words)?;
-        let (next, mut changes) = (cursor_of(reply.at(0))?, Change::list(reply.at(1))?);
+        let next = cursor_of(reply.at(0))?;
+        let mut changes = Change::list(reply.at(1))?;
         if next == cursor {
             return Ok((changes, None));
         }
+
         // While other keys are written, the cursor keeps moving although no change matches.
         let reached_ms = match changes.last().and_then(|change| change.time_ms) {
             Some(time_ms) => time_ms,
             None => resolve(&mut self.client, &self.namespace, &When::Cursor(next.clone()))?.time_ms,
         };
+
         changes.retain(|change| change.time_ms <= Some(self.until.time_ms));
         Ok((changes, (reached_ms <= self.until.time_ms).then_some(next)))
     }

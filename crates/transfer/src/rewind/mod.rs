@@ -95,6 +95,7 @@ impl Rewind {
                 "the address for Redis Cluster clients serves only some of the keys: name the node's `resp` address"
             );
         }
+
         // A user who may not list the namespaces can still rewind one, but without lengthening its history.
         let settings = refusable(history_settings(&mut client))?;
         let namespaces: Vec<String> = match &options.namespace {
@@ -108,6 +109,7 @@ impl Rewind {
         if namespaces.is_empty() {
             fail!("no numbered database has history");
         }
+
         let to = resolve_all(&mut client, &namespaces, &options.to)?;
         let until = resolve_all(&mut client, &namespaces, &options.until)?;
         let start = match options.until {
@@ -117,6 +119,7 @@ impl Rewind {
         if options.until != When::Now && until[0].time_ms < to[0].time_ms {
             fail!("--until is earlier than --to");
         }
+
         let retentions = settings.unwrap_or_default().into_iter().filter_map(|setting| {
             let index = namespaces.iter().position(|name| *name == setting.namespace)?;
             Some(Retention::new(setting, to[index].time_ms))
@@ -136,10 +139,12 @@ impl Rewind {
         report: &mut dyn FnMut(&str, &[u8], KeyOutcome),
     ) -> Result<Vec<Moment>> {
         self.extend_history(observer)?;
+
         let mut progress = Progress::new(if self.options.dry_run { "comparing" } else { "rewinding" }, None);
         let mut interval = Interval::of_seconds(RETENTION_CHECK_SECONDS);
         for (index, name) in self.namespaces.clone().iter().enumerate() {
-            let (mut run, keys) = (self.connect(index)?, self.options.keys.clone());
+            let mut run = self.connect(index)?;
+            let keys = self.options.keys.clone();
             let mut elements = self.connect_for_elements(index)?;
             run.for_each_key(&keys, &mut |run, mut group| {
                 for past in &group {
@@ -148,6 +153,7 @@ impl Rewind {
                 if interval.is_due() {
                     self.extend_history(observer)?;
                 }
+
                 if let Some(elements) = &mut elements {
                     group = elements.rewind(group, &mut |key, outcome| report(name, key, outcome))?;
                 }
@@ -155,14 +161,19 @@ impl Rewind {
                 run.rewind(group, writer, observer, &mut |key, outcome| report(name, key, outcome))
             })?;
         }
+
         let end = resolve_all(&mut self.client, &self.namespaces, &When::Now)?;
-        self.retentions.iter().for_each(|retention| retention.restore(&mut self.client, observer));
+        for retention in &self.retentions {
+            retention.restore(&mut self.client, observer);
+        }
         Ok(end)
     }
 
     fn extend_history(&mut self, observer: &dyn Observer) -> Result<()> {
-        let (client, is_dry_run) = (&mut self.client, self.options.dry_run);
-        self.retentions.iter_mut().try_for_each(|retention| retention.extend(client, is_dry_run, observer))
+        for retention in &mut self.retentions {
+            retention.extend(&mut self.client, self.options.dry_run, observer)?;
+        }
+        Ok(())
     }
 
     fn connect_for_elements(&self, index: usize) -> Result<Option<ElementRestorer>> {
@@ -176,9 +187,12 @@ impl Rewind {
         else {
             return Ok(None);
         };
-        let (endpoint, namespace) = (&self.client.endpoint, Namespace::from(self.namespaces[index].as_str()));
+
+        let endpoint = &self.client.endpoint;
+        let namespace = Namespace::from(self.namespaces[index].as_str());
         let mut until = Fetcher::connect(endpoint)?;
         until.client.read_as_of(&namespace, &self.until[index]);
+
         let writer = ElementWriter {
             client: Client::connect(endpoint)?,
             namespace,
@@ -191,10 +205,12 @@ impl Rewind {
     }
 
     fn connect(&self, index: usize) -> Result<NamespaceRun> {
-        let (endpoint, name) = (&self.client.endpoint, self.namespaces[index].as_str());
+        let endpoint = &self.client.endpoint;
+        let name = self.namespaces[index].as_str();
         let prefix =
             if let KeySelection::Prefix(prefix) = &self.options.keys { prefix.as_slice() } else { &[] };
         let feed = Feed::new(Client::connect(endpoint)?, name, prefix, &self.until[index]);
+
         let mut past = Fetcher::connect(endpoint)?;
         past.client.read_as_of(name, &self.to[index]);
         Ok(NamespaceRun {
@@ -233,14 +249,19 @@ impl NamespaceRun {
             KeySelection::Keys(keys) => return self.read(keys.iter().map(Vec::as_slice), each),
             KeySelection::Prefix(prefix) => prefix,
         };
-        let (mut next, mut has_flush) = (Some(self.to.cursor.clone()), false);
+
+        let mut next = Some(self.to.cursor.clone());
+        let mut has_flush = false;
         while let Some(cursor) = &next {
             let changed = self.restorer.feed.changed_keys(cursor)?;
             self.read(changed.keys.iter().map(Vec::as_slice), each)?;
-            (next, has_flush) = (changed.next, has_flush || changed.has_flush);
+            next = changed.next;
+            has_flush |= changed.has_flush;
         }
+
         // A flush does not name the keys that it has removed.
-        let (mut next, pattern) = (has_flush.then(|| "0".to_owned()), prefix_pattern(prefix));
+        let mut next = has_flush.then(|| "0".to_owned());
+        let pattern = prefix_pattern(prefix);
         while let Some(cursor) = &next {
             let count = BATCH_KEYS.to_string();
             let words = [b"SCAN", cursor.as_bytes(), b"MATCH", &pattern, b"COUNT", count.as_bytes()];

@@ -48,20 +48,26 @@ pub(super) fn read_groups(
     keys: &[&[u8]],
     each: &mut dyn FnMut(Vec<PastKey>) -> Result<()>,
 ) -> Result<()> {
-    let (mut kept, mut postponed, mut memory_bytes) = (Vec::new(), Vec::new(), 0);
+    let mut in_memory = Vec::new();
+    let mut postponed = Vec::new();
+    let mut memory_bytes = 0;
     fetcher.fetch(namespace, keys, &mut |index, item| {
         // A collection that another transfer was building at that moment must not return.
         let record = record_of(item)?.filter(|record| !is_temporary_key(&record.key));
         let bytes = record.as_ref().map_or(0, |record| record.value.memory_bytes());
         if memory_bytes < MEMORY_BYTES_MAX {
             memory_bytes += bytes;
-            kept.push(PastKey { key: keys[index].to_vec(), record });
+            in_memory.push(PastKey { key: keys[index].to_vec(), record });
         } else {
             postponed.push((keys[index], bytes));
         }
         Ok(())
     })?;
-    split_by_size(kept, PastKey::bytes, GROUP_BYTES_MAX).into_iter().try_for_each(&mut *each)?;
+
+    for group in split_by_size(in_memory, PastKey::bytes, GROUP_BYTES_MAX) {
+        each(group)?;
+    }
+
     for part in split_by_size(postponed, |(_, bytes)| *bytes, MEMORY_BYTES_MAX) {
         let keys: Vec<_> = part.into_iter().map(|(key, _)| key).collect();
         read_groups(fetcher, namespace, &keys, each)?;
@@ -78,7 +84,9 @@ pub(super) fn renew(past: &mut Record, present: &Record, now_ms: u64) -> Result<
     if !has_ended(past.value.earliest_field_expiry()) {
         return Ok(());
     }
-    let (mut times, mut renewed) = (HashMap::new(), Value::new(past.value.value_type));
+
+    let mut times = HashMap::new();
+    let mut renewed = Value::new(past.value.value_type);
     present.value.for_each_piece(&mut |elements| {
         for element in elements {
             if let Element::Field(field, _, time) = *element {
@@ -87,6 +95,7 @@ pub(super) fn renew(past: &mut Record, present: &Record, now_ms: u64) -> Result<
         }
         Ok(())
     })?;
+
     past.value.for_each_piece(&mut |elements| {
         elements.iter().try_for_each(|element| match *element {
             Element::Field(field, value, time) if has_ended(time) => {

@@ -118,7 +118,8 @@ impl Restorer {
         overwrites: bool,
         expires: bool,
     ) -> Result<Restorer> {
-        let (mut client, present) = (Client::connect(endpoint)?, Fetcher::connect(endpoint)?);
+        let mut client = Client::connect(endpoint)?;
+        let present = Fetcher::connect(endpoint)?;
         let value_bytes_max = client.value_bytes_max()?;
         let postponed = Some(Postponed::new());
         Ok(Restorer {
@@ -150,15 +151,20 @@ impl Restorer {
             unconfirmed: None,
         };
         let mut pending: Vec<_> = group.into_iter().map(start).collect();
+
         let Some(writer) = writer else {
             self.keep_keys_to_write(&mut pending, report)?;
-            pending.iter().for_each(|entry| report(&entry.past.key, entry.outcome_of_write()));
+            for entry in &pending {
+                report(&entry.past.key, entry.outcome_of_write());
+            }
             return Ok(());
         };
+
         let mut result = self.write(writer, &mut pending, report);
         if matches!(result, Err(Error::Full(_))) && self.postponed.is_some() {
             return self.postpone(writer, pending, report);
         }
+
         for attempt in 1..FULL_ATTEMPTS_MAX {
             if !matches!(result, Err(Error::Full(_))) {
                 break;
@@ -168,6 +174,7 @@ impl Restorer {
                 .make_room(writer, &mut pending, attempt > 1, observer, report)
                 .and_then(|()| self.write(writer, &mut pending, report));
         }
+
         match (result, pending.iter().find(|entry| entry.is_cleared)) {
             (Err(error), Some(entry)) => fail!(
                 "{error}\nthe {} was deleted to make room; the history has both of its values, and restoring it needs --overwrite",
@@ -212,6 +219,7 @@ impl Restorer {
             if freed_bytes == 0 || !fits(freed_bytes) || fits(0) && !is_needed {
                 return connection.call(&[b"UNWATCH"]).map(|_| false);
             }
+
             let mut deletions = Batch::default();
             for entry in pending.iter_mut().filter(|entry| entry.present_bytes > 0) {
                 observer.note(&format!(
@@ -222,6 +230,7 @@ impl Restorer {
                 // The transaction may commit although its reply is lost.
                 entry.is_cleared = true;
             }
+
             let is_committed = commit(connection, &deletions, &[])?;
             for entry in pending.iter_mut().filter(|entry| entry.present_bytes > 0) {
                 entry.is_cleared = is_committed;
@@ -238,6 +247,7 @@ impl Restorer {
     fn write(&mut self, writer: &mut Client, pending: &mut Vec<Pending>, report: Report<'_>) -> Result<()> {
         let records = pending.iter().filter_map(|entry| entry.past.record.as_ref());
         let temporaries: Vec<_> = records.filter_map(|record| self.temporary_key(record)).collect();
+
         let result = writer.retry(&self.namespace.clone(), |connection| {
             let mut fruitless = 0;
             while !pending.is_empty() {
@@ -249,11 +259,14 @@ impl Restorer {
                     return Err(Error::Transient("other clients keep aborting the transaction".to_owned()));
                 }
             }
+
             // An earlier attempt or run may have left a part of a key that is no longer written.
             temporaries.iter().try_for_each(|key| connection.call(&[b"DEL", key.as_bytes()]).map(drop))
         });
         result.inspect_err(|_| {
-            temporaries.iter().for_each(|key| discard(&writer.endpoint, &self.namespace, key));
+            for key in &temporaries {
+                discard(&writer.endpoint, &self.namespace, key);
+            }
         })
     }
 
@@ -280,12 +293,19 @@ impl Restorer {
         if pending.is_empty() {
             return connection.call(&[b"UNWATCH"]).map(drop);
         }
+
         let writes = self.prepare_writes(connection, pending)?;
         match commit(connection, &writes, pending) {
-            Ok(true) => pending.drain(..).for_each(|entry| report(&entry.past.key, entry.outcome_of_write())),
+            Ok(true) => {
+                for entry in pending.drain(..) {
+                    report(&entry.past.key, entry.outcome_of_write());
+                }
+            }
             Ok(false) => {}
             Err(error) => {
-                pending.iter_mut().for_each(|entry| entry.unconfirmed = Some(entry.outcome_of_write()));
+                for entry in pending.iter_mut() {
+                    entry.unconfirmed = Some(entry.outcome_of_write());
+                }
                 return Err(error);
             }
         }
@@ -298,6 +318,7 @@ impl Restorer {
             .iter_mut()
             .map(|entry| (entry.past.key.as_slice(), entry.past.record.as_mut().filter(|_| !self.expires)))
             .unzip();
+
         let changes = self.feed.last_changes(&keys)?;
         let existing: Vec<_> = (0..keys.len()).filter(|index| !changes[*index].has_removed_key).collect();
         let (states, time_ms) = self.read_present(
@@ -306,16 +327,21 @@ impl Restorer {
                 records[existing[index]].as_mut().map_or(Ok(()), |past| renew(past, present, now_ms))
             },
         )?;
+
         let mut present = vec![(None, 0); keys.len()];
-        existing.into_iter().zip(states).for_each(|(index, state)| present[index] = state);
+        for (index, state) in existing.into_iter().zip(states) {
+            present[index] = state;
+        }
         let past = pending.iter().map(|entry| state_of(entry.past.record.as_ref(), time_ms));
         let past = past.collect::<Result<Vec<_>>>()?;
+
         for (index, mut entry) in std::mem::take(pending).into_iter().enumerate() {
             entry.is_alive = past[index].is_some();
             let is_own_deletion = entry.is_cleared && changes[index].has_removed_key;
             entry.is_written_later |= changes[index].is_after_period && !is_own_deletion;
             let (state, present_bytes) = present[index];
             entry.present_bytes = present_bytes;
+
             if past[index] == state {
                 let has_expired = entry.past.record.is_some() && !entry.is_alive;
                 let outcome = if has_expired { KeyOutcome::Expired } else { KeyOutcome::Unchanged };
@@ -339,13 +365,17 @@ impl Restorer {
         if keys.is_empty() {
             return Ok((states, self.client.time_ms()?));
         }
+
         // Unlike an ordinary read, this one is never stale, whatever the namespace's `read` setting.
         let now = resolve(&mut self.client, &self.namespace, &When::Now)?;
         let time_ms = self.client.time_ms()?.max(now.time_ms);
         self.present.client.read_as_of(&self.namespace, &now);
+
         self.present.fetch(&self.namespace, keys, &mut |index, item| {
             let record = record_of(item)?;
-            record.iter().try_for_each(|record| inspect(index, record, time_ms))?;
+            if let Some(record) = &record {
+                inspect(index, record, time_ms)?;
+            }
             states[index] = (state_of(record.as_ref(), time_ms)?, record.as_ref().map_or(0, charged_bytes));
             Ok(())
         })?;
@@ -383,6 +413,7 @@ impl Restorer {
     ) -> Result<()> {
         build(connection, temporary, record)?;
         connection.call(&[b"WATCH", temporary])?;
+
         // A flush, another rewind, or a late write of an earlier attempt may have changed it before the `WATCH`.
         let (states, time_ms) = self.read_present(&[temporary], &mut |_, _, _| Ok(()))?;
         if states[0].0.map(|(digest, _)| digest) != exact_digest(record, time_ms)? {
@@ -405,6 +436,7 @@ fn commit(connection: &mut Connection, writes: &Batch, pending: &[Pending]) -> R
         Reply::Array(replies) if replies.len() == writes.len() => replies,
         _ => fail!("invalid reply to EXEC"),
     };
+
     let mut records = pending.iter().filter_map(Pending::record_to_write);
     for reply in &replies {
         if let Reply::Error(text) = reply

@@ -40,12 +40,14 @@ impl Retention {
         if left_ms >= MARGIN_MS || self.has_warned {
             return Ok(());
         }
+
         let HistorySetting { namespace, text, .. } = &self.original;
         let minutes = (age_ms + EXTENSION_MS).div_ceil(MINUTE_MS);
         let result = match is_dry_run {
             true => Err("a dry run does not lengthen it".to_owned()),
             false => refusable(self.set(client, &format!("{minutes}m")))?,
         };
+
         match result {
             Ok(()) => {
                 self.raised_ms = Some(minutes * MINUTE_MS);

@@ -24,11 +24,13 @@ pub(super) fn would_fit<'r>(
     freed_bytes: u64,
     records: impl Iterator<Item = &'r Record>,
 ) -> bool {
-    let (mut bytes, mut last_write_bytes) = (usage.bytes.saturating_sub(freed_bytes), 0);
+    let mut bytes = usage.bytes.saturating_sub(freed_bytes);
+    let mut last_write_bytes = 0;
     for record in records {
         bytes += charged_bytes(record);
         last_write_bytes = if record.value.is_large() { PIECE_BYTES as u64 } else { charged_bytes(record) };
     }
+
     // The server accepts a write of any size as long as there is some room.
     bytes.saturating_sub(last_write_bytes) < usage.bytes_max
 }
