@@ -243,6 +243,7 @@ impl Target<'_> {
             writes.push((member.namespace, Write::Flush));
             writes.push((self.namespace, Write::delete(internal_key(&record_name(name)))));
         }
+
         writes.push((self.namespace, roster.write()));
         roster
     }
@@ -278,8 +279,11 @@ impl Target<'_> {
         keys: &BTreeSet<Bytes>,
         may_stage: bool,
     ) -> Result<Vec<Write>> {
-        let (keys, mut writes) = (Vec::from_iter(keys), Vec::with_capacity(keys.len()));
-        let (mut entry, mut room) = (None::<Vec<u8>>, PAGE_BYTES as usize);
+        let keys = Vec::from_iter(keys);
+        let mut writes = Vec::with_capacity(keys.len());
+        let mut entry = None::<Vec<u8>>;
+        let mut room = PAGE_BYTES as usize;
+
         while writes.len() < keys.len() {
             let rest = &keys[writes.len()..];
             let request = Request::Keys {
@@ -288,22 +292,20 @@ impl Target<'_> {
                 entry: entry.clone(),
             };
             for (key, mut page) in rest.iter().zip(source.ask::<Vec<StoredPage>>(request).await?) {
-                let (key, patch) = (
-                    Bytes::clone(key),
-                    page.patches.pop().map_or(Bytes::from_static(Patch::DELETE), |(_, patch)| patch),
-                );
+                let key = Bytes::clone(key);
+                let patch = page.patches.pop().map_or(Bytes::from_static(Patch::DELETE), |(_, patch)| patch);
                 if entry.is_none() && page.next.is_none() && (patch.len() <= room || patch == Patch::DELETE) {
                     room = room.saturating_sub(patch.len());
                     writes.push(Write::Patch { key, patch });
                     continue;
                 }
+
                 reach!("standby/staging");
-                let (staged, head) = (
-                    self.staging_key(namespace, &key, writes.len()),
-                    Patch::read(&patch).filter(|_| may_stage).ok_or_else(too_large)?,
-                );
+                let staged = self.staging_key(namespace, &key, writes.len());
+                let head = Patch::read(&patch).filter(|_| may_stage).ok_or_else(too_large)?;
                 let patch = head.expiring_at(self.site.node.now_ms() + STAGED_MS).to_bytes();
                 self.commit_in(namespace, vec![Write::Patch { key: staged.clone(), patch }]).await?;
+
                 entry = page.next.and_then(|next| next.entry).map(Vec::from);
                 if entry.is_none() {
                     writes.push(Write::Publish {

@@ -107,7 +107,9 @@ impl Site {
             self.check_new_link(&info, standby)?;
             // Test the connection now: after a disaster, this namespace needs it to learn that it has been superseded.
             let other = self.describe_other(&info, standby).await?;
-            let (known, lineage) = (info.settings.link(), other.history.lineage);
+
+            let known = info.settings.link();
+            let lineage = other.history.lineage;
             let mut link = known.next(match known.role {
                 Role::Primary => Role::Primary,
                 Role::Superseded { fork, .. } if fork.other.lineage == lineage => {
@@ -119,6 +121,7 @@ impl Site {
                 // Adopt the standby's term, so that its earlier promotions do not supersede this namespace.
                 link.term = link.term.max(other.link.term);
             }
+
             make_room(&mut link, standby, lineage)?;
             link.standbys.insert(standby.to_owned(), lineage);
             link.administrator = administrator_of(info.settings.link(), caller);
@@ -210,6 +213,7 @@ impl Site {
         } else {
             vec![holder.clone()]
         };
+
         for info in covered {
             if self.has_keys(info.id).await? {
                 return Err(failure(format!(
@@ -402,6 +406,7 @@ impl Site {
                 _ = changes.changed().await;
             }
         };
+
         let late = |_| {
             ErrorReply::new(
                 "UNKNOWN the change of roles has begun and continues by itself: see STANDBY STATUS",

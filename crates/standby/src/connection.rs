@@ -85,16 +85,18 @@ impl Connection {
         } else {
             Box::new(socket)
         };
+
         let mut connection = Connection { stream: BufReader::new(stream), compresses: true };
         if login.user.is_some() || login.password.is_some() {
-            let (user, password) =
-                (login.user.as_deref().unwrap_or("default"), login.password.unwrap_or_default());
+            let user = login.user.as_deref().unwrap_or("default");
+            let password = login.password.unwrap_or_default();
             // A proxy may quote the command that it has refused, so only the code is passed on.
             let refused = |error: ErrorReply| {
                 io::Error::other(format!("cannot log in as {user} ({})", error.first_word()))
             };
             connection.call(&[b"AUTH", user.as_bytes(), password.as_bytes()]).await?.map_err(refused)?;
         }
+
         // Even for database 0, the reply shows that the node is not frozen.
         connection
             .call(&[b"SELECT", namespace.as_bytes()])
@@ -109,6 +111,7 @@ impl Connection {
         for word in words {
             command.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
         }
+
         let mut line = Vec::new();
         let exchange = async {
             self.stream.write_all(&command).await?;
@@ -116,6 +119,7 @@ impl Connection {
             (&mut self.stream).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await
         };
         timeout(SILENCE_MAX, exchange).await??;
+
         let foreign = || io::Error::other("the reply is not from Kvorum");
         match line.strip_suffix(b"\r\n").ok_or_else(closed)? {
             [b'+', ..] => Ok(Ok(Bytes::new())),

@@ -87,9 +87,12 @@ impl Task<'_> {
         let position = &mut target.position;
         position.current_ms = self.site.node.now_ms();
         let Stamp(stamp) = peer.ask(Request::Present { history: source.history }).await?;
-        (position.source, position.copy) = (Point { stamp, ..source.history }, Some(CopyPlace::default()));
-        (position.term, position.history_ms, position.recoveries) =
-            (source.link.term, source.history_ms, self.link().recoveries);
+
+        position.source = Point { stamp, ..source.history };
+        position.copy = Some(CopyPlace::default());
+        position.term = source.link.term;
+        position.history_ms = source.history_ms;
+        position.recoveries = self.link().recoveries;
         target.commit(vec![Write::Flush]).await
     }
 

@@ -34,7 +34,7 @@ pub(crate) struct Observed {
 impl Observed {
     /// Returns the position of the other side, unless it is not in the history of this side.
     pub(crate) fn valid_position(&self) -> Option<Point> {
-        self.position.filter(|_| !self.has_lost_changes)
+        if self.has_lost_changes { None } else { self.position }
     }
 }
 

@@ -98,6 +98,7 @@ impl<'s> Peer<'s> {
         let Some(name) = self.address.namespace.as_ref().filter(|_| self.address.nodes.is_empty()) else {
             return self.send(Command::Read(&request)).await;
         };
+
         let id = self.site.node.namespace(name.as_bytes());
         let id = id.ok_or_else(|| failure(format!("there is no namespace {name}")))?;
         Box::pin(self.site.answer(id, request, id == self.own, &mut ())).await

@@ -61,9 +61,11 @@ impl Task<'_> {
         if is_remote(address) {
             return self.site.begin_promotion(self.info, address, position).await;
         }
+
         let namespaces = self.site.node.namespaces();
         let is_unchanged = |old: &NamespaceInfo| *old.settings.link() == source.link;
         let Some(old) = namespaces.get(address.as_bytes()).filter(is_unchanged) else { return Ok(()) };
+
         let mut link = source.link.next(Role::Replacing);
         link.standbys.remove(&self.info.name);
         Ok(namespaces.replace(&old, self.info, link).await?)

@@ -50,12 +50,14 @@ impl Task<'_> {
         if !fork.own.has_history_of(self.site.point(self.info, 0)) {
             return Err(cannot_rewind());
         }
+
         if self.link().covers_cluster {
             if self.site.lacks(self.info, fork.own).await? {
                 return Err(cannot_rewind());
             }
             return Box::pin(self.forked_members_of_cluster(target, successor, fork)).await;
         }
+
         Ok((vec![ForkedMember { info: self.info.clone(), own: fork.own }], Divergence::None))
     }
 
@@ -110,6 +112,7 @@ impl Task<'_> {
             let highest = all.into_iter().fold(other, Divergence::max);
             Ok((members, highest))
         };
+
         match examined.await {
             Err(error) if is_gone(&error) => Ok((Vec::new(), Divergence::Irreversible)),
             other => other,

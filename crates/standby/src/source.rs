@@ -179,9 +179,11 @@ impl Site {
         else {
             return Ok(false);
         };
+
         if self.node.past_moment(info.id, HistoryPoint::Now).await?.stamp < stamp {
             return Ok(true);
         }
+
         let mut after = Position::end_of(stamp.previous());
         while after.completed() < stamp {
             let page = match self.node.patches(info.id, after, 1).await {
@@ -311,11 +313,13 @@ impl Site {
         keys: Vec<Vec<u8>>,
         mut entry: Option<Vec<u8>>,
     ) -> Result<Vec<StoredPage>> {
-        let (mut pages, mut room) = (Vec::new(), PAGE_BYTES);
+        let mut pages = Vec::new();
+        let mut room = PAGE_BYTES;
         for key in keys.into_iter().take(KEYS_MAX) {
             let from = StoredPlace { key: key.into(), entry: entry.take().map(Bytes::from) };
             let page = self.node.stored(namespace, stamp, None, &from, room).await?;
             room = room.saturating_sub(page.patches.iter().map(|(_, patch)| patch.len() as u32).sum());
+
             let is_last = room == 0 || page.next.is_some();
             pages.push(page);
             if is_last {

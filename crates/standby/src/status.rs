@@ -83,6 +83,7 @@ impl Site {
             Role::Superseded { fork, .. } => (Some(fork.own), Some(Position::end_of(Stamp(fork.own.stamp)))),
             _ => (None, None),
         };
+
         let mut status = LinkStatus {
             namespace: info.name.clone(),
             covers_cluster: link.covers_cluster,
@@ -142,7 +143,8 @@ impl Site {
 
     /// Updates the states that the node's problems and metrics show. The previous update began `elapsed` earlier.
     pub(crate) async fn update_statuses(&self, namespaces: &[NamespaceInfo], elapsed: Duration) {
-        let (earlier, mut reads) = (&self.node.links(), Vec::<Boxed<'_, _>>::new());
+        let earlier = &self.node.links();
+        let mut reads = Vec::<Boxed<'_, _>>::new();
         for info in namespaces.iter().filter(|info| !matches!(info.settings.link().role, Role::Copy { .. })) {
             reads.push(Box::pin(async move {
                 self.read_status(info).await.unwrap_or_else(|error| {
@@ -159,6 +161,7 @@ impl Site {
                 })
             }));
         }
+
         self.node.set_links(join(reads).await);
     }
 }

@@ -42,11 +42,13 @@ impl Site {
             if let Some(address) =
                 info.settings.link().standbys.keys().find(|address| is_remote(address)).cloned()
             {
-                let (site, delay) = (self.clone(), self.node.delay_writes(info.id));
+                let site = self.clone();
+                let delay = self.node.delay_writes(info.id);
                 confirmations
                     .spawn(async move { Task::new(&site, &info).confirm_role(&address, delay).await });
             }
         }
+
         Box::pin(async move {
             tokio::join!(self.supervise(), self.observe(), confirmations.join_all());
         })
@@ -57,23 +59,24 @@ impl Site {
     }
 
     async fn observe(&self) {
-        let (mut changes, mut last) = (self.node.namespaces().changes(), Instant::now());
+        let mut changes = self.node.namespaces().changes();
+        let mut last = Instant::now();
         // Dropping a set aborts its task.
         let mut observers = BTreeMap::<_, JoinSet<()>>::new();
         loop {
             let linked = self.linked();
             let mut sides = BTreeSet::new();
-            let mut kept = BTreeMap::new();
+            let mut running = BTreeMap::new();
             for info in &linked {
                 for address in observed_addresses(info.settings.link()).map(str::to_owned) {
                     let key = (key_of(info), address.clone());
                     let start =
                         || JoinSet::from_iter([self.clone().observe_side(info.clone(), address.clone())]);
-                    kept.insert(key.clone(), observers.remove(&key).unwrap_or_else(start));
+                    running.insert(key.clone(), observers.remove(&key).unwrap_or_else(start));
                     sides.insert((info.id.id(), address));
                 }
             }
-            observers = kept;
+            observers = running;
             self.observations.retain(|side| sides.contains(side));
 
             self.update_statuses(&linked, std::mem::replace(&mut last, Instant::now()).elapsed()).await;
@@ -84,7 +87,8 @@ impl Site {
     async fn supervise(&self) {
         let mut changes = self.node.namespaces().changes();
         // Dropping a set aborts its task.
-        let (mut tasks, mut known) = (BTreeMap::<_, JoinSet<()>>::new(), Vec::new());
+        let mut tasks = BTreeMap::<_, JoinSet<()>>::new();
+        let mut known = Vec::new();
         loop {
             let linked = self.linked();
             let keys: Vec<_> = linked.iter().map(key_of).collect();
@@ -92,12 +96,15 @@ impl Site {
                 // Blocked clients must learn of a new role, and caches of a new copy.
                 self.server.notify(Publication::any_written());
             }
+
             let is_responsible = !linked.is_empty() && self.node.runs_cluster_tasks();
             tasks.retain(|key, task| is_responsible && keys.contains(key) && task.try_join_next().is_none());
-            for info in linked.iter().filter(|_| is_responsible) {
-                tasks
-                    .entry(key_of(info))
-                    .or_insert_with(|| JoinSet::from_iter([self.clone().repeat(info.clone())]));
+            if is_responsible {
+                for info in &linked {
+                    tasks
+                        .entry(key_of(info))
+                        .or_insert_with(|| JoinSet::from_iter([self.clone().repeat(info.clone())]));
+                }
             }
             known = keys;
             pause(&mut changes, &linked, RESPONSIBILITY_EVERY).await;
@@ -105,15 +112,19 @@ impl Site {
     }
 
     async fn repeat(self, info: NamespaceInfo) {
-        let (task, mut delay) = (Task::new(&self, &info), RETRY_MIN);
-        let (namespace, role) = (&info.name, task.link().role.name());
+        let task = Task::new(&self, &info);
+        let mut delay = RETRY_MIN;
+        let namespace = &info.name;
+        let role = task.link().role.name();
         tracing::info!(event = "standby_role", namespace, "{} has the role {role}", subject_of(&info));
+
         loop {
             let begun = Instant::now();
             if let Err(error) = Box::pin(task.attempt()).await {
                 tracing::debug!("namespace {namespace} ({role}): {error}");
                 task.report(Some(&error)).await;
             }
+
             delay = if begun.elapsed() > RETRY_MAX { RETRY_MIN } else { RETRY_MAX.min(delay * 2) };
             sleep(delay).await;
         }
@@ -126,6 +137,7 @@ impl Task<'_> {
         if key_of(&self.site.latest(self.info.id).await?) != key_of(self.info) {
             return Ok(());
         }
+
         match &self.link().role {
             Role::Primary if self.link().covers_cluster => tokio::select! {
                 biased;

@@ -115,18 +115,23 @@ impl Site {
             .await?
             .durable()
             .await?;
+
         let mut messages = Vec::new();
         let has_unnamed_writes = match &mut outcome {
             TransactionOutcome::Done(replies) => {
-                replies.iter_mut().for_each(|reply| reply.take_messages(&mut messages));
+                for reply in replies {
+                    reply.take_messages(&mut messages);
+                }
                 session.lost_answer() || requests.iter().any(|request| request.spec.name == FLUSH)
             }
             other => matches!(other, TransactionOutcome::Error(error) if error.is_unknown()),
         };
-        messages.extend(
-            (has_unnamed_writes && self.node.pubsub().publishes_writes()).then(Publication::any_written),
-        );
-        messages.into_iter().for_each(|message| self.server.notify(message));
+        if has_unnamed_writes && self.node.pubsub().publishes_writes() {
+            messages.push(Publication::any_written());
+        }
+        for message in messages {
+            self.server.notify(message);
+        }
 
         match outcome {
             TransactionOutcome::Done(replies) => {

@@ -31,8 +31,10 @@ impl Task<'_> {
         address: &'a str,
         errors: &Mutex<BTreeMap<&'a str, Option<ErrorReply>>>,
     ) -> Result<()> {
-        let (mut peer, own) = (self.peer(address)?, self.site.point(self.info, 0));
+        let mut peer = self.peer(address)?;
+        let own = self.site.point(self.info, 0);
         let pause = if self.link().role == Role::Primary { ASK_EVERY } else { ASK_IN_SWITCH_EVERY };
+
         loop {
             let other = peer.describe().await;
             if let Ok(other) = &other
@@ -40,6 +42,7 @@ impl Task<'_> {
             {
                 return self.step_down(address, other, fork).await;
             }
+
             let checked = other.and_then(|other| match (other.link.role, other.follows) {
                 (Role::Primary, _) => Err(failure(format!("{address} accepts writes instead of following"))),
                 (Role::Superseded { .. }, _) => {
@@ -50,6 +53,7 @@ impl Task<'_> {
                 }
                 _ => Ok(()),
             });
+
             errors.lock().insert(address, checked.err());
             let error = errors.lock().values().find_map(Clone::clone);
             self.report(error.as_ref()).await;
@@ -82,7 +86,9 @@ impl Task<'_> {
 
     /// Returns the last state that both namespaces had, if `other` is a primary that takes precedence over this one.
     fn fork_if_superseded(&self, other: &Description) -> Option<Fork> {
-        let (own, link, term) = (self.site.point(self.info, 0), self.link(), other.link.term);
+        let own = self.site.point(self.info, 0);
+        let link = self.link();
+        let term = other.link.term;
         let takes_precedence =
             other.link.role == Role::Primary && (term, other.history.lineage) > (link.term, own.lineage);
         // A restored backup has no state in common with the standby of its original.

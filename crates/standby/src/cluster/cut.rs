@@ -88,6 +88,7 @@ impl Collected {
             else {
                 break;
             };
+
             // A page that has ended between two commits may have waited for a lock, and would wait again.
             let has_waited = lowest == Position::end_of(lowest.stamp);
             let room = (bytes_max as usize).saturating_sub(self.bytes_until(lowest));
@@ -185,6 +186,7 @@ impl CutReader {
     ) -> (Vec<Located>, Vec<Located>) {
         let mut active = Vec::new();
         let mut idle = Vec::new();
+
         for (member, activity) in members.iter().zip(activities) {
             let sent = self.after[member.0].completed();
             if activity.has_locks
