@@ -34,18 +34,21 @@ struct PartialLine {
 impl PartialLine {
     /// Parses a line. Returns `None` if a quote ends within a word.
     fn of(line: &str) -> Option<PartialLine> {
-        let (mut start, mut quote, mut is_escaped) = (0, None, false);
-        for (at, letter) in line.char_indices() {
+        let mut start = 0;
+        let mut quote = None;
+        let mut is_escaped = false;
+        for (index, letter) in line.char_indices() {
             match quote {
                 Some(_) if is_escaped => is_escaped = false,
                 Some('"') if letter == '\\' => is_escaped = true,
                 Some(open) if letter == open => quote = None,
                 Some(_) => {}
                 None if matches!(letter, '"' | '\'') => quote = Some(letter),
-                None if letter.is_ascii_whitespace() => start = at + 1,
+                None if letter.is_ascii_whitespace() => start = index + 1,
                 None => {}
             }
         }
+
         let (before, part) = line.split_at(start);
         let words = words::split(before.as_bytes())?;
         let words = words.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect();
@@ -67,19 +70,22 @@ impl Completions {
         let Some(PartialLine { words, start, part }) = PartialLine::of(line) else {
             return (line.len(), Vec::new());
         };
-        let is = |at: usize, name: &str| words.get(at).is_some_and(|word| word.eq_ignore_ascii_case(name));
+        let is =
+            |index: usize, name: &str| words.get(index).is_some_and(|word| word.eq_ignore_ascii_case(name));
         let named = |before: &str| {
             let docs = self.docs.starting_with(&format!("{before}{part}"));
             docs.map(|doc| match_case(doc.name.rsplit(' ').next().unwrap_or(&doc.name), &part))
                 .collect::<Vec<_>>()
         };
+
         let found = match words.as_slice() {
             [] => named(""),
             [_] if is(0, "help") => named(""),
             [_] if is(0, "select") => self.namespaces(&part),
-            [container] => Some(named(&format!("{container} ")))
-                .filter(|found| !found.is_empty())
-                .unwrap_or_else(|| self.arguments(&words, &part)),
+            [container] => {
+                let subcommands = named(&format!("{container} "));
+                if subcommands.is_empty() { self.arguments(&words, &part) } else { subcommands }
+            }
             _ => self.arguments(&words, &part),
         };
         (start, found)
@@ -92,6 +98,7 @@ impl Completions {
         if doc.has_key_at(words.len() - name_words) {
             return self.keys(part);
         }
+
         let tokens = doc.tokens().filter(|token| !part.is_empty() && starts(token, part));
         let mut found: Vec<String> = tokens.map(|token| match_case(token, part)).collect();
         found.sort_unstable();
@@ -106,6 +113,7 @@ impl Completions {
         if is_word_open {
             words.push(part);
         }
+
         let (doc, name_words) = self.docs.find(&words)?;
         let rest = rest(doc, words.get(name_words..).unwrap_or_default());
         let gap = if is_word_open { " " } else { "" };
@@ -131,7 +139,9 @@ impl Completions {
             pattern.push(byte);
         }
         pattern.push(b'*');
-        let (mut keys, mut cursor) = (Vec::new(), b"0".to_vec());
+
+        let mut keys = Vec::new();
+        let mut cursor = b"0".to_vec();
         while keys.len() < KEYS_MAX {
             let Some(page) = self.ask(&[b"SCAN", &cursor, b"MATCH", &pattern, b"COUNT", b"1000"], until)
             else {
@@ -144,6 +154,7 @@ impl Completions {
                 break;
             }
         }
+
         let mut keys: Vec<String> = keys.into_iter().filter_map(quote_key).collect();
         keys.sort_unstable();
         keys.dedup();
@@ -153,17 +164,19 @@ impl Completions {
 
     /// Sends a command. Returns `None` on a timeout or an error.
     fn ask(&self, words: &[&[u8]], until: Instant) -> Option<Reply> {
-        let left = || Some(until.saturating_duration_since(now())).filter(|left| !left.is_zero());
-        let mut kept = self.connection.borrow_mut();
-        let open = kept.take().and_then(|mut connection| (!connection.is_closed()).then_some(connection));
+        let time_left =
+            || Some(until.saturating_duration_since(now())).filter(|time_left| !time_left.is_zero());
+        let mut cached = self.connection.borrow_mut();
+        let open = cached.take().and_then(|mut connection| (!connection.is_closed()).then_some(connection));
         let mut connection = match open {
             Some(open) => open,
-            None => Connection::open(&self.target, Some(left()?)).ok()?,
+            None => Connection::open(&self.target, Some(time_left()?)).ok()?,
         };
-        connection.answer_within(left()?).ok()?;
+
+        connection.answer_within(time_left()?).ok()?;
         // Drop the connection after an error: a late reply would be mistaken for the next one.
         let reply = connection.call(words).ok()?;
-        *kept = Some(connection);
+        *cached = Some(connection);
         (!matches!(reply, Reply::Error(_))).then_some(reply)
     }
 }
@@ -180,6 +193,7 @@ fn quote_key(key: Reply) -> Option<String> {
     if !key.is_empty() && key.iter().all(is_plain) {
         return String::from_utf8(key).ok();
     }
+
     let mut quoted = Vec::new();
     words::quote(&key, &mut quoted);
     String::from_utf8(quoted).ok()
@@ -198,35 +212,37 @@ fn match_case(word: &str, part: &str) -> String {
 /// Returns the syntax of the remaining arguments. Optional ones whose keywords were already typed are left
 /// out.
 fn rest(doc: &Doc, given: &[String]) -> String {
-    let mut left = given.len();
-    let mut coming: Vec<&str> = Vec::new();
+    let mut words_left = given.len();
+    let mut remaining: Vec<&str> = Vec::new();
+
     for argument in doc.arguments() {
         let is_optional = argument.starts_with('[');
         if is_optional {
             let is_given = super::docs::tokens(argument)
                 .any(|token| given.iter().any(|word| word.eq_ignore_ascii_case(token)));
             if !is_given {
-                coming.push(argument);
+                remaining.push(argument);
             }
             continue;
         }
+
         // `key [key ...]` is one required word, optionally followed by more.
         let (first, more) = argument
             .split_once(" [")
             .map_or((argument, None), |(first, _)| (first, argument.get(first.len() + 1..)));
         let words = first.split(' ').count();
-        if left == 0 {
-            coming.push(argument);
-        } else if left < words {
-            coming.extend(first.split(' ').skip(left));
-            coming.extend(more);
-            left = 0;
+        if words_left == 0 {
+            remaining.push(argument);
+        } else if words_left < words {
+            remaining.extend(first.split(' ').skip(words_left));
+            remaining.extend(more);
+            words_left = 0;
         } else {
-            left -= words;
-            coming.extend(more);
+            words_left -= words;
+            remaining.extend(more);
         }
     }
-    coming.join(" ")
+    remaining.join(" ")
 }
 
 #[cfg(test)]

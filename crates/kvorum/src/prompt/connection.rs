@@ -75,6 +75,7 @@ impl Connection {
         let failed =
             |error: &dyn std::fmt::Display| format!("could not connect to {address}: {}", with_advice(error));
         let mut connection = Connection::connect(target, within).map_err(|error| failed(&error))?;
+
         for words in target.greeting() {
             let reply = connection.call(&words).map_err(|error| failed(&error))?;
             if let Reply::Error(error) = reply {
@@ -170,6 +171,7 @@ impl Connection {
         if self.socket.set_nonblocking(true).is_err() {
             return true;
         }
+
         let is_open = match self.stream.fill_buf() {
             Ok(bytes) => !bytes.is_empty(),
             Err(error) => error.kind() == ErrorKind::WouldBlock,
@@ -179,19 +181,21 @@ impl Connection {
 }
 
 impl Target {
+    /// Returns the commands that set up a new connection.
     fn greeting(&self) -> Vec<Vec<Vec<u8>>> {
-        let mut all = Vec::new();
+        let mut commands = Vec::new();
         match (&self.user, &self.password) {
-            (Some(user), Some(password)) => all.push(command(&["AUTH", user, password])),
-            (None, Some(password)) => all.push(command(&["AUTH", password])),
+            (Some(user), Some(password)) => commands.push(command(&["AUTH", user, password])),
+            (None, Some(password)) => commands.push(command(&["AUTH", password])),
             _ => {}
         }
+
         if self.is_version_3 {
-            all.push(command(&["HELLO", "3"]));
+            commands.push(command(&["HELLO", "3"]));
         }
         if let Some(namespace) = &self.namespace {
-            all.push(command(&["SELECT", namespace]));
+            commands.push(command(&["SELECT", namespace]));
         }
-        all
+        commands
     }
 }

@@ -17,7 +17,7 @@ impl Change {
         match (self, reply) {
             (Change::Direct, _) => is_error(reply),
             (Change::Queued(positions), Reply::Array(replies)) => {
-                positions.iter().any(|at| replies.get(*at).is_none_or(is_error))
+                positions.iter().any(|index| replies.get(*index).is_none_or(is_error))
             }
             (Change::Queued(_), _) => true,
         }

@@ -33,7 +33,8 @@ impl Doc {
     /// Returns whether the word at index `place` after the command name is a key.
     pub(super) fn has_key_at(&self, place: usize) -> bool {
         let last = self.keys.len().saturating_sub(1);
-        let is_repeated = |at: usize| self.arguments.get(at).is_some_and(|argument| argument.contains("..."));
+        let is_repeated =
+            |index: usize| self.arguments.get(index).is_some_and(|argument| argument.contains("..."));
         match self.keys.get(place) {
             Some(is_key) => *is_key,
             None => self.keys.get(last).is_some_and(|is_key| *is_key) && is_repeated(last),
@@ -90,9 +91,10 @@ fn fields(reply: Reply) -> Vec<(String, Reply)> {
 fn add(reply: Reply, container: &str, all: &mut Vec<Doc>) {
     for (name, about) in fields(reply) {
         // A subcommand is called `client|setname`.
-        let own = name.rsplit('|').next().unwrap_or(&name).to_ascii_uppercase();
-        let name = if container.is_empty() { own } else { format!("{container} {own}") };
+        let last_word = name.rsplit('|').next().unwrap_or(&name).to_ascii_uppercase();
+        let name = if container.is_empty() { last_word } else { format!("{container} {last_word}") };
         let mut doc = Doc { name: name.clone(), ..Doc::default() };
+
         for (field, value) in fields(about) {
             match field.as_str() {
                 "summary" => doc.summary = value.text(),
@@ -111,8 +113,11 @@ fn add(reply: Reply, container: &str, all: &mut Vec<Doc>) {
 
 /// The syntax of an argument, and whether it is a key.
 fn argument(reply: Reply) -> (String, bool) {
-    let (mut name, mut kind, mut token, mut flags, mut parts) =
-        (String::new(), String::new(), String::new(), Vec::new(), Vec::new());
+    let mut name = String::new();
+    let mut kind = String::new();
+    let mut token = String::new();
+    let mut flags = Vec::new();
+    let mut parts = Vec::new();
     for (field, value) in fields(reply) {
         match field.as_str() {
             // Use the argument's name only if `COMMAND DOCS` gives no `display_text` for it.
@@ -127,18 +132,20 @@ fn argument(reply: Reply) -> (String, bool) {
             _ => {}
         }
     }
+
     let has = |flag: &str| flags.iter().any(|known| known == flag);
-    let own = match kind.as_str() {
+    let value_syntax = match kind.as_str() {
         "pure-token" => String::new(),
         "oneof" if has("optional") => parts.join(" | "),
         "oneof" => format!("<{}>", parts.join(" | ")),
         "block" => parts.join(" "),
         _ => name,
     };
-    let mut syntax = format!("{token} {own}").trim().to_owned();
+
+    let mut syntax = format!("{token} {value_syntax}").trim().to_owned();
     if has("multiple") {
-        let again = if has("multiple_token") { syntax.clone() } else { own };
-        syntax = format!("{syntax} [{again} ...]");
+        let repeated = if has("multiple_token") { syntax.clone() } else { value_syntax };
+        syntax = format!("{syntax} [{repeated} ...]");
     }
     (if has("optional") { format!("[{syntax}]") } else { syntax }, kind == "key")
 }

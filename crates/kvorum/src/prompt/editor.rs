@@ -52,6 +52,7 @@ impl Editor {
             .behavior(behavior)
             .build();
         let mut editor = rustyline::Editor::with_config(config).map_err(|error| error.to_string())?;
+
         let file = history_file();
         if let Some(file) = &file {
             // The file does not exist before the first session.
@@ -92,8 +93,9 @@ impl Editor {
         if line.starts_with(char::is_whitespace) || has_password(line) {
             return;
         }
+
         let is_new = self.editor.add_history_entry(line).unwrap_or(false);
-        if let Some(file) = self.file.as_ref().filter(|_| is_new) {
+        if is_new && let Some(file) = &self.file {
             // Save immediately, because the program may be killed. Without a file the history lasts only for
             // this session.
             let history = self.editor.history_mut();
@@ -109,9 +111,9 @@ impl Editor {
 fn history_file() -> Option<PathBuf> {
     let folder = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let state = folder("XDG_STATE_HOME").or_else(|| Some(folder("HOME")?.join(".local/state")))?;
-    let own = state.join("kvorum");
-    make_folder(&own).ok()?;
-    Some(own.join("cli_history"))
+    let directory = state.join("kvorum");
+    make_folder(&directory).ok()?;
+    Some(directory.join("cli_history"))
 }
 
 fn make_folder(path: &Path) -> std::io::Result<()> {
@@ -123,13 +125,15 @@ fn has_password(line: &str) -> bool {
     let words = words::split(line.as_bytes());
     // A line with an unclosed quote cannot be parsed, and may be the start of any command.
     let Some(words) = words else { return true };
-    let is = |at: usize, names: &[&str]| {
-        let word = words.get(at).map(Vec::as_slice).unwrap_or_default();
+
+    let is = |index: usize, names: &[&str]| {
+        let word = words.get(index).map(Vec::as_slice).unwrap_or_default();
         names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
     };
     // A number in front repeats the command.
     let first = usize::from(words.first().is_some_and(|word| word.iter().all(u8::is_ascii_digit)));
-    let later = |names: &[&str]| (first + 1..words.len()).any(|at| is(at, names));
+    let later = |names: &[&str]| (first + 1..words.len()).any(|index| is(index, names));
+
     is(first, &["AUTH"])
         || is(first, &["HELLO", "MIGRATE"]) && later(&["AUTH", "AUTH2"])
         || is(first, &["ACL"]) && later(&["SETUSER"])
@@ -156,8 +160,10 @@ impl Hinter for Help {
     type Hint = Syntax;
 
     fn hint(&self, line: &str, position: usize, _: &Context<'_>) -> Option<Syntax> {
-        let complete = self.0.as_ref().filter(|_| position == line.len())?;
-        complete.syntax(line).map(Syntax)
+        if position != line.len() {
+            return None;
+        }
+        self.0.as_ref()?.syntax(line).map(Syntax)
     }
 }
 

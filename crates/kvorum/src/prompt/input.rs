@@ -23,6 +23,7 @@ pub(super) fn commands() -> io::Result<Commands> {
         Some(0xfe | 0xff) => Box::new(Cursor::new(text(stdin())?)),
         _ => Box::new(stdin()),
     };
+
     let mut input = BufReader::new(input);
     if first.is_some() && input.fill_buf()?.starts_with(BYTE_ORDER_MARK) {
         input.consume(BYTE_ORDER_MARK.len());

@@ -83,6 +83,7 @@ pub(crate) fn run(options: Options) -> ExitCode {
         docs: Rc::default(),
         editor: None,
     };
+
     let outcome = match mode {
         Mode::Interactive => return prompt.interact(),
         Mode::Lines => prompt.read_lines().map_err(|error| input::unreadable(&error)),
@@ -91,11 +92,12 @@ pub(crate) fn run(options: Options) -> ExitCode {
         Mode::Snapshot(file) => snapshot::save(prompt.session.target(), &file).map(|()| true),
         Mode::Scan { pattern, count } => prompt.scan(&pattern, count).map(|()| true),
     };
-    let is_fine = outcome.unwrap_or_else(|problem| {
+
+    let succeeded = outcome.unwrap_or_else(|problem| {
         complain(&format!("kvorum: {problem}"));
         false
     });
-    if is_fine { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 #[expect(clippy::disallowed_methods, reason = "measures only how long the user has waited")]
@@ -112,11 +114,12 @@ fn complain(problem: &str) -> Outcome {
 impl Prompt {
     /// Executes the lines of standard input, up to a failed change of the context. Returns whether all succeeded.
     fn read_lines(&mut self) -> std::io::Result<bool> {
-        let (mut commands, mut is_fine) = (input::commands()?, true);
+        let mut commands = input::commands()?;
+        let mut succeeded = true;
         while let Some(line) = input::line(&mut commands)? {
             match self.input(&line) {
                 Outcome::Done => {}
-                Outcome::Failed => is_fine = false,
+                Outcome::Failed => succeeded = false,
                 Outcome::WrongContext => {
                     complain("kvorum: stopped, because the remaining lines would run in the wrong context");
                     return Ok(false);
@@ -124,12 +127,13 @@ impl Prompt {
                 Outcome::Quit => break,
             }
         }
-        Ok(is_fine)
+        Ok(succeeded)
     }
 
     /// Prints all keys that match a pattern, one per line.
     fn scan(&mut self, pattern: &[u8], count: u32) -> Result<(), String> {
-        let (mut cursor, count) = (b"0".to_vec(), count.to_string());
+        let mut cursor = b"0".to_vec();
+        let count = count.to_string();
         loop {
             let words: [&[u8]; 6] = [b"SCAN", &cursor, b"MATCH", pattern, b"COUNT", count.as_bytes()];
             let reply = self.session.call(&words.map(<[u8]>::to_vec))?;
@@ -138,10 +142,13 @@ impl Prompt {
             else {
                 return Err(format!("SCAN failed: {error:?}"));
             };
-            write_bytes(&keys.iter().flat_map(|key| show(key, &[], self.form)).collect::<Vec<_>>());
+
+            let lines: Vec<_> = keys.iter().flat_map(|key| show(key, &[], self.form)).collect();
+            write_bytes(&lines);
             if next == b"0" {
                 return Ok(());
             }
+
             cursor = next;
             self.pause();
         }
@@ -173,6 +180,7 @@ impl Prompt {
             Ok(()) => self.docs = self.ask_docs(),
             Err(problem) => _ = complain(&problem),
         }
+
         loop {
             match self.type_line() {
                 Ok(Typed::Line(line)) => {
@@ -244,6 +252,7 @@ impl Prompt {
             print_line!("Invalid argument(s)");
             return if self.is_relied_on(line) { Outcome::WrongContext } else { Outcome::Failed };
         };
+
         let first =
             words.first().map(|word| String::from_utf8_lossy(word).to_ascii_lowercase()).unwrap_or_default();
         match first.as_str() {
@@ -258,8 +267,11 @@ impl Prompt {
             }
             _ => {}
         }
+
         let mut times = 1;
-        if let Some(number) = first.parse::<i64>().ok().filter(|_| words.len() > 1) {
+        if words.len() > 1
+            && let Ok(number) = first.parse::<i64>()
+        {
             let Some(number) = u64::try_from(number).ok().filter(|number| *number > 0) else {
                 print_line!("A command cannot be repeated {number} times.");
                 return Outcome::Failed;
@@ -275,6 +287,7 @@ impl Prompt {
             print_line!("Not sent.");
             return Outcome::Failed;
         }
+
         let begun = now();
         let change = self.changes.note(words);
         let reply = self.session.call(words);
@@ -297,16 +310,18 @@ impl Prompt {
         if begun.elapsed() >= SLOW && self.form == OutputFormat::Typed {
             print_line!("({:.2}s)", begun.elapsed().as_secs_f64());
         }
+
         if change.is_some_and(|change| change.has_failed(&reply)) {
             return Outcome::WrongContext;
         }
         if matches!(reply, Reply::Error(_)) {
             return if self.fails_on_errors { Outcome::Failed } else { Outcome::Done };
         }
+
         let name = words.first().map(|word| word.to_ascii_lowercase()).unwrap_or_default();
-        if matches!(name.as_slice(), b"subscribe" | b"psubscribe" | b"ssubscribe" | b"monitor")
-            && !self.session.is_queueing()
-        {
+        let starts_stream =
+            matches!(name.as_slice(), b"subscribe" | b"psubscribe" | b"ssubscribe" | b"monitor");
+        if starts_stream && !self.session.is_queueing() {
             return self.listen(words);
         }
         Outcome::Done
@@ -337,6 +352,7 @@ impl Prompt {
         let Some((wanted, what)) = safety::question(words, &namespace, ask) else {
             return true;
         };
+
         let question = format!("This {what}. Type {wanted} to continue: ");
         let typed = match &mut self.editor {
             Some(editor) => editor.ask(&question).unwrap_or_default(),
@@ -355,21 +371,25 @@ impl Prompt {
         if self.docs.0.is_empty() {
             self.docs = self.ask_docs();
         }
+
         let words: Vec<String> =
             words.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect();
         if words.is_empty() {
             tell!("help COMMAND or COMMAND ? explains a command. exit ends the prompt.\n");
             return Outcome::Done;
         }
+
         let Some((doc, name_words)) = self.docs.find(&words) else {
             print_line!("The server has no documentation for {}.", words.join(" "));
             return Outcome::Failed;
         };
+
         let Doc { name, summary, since, group, .. } = doc;
         tell!("\n  {}\n  {summary}\n  Group: {group}. Since: {since}.\n", doc.syntax());
         if name_words == 1 {
-            let subcommands = self.docs.starting_with(&format!("{name} "));
-            subcommands.for_each(|sub| tell!("  {}: {}\n", sub.syntax(), sub.summary));
+            for subcommand in self.docs.starting_with(&format!("{name} ")) {
+                tell!("  {}: {}\n", subcommand.syntax(), subcommand.summary);
+            }
         }
         tell!("\n");
         Outcome::Done

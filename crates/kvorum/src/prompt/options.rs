@@ -86,6 +86,7 @@ fn target(matches: &ArgMatches, settings: &Settings) -> Result<Target, String> {
         Some(url) => Url::parse(&url)?,
         None => configured_url(matches, settings)?,
     };
+
     let password = text("password").or(url.password).or_else(|| std::env::var("REDISCLI_AUTH").ok());
     let password = password.or_else(|| settings.requirepass.clone());
     // Without a password the name is not sent, so an address in its place would go unnoticed.
@@ -94,12 +95,14 @@ fn target(matches: &ArgMatches, settings: &Settings) -> Result<Target, String> {
             "a URL after -u must start with redis:// or rediss://; for a user name, use --user".into()
         );
     }
+
     let port = matches.get_one::<u16>("port").unwrap_or(&url.port).to_string();
     let socket = matches.get_one::<PathBuf>("socket").cloned();
     let address = match &socket {
         Some(path) => path.display().to_string(),
         None => join_address(&text("host").unwrap_or(url.host), &port),
     };
+
     let implies_version_3 =
         matches.get_flag("as-redis-cli") && matches.get_flag("json") && !matches.get_flag("resp2");
     Ok(Target {
@@ -150,6 +153,7 @@ fn mode(matches: &ArgMatches) -> Result<Mode, String> {
     if matches.get_flag("stdin") {
         words.push(input::value().map_err(|error| input::unreadable(&error))?);
     }
+
     Ok(match words.as_slice() {
         [] if matches.get_flag("scan") => Mode::Scan {
             pattern: bytes("pattern").next().unwrap_or_else(|| b"*".to_vec()),
@@ -170,6 +174,7 @@ fn mode(matches: &ArgMatches) -> Result<Mode, String> {
 fn eval_command(file: &Path, mut words: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, String> {
     let script = File::open(file).and_then(input::text);
     let script = script.map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+
     let keys = words.iter().position(|word| word == b",").unwrap_or(words.len());
     if keys < words.len() {
         words.remove(keys);

@@ -39,6 +39,7 @@ pub(super) fn run(target: &Target) -> Result<bool, String> {
         replies: 0,
         errors: 0,
     };
+
     let outcome = pipe.send_all(&mut input::commands().map_err(|error| input::unreadable(&error))?);
     print_line!("errors: {}, replies: {}", pipe.errors, pipe.replies);
     outcome.map(|()| pipe.errors == 0)
@@ -48,7 +49,11 @@ impl Pipe {
     fn send_all(&mut self, input: &mut Commands) -> Result<(), String> {
         loop {
             match next_commands(input) {
-                Ok(Some(commands)) => commands.iter().try_for_each(|words| self.append(words.as_deref()))?,
+                Ok(Some(commands)) => {
+                    for words in &commands {
+                        self.append(words.as_deref())?;
+                    }
+                }
                 Ok(None) => return self.flush().map(drop),
                 Err(error) => return self.stop(&error.to_string()),
             }

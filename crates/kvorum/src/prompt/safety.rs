@@ -34,7 +34,8 @@ pub(super) fn question(
             ));
         }
         "NAMESPACE" if is(words, 1, "SET") => {
-            let (target, changes) = (word(words, 2), changes(typed_pairs(words, 3), namespace_change)?);
+            let target = word(words, 2);
+            let changes = changes(typed_pairs(words, 3), namespace_change)?;
             let current = ask(&["NAMESPACE", "LIST"]).and_then(|list| {
                 let mut rows = list.into_items().into_iter().map(reply_pairs);
                 rows.find(|row| row.first().is_some_and(|(_, name)| *name == target))
@@ -48,6 +49,7 @@ pub(super) fn question(
         }
         _ => return None,
     };
+
     let current = current.and_then(|current| NamespaceSettings::from_changes(&current).ok());
     let effect = changes.iter().find_map(|change| loss(current.as_ref(), change, &changes))?;
     Some((target.clone(), format!("{effect} {target}")))
@@ -95,7 +97,7 @@ fn loss(
 }
 
 fn typed_pairs(words: &[Vec<u8>], first: usize) -> Vec<(String, String)> {
-    (first..words.len()).step_by(2).map(|at| (word(words, at), word(words, at + 1))).collect()
+    (first..words.len()).step_by(2).map(|index| (word(words, index), word(words, index + 1))).collect()
 }
 
 fn reply_pairs(reply: Reply) -> Vec<(String, String)> {
@@ -114,7 +116,8 @@ fn changes(
 fn namespace_change(name: &str, value: &str) -> Option<NamespaceChange> {
     // An available namespace lists none of these, so its mode shows that its settings are known.
     let is_relevant = ["mode", "history", "history-size", "eviction", "max-size"].contains(&name);
-    NamespaceChange::parse(name, value).ok().filter(|_| is_relevant)
+    let change = NamespaceChange::parse(name, value).ok()?;
+    is_relevant.then_some(change)
 }
 
 /// Translates a setting of `CONFIG`.

@@ -69,16 +69,19 @@ impl Session {
         if reply.is_err() && Part::changed_by(words).is_some() && !interrupt::is_pending() {
             reply = self.call_once(words);
         }
+
         let mut reply = reply?;
         for _ in 0..REDIRECTS_MAX {
             let Some(address) = self.redirect(&reply) else { break };
-            (self.state.target.address, self.connection) = (address, None);
+            self.state.target.address = address;
+            self.connection = None;
             self.state.target.socket = None;
             if reply.text().starts_with("ASK") {
                 self.call_once(&command(&["ASKING"]))?;
             }
             reply = self.call_once(words)?;
         }
+
         self.note_use_of_request_id(words, &reply);
         Ok(reply)
     }
@@ -88,7 +91,11 @@ impl Session {
     fn redirect(&self, reply: &Reply) -> Option<String> {
         let State { target, request_id, .. } = &self.state;
         let may_follow = target.follows_redirects && !self.transaction.is_open() && request_id.is_none();
-        let text = (may_follow && matches!(reply, Reply::Error(_))).then(|| reply.text())?;
+        if !may_follow || !matches!(reply, Reply::Error(_)) {
+            return None;
+        }
+
+        let text = reply.text();
         let rest = text.strip_prefix("MOVED ").or_else(|| text.strip_prefix("ASK "))?;
         let (host, port) = rest.split_once(' ')?.1.rsplit_once(':')?;
         let host = if host.is_empty() { target.address.rsplit_once(':')?.0 } else { host };
@@ -102,12 +109,14 @@ impl Session {
         if let Some(answer) = self.transaction.answer_if_lost(words) {
             return answer;
         }
+
         let Err(problem) = self.connect() else { return self.send(words) };
         // Otherwise there would be no way out of a state that the server refuses, such as a dropped namespace.
         let Some(part) = Part::changed_by(words) else { return Err(problem) };
-        let mut rest = self.state.clone();
-        rest.forget(if part == Part::Login { Part::All } else { part });
-        self.connection = Some(open(&rest).map_err(|_| problem)?);
+        let mut partial_state = self.state.clone();
+        partial_state.forget(if part == Part::Login { Part::All } else { part });
+        self.connection = Some(open(&partial_state).map_err(|_| problem)?);
+
         let reply = self.send(words);
         // This connection may lack a part of the state.
         self.disconnect();
@@ -120,6 +129,7 @@ impl Session {
             Ok(reply) => reply,
             Err(error) => return self.after_loss(words, &error),
         };
+
         self.transaction.note(words, &reply, &mut self.state);
         if self.state.lacks_moment() && is(words, 0, "ASOF") {
             match connection.call(&["ASOF"]) {
@@ -144,6 +154,7 @@ impl Session {
         {
             return;
         }
+
         let Some(connection) = &mut self.connection else { return };
         let runs_script = ["EVAL", "EVALSHA", "FCALL"].into_iter().any(|name| is(words, 0, name));
         // The reply to another command could not be told from the messages that follow.
@@ -152,11 +163,14 @@ impl Session {
         if is_listening {
             return;
         }
+
         let flags = flags(connection, words);
         if flags.is_err() {
             self.disconnect();
         }
-        if runs_script || flags.ok().flatten().is_none_or(|flags| flags.iter().any(|flag| flag == "write")) {
+        let may_have_written =
+            runs_script || flags.ok().flatten().is_none_or(|flags| flags.iter().any(|flag| flag == "write"));
+        if may_have_written {
             self.state.request_id = None;
         }
     }
@@ -173,6 +187,7 @@ impl Session {
     /// Handles a command that has no reply. Only read-only commands are retried.
     fn after_loss(&mut self, words: &[Vec<u8>], error: &std::io::Error) -> Result<Reply, String> {
         self.disconnect();
+
         let name = word(words, 0).to_ascii_uppercase();
         let was_in_transaction = self.transaction.is_open();
         if name == "EXEC" {
@@ -183,9 +198,11 @@ impl Session {
                 return answer;
             }
         }
+
         if Part::changed_by(words).is_some() && error.kind() != ErrorKind::InvalidData {
             return Err(format!("the connection was lost: {name} had no effect"));
         }
+
         let request_id = self.state.request_id.take();
         let advice = match &request_id {
             Some(id) => {
@@ -194,6 +211,7 @@ impl Session {
             }
             None => "Check the data before you retry it".to_owned(),
         };
+
         if error.kind() == ErrorKind::InvalidData {
             return Err(error.to_string());
         }
@@ -203,18 +221,25 @@ impl Session {
         if name == "SHUTDOWN" {
             return Err(SHUTTING_DOWN.to_owned());
         }
+
         let unknown = format!("the connection was lost: {name} may have been executed. {advice}");
         if was_in_transaction {
             return Err(unknown);
         }
+
         let mut state = self.state.clone();
         state.request_id = request_id;
-        let mut again = open(&state).map_err(|error| format!("{unknown}.\n{error}"))?;
-        let only_reads =
-            flags(&mut again, words).ok().flatten().unwrap_or_default().contains(&"readonly".to_owned());
-        let repeated = if only_reads { again.call(words).ok() } else { None };
+        let mut new_connection = open(&state).map_err(|error| format!("{unknown}.\n{error}"))?;
+        let only_reads = flags(&mut new_connection, words)
+            .ok()
+            .flatten()
+            .unwrap_or_default()
+            .contains(&"readonly".to_owned());
+        let repeated = if only_reads { new_connection.call(words).ok() } else { None };
+
         if repeated.is_some() {
-            (self.state, self.connection) = (state, Some(again));
+            self.state = state;
+            self.connection = Some(new_connection);
         }
         repeated.ok_or(unknown)
     }
@@ -228,8 +253,10 @@ fn open(state: &State) -> Result<Connection, String> {
             "{name} could not be restored on a new connection: {why}. Nothing was sent; {way_out} or RESET changes that state"
         )
     };
+
     let commands = state.restoring_commands().ok_or_else(|| lost("ASOF", "its moment is not known"))?;
     let mut connection = Connection::open(&state.target, None)?;
+
     for words in commands {
         let name = word(&words, 0).to_ascii_uppercase();
         let name =

@@ -47,8 +47,8 @@ pub(crate) fn show(reply: &Reply, words: &[Vec<u8>], form: OutputFormat) -> Vec<
 
 /// Returns whether the reply to a command is human-readable text with its own line endings.
 fn is_text_report(words: &[Vec<u8>]) -> bool {
-    let word = |at: usize| {
-        words.get(at).map(|word| String::from_utf8_lossy(word).to_ascii_lowercase()).unwrap_or_default()
+    let word = |index: usize| {
+        words.get(index).map(|word| String::from_utf8_lossy(word).to_ascii_lowercase()).unwrap_or_default()
     };
     matches!(
         (word(0).as_str(), word(1).as_str(), words.len()),
@@ -64,8 +64,11 @@ fn is_text_report(words: &[Vec<u8>]) -> bool {
 /// Appends text, escaping control characters and invalid UTF-8.
 fn plain(text: &[u8], to: &mut Vec<u8>) {
     let escape = |bytes: &[u8], to: &mut Vec<u8>| {
-        bytes.iter().for_each(|byte| to.extend(format!("\\x{byte:02x}").bytes()));
+        for byte in bytes {
+            to.extend(format!("\\x{byte:02x}").bytes());
+        }
     };
+
     for part in text.utf8_chunks() {
         for letter in part.valid().chars() {
             let mut bytes = [0; 4];
@@ -104,10 +107,11 @@ fn list(items: &[Reply], empty: &str, mark: char, indent: &str, to: &mut Vec<u8>
     if items.is_empty() {
         to.extend(format!("{empty}\n").bytes());
     }
+
     let width = items.len().to_string().len();
     let deeper = format!("{indent}{}", " ".repeat(width + 2));
-    for (at, item) in items.iter().enumerate() {
-        to.extend(format!("{}{:>width$}{mark} ", if at == 0 { "" } else { indent }, at + 1).bytes());
+    for (index, item) in items.iter().enumerate() {
+        to.extend(format!("{}{:>width$}{mark} ", if index == 0 { "" } else { indent }, index + 1).bytes());
         typed(item, &deeper, to);
     }
 }
@@ -116,10 +120,11 @@ fn map(pairs: &[(Reply, Reply)], indent: &str, to: &mut Vec<u8>) {
     if pairs.is_empty() {
         to.extend(b"(empty hash)\n");
     }
+
     let width = pairs.len().to_string().len();
     let deeper = format!("{indent}{}", " ".repeat(width + 2));
-    for (at, (key, value)) in pairs.iter().enumerate() {
-        to.extend(format!("{}{:>width$}# ", if at == 0 { "" } else { indent }, at + 1).bytes());
+    for (index, (key, value)) in pairs.iter().enumerate() {
+        to.extend(format!("{}{:>width$}# ", if index == 0 { "" } else { indent }, index + 1).bytes());
         typed(key, &deeper, to);
         to.pop();
         to.extend(b" => ");
@@ -139,16 +144,16 @@ fn raw(reply: &Reply, to: &mut Vec<u8>) {
         Reply::Boolean(truth) => to.extend(format!("({truth})").bytes()),
         Reply::Nil => {}
         Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
-            for (at, item) in items.iter().enumerate() {
-                if at > 0 {
+            for (index, item) in items.iter().enumerate() {
+                if index > 0 {
                     to.push(b'\n');
                 }
                 raw(item, to);
             }
         }
         Reply::Map(pairs) => {
-            for (at, (key, value)) in pairs.iter().enumerate() {
-                if at > 0 {
+            for (index, (key, value)) in pairs.iter().enumerate() {
+                if index > 0 {
                     to.push(b'\n');
                 }
                 raw(key, to);
@@ -205,6 +210,7 @@ fn json(reply: &Reply) -> Value {
         Ok(text) => Value::from(text),
         Err(_) => json!({ "base64": base64::engine::general_purpose::STANDARD.encode(bytes) }),
     };
+
     match reply {
         Reply::Status(bytes) | Reply::Verbatim(bytes) | Reply::Bulk(bytes) => text(bytes),
         Reply::Error(bytes) => json!({ "error": String::from_utf8_lossy(bytes) }),

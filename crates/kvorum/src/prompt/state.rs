@@ -46,11 +46,11 @@ impl Part {
 
 /// Returns the position of the first value of an option of `HELLO`.
 fn hello_option(words: &[Vec<u8>], name: &str) -> Option<usize> {
-    let mut at = 2;
-    while at < words.len() && !is(words, at, name) {
-        at += if is(words, at, "AUTH") { 3 } else { 2 };
+    let mut index = 2;
+    while index < words.len() && !is(words, index, name) {
+        index += if is(words, index, "AUTH") { 3 } else { 2 };
     }
-    (at < words.len()).then_some(at + 1)
+    (index < words.len()).then_some(index + 1)
 }
 
 /// The moment that `ASOF` has chosen.
@@ -79,7 +79,8 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn new(target: Target) -> State {
-        let (consistency, client) = (Vec::new(), Vec::new());
+        let consistency = Vec::new();
+        let client = Vec::new();
         State { target, past: None, is_read_only: false, consistency, client, request_id: None }
     }
 
@@ -109,6 +110,7 @@ impl State {
                     _ => true,
                 };
                 self.client.retain(|former| !(is(former, 1, name) && is_replaced(former)));
+
                 if !(name == "TRACKING" && is(words, 2, "OFF")) {
                     self.client.push(words.to_vec());
                 }
@@ -118,17 +120,18 @@ impl State {
 
     /// Records `AUTH` or `HELLO`.
     fn note_login(&mut self, words: &[Vec<u8>]) {
-        let mut user_at = (words.len() > 2).then_some(1);
+        let mut user_index = (words.len() > 2).then_some(1);
         if is(words, 0, "HELLO") {
             self.target.is_version_3 = is(words, 1, "3");
-            if let Some(at) = hello_option(words, "SETNAME") {
-                self.note(&command(&["CLIENT", "SETNAME", &word(words, at)]));
+            if let Some(index) = hello_option(words, "SETNAME") {
+                self.note(&command(&["CLIENT", "SETNAME", &word(words, index)]));
             }
-            let Some(at) = hello_option(words, "AUTH") else { return };
-            user_at = Some(at);
+            let Some(index) = hello_option(words, "AUTH") else { return };
+            user_index = Some(index);
         }
-        self.target.user = user_at.map(|at| word(words, at));
-        self.target.password = Some(word(words, user_at.map_or(1, |at| at + 1)));
+
+        self.target.user = user_index.map(|index| word(words, index));
+        self.target.password = Some(word(words, user_index.map_or(1, |index| index + 1)));
     }
 
     /// Records `CONSISTENCY`, `READONLY` or `READWRITE`.
@@ -137,8 +140,9 @@ impl State {
             self.is_read_only = is(words, 0, "READONLY");
             self.consistency.retain(|(option, _)| option != "read");
         }
-        for at in (1..words.len()).step_by(2) {
-            let [option, value] = [at, at + 1].map(|at| word(words, at).to_ascii_lowercase());
+
+        for index in (1..words.len()).step_by(2) {
+            let [option, value] = [index, index + 1].map(|index| word(words, index).to_ascii_lowercase());
             self.is_read_only &= option != "read";
             self.consistency.retain(|(former, _)| *former != option);
             if value != "default" {
@@ -165,20 +169,26 @@ impl State {
     pub(super) fn forget(&mut self, part: Part) {
         match part {
             Part::All => {
-                let kept = self.target.clone();
+                let target = self.target.clone();
                 *self = State::new(Target {
                     user: None,
                     password: None,
                     namespace: None,
                     is_version_3: false,
-                    ..kept
+                    ..target
                 });
             }
-            Part::Login => (self.target.user, self.target.password) = (None, None),
+            Part::Login => {
+                self.target.user = None;
+                self.target.password = None;
+            }
             Part::Protocol => self.target.is_version_3 = false,
             Part::Namespace => self.target.namespace = None,
             Part::Past => self.past = None,
-            Part::Consistency => (self.is_read_only, self.consistency) = (false, Vec::new()),
+            Part::Consistency => {
+                self.is_read_only = false;
+                self.consistency = Vec::new();
+            }
             Part::RequestId => self.request_id = None,
             Part::Client(name) => self.client.retain(|words| !is(words, 1, name)),
         }
@@ -187,25 +197,29 @@ impl State {
     /// Returns the commands that complete this state on a connection that was opened with `target`, or `None` if
     /// the moment of `ASOF` is not known.
     pub(super) fn restoring_commands(&self) -> Option<Vec<Vec<Vec<u8>>>> {
-        let mut all = Vec::new();
+        let mut commands = Vec::new();
         if let Some(Past { namespace, moment }) = &self.past {
-            all.push(command(&["ASOF", "CURSOR", &moment.as_ref()?.0]));
+            commands.push(command(&["ASOF", "CURSOR", &moment.as_ref()?.0]));
             // A cursor is valid only in its own namespace.
             if namespace != self.namespace() {
-                all.insert(0, command(&["SELECT", namespace]));
-                all.push(command(&["SELECT", self.namespace()]));
+                commands.insert(0, command(&["SELECT", namespace]));
+                commands.push(command(&["SELECT", self.namespace()]));
             }
         }
-        all.extend(self.is_read_only.then(|| command(&["READONLY"])));
+
+        if self.is_read_only {
+            commands.push(command(&["READONLY"]));
+        }
         if !self.consistency.is_empty() {
             let options = self.consistency.iter().flat_map(|(option, value)| command(&[option, value]));
-            all.push(command(&["CONSISTENCY"]).into_iter().chain(options).collect());
+            commands.push(command(&["CONSISTENCY"]).into_iter().chain(options).collect());
         }
-        all.extend(self.client.iter().cloned());
-        all.extend(
-            self.request_id.iter().map(|id| vec![b"CLIENT".to_vec(), b"REQUESTID".to_vec(), id.clone()]),
-        );
-        Some(all)
+
+        commands.extend(self.client.iter().cloned());
+        if let Some(id) = &self.request_id {
+            commands.push(vec![b"CLIENT".to_vec(), b"REQUESTID".to_vec(), id.clone()]);
+        }
+        Some(commands)
     }
 
     /// Describes the state for the prompt, such as `ada@127.0.0.1:6379[users] resp3 read=stale`.
@@ -213,19 +227,31 @@ impl State {
         let Target { address, user, namespace, is_version_3, .. } = &self.target;
         let user = user.as_ref().map(|user| format!("{user}@")).unwrap_or_default();
         let namespace = namespace.as_ref().map(|name| format!("[{name}]")).unwrap_or_default();
+
         let mut parts = vec![format!("{user}{address}{namespace}")];
-        parts.extend(is_version_3.then(|| "resp3".to_owned()));
-        parts.extend(self.past.as_ref().map(|past| {
+        if *is_version_3 {
+            parts.push("resp3".to_owned());
+        }
+        if let Some(past) = &self.past {
             let time = past.moment.as_ref().and_then(|(_, ms)| Timestamp::from_millisecond(*ms).ok());
-            time.map_or_else(|| "asof".to_owned(), |time| format!("asof={time:.3}"))
-        }));
-        parts.extend(self.is_read_only.then(|| "readonly".to_owned()));
+            parts.push(time.map_or_else(|| "asof".to_owned(), |time| format!("asof={time:.3}")));
+        }
+
+        if self.is_read_only {
+            parts.push("readonly".to_owned());
+        }
         parts.extend(self.consistency.iter().map(|(option, value)| format!("{option}={value}")));
+
         for name in ["tracking", "no-touch"] {
             let is_on = self.client.iter().any(|words| is(words, 1, name) && is(words, 2, "ON"));
-            parts.extend(is_on.then(|| name.to_owned()));
+            if is_on {
+                parts.push(name.to_owned());
+            }
         }
-        parts.extend(self.request_id.as_ref().map(|id| format!("id={}", String::from_utf8_lossy(id))));
+
+        if let Some(id) = &self.request_id {
+            parts.push(format!("id={}", String::from_utf8_lossy(id)));
+        }
         parts.join(" ").replace(char::is_control, "?")
     }
 }

@@ -43,7 +43,9 @@ impl Transaction {
     /// that follow expect a transaction all the same.
     pub(super) fn lose_with(&mut self, words: &[Vec<u8>]) {
         self.is_watching |= is(words, 0, "WATCH");
-        self.queued = self.queued.or(is(words, 0, "MULTI").then_some(0));
+        if self.queued.is_none() && is(words, 0, "MULTI") {
+            self.queued = Some(0);
+        }
         self.lose();
     }
 
@@ -61,6 +63,7 @@ impl Transaction {
             self.lose_with(words);
             return Some(Err(format!("{DISCARDED}. Nothing is sent until you end it with DISCARD")));
         }
+
         *self = Transaction::default();
         match word(words, 0).to_ascii_uppercase().as_str() {
             "RESET" => None,
@@ -73,7 +76,9 @@ impl Transaction {
     pub(super) fn note(&mut self, words: &[Vec<u8>], reply: &Reply, state: &mut State) {
         match (&mut self.queued, reply) {
             (Some(queued), Reply::Status(status)) if status == b"QUEUED" => {
-                self.changes.extend(Part::changed_by(words).map(|_| (*queued, words.to_vec())));
+                if Part::changed_by(words).is_some() {
+                    self.changes.push((*queued, words.to_vec()));
+                }
                 *queued += 1;
             }
             // `EXEC` ends the transaction even if it fails.
@@ -82,8 +87,8 @@ impl Transaction {
             {
                 state.request_id = None;
                 let replies = if let Reply::Array(replies) = reply { replies.as_slice() } else { &[] };
-                for (at, words) in std::mem::take(self).changes {
-                    if replies.get(at).is_some_and(|reply| !matches!(reply, Reply::Error(_))) {
+                for (index, words) in std::mem::take(self).changes {
+                    if replies.get(index).is_some_and(|reply| !matches!(reply, Reply::Error(_))) {
                         state.note(&words);
                     }
                 }

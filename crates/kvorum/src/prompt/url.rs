@@ -20,17 +20,22 @@ impl Url {
             "rediss" | "valkeys" => true,
             _ => return Err("the URL must start with redis:// or rediss://"),
         };
+
         let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         let (user, password) = login.split_once(':').unwrap_or(("", login));
         if rest.contains(['?', '#']) {
             return Err("options in the URL are not supported: use flags");
         }
+
         let (address, namespace) = rest.split_once('/').unwrap_or((rest, ""));
-        let (host, port) =
-            address.rsplit_once(':').filter(|_| !address.ends_with(']')).unwrap_or((address, "6379"));
+        let (host, port) = match address.rsplit_once(':') {
+            Some(host_and_port) if !address.ends_with(']') => host_and_port,
+            _ => (address, "6379"),
+        };
         if host.contains(':') && !host.starts_with('[') {
             return Err("an IPv6 address in the URL needs brackets");
         }
+
         Ok(Url {
             is_secured,
             user: decode(user)?,
@@ -45,7 +50,9 @@ impl Url {
 /// Decodes a percent-encoded part of a URL; `None` if it is empty.
 fn decode(text: &str) -> Result<Option<String>, &'static str> {
     const INVALID: &str = "the URL has invalid percent-encoding: write % as %25";
-    let (mut input, mut bytes) = (text.bytes(), Vec::new());
+
+    let mut input = text.bytes();
+    let mut bytes = Vec::new();
     while let Some(byte) = input.next() {
         let mut digit = || input.next().and_then(|digit| char::from(digit).to_digit(16)).ok_or(INVALID);
         bytes.push(if byte == b'%' { (digit()? * 16 + digit()?) as u8 } else { byte });
