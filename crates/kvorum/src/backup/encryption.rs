@@ -33,7 +33,9 @@ impl Recipients {
     /// refers to an object that its recipients cannot read.
     pub(super) fn mask(&self, hash: u128) -> u128 {
         let mut hasher = Hasher::new();
-        self.0.iter().for_each(|key| hasher.update(key.as_bytes()));
+        for key in &self.0 {
+            hasher.update(key.as_bytes());
+        }
         if self.is_empty() { hash } else { hash ^ hasher.finish() }
     }
 
@@ -71,6 +73,7 @@ impl Identities {
         let file = file.ok_or("the backup is encrypted: pass its private key with --backup-identity-file")?;
         let unreadable = |error: &dyn std::fmt::Display| format!("cannot read {}: {error}", file.display());
         let text = text_file::read_to_string(file).map_err(|error| unreadable(&error))?;
+
         let lines = Vec::from_iter(text.lines().map(str::trim)).join("\n");
         let keys = IdentityFile::from_buffer(lines.as_bytes()).map_err(|error| unreadable(&error))?;
         keys.into_identities().map(Identities).map_err(|error| unreadable(&error))

@@ -183,11 +183,15 @@ fn standard_input(settings: &Settings) -> Result<Box<dyn BufRead>, String> {
     let mut start = Vec::new();
     let read = io::stdin().take(MAGIC.len() as u64).read_to_end(&mut start);
     read.map_err(|error| format!("cannot read standard input: {error}"))?;
-    let (is_encrypted, input) = (start == MAGIC, io::Cursor::new(start).chain(io::stdin().lock()));
+
+    let is_encrypted = start == MAGIC;
+    let input = io::Cursor::new(start).chain(io::stdin().lock());
     if !is_encrypted {
         return Ok(Box::new(input));
     }
-    Ok(Box::new(BufReader::new(Identities::read(settings.backup.identity_file.as_deref())?.open(input)?)))
+
+    let identities = Identities::read(settings.backup.identity_file.as_deref())?;
+    Ok(Box::new(BufReader::new(identities.open(input)?)))
 }
 
 impl fmt::Display for Source {

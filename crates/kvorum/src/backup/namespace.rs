@@ -19,9 +19,11 @@ pub(super) fn restore_namespace(
     matches: &ArgMatches,
 ) -> Result<(), String> {
     let into = matches.get_one::<String>("into").map_or(name, String::as_str);
-    let (target, overwrite) = (endpoint(settings)?, matches.get_flag("overwrite"));
+    let target = endpoint(settings)?;
+    let overwrite = matches.get_flag("overwrite");
     // Check the target before the long download, and again after it.
     check_target(&target, into, overwrite)?;
+
     let scratch = ScratchDir::create(matches.get_one("work-dir").map_or(Path::new("."), PathBuf::as_path))?;
     let restored = source.restore(settings, &scratch.store(), Some(name))?;
     tell!("{}", restore_warnings(settings, source, &restored));
@@ -40,7 +42,9 @@ pub(super) fn restore_namespace(
             format!("{error}; the namespace {into} may hold a part of the keys: {advice}")
         })
     })?;
-    if counts.read == 0 && !(restored.losses.is_empty() && restored.page.missing().is_empty()) {
+
+    let is_complete = || restored.losses.is_empty() && restored.page.missing().is_empty();
+    if counts.read == 0 && !is_complete() {
         return Err(format!(
             "nothing was restored: the backup is partial or damaged, and has no key of namespace {name}"
         ));

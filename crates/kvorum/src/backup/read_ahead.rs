@@ -13,21 +13,24 @@ const CHUNK_EVERY: Duration = Duration::from_secs(2);
 const CHUNKS_MAX: usize = 256;
 
 pub(super) fn read_ahead(mut input: impl Read + Send + 'static) -> impl BufRead {
-    let ((ask, asked), (send, chunks)) = (mpsc::sync_channel(1), mpsc::sync_channel(CHUNKS_MAX));
+    let (request_chunk, requests) = mpsc::sync_channel(1);
+    let (chunk_sender, chunks) = mpsc::sync_channel(CHUNKS_MAX);
+
     std::thread::spawn(move || {
-        while asked.recv_timeout(CHUNK_EVERY) != Err(RecvTimeoutError::Disconnected) {
+        while requests.recv_timeout(CHUNK_EVERY) != Err(RecvTimeoutError::Disconnected) {
             let mut chunk = Vec::with_capacity(CHUNK_BYTES as usize);
             let read =
                 (&mut input).take(CHUNK_BYTES).read_to_end(&mut chunk).map_err(|error| error.to_string());
-            if read == Ok(0) || send.send(read.map(|_| Bytes::from(chunk))).is_err() {
+            if read == Ok(0) || chunk_sender.send(read.map(|_| Bytes::from(chunk))).is_err() {
                 return;
             }
         }
     });
+
     BufReader::new(ChunkReader::new(std::iter::from_fn(move || {
         chunks.try_recv().ok().or_else(|| {
             // This fails if a request is waiting already, or the input has ended.
-            _ = ask.try_send(());
+            _ = request_chunk.try_send(());
             chunks.recv().ok()
         })
     })))

@@ -33,21 +33,25 @@ pub(crate) fn restore(settings: &Settings, matches: &ArgMatches) -> Result<(), S
 /// Restores `restore_from` before a node with an empty directory starts. `name` is its name in a cluster.
 pub(crate) fn restore_at_start(settings: &Settings, name: Option<&str>) -> Result<(), String> {
     let Some(location) = &settings.backup.restore_from else {
-        return settings
-            .backup
-            .restore_to_ms
-            .map_or(Ok(()), |_| Err("restore_to needs restore_from".to_owned()));
+        if settings.backup.restore_to_ms.is_some() {
+            return Err("restore_to needs restore_from".to_owned());
+        }
+        return Ok(());
     };
+
     let location = Location::parse(location)?;
     let is_founder = settings.join.is_none()
         && settings.peers.iter().min().is_none_or(|(first, _)| Some(&**first) == name);
     if !is_founder || !awaits_restore(&StdFs, &settings.data).map_err(|error| error.to_string())? {
         return Ok(());
     }
+
     let source = Source::open(settings, location, None)?;
     tracing::info!("restoring {source}");
     let restored = source.restore(settings, &settings.data, None)?;
-    restore_warnings(settings, &source, &restored).lines().for_each(|line| tracing::warn!("{line}"));
+    for line in restore_warnings(settings, &source, &restored).lines() {
+        tracing::warn!("{line}");
+    }
     tracing::info!(event = "backup_restored", "restored {source}: {}", about(&restored.page));
     Ok(())
 }

@@ -72,8 +72,12 @@ impl Schedule {
             if settings.every != Settings::defaults().backup.every {
                 tracing::warn!("backup_every has no effect without backup_to: no backups are scheduled");
             }
-            return settings.keep.map_or(Ok(None), |_| Err("backup_keep needs backup_to".to_owned()));
+            if settings.keep.is_some() {
+                return Err("backup_keep needs backup_to".to_owned());
+            }
+            return Ok(None);
         };
+
         Repository::open(settings, &url, Arc::new(Terminal::default()))
             .map_err(|error| format!("backup_to: {error}"))?;
         Ok(Some(Schedule {
@@ -86,9 +90,12 @@ impl Schedule {
 
     /// Starts the thread that takes the backups.
     pub(crate) fn start(self, node: &Node) -> Result<RunningSchedule, String> {
-        let ((stop, stopping), (running, stopped)) = (mpsc::channel(), mpsc::channel());
-        let (node, cancelled) = (node.clone(), Arc::clone(&self.cancelled));
+        let (stop, stopping) = mpsc::channel();
+        let (running, stopped) = mpsc::channel();
+        let node = node.clone();
+        let cancelled = Arc::clone(&self.cancelled);
         node.note_backup_schedule();
+
         let work = move || {
             self.run(&node, &stopping);
             drop(running);
@@ -99,23 +106,30 @@ impl Schedule {
     }
 
     fn run(&self, node: &Node, stopping: &Receiver<()>) {
-        let (mut wait, mut retry_delay) = (Duration::ZERO, TICK);
+        let mut wait = Duration::ZERO;
+        let mut retry_delay = TICK;
         while stopping.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
             let Some(id) = node.backup_id().filter(|_| node.runs_cluster_tasks()) else {
                 node.set_backup_problem(None);
                 node.set_backup_verification(None);
-                (wait, retry_delay) = (Duration::ZERO, TICK);
+                wait = Duration::ZERO;
+                retry_delay = TICK;
                 continue;
             };
+
             wait = wait.saturating_sub(TICK);
             if !wait.is_zero() {
                 continue;
             }
+
             let operation = node.operations().begin(OperationKind::Backup, &format!("to {}", self.url));
             let run =
                 Arc::new(Run { node: node.clone(), operation, is_stopping: Arc::clone(&self.cancelled) });
             match self.back_up_if_due(&run, &id) {
-                Ok(newest_ms) => (wait, retry_delay) = (self.until_due(node, newest_ms), TICK),
+                Ok(newest_ms) => {
+                    wait = self.until_due(node, newest_ms);
+                    retry_delay = TICK;
+                }
                 Err(_) if self.cancelled.load(Relaxed) => return,
                 Err(_) if run.operation.is_cancelled() => {
                     node.set_backup_problem(Some(format!("the backup to {} was cancelled", self.url)));
@@ -136,13 +150,14 @@ impl Schedule {
 
     /// Returns the time of the newest backup, after taking one if necessary.
     fn back_up_if_due(&self, run: &Arc<Run>, id: &str) -> Result<u64, String> {
-        let (node, repository) =
-            (&run.node, Repository::open(&self.settings, &self.url, Arc::clone(run) as _)?);
+        let node = &run.node;
+        let repository = Repository::open(&self.settings, &self.url, Arc::clone(run) as _)?;
         let mut times = repository.backups()?.times;
         // A backup that a wrong clock dated in the future must not suspend the schedule.
         times.retain(|taken_ms| {
             u128::from(taken_ms.saturating_sub(node.now_ms())) < self.settings.every.as_millis()
         });
+
         let previous = repository.previous(&times)?;
         if let Some(newest) = previous.and_then(|previous| previous.index) {
             repository.require_owner(&newest.store_id, id)?;
@@ -173,12 +188,16 @@ impl Schedule {
         let chunks =
             std::iter::from_fn(move || backup.next_piece().map_err(|error| error.to_string()).transpose());
         let mut input = BufReader::new(ChunkReader::new(chunks));
+
         let page = stream::read_page(&mut input)?;
         let uploaded = show_size(upload.store(&page, &mut input, &|_, _| {})?);
         // Release the checkpoints before retention, which may take long.
         drop(input);
+
         node.record_backup(page.taken_ms);
-        let (url, time, summary) = (&self.url, show_time(page.taken_ms), about(&page));
+        let url = &self.url;
+        let time = show_time(page.taken_ms);
+        let summary = about(&page);
         tracing::info!(event = "backup_stored", "backup in {url} at {time}: {summary}; uploaded {uploaded}");
 
         let finished = upload.finish(page.taken_ms, self.settings.keep);

@@ -68,11 +68,13 @@ impl ScratchDir {
         if path.is_symlink() {
             return Err(io::Error::other("it is a symbolic link"));
         }
+
         let lock = File::open(path)?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => io::Error::other("another restore or snapshot is using it"),
             TryLockError::Error(error) => error,
         })?;
+
         let scratch = ScratchDir { path: path.to_owned(), _lock: lock };
         if scratch.store().try_exists()? {
             fs::remove_dir_all(scratch.store())?;
@@ -110,7 +112,9 @@ pub(crate) fn serve_privately<T>(
 ) -> Result<T, String> {
     let failed = |error: &dyn std::fmt::Display| format!("cannot open a temporary store: {error}");
     let mut server = ServerSettings::default();
-    (server.resp, server.http, server.threads) = ((Ipv4Addr::LOCALHOST, 0).into(), None, 1);
+    server.resp = (Ipv4Addr::LOCALHOST, 0).into();
+    server.http = None;
+    server.threads = 1;
     server.requirepass = Some(format!("{:032x}", rand::random::<u128>()));
     // The backup may have disabled this user or given it another password.
     server.reset_default_user = true;
@@ -123,7 +127,8 @@ pub(crate) fn serve_privately<T>(
     endpoint.password = server.requirepass;
 
     let mut store = NodeSettings::new(path);
-    (store.memory_bytes, store.max_value_bytes) = (settings.memory_bytes(), settings.max_value_bytes);
+    store.memory_bytes = settings.memory_bytes();
+    store.max_value_bytes = settings.max_value_bytes;
     store.open_files_max = Some(open_files::open_tables_max(usize::MAX));
     store.database_shards = settings.database_shards as u16;
     store.initial_version = settings.initial_version as u16;
@@ -135,6 +140,7 @@ pub(crate) fn serve_privately<T>(
     let thread =
         std::thread::Builder::new().spawn(move || bound.run(served)).map_err(|error| failed(&error))?;
     let outcome = work(&node, &endpoint);
+
     running.shutdown();
     let stopped = thread.join().map_err(|_| failed(&"its server has crashed"));
     // The store is deleted or has been flushed, so it does not matter whether it closes cleanly.

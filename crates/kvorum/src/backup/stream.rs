@@ -14,28 +14,31 @@ pub(super) fn read_page(input: &mut dyn BufRead) -> Result<Page, String> {
     Page::read(input).map_err(|error| format!("cannot read the backup's file list: {error}"))
 }
 
-/// Passes the next file of a stream to `each` in chunks, of which there is at least one. The last chunk is
+/// Passes the next file of a stream to `on_chunk` in chunks, of which there is at least one. The last chunk is
 /// passed only if the hash is right, so the receiver never gets the whole of a damaged file.
 pub(super) fn read_file(
     input: &mut dyn Read,
     file: &BackupFile,
-    each: &mut dyn FnMut(&[u8]) -> Result<(), String>,
+    on_chunk: &mut dyn FnMut(&[u8]) -> Result<(), String>,
 ) -> Result<(), String> {
-    let (mut hasher, mut left) = (Hasher::new(), file.bytes);
-    let mut chunk = vec![0; left.min(COPY_BYTES) as usize];
+    let mut hasher = Hasher::new();
+    let mut bytes_left = file.bytes;
+    let mut chunk = vec![0; bytes_left.min(COPY_BYTES) as usize];
     loop {
-        chunk.truncate(left.min(COPY_BYTES) as usize);
+        chunk.truncate(bytes_left.min(COPY_BYTES) as usize);
         input.read_exact(&mut chunk).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => format!("the backup is truncated in {}", file.name),
             _ => format!("the transfer failed in {}, or the backup was cancelled: {error}", file.name),
         })?;
+
         hasher.update(&chunk);
-        left -= chunk.len() as u64;
-        if left == 0 && hasher.finish() != file.hash {
+        bytes_left -= chunk.len() as u64;
+        if bytes_left == 0 && hasher.finish() != file.hash {
             return Err(format!("{} is damaged: its contents do not match its hash", file.name));
         }
-        each(&chunk)?;
-        if left == 0 {
+
+        on_chunk(&chunk)?;
+        if bytes_left == 0 {
             return Ok(());
         }
     }
@@ -58,12 +61,15 @@ pub(super) fn copy(
 ) -> Result<Page, String> {
     let mut write =
         |bytes: &[u8]| output.write_all(bytes).map_err(|error| format!("cannot write it: {error}"));
+
     let page = read_page(input)?;
     if let Some(file) = page.files.iter().find(|file| file.held) {
         return Err(format!("the stream is incremental: it omits {}", file.name));
     }
+
     write(page.text().as_bytes())?;
-    let (mut done, total) = (0, page.bytes());
+    let mut done = 0;
+    let total = page.bytes();
     for file in &page.files {
         read_file(input, file, &mut |chunk| {
             done += chunk.len() as u64;
@@ -71,6 +77,7 @@ pub(super) fn copy(
             write(chunk)
         })?;
     }
+
     expect_end(input)?;
     Ok(page)
 }

@@ -54,7 +54,9 @@ fn damage_warnings(source: &Source, restored: &Restored, on_damage: OnDamage) ->
 
 /// Returns a one-line summary of a backup from its manifest (`page`).
 pub(crate) fn about(page: &Page) -> String {
-    let (files, size, id) = (page.files.len(), show_size(page.bytes()), &page.store_id);
+    let files = page.files.len();
+    let size = show_size(page.bytes());
+    let id = &page.store_id;
     match &page.parts {
         Some(parts) => {
             let nodes = parts.nodes.len();

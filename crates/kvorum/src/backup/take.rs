@@ -30,6 +30,7 @@ pub(crate) fn backup(settings: &Settings, matches: &ArgMatches) -> Result<(), St
     let verify_all = matches.get_flag("verify");
     let keep = matches.get_one::<Duration>("keep").copied();
     let node = || NodeClient::of(settings, "a backup");
+
     match Location::of(matches)? {
         Location::Bucket(_) if partial => {
             Err("--partial needs a new directory or a pipe: in a bucket it would supersede complete backups"
@@ -84,6 +85,7 @@ fn to_directory(node: &NodeClient<'_>, target: &Path, partial: bool, verify_all:
     let meter = ProgressMeter::new("backup");
     let received = backup::receive(&StdFs, &mut body, target, &held, &mut |done| meter.show(done));
     meter.end();
+
     let page = received.map_err(|error| failed(node, &error))?;
     print_line!("backup of {} in {}: {}", node.address, target.display(), about(&page));
     tell!("{}", warnings(node, &page)?);
@@ -94,19 +96,23 @@ fn to_pipe(node: &NodeClient<'_>, recipients: &Recipients, partial: bool) -> Res
     if io::stdout().is_terminal() {
         return Err("standard output is a terminal: redirect the backup to a file or a pipe".to_owned());
     }
+
     let unwritable = |error| format!("cannot write to standard output: {error}");
     // A file handle avoids the line buffering of `Stdout`, and can be synced.
     let output = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(unwritable)?);
+
     let mut body = request(node, String::new(), partial)?;
     let meter = ProgressMeter::new("backup");
     let mut sealing = recipients.seal(&output).map_err(unwritable)?;
     let copied = stream::copy(&mut body, sealing.writer(), &|done, total| meter.show_bytes(done, total));
     meter.end();
     let page = copied.map_err(|error| failed(node, &error))?;
+
     sealing.finish().map_err(unwritable)?;
     if output.metadata().map_err(unwritable)?.is_file() {
         output.sync_all().map_err(unwritable)?;
     }
+
     // The backup is complete even if standard error is closed.
     let _ = write!(io::stderr(), "backup of {}: {}\n{}", node.address, about(&page), warnings(node, &page)?);
     Ok(())
@@ -169,7 +175,8 @@ fn list(repository: &Repository) -> Result<(), String> {
         match repository.manifest(taken_ms)? {
             Ok(Manifest { index, sealed: None }) => print_line!("{}  {}", show_time(taken_ms), about(&index)),
             Ok(Manifest { index, .. }) => {
-                let (files, size) = (index.files.len(), show_size(index.bytes()));
+                let files = index.files.len();
+                let size = show_size(index.bytes());
                 print_line!(
                     "{}  {files} files, {size}, of {}, encrypted",
                     show_time(taken_ms),
@@ -197,6 +204,7 @@ fn warnings(node: &NodeClient<'_>, page: &Page) -> Result<String, String> {
             node.address
         ));
     }
+
     let skipped = |name| {
         format!(
             "{name} did not respond and was skipped: writes acknowledged with a smaller ack than their namespace's default may be missing\n"

@@ -120,9 +120,11 @@ fn s3_address(
     let region = choose(&settings.region, ["AWS_REGION", "AWS_DEFAULT_REGION"], region)?;
     let region = region.unwrap_or_else(|| "us-east-1".to_owned());
     let endpoint = choose(&settings.endpoint, ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"], endpoint)?;
+
     // Amazon's wildcard certificate does not cover a bucket with a dot in its name.
     let is_label = bucket.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
     let is_virtual_host = settings.is_virtual_host.unwrap_or(endpoint.is_none() && is_label);
+
     let endpoint = endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
     let address = match endpoint.trim_end_matches('/') {
         endpoint if is_virtual_host => endpoint.replacen("://", &format!("://{bucket}."), 1),
@@ -154,11 +156,13 @@ fn azure(settings: &BackupSettings, container: &str, connector: Connector) -> Bu
     ];
     let advice =
         "no keys for Azure: set AZURE_STORAGE_ACCOUNT_KEY or AZURE_STORAGE_SAS_TOKEN, or --backup-role";
+
     let kind = match settings.uses_role {
         true if variable("AZURE_FEDERATED_TOKEN_FILE").is_some() => "workload_identity",
         true => "managed_identity",
         false => kinds.into_iter().find(|(name, _)| variable(name).is_some()).ok_or(advice)?.1,
     };
+
     let builder = MicrosoftAzureBuilder::from_env().with_account(account).with_container_name(container);
     Ok(builder.with_config(AzureConfigKey::CredentialType, kind).with_http_connector(connector).build()?)
 }
@@ -174,6 +178,7 @@ impl S3Keys {
             let advice = "no keys for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, --s3-credentials-file, or --backup-role";
             return keys(&variable).ok_or_else(|| advice.to_owned());
         };
+
         let path = file.display();
         let text = text_file::read_to_string(file).map_err(|error| format!("cannot read {path}: {error}"))?;
         let profile = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
@@ -194,7 +199,8 @@ impl CredentialProvider for S3Keys {
 }
 
 fn keys(lookup: Environment<'_>) -> Option<AwsCredential> {
-    let (key_id, secret_key) = (lookup("AWS_ACCESS_KEY_ID")?, lookup("AWS_SECRET_ACCESS_KEY")?);
+    let key_id = lookup("AWS_ACCESS_KEY_ID")?;
+    let secret_key = lookup("AWS_SECRET_ACCESS_KEY")?;
     Some(AwsCredential { key_id, secret_key, token: lookup("AWS_SESSION_TOKEN") })
 }
 

@@ -105,7 +105,8 @@ impl Client {
         url: &BucketUrl,
         supervisor: Arc<dyn Supervisor>,
     ) -> Result<Client, String> {
-        let (storage, retry_for) = (access::open(settings, url)?, settings.retry_for);
+        let storage = access::open(settings, url)?;
+        let retry_for = settings.retry_for;
         Ok(Client { url: url.clone(), storage, supervisor, retry_for, has_responded: Arc::default() })
     }
 
@@ -118,15 +119,18 @@ impl Client {
         self.send("GET", name, async |path| {
             let options = GetOptions { range: range.cloned().map(Into::into), ..GetOptions::default() };
             let found = self.storage.get_opts(path, options).await?;
-            let (meta, read_at) = (found.meta.clone(), found.extensions.get().copied());
+            let meta = found.meta.clone();
+            let read_at = found.extensions.get().copied();
             Ok(Object { body: found.bytes().await?, meta, read_at })
         })
     }
 
     pub(super) fn find(&self, name: &str) -> Result<Option<Object>, RequestError> {
-        self.get(name, None)
-            .map(Some)
-            .or_else(|error| if error.failure.is_missing() { Ok(None) } else { Err(error) })
+        match self.get(name, None) {
+            Ok(object) => Ok(Some(object)),
+            Err(error) if error.failure.is_missing() => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     pub(super) fn put(&self, name: &str, mode: &PutMode, body: &Bytes) -> Result<(), RequestError> {
@@ -147,12 +151,14 @@ impl Client {
     }
 
     pub(super) fn delete(&self, name: &str) -> Result<(), RequestError> {
-        let deleted = self.send("DELETE", name, async |path| self.storage.delete(path).await);
-        deleted.or_else(|error| if error.failure.is_missing() { Ok(()) } else { Err(error) })
+        match self.send("DELETE", name, async |path| self.storage.delete(path).await) {
+            Err(error) if error.failure.is_missing() => Ok(()),
+            outcome => outcome,
+        }
     }
 
-    /// Calls `each` with the rest of the name and the description of every object in the directory `start`.
-    pub(super) fn list(&self, start: &str, each: &mut dyn FnMut(&str, &ObjectMeta)) -> Result<(), String> {
+    /// Calls `visit` with the rest of the name and the description of every object in the directory `start`.
+    pub(super) fn list(&self, start: &str, visit: &mut dyn FnMut(&str, &ObjectMeta)) -> Result<(), String> {
         let mut page_token = None;
         let mut count = 0;
         while count < OBJECTS_MAX {
@@ -160,12 +166,13 @@ impl Client {
             count += 1;
             page_token = self.list_page(start, page_token.as_deref(), &mut |name, object| {
                 count += 1;
-                each(name, object);
+                visit(name, object);
             })?;
             if page_token.is_none() {
                 return Ok(());
             }
         }
+
         Err(format!("{}/{start} has more than {OBJECTS_MAX} objects: use a new prefix", self.url))
     }
 
@@ -174,7 +181,7 @@ impl Client {
         &self,
         start: &str,
         page_token: Option<&str>,
-        each: &mut dyn FnMut(&str, &ObjectMeta),
+        visit: &mut dyn FnMut(&str, &ObjectMeta),
     ) -> Result<Option<String>, String> {
         let prefix = format!("{}{start}", self.url.prefix);
         let page = self.send("GET", start, async |_| {
@@ -185,7 +192,7 @@ impl Client {
 
         for object in &page.result.objects {
             match object.location.as_ref().strip_prefix(&prefix) {
-                Some(name) => each(name, object),
+                Some(name) => visit(name, object),
                 // This is a marker for the directory itself.
                 None if object.location.as_ref() == prefix.trim_end_matches('/') => {}
                 None => {
@@ -225,10 +232,12 @@ impl Client {
         let run = || {
             let broken = |error: &dyn std::fmt::Display| Failure::Broken(error.to_string());
             let path = Path::parse(format!("{}{name}", self.url.prefix)).map_err(|error| broken(&error))?;
+
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_time()
                 .build()
                 .map_err(|error| broken(&error))?;
+
             let outcome = runtime.block_on(async {
                 tokio::select! {
                     biased;
@@ -240,6 +249,7 @@ impl Client {
             runtime.shutdown_background();
             outcome
         };
+
         run().map_err(|failure| RequestError { request, failure })
     }
 
@@ -249,16 +259,19 @@ impl Client {
         }
     }
 
+    /// Runs `attempt` until it succeeds, fails for good, or has failed for too long. The delay between attempts grows.
     async fn repeat<T>(
         &self,
         request: &str,
         attempt: impl AsyncFn() -> object_store::Result<T>,
     ) -> Result<T, Failure> {
-        let (begun, mut delay) = (Instant::now(), FIRST_RETRY_DELAY);
+        let begun = Instant::now();
+        let mut delay = FIRST_RETRY_DELAY;
         loop {
             let outcome = attempt().await.map_err(|error| Failure::of(&error));
             self.has_responded.fetch_or(!matches!(outcome, Err(Failure::Broken(_))), Relaxed);
             let limit = if self.has_responded.load(Relaxed) { self.retry_for } else { FIRST_CONTACT_WITHIN };
+
             match outcome {
                 Err(failure) if failure.is_transient() && begun.elapsed() < limit => {
                     if begun.elapsed() >= QUIET_FOR {
@@ -267,6 +280,7 @@ impl Client {
                 }
                 outcome => return outcome,
             }
+
             sleep(delay.mul_f64(rand::random_range(1.0..1.5))).await;
             delay = (delay * 2).min(RETRY_DELAY_MAX);
         }

@@ -131,6 +131,7 @@ impl Connector {
                 Agent::config_builder().tls_config(tls.clone()).timeout_connect(Some(CONNECT_TIMEOUT));
             configuration.http_status_as_error(false).max_redirects(0).proxy(proxy).build().into()
         };
+
         let proxy = proxy.map(Proxy::new).transpose().map_err(|_| "backup_proxy is not valid")?;
         Ok(Connector { direct: agent(None), proxied: agent(proxy), dialect: Arc::default() })
     }
@@ -168,22 +169,26 @@ impl Connector {
             ureq::Error::BadUri(_) => Failure::Broken("the URL is not valid".to_owned()),
             error => Failure::Broken(format!("{host}: {error}")),
         };
+
         let is_range = request.headers().contains_key("range");
         let is_long = is_range || request.body().len() > 64 << 10;
         let timeout = if is_long { LONG_TIMEOUT } else { SHORT_TIMEOUT };
         let request = agent.configure_request(request).timeout_global(Some(timeout)).build();
+
         let has_body = matches!(*request.method(), Method::PUT | Method::POST);
         let response = if has_body { agent.run(request) } else { agent.run(request.map(|_| ())) };
         let (mut head, body) = response.map_err(broken)?.into_parts();
         let body = body.into_with_config().limit(RESPONSE_BYTES_MAX).read_to_vec().map_err(broken)?;
+
         // An error can have the status 200. A range, which could contain any text, has 206.
-        let code = error_code(&body).filter(|_| head.status != 206);
+        let code = if head.status == 206 { None } else { error_code(&body) };
         if !head.status.is_success() || code.is_some() {
             return Err(Failure::Refused {
                 status: head.status.as_u16(),
                 code: code.unwrap_or("no error code").to_owned(),
             });
         }
+
         if let Some(time) = storage_time(&head.headers) {
             head.extensions.insert(time);
         }
@@ -219,7 +224,8 @@ impl HttpConnector for Connector {
 #[async_trait]
 impl HttpService for Connector {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (connector, (head, body)) = (self.clone(), request.into_parts());
+        let connector = self.clone();
+        let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
         let sent =
             tokio::task::spawn_blocking(move || connector.negotiate(&Request::from_parts(head, &body))).await;

@@ -56,7 +56,8 @@ struct Found {
 impl PrefixLock {
     pub(super) fn acquire(client: &Client) -> Result<PrefixLock, String> {
         let found = Found::read(client)?;
-        if let Some(found) = found.as_ref().filter(|found| !found.object.body.starts_with(FREE.as_bytes()))
+        if let Some(found) = &found
+            && !found.object.body.starts_with(FREE.as_bytes())
             && let left_ms @ 1.. = found.lifetime_ms().saturating_sub(found.age_ms()?)
         {
             return Err(format!(

@@ -43,27 +43,29 @@ impl<'a> ObjectWriter<'a> {
     }
 
     fn send_part(&mut self) -> Result<(), String> {
-        let (client, name) = (self.client.clone(), self.name.to_owned());
+        let client = self.client.clone();
+        let name = self.name.to_owned();
         let id = match self.upload.clone() {
             Some(id) => id,
             None => client.send("POST", &name, async |path| client.storage.create_multipart(path).await)?,
         };
         self.upload = Some(id.clone());
-        let (number, part) =
-            (self.parts.len() + self.sending.len(), Bytes::from(std::mem::take(&mut self.buffer)));
+
+        let number = self.parts.len() + self.sending.len();
+        let part = Bytes::from(std::mem::take(&mut self.buffer));
         let send = move || {
             client.send("PUT", &name, async |path| {
                 client.storage.put_part(path, &id, number, part.clone().into()).await
             })
         };
-        self.sending.push_back(
-            std::thread::Builder::new()
-                .spawn(send)
-                .map_err(|error| format!("cannot start a thread: {error}"))?,
-        );
+
+        let spawned = std::thread::Builder::new().spawn(send);
+        let thread = spawned.map_err(|error| format!("cannot start a thread: {error}"))?;
+        self.sending.push_back(thread);
         self.wait_for_parts(PARTS_AT_ONCE - 1)
     }
 
+    /// Waits for the oldest parts until at most `left_max` are in flight.
     fn wait_for_parts(&mut self, left_max: usize) -> Result<(), String> {
         for part in self.sending.drain(..self.sending.len().saturating_sub(left_max)) {
             self.parts.push(part.join().map_err(|_| "the upload of a part has crashed")??);
@@ -104,6 +106,7 @@ impl Write for ObjectWriter<'_> {
         if self.buffer.len() as u64 == PART_BYTES && !bytes.is_empty() {
             self.send_part().map_err(io::Error::other)?;
         }
+
         let room = PART_BYTES as usize - self.buffer.len();
         let taken = bytes.get(..room).unwrap_or(bytes);
         self.buffer.reserve_exact(room);

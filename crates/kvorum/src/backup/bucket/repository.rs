@@ -93,6 +93,7 @@ impl Repository {
         let name = page_name(taken_ms);
         let unreadable = |reason: &str| Err(format!("cannot read {}/{name}: {reason}", self.url()));
         let Some(found) = self.client.find(&name)? else { return Ok(unreadable("it no longer exists")) };
+
         let mut rest = &found.body[..];
         Ok(match Page::read(&mut rest) {
             Ok(_) if !rest.is_empty() && !rest.starts_with(MAGIC) => {
@@ -145,7 +146,8 @@ impl Repository {
 
     /// Returns the manifest of the newest backup, of the newest up to `at_ms`, or else of the oldest that contains `moment_ms`.
     pub(crate) fn select(&self, at_ms: Option<u64>, moment_ms: Option<u64>) -> Result<Manifest, String> {
-        let (times, url) = (self.backups()?.times, self.url());
+        let times = self.backups()?.times;
+        let url = self.url();
         // The clocks of the leaders may be up to a second behind the one that has dated a backup.
         let at_ms = at_ms.or_else(|| times.range(moment_ms? + 1000..).next().copied());
         match (times.range(..=at_ms.unwrap_or(u64::MAX)).next_back(), times.first()) {

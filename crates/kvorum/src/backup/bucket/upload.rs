@@ -163,7 +163,9 @@ impl<'a> Upload<'a> {
 
     /// Writes the manifest, which makes the backup visible, if all its files are in the bucket.
     fn publish(&mut self, mut page: Page) -> Result<(), String> {
-        page.files.iter_mut().for_each(|file| file.held = false);
+        for file in &mut page.files {
+            file.held = false;
+        }
         let listed = FileList::read(&self.repository.client)?;
 
         let mut index = page.clone();
