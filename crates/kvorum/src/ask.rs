@@ -77,6 +77,11 @@ fn http_address<'s>(settings: &'s Settings, what: &str) -> Result<&'s str, Strin
     settings.http.as_deref().ok_or_else(|| format!("{what} needs HTTP, which is off: pass --http ADDR"))
 }
 
+/// Returns the name to expect in the node's certificate, if the settings give one and TLS is used.
+fn tls_server_name(settings: &Settings, uses_tls: bool) -> Option<String> {
+    if uses_tls { settings.tls_verification.server_name.clone() } else { None }
+}
+
 /// Repeats a request until it succeeds. Returns its last error after `wait`.
 #[expect(clippy::disallowed_methods, reason = "a subcommand can only poll another process")]
 pub(crate) fn retry_for<T>(wait: Duration, request: impl Fn() -> Result<T, String>) -> Result<T, String> {
@@ -93,13 +98,16 @@ impl NodeClient<'_> {
     /// Creates a client for the node in the settings. `what` names the operation in the error if HTTP is off.
     pub(crate) fn of<'s>(settings: &'s Settings, what: &str) -> Result<NodeClient<'s>, String> {
         let address = http_address(settings, what)?;
-        let tls = is_secured(address, settings)
-            .then(|| ClientCertificates::of(settings)?.for_http())
-            .transpose()?;
+        let tls = if is_secured(address, settings) {
+            Some(ClientCertificates::of(settings)?.for_http()?)
+        } else {
+            None
+        };
+
         Ok(NodeClient {
             address: split(address).1,
             authorization: authorization(settings),
-            server_name: settings.tls_verification.server_name.clone().filter(|_| tls.is_some()),
+            server_name: tls_server_name(settings, tls.is_some()),
             tls,
             response_timeout: RESPONSE_TIMEOUT,
         })
@@ -116,10 +124,11 @@ impl NodeClient<'_> {
                 .unversioned_rustls_crypto_provider(provider)
                 .build()
         });
+
         Ok(NodeClient {
             address: split(address).1,
             authorization: None,
-            server_name: settings.tls_verification.server_name.clone().filter(|_| tls.is_some()),
+            server_name: tls_server_name(settings, tls.is_some()),
             tls,
             response_timeout: SHORT_RESPONSE_TIMEOUT,
         })
@@ -143,14 +152,16 @@ impl NodeClient<'_> {
 
     /// Sends a request and returns the body of a 200, 201 or 202 response. Any other status becomes a
     /// one-line error.
-    pub(crate) fn ask(&self, path: &str, ask: &HttpRequest<'_>) -> Result<Body, String> {
+    pub(crate) fn ask(&self, path: &str, request: &HttpRequest<'_>) -> Result<Body, String> {
         let response = self
-            .send(path, ask)
+            .send(path, request)
             .map_err(|error| format!("request to {} failed: {}", self.address, with_advice(&error)))?;
-        let (status, mut body) = (response.status(), response.into_body());
+        let status = response.status();
+        let mut body = response.into_body();
         if matches!(status.as_u16(), 200..=202) {
             return Ok(body);
         }
+
         let text = body.with_config().limit(REFUSAL_BYTES_MAX).read_to_string().unwrap_or_default();
         let error = serde_json::from_str::<Value>(&text).ok();
         let error = error.as_ref().and_then(|body| body["error"].as_str()).unwrap_or(text.trim());
@@ -172,8 +183,8 @@ impl NodeClient<'_> {
     }
 
     /// Like [`ask`](NodeClient::ask), but parses the response as JSON.
-    pub(crate) fn json(&self, path: &str, ask: &HttpRequest<'_>) -> Result<Value, String> {
-        let text = self.ask(path, ask)?.with_config().limit(JSON_BYTES_MAX).read_to_vec();
+    pub(crate) fn json(&self, path: &str, request: &HttpRequest<'_>) -> Result<Value, String> {
+        let text = self.ask(path, request)?.with_config().limit(JSON_BYTES_MAX).read_to_vec();
         let text =
             text.map_err(|error| format!("cannot read the response from {}: {error}", self.address))?;
         serde_json::from_slice(&text)
@@ -225,9 +236,10 @@ impl NodeClient<'_> {
 
 /// Percent-encodes a path segment.
 pub(crate) fn part(text: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~');
-    let each = |byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") };
-    text.bytes().map(each).collect()
+    let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~');
+    let encode =
+        |byte| if is_unreserved(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") };
+    text.bytes().map(encode).collect()
 }
 
 /// Formats rows as a table whose columns are as wide as their contents.
@@ -237,11 +249,15 @@ pub(crate) fn table(heads: &[&str], rows: &[Vec<String>]) -> String {
         cells.chain(heads.get(column).map(|head| head.len())).max().unwrap_or(0)
     };
     let line = |cells: &mut dyn Iterator<Item = &str>| {
-        let padded: Vec<_> = cells.enumerate().map(|(at, cell)| format!("{cell:<0$}", width(at))).collect();
+        let padded: Vec<_> =
+            cells.enumerate().map(|(column, cell)| format!("{cell:<0$}", width(column))).collect();
         padded.join("  ").trim_end().to_owned() + "\n"
     };
+
     let mut text = line(&mut heads.iter().copied());
-    rows.iter().for_each(|row| text.push_str(&line(&mut row.iter().map(String::as_str))));
+    for row in rows {
+        text.push_str(&line(&mut row.iter().map(String::as_str)));
+    }
     text
 }
 

@@ -12,6 +12,7 @@ pub(crate) fn for_clients(settings: &Settings) -> Result<Option<Arc<Certificates
         (None, None) => return without(settings).map(|()| None),
         _ => return Err("TLS needs both --tls-certificate and --tls-key".to_owned()),
     };
+
     let authority_file = settings.tls_authority.clone();
     let files = TlsSettings {
         certificate_file,
@@ -21,6 +22,7 @@ pub(crate) fn for_clients(settings: &Settings) -> Result<Option<Arc<Certificates
         authority_file,
         user_in: settings.tls_user,
     };
+
     if files.user_in.is_some() && files.authority_file.is_none() {
         return Err("--tls-user needs --tls-authority to verify client certificates".to_owned());
     }

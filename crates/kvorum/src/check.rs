@@ -20,9 +20,9 @@ pub(crate) fn check(
     saving: Option<&RecoveryMode>,
 ) -> Result<(), String> {
     let source = Source::open(settings, Location::parse(dir)?, at_ms)?;
-    if !matches!(source, Source::Directory(_))
-        || backup::is_backup(&StdFs, dir).map_err(|error| error.to_string())?
-    {
+    let is_backup = !matches!(source, Source::Directory(_))
+        || backup::is_backup(&StdFs, dir).map_err(|error| error.to_string())?;
+    if is_backup {
         return match saving {
             None => check_backup(settings, &source),
             Some(_) => Err(format!(
@@ -31,12 +31,14 @@ pub(crate) fn check(
         };
     }
     backup::refuse_unfinished(&StdFs, dir).map_err(|error| error.to_string())?;
+
     let mut engine = kvorum_node::store_settings();
     engine.wal_dir.clone_from(&settings.wal_dir);
     engine.memory_bytes = settings.memory_bytes();
     engine.max_value_bytes = settings.max_value_bytes;
     let parts = Parts::real();
     let Some(saving) = saving else { return check_store(&engine, &parts, dir) };
+
     let (saved, target) = match saving {
         RecoveryMode::Salvage(target) => (kvorum_engine::salvage(dir, target, &engine, &parts), target),
         RecoveryMode::Rebuild(target) => (kvorum_engine::rebuild(dir, target, &engine, &parts), target),
@@ -47,21 +49,23 @@ pub(crate) fn check(
             format!("cannot rebuild a store from the log in {}: {error}", dir.display())
         }
     })?;
-    let told = report(dir, &saved.checked);
+    let outcome = report(dir, &saved.checked);
+
     let parts = NodeParts::real().map_err(|error| error.to_string())?;
     let store_id = backup::assign_new_identity(&parts, target).map_err(|error| error.to_string())?;
     record_no_restore(target)?;
+
     print_line!("copied {} operations to {}", saved.operations, target.display());
     if saved.lost > 0 {
         print_line!("lost at least {} operations", saved.lost);
     }
     print_line!("new store: id {store_id}; serve it with: kvorum --data {}", target.display());
-    told
+    outcome
 }
 
 fn check_store(engine: &kvorum_engine::Settings, parts: &Parts, dir: &Path) -> Result<(), String> {
     let meter = ProgressMeter::new("check");
-    let mut show = |at: CheckProgress| meter.show_bytes(at.bytes, at.of_bytes);
+    let mut show = |progress: CheckProgress| meter.show_bytes(progress.bytes, progress.of_bytes);
     let checked = kvorum_engine::check_showing(dir, engine, parts, &mut show);
     meter.end();
     report(dir, &checked.map_err(|error| explain(dir, &error))?)
@@ -88,6 +92,7 @@ fn report(dir: &Path, checked: &Checked) -> Result<(), String> {
     if more > 0 {
         print_line!("and {more} more");
     }
+
     let size = show_size(checked.bytes);
     print_line!(
         "store in {}: {} files, {size}, {} records in the log",
@@ -102,7 +107,10 @@ fn report(dir: &Path, checked: &Checked) -> Result<(), String> {
             checked.torn_operations
         );
     }
-    checked.misordered.iter().for_each(report_misordered);
+
+    for misordered in &checked.misordered {
+        report_misordered(misordered);
+    }
     if checked.is_clean() && !checked.misordered.is_empty() {
         return Err(format!(
             "the files in {} are intact, but release 0.2.0 or earlier left tables in the wrong order. \

@@ -173,13 +173,15 @@ fn own_command() -> Command {
 fn with_redis_advice(error: clap::Error) -> clap::Error {
     let argument = error.get(ContextKind::InvalidSubcommand).or_else(|| error.get(ContextKind::InvalidArg));
     let Some(ContextValue::String(argument)) = argument else { return error };
+
     let first = std::env::args_os().nth(1).unwrap_or_default();
-    if program()
+    let is_other_subcommand = program()
         .find_subcommand(first)
-        .is_some_and(|command| !matches!(command.get_name(), "serve" | "config"))
-    {
+        .is_some_and(|command| !matches!(command.get_name(), "serve" | "config"));
+    if is_other_subcommand {
         return error;
     }
+
     let advice = match argument.strip_prefix("--") {
         Some(flag) => redis_advice(flag, |setting| format!("--{}", setting.flag())),
         None if argument.ends_with(".conf") => Some(format!("run `kvorum redis-server {argument}`")),
@@ -223,6 +225,7 @@ pub(crate) fn program() -> clap::Command {
         .arg(Arg::new("print").long("print").action(ArgAction::SetTrue).help("Print the settings"))
         .args(flags())
         .args_override_self(true);
+
     let backup = backup_command()
         .args(http_flags(&[&BUCKET_SETTINGS[..], &["backup_recipients", "backup_verify_every"]].concat()));
     let restore = restore_command().args(flags_of(
@@ -234,6 +237,7 @@ pub(crate) fn program() -> clap::Command {
         ]
         .concat(),
     ));
+
     let saving = |name: &'static str| {
         Arg::new(name).long(name).value_name("TARGET").value_parser(value_parser!(PathBuf))
     };
@@ -251,6 +255,7 @@ pub(crate) fn program() -> clap::Command {
         ))
         .args(flags_of(&[&["wal_dir", "memory", "max_value"][..], &READING_SETTINGS, &BUCKET_SETTINGS].concat()))
         .args_override_self(true);
+
     let load = bench::command().args(http_flags(&["resp"])).args_override_self(true);
     clap::Command::new("kvorum")
         .about("A distributed key-value database with Redis protocol and HTTP interfaces. Without arguments, runs a single node that stores its data in ./kvorum-data.")
@@ -349,6 +354,7 @@ fn flags_of(names: &[&str]) -> Vec<Arg> {
         let id = flag.get_id().as_str();
         id == "config" || names.contains(&id) || connects && id == "server"
     };
+
     let for_client = |flag: Arg| {
         let (interface, port, variable) = match flag.get_id().as_str() {
             "resp" => ("Redis protocol", 6379, "KVORUM_RESP"),
@@ -357,6 +363,7 @@ fn flags_of(names: &[&str]) -> Vec<Arg> {
         };
         flag.help(format!("Address of the node's {interface}, instead of --server [default: 127.0.0.1:{port}] [env: {variable}]"))
     };
+
     flags().into_iter().filter(wanted).map(|flag| for_client(flag.help_heading(None))).collect()
 }
 
@@ -365,6 +372,7 @@ fn flags() -> Vec<Arg> {
         .long("config")
         .value_name("FILE")
         .help(format!("Settings file (TOML) [env: {CONFIG_VARIABLE}]"));
+
     let settings = TABLE.iter().map(|setting| {
         let default = if setting.default.is_empty() { "none" } else { setting.default };
         let help =
@@ -374,6 +382,7 @@ fn flags() -> Vec<Arg> {
             flag.value_name(setting.value).help(help).hide(setting.help.starts_with("For tests only."));
         let flag = flag.help_heading(help::heading_of(setting.name));
         let flag = flag.allow_hyphen_values(setting.is_secret());
+
         let flag = match setting.name {
             "tls_server_name" => flag.alias("sni"),
             // Otherwise the argument that follows would be taken for its value.

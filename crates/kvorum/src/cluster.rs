@@ -18,8 +18,9 @@ pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<Clust
     if !settings.peers.is_empty() && settings.join.is_some() {
         return Err("--peers creates a cluster and --join joins one: pass only one of them".to_owned());
     }
-    let own = own_entry(settings)?;
-    let address = match (&settings.peer, own) {
+
+    let listed_entry = own_entry(settings)?;
+    let address = match (&settings.peer, listed_entry) {
         (Some(address), _) => address,
         (None, Some((_, address))) => address,
         (None, None) => PEER_ADDRESS,
@@ -27,19 +28,22 @@ pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<Clust
     let address = crate::serve::resolve(address)?;
     let listener = PeerListener::bind(address).map_err(|error| explain(address, &error))?;
     let peer = listener.address();
-    let name = settings.name.clone().or_else(|| own.map(|(name, _)| name.clone()));
+
+    let name = settings.name.clone().or_else(|| listed_entry.map(|(name, _)| name.clone()));
     let mut cluster = ClusterSettings::new(name.unwrap_or_else(|| machine_name(peer)), listener);
     cluster.tidy = Some(allocator::collect);
     cluster.threads = bound.threads();
+
     let host = settings
         .advertise
         .as_deref()
-        .or_else(|| own.and_then(|(_, address)| Some(address.rsplit_once(':')?.0)));
-    cluster.advertise = Some(match own {
+        .or_else(|| listed_entry.and_then(|(_, address)| Some(address.rsplit_once(':')?.0)));
+    cluster.advertise = Some(match listed_entry {
         Some((_, address)) => address.clone(),
         None => advertised_address(settings, host, peer, "--peer")?,
     });
     cluster.resp = advertised_address(settings, host, bound.resp_address(), "--resp")?;
+
     let optional = |listener: Option<SocketAddr>, flag: &str| {
         listener
             .map_or_else(|| Ok(String::new()), |listener| advertised_address(settings, host, listener, flag))
@@ -48,15 +52,17 @@ pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<Clust
     cluster.resp_cluster = optional(bound.resp_cluster_address(), "--resp-cluster")?;
     cluster.resp_replica = optional(bound.resp_replica_address(), "--resp-replica")?;
     cluster.sentinel = optional(bound.sentinel_address(), "--sentinel")?;
+
     cluster.bootstrap = match &settings.join {
         Some(address) => Bootstrap::Join(address.clone()),
         None if settings.peers.is_empty() => Bootstrap::Alone,
-        None if own.is_none() => Bootstrap::Join(settings.peers[0].1.clone()),
+        None if listed_entry.is_none() => Bootstrap::Join(settings.peers[0].1.clone()),
         None => Bootstrap::Peers(settings.peers.clone()),
     };
     cluster.zone = settings.zone.clone().unwrap_or_default();
     cluster.replaces = settings.replace;
     cluster.tls = tls(settings)?;
+
     cluster.secret = match &settings.cluster_secret_file {
         Some(file) => Some(secrets::read_cluster_secret(file)?),
         None => settings.cluster_secret.clone().map(String::into_bytes),
@@ -79,24 +85,24 @@ fn own_entry(settings: &Settings) -> Result<Option<&(String, String)>, String> {
     if peers.is_empty() {
         return Ok(None);
     }
+
     let found = match (&settings.name, &settings.peer) {
         (Some(name), _) => peers.iter().find(|(known, _)| known == name),
         (None, Some(address)) => peers.iter().find(|(_, known)| known == address),
         (None, None) => None,
     };
+
     let is_listed = |host: &str| {
         peers
             .iter()
             .filter_map(|(_, address)| address.rsplit_once(':'))
             .any(|(listed, _)| listed.trim_matches(['[', ']']) == host)
     };
+    let advertises_unlisted_host = || settings.advertise.as_ref().is_some_and(|host| !is_listed(host));
+
     match found {
-        Some(own) => Ok(Some(own)),
-        None if settings.advertise.as_ref().is_some_and(|host| !is_listed(host))
-            && settings.peer.is_some() =>
-        {
-            Ok(None)
-        }
+        Some(entry) => Ok(Some(entry)),
+        None if advertises_unlisted_host() && settings.peer.is_some() => Ok(None),
         None => Err("cannot find this node in --peers: pass --name with one of the listed names".to_owned()),
     }
 }
@@ -108,10 +114,12 @@ fn advertised_address(
     mut bound: SocketAddr,
     flag: &str,
 ) -> Result<String, String> {
-    bound.set_port(settings.advertise_ports.get(&bound.port()).copied().unwrap_or(bound.port()));
-    let wildcard = bound.ip().is_unspecified();
+    let port = settings.advertise_ports.get(&bound.port()).copied().unwrap_or(bound.port());
+    bound.set_port(port);
+
+    let is_wildcard = bound.ip().is_unspecified();
     match host {
-        Some(host) if wildcard || settings.advertise.is_some() => {
+        Some(host) if is_wildcard || settings.advertise.is_some() => {
             let host = if host.contains(':') && !host.starts_with('[') {
                 format!("[{host}]")
             } else {
@@ -119,17 +127,18 @@ fn advertised_address(
             };
             Ok(format!("{host}:{}", bound.port()))
         }
-        None if wildcard => Err(format!(
+        None if is_wildcard => Err(format!(
             "{flag} listens on all addresses: pass --advertise HOST with the address at which others reach it"
         )),
         _ => Ok(bound.to_string()),
     }
 }
 
+/// Returns the default name of a node: the host name of the machine, and the peer port.
 fn machine_name(peer: SocketAddr) -> String {
     let host = kvorum_server::host_name().unwrap_or_default();
-    let plain = |letter: &char| letter.is_ascii_alphanumeric() || matches!(letter, '.' | '-' | '_');
-    let host: String = host.chars().filter(plain).take(48).collect();
+    let is_allowed = |letter: &char| letter.is_ascii_alphanumeric() || matches!(letter, '.' | '-' | '_');
+    let host: String = host.chars().filter(is_allowed).take(48).collect();
     format!("{}:{}", if host.is_empty() { "node" } else { &host }, peer.port())
 }
 

@@ -19,14 +19,17 @@ pub(crate) fn command() -> clap::Command {
 pub(crate) fn diagnose(settings: &Settings, target: &Path) -> Result<(), String> {
     let report = NodeClient::of(settings, "this command")?.json("/v1/diagnostics", &HttpRequest::Get)?;
     let failed = |error| format!("cannot write {}: {error}", target.display());
+
     if target.as_os_str() == "-" {
         if io::stdout().is_terminal() {
             return Err("standard output is a terminal: redirect the archive to a file".to_owned());
         }
         return write_archive(&report, io::stdout()).map_err(failed);
     }
+
     let file = File::options().write(true).create_new(true).mode(0o600).open(target).map_err(failed)?;
     write_archive(&report, file).map_err(failed)?;
+
     let [answered, silent] = ["nodes", "silent"].map(|name| rows(&report[name]).len());
     print_line!("wrote {}: {answered} of {} nodes responded", target.display(), answered + silent);
     Ok(())
@@ -46,16 +49,15 @@ fn write_archive(report: &Value, output: impl Write) -> io::Result<()> {
         let directory = part(node["node"].as_str().unwrap_or("standalone"));
         archive.append_data(&mut header, format!("kvorum-diagnosis/node-{directory}/{name}"), text.as_bytes())
     };
+
     for node in rows(&report["nodes"]) {
         add(node, "status.json", &format!("{:#}\n", node["status"]))?;
         add(node, "cluster.json", &format!("{:#}\n", node["cluster"]))?;
         add(node, "settings.toml", node["settings"].as_str().unwrap_or_default())?;
         add(node, "metrics.txt", node["metrics"].as_str().unwrap_or_default())?;
-        add(
-            node,
-            "log.jsonl",
-            &String::from_iter(rows(&node["log"]).iter().rev().map(|line| format!("{line}\n"))),
-        )?;
+
+        let log = String::from_iter(rows(&node["log"]).iter().rev().map(|line| format!("{line}\n")));
+        add(node, "log.jsonl", &log)?;
     }
     for node in rows(&report["silent"]) {
         add(node, "error.json", &format!("{node:#}\n"))?;

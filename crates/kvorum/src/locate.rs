@@ -8,10 +8,15 @@ use std::num::NonZeroU16;
 pub(crate) fn over_resp(sources: &Sources) -> Result<Settings, String> {
     let mut settings = Settings::load(sources).map_err(|error| error.to_string())?;
     let is_given = |names: &[&str]| sources.flags.iter().any(|(name, _)| names.contains(name));
+
     // A flag takes precedence over a server from the environment or the file, whose login must not go elsewhere.
-    if is_given(&["resp", "http"]) && settings.server.take().is_some() && is_given(&["server"]) {
-        return Err("--server cannot be combined with --resp or --http".to_owned());
+    if is_given(&["resp", "http"]) {
+        let had_server = settings.server.take().is_some();
+        if had_server && is_given(&["server"]) {
+            return Err("--server cannot be combined with --resp or --http".to_owned());
+        }
     }
+
     let Some(server) = &settings.server else { return Ok(settings) };
     let has_scheme = server.contains("://");
     let url = Url::parse(&format!("{}{server}", if has_scheme { "" } else { "redis://" }))
@@ -19,6 +24,7 @@ pub(crate) fn over_resp(sources: &Sources) -> Result<Settings, String> {
     if url.namespace.is_some() {
         return Err("--server names a node: leave out the namespace".to_owned());
     }
+
     let scheme = if url.is_secured {
         "rediss://"
     } else if has_scheme {
@@ -27,8 +33,8 @@ pub(crate) fn over_resp(sources: &Sources) -> Result<Settings, String> {
         ""
     };
     settings.resp = format!("{scheme}{}:{}", url.host, url.port);
-    (settings.user, settings.requirepass) =
-        (url.user.or(settings.user), url.password.or(settings.requirepass));
+    settings.user = url.user.or(settings.user);
+    settings.requirepass = url.password.or(settings.requirepass);
     Ok(settings)
 }
 
@@ -43,11 +49,12 @@ pub(crate) fn over_http(sources: &Sources) -> Result<Settings, String> {
                 format!("cannot ask the node for its HTTP port (--http needs no such request): {error}")
             })?
             .text();
+
         let port = info.lines().find_map(|line| line.strip_prefix("http_port:")?.parse::<NonZeroU16>().ok());
         let port = port.ok_or("the node reports no HTTP port: pass --http")?;
         let host = node.address.rsplit_once(':').map_or("", |(host, _)| host);
-        settings.http =
-            Some(format!("{}://{host}:{port}", if node.tls.is_some() { "https" } else { "http" }));
+        let scheme = if node.tls.is_some() { "https" } else { "http" };
+        settings.http = Some(format!("{scheme}://{host}:{port}"));
     }
     Ok(settings)
 }

@@ -36,13 +36,16 @@ impl Maintenance {
         )
         .arg(Arg::new("node").value_name("NAME").help("Name of the node [default: the setting `name`]"))
         .arg(wait.help("Wait up to this long until the node may stop"));
+
         let dry_run = Arg::new("dry-run").long("dry-run").action(ArgAction::SetTrue);
         let recover = command("recover", "Continue with the surviving nodes after the permanent loss of a majority; acknowledged writes may be lost")
             .arg(Arg::new("lost").value_name("LOST").num_args(0..).help("Names of all lost nodes"))
             .arg(dry_run.help("Show what may be lost without changing anything"));
+
         let finalize = Arg::new("finalize").long("finalize").action(ArgAction::SetTrue);
         let upgrade = command("upgrade", "Show the cluster version and the newest version that each node can run")
             .arg(finalize.help("Raise the version, which enables new features; no node can go back to an earlier release afterwards"));
+
         let cancel = command("cancel", "Cancel long operations that `kvorum cluster status` lists")
             .arg(
                 Arg::new("kind")
@@ -52,6 +55,7 @@ impl Maintenance {
                     .help("Kind of the operations"),
             )
             .arg(Arg::new("node").value_name("NODE").help("Node that carries them out [default: all]"));
+
         [may_stop, StopRequest::command().args(flags), recover, upgrade, cancel]
     }
 
@@ -77,33 +81,34 @@ impl Maintenance {
     }
 
     pub(crate) fn run(&self, settings: &Settings) -> Result<(), String> {
-        let asked = NodeClient::of(settings, "this command")?;
+        let client = NodeClient::of(settings, "this command")?;
         match self {
             Maintenance::MayStop { name, wait } => {
                 let name = name.as_ref().or(settings.name.as_ref()).ok_or("pass the name of a node")?;
-                may_stop(&asked.with_short_timeout(), name, *wait)
+                may_stop(&client.with_short_timeout(), name, *wait)
             }
-            Maintenance::RequestStop(request) => request.run(&asked.with_short_timeout(), settings),
-            Maintenance::Cancel { kind, node } => cancel(&asked, kind, node.as_deref()),
-            Maintenance::Recover { lost, dry_run } => recover(&asked, lost, *dry_run),
-            Maintenance::Upgrade { finalize } => upgrade(&asked, *finalize),
+            Maintenance::RequestStop(request) => request.run(&client.with_short_timeout(), settings),
+            Maintenance::Cancel { kind, node } => cancel(&client, kind, node.as_deref()),
+            Maintenance::Recover { lost, dry_run } => recover(&client, lost, *dry_run),
+            Maintenance::Upgrade { finalize } => upgrade(&client, *finalize),
         }
     }
 }
 
-fn may_stop(asked: &NodeClient<'_>, name: &str, wait: Duration) -> Result<(), String> {
+fn may_stop(client: &NodeClient<'_>, name: &str, wait: Duration) -> Result<(), String> {
     let path = format!("/v1/cluster/nodes/{}/may-stop", part(name));
-    retry_for(wait, || asked.json(&path, &HttpRequest::Get).map(drop))?;
+    retry_for(wait, || client.json(&path, &HttpRequest::Get).map(drop))?;
     print_line!("{name} may stop now");
     Ok(())
 }
 
-fn cancel(asked: &NodeClient<'_>, kind: &str, node: Option<&str>) -> Result<(), String> {
+fn cancel(client: &NodeClient<'_>, kind: &str, node: Option<&str>) -> Result<(), String> {
     let query = node.map(|name| format!("?node={}", part(name))).unwrap_or_default();
-    let answer = asked.json(&format!("/v1/operations/{kind}{query}"), &HttpRequest::Delete)?;
+    let answer = client.json(&format!("/v1/operations/{kind}{query}"), &HttpRequest::Delete)?;
+
     let silent = answer["silent"].as_array().map(Vec::as_slice).unwrap_or_default();
-    for silent in silent {
-        print_line!("the node {} was not asked: {}", silent["node"], silent["error"]);
+    for silent_node in silent {
+        print_line!("the node {} was not asked: {}", silent_node["node"], silent_node["error"]);
     }
     print_line!("cancelled operations: {}", answer["cancelled"]);
 
@@ -115,33 +120,39 @@ fn cancel(asked: &NodeClient<'_>, kind: &str, node: Option<&str>) -> Result<(), 
     Ok(())
 }
 
-fn recover(asked: &NodeClient<'_>, lost: &[String], dry_run: bool) -> Result<(), String> {
+fn recover(client: &NodeClient<'_>, lost: &[String], dry_run: bool) -> Result<(), String> {
     let path = format!("/v1/cluster/recover?lost={}", part(&lost.join(",")));
-    let plan = asked.json(&path, &HttpRequest::Get)?;
-    let (removed, notes) = (texts(&plan["removed"]).join(", "), texts(&plan["notes"]));
+    let plan = client.json(&path, &HttpRequest::Get)?;
+    let removed = texts(&plan["removed"]).join(", ");
+    let notes = texts(&plan["notes"]);
     if removed.is_empty() && notes.is_empty() {
         print_line!("nothing to recover: the control plane and all shards have their majorities");
         return Ok(());
     }
+
     if !removed.is_empty() {
         print_line!("nodes to remove permanently: {removed}");
     }
-    notes.iter().for_each(|note| print_line!("{note}"));
+    for note in &notes {
+        print_line!("{note}");
+    }
+
     if dry_run {
         print_line!("nothing was changed; to recover, run this command without --dry-run");
         return Ok(());
     }
-    asked.json(&path, &HttpRequest::Post)?;
+
+    client.json(&path, &HttpRequest::Post)?;
     print_line!("recovered; start the removed nodes only with empty data directories");
     Ok(())
 }
 
-fn upgrade(asked: &NodeClient<'_>, finalize: bool) -> Result<(), String> {
+fn upgrade(client: &NodeClient<'_>, finalize: bool) -> Result<(), String> {
     let request = if finalize { HttpRequest::Post } else { HttpRequest::Get };
-    let mut upgrade = asked.json("/v1/cluster/upgrade", &request)?;
+    let mut upgrade = client.json("/v1/cluster/upgrade", &request)?;
     if finalize && upgrade["finalizing"] == true {
         upgrade =
-            retry_for(FINALIZE_WITHIN, || match asked.json("/v1/cluster/upgrade", &HttpRequest::Get)? {
+            retry_for(FINALIZE_WITHIN, || match client.json("/v1/cluster/upgrade", &HttpRequest::Get)? {
                 state if state["version"] == state["newest"] => Ok(state),
                 _ => {
                     Err("the upgrade is not finalized yet: the version rises when every node has recorded it"
@@ -150,7 +161,8 @@ fn upgrade(asked: &NodeClient<'_>, finalize: bool) -> Result<(), String> {
             })?;
     }
 
-    let (version, newest) = (&upgrade["version"], &upgrade["newest"]);
+    let version = &upgrade["version"];
+    let newest = &upgrade["newest"];
     print_line!("cluster version {version}");
     let nodes = upgrade["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
     for node in nodes {
@@ -160,6 +172,7 @@ fn upgrade(asked: &NodeClient<'_>, finalize: bool) -> Result<(), String> {
             None => print_line!("{name} cannot be reached"),
         }
     }
+
     if upgrade["finalizing"] == true {
         print_line!("finalizing: the version rises to {newest} when every node has recorded it");
     } else if version == newest {

@@ -27,6 +27,7 @@ impl Action {
         };
         let command =
             |word, about| clap::Command::new(word).about(about).args(flags).args_override_self(true);
+
         vec![
             command("list", "List the namespaces"),
             command("create", "Create a namespace").arg(name()).arg(settings(0)),
@@ -53,29 +54,31 @@ impl Action {
 
 /// Executes a namespace subcommand.
 pub(crate) fn namespace(settings: &Settings, action: &Action) -> Result<(), String> {
-    let asked = NodeClient::of(settings, "this command")?;
+    let client = NodeClient::of(settings, "this command")?;
     let path = |name: &str| format!("/v1/ns/{}", part(name));
+
     match action {
         Action::List => {
-            let all = asked.json("/v1/ns", &HttpRequest::Get)?;
+            let all = client.json("/v1/ns", &HttpRequest::Get)?;
             tell!("{}", listing(all["namespaces"].as_array().map(Vec::as_slice).unwrap_or_default()));
         }
         Action::Create { name, settings } => {
-            let made = asked.json(&path(name), &HttpRequest::Put(&object(settings)?, "If-None-Match"))?;
-            tell!("{}", listing(&[made]));
+            let created = client.json(&path(name), &HttpRequest::Put(&object(settings)?, "If-None-Match"))?;
+            tell!("{}", listing(&[created]));
         }
         Action::Set { name, settings } => {
-            let changed = asked.json(&path(name), &HttpRequest::Put(&object(settings)?, "If-Match"))?;
+            let changed = client.json(&path(name), &HttpRequest::Put(&object(settings)?, "If-Match"))?;
             tell!("{}", listing(&[changed]));
         }
         Action::Drop { name } => {
-            asked.json(&path(name), &HttpRequest::Delete)?;
+            client.json(&path(name), &HttpRequest::Delete)?;
             print_line!("dropped {name}");
         }
     }
     Ok(())
 }
 
+/// Converts `SETTING=VALUE` and `SETTING VALUE` arguments to a JSON object.
 fn object(settings: &[String]) -> Result<Value, String> {
     let mut object = Map::new();
     let mut words = settings.iter().map(String::as_str);
@@ -95,6 +98,7 @@ fn listing(namespaces: &[Value]) -> String {
             Value::String(text) => text.clone(),
             other => other.to_string(),
         };
+
         let rest = [
             "groups",
             "pipelines",
@@ -113,9 +117,11 @@ fn listing(namespaces: &[Value]) -> String {
             .filter(|word| !namespace[*word].is_null())
             .map(|word| format!("{word}={}", text(word)))
             .collect();
+
         let columns = ["name", "mode", "shards", "replication", "durability"].into_iter().map(text);
         columns.chain([rest.join(" ")]).collect()
     };
+
     let rows: Vec<_> = namespaces.iter().map(row).collect();
     table(&["NAME", "MODE", "SHARDS", "COPIES", "DURABILITY", "OTHERS"], &rows)
 }

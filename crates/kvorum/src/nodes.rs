@@ -46,11 +46,13 @@ impl NodeCommand {
         let no_wait = || flag("no-wait", "Start the operation without waiting for it to finish");
         let command =
             |word, about| clap::Command::new(word).about(about).args(flags).args_override_self(true);
+
         let drain = command(
             "drain",
             "Move all leaders off a node, and keep them off across restarts. The node keeps its replicas and serves clients. Works over HTTP, through any node",
         );
         let end = flag("end", "End the drain, so that the node may lead again").conflicts_with("no-wait");
+
         let remove = command(
             "remove",
             "Permanently remove a node from the cluster. The node transfers its leadership and its data, then exits. Works over HTTP, through any node",
@@ -59,6 +61,7 @@ impl NodeCommand {
             "force",
             "Remove a permanently lost node without transferring its data, and report what may be lost",
         );
+
         let remove = remove.arg(name()).arg(force).arg(no_wait());
         vec![drain.arg(name()).arg(end).arg(no_wait()), remove]
     }
@@ -81,34 +84,34 @@ impl NodeCommand {
 pub(crate) fn run_node_command(settings: &Settings, command: &NodeCommand) -> Result<(), String> {
     // The short response timeout is not enough here. The node retries a change for ten seconds while the
     // control plane elects a leader, which a previous drain can have caused.
-    let asked = NodeClient::of(settings, "this command")?;
+    let client = NodeClient::of(settings, "this command")?;
     let NodeCommand { what, name, waits } = command;
     let path = format!("/v1/cluster/nodes/{}/drain", part(name));
+
     match what {
         NodeOperation::EndDrain => {
-            let node = asked.json(&path, &HttpRequest::Delete)?;
+            let node = client.json(&path, &HttpRequest::Delete)?;
             print_line!("{name} is {}", node["state"].as_str().unwrap_or("?"));
             Ok(())
         }
         NodeOperation::Drain => {
-            asked.json(&path, &HttpRequest::Post)?;
+            client.json(&path, &HttpRequest::Post)?;
             print_line!("{name} is draining; to let it lead again, run: kvorum cluster drain {name} --end");
             if *waits {
-                let node = follow(&asked, name, DRAIN_IDLE_POLLS_MAX, leads)?;
+                let node = follow(&client, name, DRAIN_IDLE_POLLS_MAX, leads)?;
                 print_line!("{}", describe_drained(name, &node));
                 // A drain usually precedes a stop, but moves no data.
-                if let Err(reasons) =
-                    asked.json(&format!("/v1/cluster/nodes/{}/may-stop", part(name)), &HttpRequest::Get)
-                {
+                let may_stop_path = format!("/v1/cluster/nodes/{}/may-stop", part(name));
+                if let Err(reasons) = client.json(&may_stop_path, &HttpRequest::Get) {
                     print_line!("{reasons}");
                 }
             }
             Ok(())
         }
-        NodeOperation::Remove => remove(&asked, name, *waits),
+        NodeOperation::Remove => remove(&client, name, *waits),
         NodeOperation::RemoveLost => {
             let removal =
-                asked.json(&format!("/v1/cluster/nodes/{}/force", part(name)), &HttpRequest::Delete)?;
+                client.json(&format!("/v1/cluster/nodes/{}/force", part(name)), &HttpRequest::Delete)?;
             say_notes(&removal);
             print_line!(
                 "{name} was removed and cannot rejoin: the other nodes create new replicas from the data they have"
@@ -125,31 +128,31 @@ fn say_notes(removal: &Value) {
 }
 
 /// Decommissions a node. With `waits`, returns only once it has left.
-fn remove(asked: &NodeClient<'_>, name: &str, waits: bool) -> Result<(), String> {
-    let removal = asked.json(&format!("/v1/cluster/nodes/{}", part(name)), &HttpRequest::Delete)?;
+fn remove(client: &NodeClient<'_>, name: &str, waits: bool) -> Result<(), String> {
+    let removal = client.json(&format!("/v1/cluster/nodes/{}", part(name)), &HttpRequest::Delete)?;
     say_notes(&removal);
     if removal["node"]["state"] != "left" {
         print_line!("{name} is being removed in the background; see kvorum cluster status");
         if !waits {
             return Ok(());
         }
+
         // Poll another node if possible, because the removed node exits when it is done.
-        let status = asked.json("/v1/cluster", &HttpRequest::Get)?;
+        let status = client.json("/v1/cluster", &HttpRequest::Get)?;
         let last = match other_node_address(&status, name) {
             Some(other) => {
                 // That node may not know of the removal yet.
-                let other = asked.other(&other);
+                let other = client.other(&other);
                 retry_for(Duration::from_secs(30), || {
                     let is_current = other.json("/v1/cluster", &HttpRequest::Get)?["version"].as_u64()
                         >= status["version"].as_u64();
-                    is_current
-                        .then_some(())
-                        .ok_or_else(|| format!("{} has an old cluster map", other.address))
+                    if is_current { Ok(()) } else { Err(format!("{} has an old cluster map", other.address)) }
                 })?;
                 follow(&other, name, REMOVAL_IDLE_POLLS_MAX, left_to_transfer)?
             }
-            None => follow(asked, name, REMOVAL_IDLE_POLLS_MAX, left_to_transfer)?,
+            None => follow(client, name, REMOVAL_IDLE_POLLS_MAX, left_to_transfer)?,
         };
+
         if last["id"] == removal["node"]["id"] {
             return Err(format!("{name} is not being removed any more: the removal was cancelled"));
         }
@@ -160,28 +163,33 @@ fn remove(asked: &NodeClient<'_>, name: &str, waits: bool) -> Result<(), String>
 
 /// Prints the remaining work whenever it changes, until none is left. Returns the node's final status.
 fn follow(
-    asked: &NodeClient<'_>,
+    client: &NodeClient<'_>,
     name: &str,
-    still_max: usize,
-    to_do: impl Fn(&Value) -> Option<String>,
+    idle_polls_max: usize,
+    remaining_work: impl Fn(&Value) -> Option<String>,
 ) -> Result<Value, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     let runtime = runtime.map_err(|error| format!("cannot wait: {error}"))?;
-    let (mut before, mut still) = (String::new(), 0);
+    let mut last_text = String::new();
+    let mut idle_polls = 0;
+
     loop {
-        let status = asked.json("/v1/cluster", &HttpRequest::Get)?;
+        let status = client.json("/v1/cluster", &HttpRequest::Get)?;
         let nodes = status["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
         let node = nodes.iter().find(|node| node["name"] == name).unwrap_or(&Value::Null);
-        let Some(text) = to_do(node) else { return Ok(node.clone()) };
-        if text == before {
-            still += 1;
+        let Some(text) = remaining_work(node) else { return Ok(node.clone()) };
+
+        if text == last_text {
+            idle_polls += 1;
         } else {
             print_line!("{name} {text}");
-            (before, still) = (text, 0);
+            last_text = text;
+            idle_polls = 0;
         }
-        if still >= still_max {
+
+        if idle_polls >= idle_polls_max {
             return Err(format!(
-                "stopped waiting, no recent progress: {name} {before}. The operation continues: see kvorum cluster status"
+                "stopped waiting, no recent progress: {name} {last_text}. The operation continues: see kvorum cluster status"
             ));
         }
         runtime.block_on(async { tokio::time::sleep(POLL_EVERY).await });
@@ -209,6 +217,7 @@ fn describe_drained(name: &str, node: &Value) -> String {
 fn other_node_address(status: &Value, name: &str) -> Option<String> {
     let nodes = status["nodes"].as_array()?;
     nodes.iter().find(|node| node["name"] == name && node["id"] == status["me"])?;
+
     let http = |node: &Value| node["http"].as_str().filter(|http| !http.is_empty()).map(str::to_owned);
     nodes.iter().filter(|node| node["name"] != name && node["reachable"] == true).find_map(http)
 }

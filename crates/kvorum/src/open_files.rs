@@ -46,8 +46,8 @@ fn reserved_files(limit: u64) -> u64 {
 /// Returns the number of SSTables that may stay open under a limit of `limit` file descriptors. Their share
 /// shrinks first, because a closed SSTable is simply opened again.
 fn tables_within(limit: u64) -> usize {
-    let kept = reserved_files(limit);
-    usize::try_from(kept.saturating_sub(OTHER_FILES).max(kept / 8).max(1)).unwrap_or(usize::MAX)
+    let reserved = reserved_files(limit);
+    usize::try_from(reserved.saturating_sub(OTHER_FILES).max(reserved / 8).max(1)).unwrap_or(usize::MAX)
 }
 
 /// Returns the number of clients that fit under a limit of `limit` file descriptors. The store gets the

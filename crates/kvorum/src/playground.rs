@@ -37,44 +37,52 @@ pub(crate) fn playground(nodes: usize) -> Result<(), String> {
     say(&format!("starting a cluster of {nodes} nodes …"));
     let folder = tempfile::Builder::new().prefix("kvorum-playground-").tempdir();
     let folder = folder.map_err(|error| format!("cannot create a data directory: {error}"))?;
-    let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let bind = |_| PeerListener::bind(any).map_err(|error| format!("cannot listen for other nodes: {error}"));
+
+    let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let bind =
+        |_| PeerListener::bind(any_port).map_err(|error| format!("cannot listen for other nodes: {error}"));
     let listeners = (0..nodes).map(bind).collect::<Result<Vec<_>, _>>()?;
-    let named =
-        |(at, listener): (usize, &PeerListener)| (format!("n{}", at + 1), listener.address().to_string());
+    let named = |(index, listener): (usize, &PeerListener)| {
+        (format!("n{}", index + 1), listener.address().to_string())
+    };
     let peers: Vec<_> = listeners.iter().enumerate().map(named).collect();
-    let mut server = ServerSettings::default();
-    server.allocator = allocator::NAME;
-    (server.resp, server.resp_cluster, server.http, server.threads) = (any, Some(any), Some(any), 1);
-    server.max_clients = server.max_clients.min(open_files::clients_fitting(usize::MAX) / nodes.max(1));
-    server.log_level = LogLevel::Error;
+
+    let server = server_settings(any_port, nodes);
     let mut bound = Vec::with_capacity(nodes);
     for _ in 0..nodes {
-        let one = Server::bind(&server).map_err(|error| error.to_string())?;
+        let listening = Server::bind(&server).map_err(|error| error.to_string())?;
         // All nodes share the log of the process.
-        one.live_settings().log_with(log::set_level);
-        bound.push(one);
+        listening.live_settings().log_with(log::set_level);
+        bound.push(listening);
     }
+
     let shutdown_handles: Vec<ShutdownHandle> =
         bound.iter().map(kvorum_server::Bound::shutdown_handle).collect();
     stop_on_signals(shutdown_handles.clone())?;
+
     let mut running = Vec::with_capacity(nodes);
     for (((name, _), listener), bound) in peers.iter().zip(listeners).zip(bound) {
-        let (resp, http) = (bound.resp_address(), bound.http_address().unwrap_or(any));
-        let cluster_address = bound.resp_cluster_address().unwrap_or(any);
+        let resp = bound.resp_address();
+        let http = bound.http_address().unwrap_or(any_port);
+        let cluster_address = bound.resp_cluster_address().unwrap_or(any_port);
         let mut settings = NodeSettings::new(folder.path().join(name));
         settings.memory_bytes = MEMORY_BYTES;
         settings.open_files_max = Some(open_files::open_tables_max(usize::MAX) / nodes);
+
         let mut cluster = ClusterSettings::new(name, listener);
         cluster.tidy = Some(allocator::collect);
         cluster.threads = bound.threads();
-        (cluster.resp, cluster.resp_cluster, cluster.http) =
-            (resp.to_string(), cluster_address.to_string(), http.to_string());
+        cluster.resp = resp.to_string();
+        cluster.resp_cluster = cluster_address.to_string();
+        cluster.http = http.to_string();
         cluster.bootstrap = Bootstrap::Peers(peers.clone());
         settings.cluster = Some(cluster);
+
         let node = Node::open(settings).map_err(|error| format!("cannot open {name}: {error}"))?;
         stop_when_removed(&node, bound.shutdown_handle())?;
-        let (served, all) = (node.clone(), shutdown_handles.clone());
+
+        let served = node.clone();
+        let all_handles = shutdown_handles.clone();
         let serving = std::thread::spawn(move || {
             let outcome = bound
                 .logging(log::last_lines())
@@ -82,16 +90,32 @@ pub(crate) fn playground(nodes: usize) -> Result<(), String> {
                 .run(served)
                 .map_err(|error| error.to_string());
             if outcome.is_err() {
-                all.iter().for_each(ShutdownHandle::shutdown);
+                for handle in &all_handles {
+                    handle.shutdown();
+                }
             }
             outcome
         });
         running.push(Running { name: name.clone(), node, resp, cluster_address, http, serving });
     }
+
     if wait_until_led(&running, shutdown_handles.first())? {
         say_ready(&running).map_err(|error| format!("cannot write to standard output: {error}"))?;
     }
     end(running)
+}
+
+/// Returns the settings that the servers of all nodes share.
+fn server_settings(any_port: SocketAddr, nodes: usize) -> ServerSettings {
+    let mut server = ServerSettings::default();
+    server.allocator = allocator::NAME;
+    server.resp = any_port;
+    server.resp_cluster = Some(any_port);
+    server.http = Some(any_port);
+    server.threads = 1;
+    server.max_clients = server.max_clients.min(open_files::clients_fitting(usize::MAX) / nodes.max(1));
+    server.log_level = LogLevel::Error;
+    server
 }
 
 /// Waits until every shard in use has a leader and every node has joined. Returns `false` if the playground
@@ -99,26 +123,28 @@ pub(crate) fn playground(nodes: usize) -> Result<(), String> {
 fn wait_until_led(running: &[Running], stopped: Option<&ShutdownHandle>) -> Result<bool, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| format!("cannot wait for the cluster: {error}"))?;
+
     let led = |status: &ClusterStatus| {
         let all_led = !status.shards.is_empty() && status.shards.iter().all(|shard| shard.led);
         all_led && status.nodes.len() == running.len()
     };
-    let all = async {
+    let all_led = async {
         for node in running {
             node.node.cluster_until(led).await;
         }
     };
-    let ends = async {
+    let stopping = async {
         match stopped {
             Some(handle) => handle.stopping().await,
             None => std::future::pending().await,
         }
     };
+
     let waited = runtime.block_on(async {
         tokio::select! {
-            () = ends => Ok(false),
+            () = stopping => Ok(false),
             () = print_progress(running) => Ok(false),
-            led = tokio::time::timeout(LED_WITHIN, all) => led.map(|()| true),
+            led = tokio::time::timeout(LED_WITHIN, all_led) => led.map(|()| true),
         }
     });
     waited
@@ -127,14 +153,14 @@ fn wait_until_led(running: &[Running], stopped: Option<&ShutdownHandle>) -> Resu
 
 /// Prints the startup progress whenever it changes.
 async fn print_progress(running: &[Running]) {
-    let mut before = String::new();
+    let mut previous_text = String::new();
     loop {
         tokio::time::sleep(PROGRESS_EVERY).await;
         let status = running.first().and_then(|first| first.node.cluster_status());
         let text = status.map(|status| progress(&status)).unwrap_or_default();
-        if text != before {
+        if text != previous_text {
             say(&text);
-            before = text;
+            previous_text = text;
         }
     }
 }
@@ -158,6 +184,7 @@ fn say_ready(running: &[Running]) -> std::io::Result<()> {
     for Running { name, resp, http, cluster_address, .. } in running {
         writeln!(out, "{name}  resp {resp}  resp-cluster {cluster_address}  http {http}")?;
     }
+
     if let ([first, ..], [.., last]) = (running, running) {
         writeln!(out, "any node accepts any command:")?;
         writeln!(out, "  redis-cli -p {} SET greeting 'hello world'", first.resp.port())?;
@@ -182,6 +209,7 @@ fn end(running: Vec<Running>) -> Result<(), String> {
         outcome = outcome.and(ended.map_err(|error| format!("{name}: {error}")));
         nodes.push(node);
     }
+
     let close = |node: Node| std::thread::spawn(move || node.shutdown().map_err(|error| error.to_string()));
     let closing: Vec<_> = nodes.into_iter().map(close).collect();
     for closing in closing {

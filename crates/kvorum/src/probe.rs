@@ -21,14 +21,17 @@ fn ask(address: SocketAddr) -> Option<String> {
     stream.set_read_timeout(Some(TIMEOUT)).ok()?;
     stream.set_write_timeout(Some(TIMEOUT)).ok()?;
     stream.write_all(b"PING\r\nINFO server\r\nQUIT\r\n").ok()?;
+
     let mut reply = Vec::new();
     // If the peer never closes, the read times out, and the bytes received until then are used.
     let _ = stream.take(REPLY_BYTES_MAX).read_to_end(&mut reply);
     let reply = String::from_utf8_lossy(&reply);
-    let protected = reply.starts_with("-NOAUTH") || reply.starts_with("-DENIED");
-    if !reply.starts_with("+PONG") && !protected {
+
+    let is_protected = reply.starts_with("-NOAUTH") || reply.starts_with("-DENIED");
+    if !reply.starts_with("+PONG") && !is_protected {
         return None;
     }
+
     let field = |name: &str| {
         reply.lines().find_map(|line| line.strip_prefix(name)).map(|value| value.trim().to_owned())
     };

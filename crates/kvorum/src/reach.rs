@@ -18,10 +18,11 @@ use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
 /// Returns whether to connect with TLS. The scheme of the address decides; without one, TLS is used if the
 /// settings have an option for it.
 pub(crate) fn is_secured(address: &str, settings: &Settings) -> bool {
-    let named = settings.tls_authority.is_some() || settings.tls_certificate.is_some();
-    split(address).0.unwrap_or(
-        named || settings.tls_verification.server_name.is_some() || settings.tls_verification.is_skipped,
-    )
+    let has_tls_option = settings.tls_authority.is_some()
+        || settings.tls_certificate.is_some()
+        || settings.tls_verification.server_name.is_some()
+        || settings.tls_verification.is_skipped;
+    split(address).0.unwrap_or(has_tls_option)
 }
 
 /// The `Authorization` header for the settings' user and password.
@@ -52,13 +53,14 @@ pub(crate) fn standby_credentials(settings: &Settings) -> Credentials {
         tls_verification: Verification::default(),
         ..settings.clone()
     };
+
     Credentials(Arc::new(move |uses_tls| {
         // Each connection is checked, because a link may be older than the setting.
         if !uses_tls && settings.standby.tls_authority.is_some() {
             return Err("standby_tls_authority is set, so the URL must begin with rediss://".to_owned());
         }
 
-        let tls = uses_tls.then(|| ClientCertificates::of(&settings)?.config()).transpose()?;
+        let tls = if uses_tls { Some(ClientCertificates::of(&settings)?.config()?) } else { None };
         Ok(Login { user: settings.standby.user.clone(), password: settings.standby.password()?, tls })
     }))
 }
@@ -69,7 +71,7 @@ pub(crate) struct ClientCertificates {
     authorities: Vec<CertificateDer<'static>>,
     accepts_any_server: bool,
     /// The client certificate, for nodes that request one.
-    shown: Option<ClientIdentity>,
+    identity: Option<ClientIdentity>,
 }
 
 /// A client's certificate and key.
@@ -101,26 +103,28 @@ impl ClientCertificates {
         authorities: Vec<CertificateDer<'static>>,
         settings: &Settings,
     ) -> Result<ClientCertificates, String> {
-        let shown = match (&settings.tls_certificate, &settings.tls_key) {
+        let identity = match (&settings.tls_certificate, &settings.tls_key) {
             (Some(certificate), Some(file)) => {
-                let (chain, key) = (read_certificates(certificate)?, read_key(file)?);
+                let chain = read_certificates(certificate)?;
+                let key = read_key(file)?;
                 let key_pem = read_pem(file, "a private key")?;
                 Some(ClientIdentity { chain, key, key_pem })
             }
             (None, None) => None,
             _ => return Err("a client certificate needs both --tls-certificate and --tls-key".to_owned()),
         };
+
         Ok(ClientCertificates {
             authorities,
             accepts_any_server: settings.tls_verification.is_skipped,
-            shown,
+            identity,
         })
     }
 
     /// Returns the TLS configuration for the HTTP client.
     pub(crate) fn for_http(&self) -> Result<TlsConfig, String> {
         let authorities = self.authorities.iter().map(|der| Certificate::from_der(der).to_owned());
-        let shown = self.shown.as_ref().map(|ClientIdentity { chain, key, key_pem }| {
+        let identity = self.identity.as_ref().map(|ClientIdentity { chain, key, key_pem }| {
             // The HTTP client panics if rustls rejects the pair.
             CertifiedKey::from_der(chain.clone(), key.clone_key(), &default_provider())
                 .map_err(|error| unusable(&error))?;
@@ -128,10 +132,11 @@ impl ClientCertificates {
             let key = PrivateKey::from_pem(key_pem).map_err(|error| error.to_string())?;
             Ok::<_, String>(ClientCert::new_with_certs(&chain, key))
         });
+
         Ok(TlsConfig::builder()
             .root_certs(RootCerts::from(authorities))
             .disable_verification(self.accepts_any_server)
-            .client_cert(shown.transpose()?)
+            .client_cert(identity.transpose()?)
             .unversioned_rustls_crypto_provider(Arc::new(default_provider()))
             .build())
     }
@@ -140,16 +145,18 @@ impl ClientCertificates {
     pub(crate) fn config(&self) -> Result<Arc<ClientConfig>, String> {
         let mut roots = RootCertStore::empty();
         let (_, _) = roots.add_parsable_certificates(self.authorities.iter().cloned());
+
         let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
             .with_root_certificates(roots);
-        let mut config = match &self.shown {
+        let mut config = match &self.identity {
             None => config.with_no_client_auth(),
             Some(ClientIdentity { chain, key, .. }) => {
                 config.with_client_cert_resolver(pair_with_key(chain, key).map_err(|error| unusable(&error))?)
             }
         };
+
         if self.accepts_any_server {
             config.dangerous().set_certificate_verifier(Arc::new(AnyServer));
         }

@@ -18,10 +18,13 @@ const GONE_WITHIN: Duration = Duration::from_secs(1);
 
 /// Runs all reload actions in turn at each `SIGHUP`. The signal stops the server only if the terminal from
 /// which the program was started has been closed.
-pub(crate) fn on_hangup(mut all: Vec<Reload>, running: ShutdownHandle) -> Result<(), String> {
+pub(crate) fn on_hangup(mut reloads: Vec<Reload>, running: ShutdownHandle) -> Result<(), String> {
     let had_terminal = has_terminal();
     on_signal("hangup", &[SIGHUP], move |_| {
-        all.iter_mut().for_each(|reload| reload());
+        for reload in &mut reloads {
+            reload();
+        }
+
         if had_terminal && is_terminal_gone() {
             running.shutdown();
         }
@@ -38,12 +41,12 @@ fn is_terminal_gone() -> bool {
 /// Other settings keep any value from `CONFIG SET`.
 pub(crate) fn settings(
     sources: Sources,
-    read: &Settings,
+    previous: &Settings,
     server: LiveSettings,
     certificates: Option<Arc<Certificates<ClientTls>>>,
     node: Node,
 ) -> Reload {
-    let mut read = read.clone();
+    let mut previous = previous.clone();
     Box::new(move || {
         let new = match Settings::load(&sources) {
             Ok(new) => new,
@@ -52,36 +55,36 @@ pub(crate) fn settings(
                 return;
             }
         };
-        let has_files = certificates
+
+        let were_files_replaced = certificates
             .as_deref()
-            .is_some_and(|certificates| reload_certificate_files(certificates, &read, &new));
-        let mut later = Vec::new();
-        let changed = TABLE.iter().filter(|setting| (setting.get)(&read) != (setting.get)(&new));
+            .is_some_and(|certificates| reload_certificate_files(certificates, &previous, &new));
+
+        let mut needs_restart = Vec::new();
+        let changed = TABLE.iter().filter(|setting| (setting.get)(&previous) != (setting.get)(&new));
         for setting in changed {
-            let is_file = matches!(setting.name, "tls_certificate" | "tls_key");
-            let taken = matches!(
+            let is_certificate_file = matches!(setting.name, "tls_certificate" | "tls_key");
+            let is_node_setting = matches!(
                 setting.name,
                 "durability" | "scrub_rate" | "transfer_rate" | "backup_rate" | "verify_rate"
-            ) || is_file && has_files
-                || {
-                    let mut taken = false;
-                    let Ok(()) = server.change(|server| {
-                        taken = apply_setting(server, setting.name, &new);
-                        Ok::<_, Infallible>(())
-                    });
-                    taken
-                };
-            if taken {
+            );
+            let is_applied = is_node_setting
+                || (is_certificate_file && were_files_replaced)
+                || change_server(&server, setting.name, &new);
+
+            if is_applied {
                 tracing::info!(event = "setting_changed", "{} was changed", setting.name);
             } else {
-                later.push(setting.name);
+                needs_restart.push(setting.name);
             }
         }
-        if read.requirepass != new.requirepass {
+
+        if previous.requirepass != new.requirepass {
             warn_about_password(&node, &new);
         }
         server.reload_credentials(new.requirepass.clone());
-        if read.durability != new.durability {
+
+        if previous.durability != new.durability {
             node.set_durability(new.durability);
         }
         node.operations().set_rates(new.rates);
@@ -89,15 +92,27 @@ pub(crate) fn settings(
             server.description = new.describe();
             Ok::<_, Infallible>(())
         });
-        if !later.is_empty() {
+
+        if !needs_restart.is_empty() {
             tracing::warn!(
                 event = "restart_needed",
                 "these changed settings take effect at the next start: {}",
-                later.join(", ")
+                needs_restart.join(", ")
             );
         }
-        read = new;
+
+        previous = new;
     })
+}
+
+/// Changes the named setting of a running server. Returns `false` if it needs a restart.
+fn change_server(server: &LiveSettings, name: &str, new: &Settings) -> bool {
+    let mut is_applied = false;
+    let Ok(()) = server.change(|server| {
+        is_applied = apply_setting(server, name, new);
+        Ok::<_, Infallible>(())
+    });
+    is_applied
 }
 
 /// Warns if a changed `requirepass` does not protect the node.
@@ -109,12 +124,18 @@ fn warn_about_password(node: &Node, new: &Settings) {
 
 /// Loads the certificate and key for clients together if the name of either file has changed. Returns whether
 /// they were replaced.
-fn reload_certificate_files(certificates: &Certificates<ClientTls>, read: &Settings, new: &Settings) -> bool {
+fn reload_certificate_files(
+    certificates: &Certificates<ClientTls>,
+    previous: &Settings,
+    new: &Settings,
+) -> bool {
     let (Some(certificate_file), Some(key_file)) = (&new.tls_certificate, &new.tls_key) else { return false };
-    if (&read.tls_certificate, &read.tls_key) == (&new.tls_certificate, &new.tls_key) {
+    if (&previous.tls_certificate, &previous.tls_key) == (&new.tls_certificate, &new.tls_key) {
         return false;
     }
-    let (certificate_file, key_file) = (certificate_file.clone(), key_file.clone());
+
+    let certificate_file = certificate_file.clone();
+    let key_file = key_file.clone();
     match ValidatedCertificates::load(TlsSettings { certificate_file, key_file, ..certificates.settings() }) {
         Ok(checked) => {
             certificates.replace(checked);

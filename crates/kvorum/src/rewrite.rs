@@ -18,6 +18,7 @@ pub(crate) fn rewrite(
 ) -> Result<(), String> {
     let explain = |error: std::io::Error| error.to_string();
     let former = text_file::read_to_string(file).map_err(explain)?;
+
     let mut settings = live(server, durability).to_vec();
     let stored = Settings::load(sources).map_err(|error| error.to_string())?;
     if let Some(password_file) = &stored.requirepass_file {
@@ -29,14 +30,17 @@ pub(crate) fn rewrite(
         }
         settings.retain(|(name, _)| *name != "requirepass");
     }
+
     for (name, path) in tls.into_iter().flat_map(tls_files) {
         let path = path.to_str().ok_or_else(|| format!("{name} is not in UTF-8: {}", path.display()))?;
         settings.push((name, path.into()));
     }
+
     let new = with(&former, &settings)?;
     if new == former {
         return Ok(());
     }
+
     let permissions = fs::metadata(file).map_err(explain)?.permissions();
     replace_settings_file(file, new.as_bytes(), Some(&permissions)).map_err(explain)
 }
@@ -61,18 +65,20 @@ fn tls_files(tls: &TlsSettings) -> [(&'static str, &Path); 2] {
 
 /// Returns the text of a configuration file, updated with these settings.
 fn with(text: &str, settings: &[(&'static str, toml::Value)]) -> Result<String, String> {
-    let told = parse_toml(text)?;
+    let former_table = parse_toml(text)?;
     // A file may not set the password in both ways.
     let is_allowed = |name: &str| {
-        name != "requirepass" || told.get("requirepass_file").is_none_or(|file| file.as_str() == Some(""))
+        name != "requirepass"
+            || former_table.get("requirepass_file").is_none_or(|file| file.as_str() == Some(""))
     };
     let settings: Vec<_> = settings.iter().filter(|(name, _)| is_allowed(name)).collect();
+
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     for (name, value) in &settings {
         let line = format!("{name} = {value}");
-        let is_own =
+        let is_its_line =
             |other: &&mut String| other.split_once('=').is_some_and(|(before, _)| before.trim() == *name);
-        match (told.get(*name), lines.iter_mut().find(is_own)) {
+        match (former_table.get(*name), lines.iter_mut().find(is_its_line)) {
             (Some(former), _) if former == value => {}
             (Some(_), Some(place)) => *place = line,
             (Some(_), None) => {
@@ -83,13 +89,13 @@ fn with(text: &str, settings: &[(&'static str, toml::Value)]) -> Result<String, 
             (None, _) => lines.push(line),
         }
     }
+
     let new = lines.join("\n") + "\n";
     // Verify the result, because a multi-line string may contain a line that looks like a setting.
-    let read = parse_toml(&new)?;
-    match settings.iter().all(|(name, value)| read.get(*name).is_none_or(|read| read == value)) {
-        true => Ok(new),
-        false => Err("the file's syntax does not allow a safe rewrite".into()),
-    }
+    let new_table = parse_toml(&new)?;
+    let is_correct =
+        settings.iter().all(|(name, value)| new_table.get(*name).is_none_or(|parsed| parsed == value));
+    if is_correct { Ok(new) } else { Err("the file's syntax does not allow a safe rewrite".into()) }
 }
 
 fn is_default(name: &str, value: &toml::Value) -> bool {

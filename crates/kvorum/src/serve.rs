@@ -37,6 +37,7 @@ pub(crate) fn serve(
     let began = Instant::now();
     allocator::set_budget(settings.memory_bytes());
     log::start(settings.log, settings.log_format);
+
     // `SIGHUP` must not kill the process, even before the reload handler is installed.
     signal_hook::flag::register(SIGHUP, Arc::default())
         .map_err(|error| format!("cannot listen for signals: {error}"))?;
@@ -55,43 +56,54 @@ pub(crate) fn serve(
     if let Some(cluster) = &node.cluster {
         log::name_node(&cluster.name);
     }
-    let part = node.cluster.clone();
+    let cluster_settings = node.cluster.clone();
+
     let files = redis.as_deref().map_or_else(|| RedisFiles::in_directory(&settings.data), RedisServer::files);
     let node = open_node(settings, node, &files, redis.as_deref())?;
 
     let mut bound = bound.with_snapshots(files.snapshots(settings));
     _ = running.set((bound.shutdown_handle(), node.clone()));
+
     if let Some(file) = sources.file.clone() {
-        let (certificates, sources) = (certificates.clone(), sources.clone());
+        let certificates = certificates.clone();
+        let sources = sources.clone();
         bound.live_settings().rewrite_with(move |server, durability, _| {
             let tls = certificates.as_ref().map(|certificates| certificates.settings());
             rewrite::rewrite(&file, &sources, server, durability, tls.as_ref())
         });
     }
-    let settings_again =
+
+    let reload_settings =
         reload::settings(sources, settings, bound.live_settings(), certificates.clone(), node.clone());
     let audit = bound.audit_reopen();
-    let mut again = vec![settings_again, Box::new(move || audit.reopen()) as reload::Reload];
+    let mut reloads = vec![reload_settings, Box::new(move || audit.reopen()) as reload::Reload];
     if let Some(certificates) = certificates {
         bound = bound.secured(Arc::clone(&certificates));
-        again.push(Box::new(move || certificates.reload()));
+        reloads.push(Box::new(move || certificates.reload()));
     }
+
     let bound = bound.audited(&node).map_err(|error| error.to_string())?;
-    reload::on_hangup(again, bound.shutdown_handle())?;
-    let lines = StartLines::of(settings, server.max_clients, &bound, part.as_ref(), &node);
+    reload::on_hangup(reloads, bound.shutdown_handle())?;
+
+    let lines = StartLines::of(settings, server.max_clients, &bound, cluster_settings.as_ref(), &node);
     let is_ready = if redis.is_some() { lines.log_start(&node, began) } else { lines.say(&node, began) };
-    redis.map_or(Ok(()), RedisServer::announce)?;
+    if let Some(redis) = redis {
+        redis.announce()?;
+    }
     notify::ready();
+
     if !is_ready {
         say_when_ready(lines, &node, bound.shutdown_handle(), began)?;
     }
     stop_when_removed(&node, bound.shutdown_handle())?;
+
     let schedule = schedule.map(|schedule| schedule.start(&node)).transpose()?;
     let served = bound
         .logging(log::last_lines())
         .tidying(allocator::collect)
         .run(node.clone())
         .map_err(|error| error.to_string());
+
     drop(schedule);
     let closed =
         node.shutdown().map_err(|error| format!("while closing {}: {error}", settings.data.display()));
@@ -101,7 +113,9 @@ pub(crate) fn serve(
 fn bind(settings: &Settings, server: &ServerSettings, redis: Option<&RedisServer>) -> Result<Bound, String> {
     let mut bound = Server::bind(server).map_err(|error| explain_bind(&error))?;
     bound.listen_on_ipv6_loopback();
-    redis.map_or(Ok(()), |redis| redis.listen(settings, &mut bound))?;
+    if let Some(redis) = redis {
+        redis.listen(settings, &mut bound)?;
+    }
 
     if let Some(path) = &settings.unix_socket {
         let listening = bound.listen_on_unix_socket(path, settings.unix_socket_permissions);
@@ -117,7 +131,10 @@ fn open_node(
     files: &RedisFiles,
     redis: Option<&RedisServer>,
 ) -> Result<Node, String> {
-    redis.map_or(Ok(()), RedisServer::check_store_is_free)?;
+    if let Some(redis) = redis {
+        redis.check_store_is_free()?;
+    }
+
     let began_empty = is_unused(&StdFs, &settings.data).is_ok_and(|is_unused| is_unused);
     crate::backup::restore_at_start(settings, node.cluster.as_ref().map(|cluster| &*cluster.name))?;
     files.load_or_check(settings, node.cluster.is_some())?;
@@ -141,8 +158,10 @@ fn stop_after(delay: Duration) -> Result<Arc<OnceLock<(ShutdownHandle, Node)>>, 
     stop_on(&[SIGINT, SIGTERM], move || {
         // Opening a store may be cut off at any point.
         let Some((server, node)) = server.get() else { std::process::exit(0) };
+
         node.announce_stop();
         server.announce();
+
         let later = server.clone();
         let wait = move || {
             std::thread::sleep(delay);
@@ -152,6 +171,7 @@ fn stop_after(delay: Duration) -> Result<Arc<OnceLock<(ShutdownHandle, Node)>>, 
             server.shutdown();
         }
     })?;
+
     Ok(running)
 }
 
@@ -168,18 +188,18 @@ fn check_users(settings: &Settings, node: &Node) -> Result<(), String> {
 /// Re-executes the program in this process, so that the node replaces its store at startup.
 fn restart() -> Result<(), String> {
     log::flush();
-    let mut words = std::env::args_os();
-    let program = words.next().unwrap_or_default();
-    Err(format!(
-        "cannot restart to replace the store: {}",
-        std::process::Command::new(program).args(words).exec()
-    ))
+
+    let mut arguments = std::env::args_os();
+    let program = arguments.next().unwrap_or_default();
+    let error = std::process::Command::new(program).args(arguments).exec();
+    Err(format!("cannot restart to replace the store: {error}"))
 }
 
 fn server_settings(settings: &Settings, redis: Option<&RedisServer>) -> Result<ServerSettings, String> {
     let mut server = redis.map(RedisServer::server_settings).unwrap_or_default();
     server.description = settings.describe();
     server.allocator = allocator::NAME;
+
     server.resp = resolve(&settings.resp)?;
     server.resp_cluster = settings.resp_cluster.as_deref().map(resolve).transpose()?;
     server.resp_replica = settings.resp_replica.as_deref().map(resolve).transpose()?;
@@ -192,16 +212,19 @@ fn server_settings(settings: &Settings, redis: Option<&RedisServer>) -> Result<S
     server.standby_credentials = crate::reach::standby_credentials(settings);
     server.advertise.clone_from(&settings.advertise);
     server.http = settings.http.as_deref().map(resolve).transpose()?;
+
     match settings.threads {
         0 => server.threads_follow_load = true,
         threads => server.threads = threads,
     }
+
     server.requirepass.clone_from(&settings.requirepass);
     server.users_file.clone_from(&settings.users_file);
     server.reset_default_user = settings.reset_default_user;
     server.audit = settings.audit.clone();
     server.protected_mode = settings.protected_mode;
     server.debug_commands = settings.debug_commands;
+
     server.clients_fitting = open_files::clients_fitting(settings.max_clients);
     server.max_clients = settings.max_clients.min(server.clients_fitting);
     server.timeout_seconds = settings.timeout_seconds as u64;
@@ -215,14 +238,16 @@ pub(crate) fn resolve(address: &str) -> Result<SocketAddr, String> {
     if let (Some(_), plain) = split(address) {
         return Err(format!("a node listens on {plain}, not {address}: --tls-certificate turns on TLS"));
     }
-    let mut found =
+
+    let mut addresses =
         address.to_socket_addrs().map_err(|error| format!("cannot resolve {address}: {error}"))?;
-    found.next().ok_or_else(|| format!("cannot resolve {address}: no address"))
+    addresses.next().ok_or_else(|| format!("cannot resolve {address}: no address"))
 }
 
 fn node_settings(settings: &Settings) -> NodeSettings {
     let mut node = NodeSettings::new(&settings.data);
     node.wal_dir.clone_from(&settings.wal_dir);
+
     let files = [
         &settings.requirepass_file,
         &settings.users_file,
@@ -237,11 +262,13 @@ fn node_settings(settings: &Settings) -> NodeSettings {
         &settings.cluster_tls_authority,
     ];
     node.configuration_files = files.into_iter().flatten().cloned().collect();
+
     node.memory_bytes = settings.memory_bytes();
     node.max_value_bytes = settings.max_value_bytes;
     node.max_script_time_ms = settings.max_script_time_ms.map(|ms| ms as u64);
     node.background_bytes_per_second = settings.background_bytes_per_second;
     node.rates = settings.rates;
+
     node.stress = settings.stress;
     node.eager_planner = settings.eager_planner;
     if settings.stress {
@@ -250,6 +277,7 @@ fn node_settings(settings: &Settings) -> NodeSettings {
     if settings.threshold_seed > 0 {
         node.draw_thresholds(settings.threshold_seed as u64);
     }
+
     node.durability = settings.durability;
     node.entity_namespace.clone_from(&settings.entity_namespace);
     node.initial_version = settings.initial_version as u16;
@@ -265,6 +293,7 @@ fn explain_bind(error: &BindError) -> String {
     if error.source.kind() != std::io::ErrorKind::AddrInUse {
         return format!("cannot listen on {address}: {}", error.source);
     }
+
     let holder = if error.setting == "http" { String::new() } else { probe::describe(address) };
     let flag = format!("--{}", error.setting.replace('_', "-"));
     let free = probe::next_free_address(address);
@@ -273,7 +302,11 @@ fn explain_bind(error: &BindError) -> String {
 
 /// Shuts down all servers on Ctrl-C. A second Ctrl-C exits immediately.
 pub(crate) fn stop_on_signals(running: Vec<ShutdownHandle>) -> Result<(), String> {
-    on_signals(move || running.iter().for_each(ShutdownHandle::shutdown))
+    on_signals(move || {
+        for server in &running {
+            server.shutdown();
+        }
+    })
 }
 
 /// Calls `act` on Ctrl-C or `SIGTERM`; a second such signal exits immediately. Closing the program's terminal
@@ -282,13 +315,14 @@ pub(crate) fn on_signals(act: impl Fn() + Send + 'static) -> Result<(), String> 
     stop_on(if has_terminal() { &[SIGINT, SIGTERM, SIGHUP] } else { &[SIGINT, SIGTERM] }, act)
 }
 
+/// Calls `act` for each of the signals. The second one exits instead, not counting `SIGHUP`.
 fn stop_on(signals: &[i32], act: impl Fn() + Send + 'static) -> Result<(), String> {
-    let mut told = false;
+    let mut was_interrupted = false;
     on_signal("signals", signals, move |signal| {
-        if told && signal != SIGHUP {
+        if was_interrupted && signal != SIGHUP {
             std::process::exit(EXIT_INTERRUPTED);
         }
-        told |= signal != SIGHUP;
+        was_interrupted |= signal != SIGHUP;
         act();
     })
 }
@@ -306,7 +340,12 @@ pub(crate) fn on_signal(
     mut act: impl FnMut(i32) + Send + 'static,
 ) -> Result<(), String> {
     let mut signals = Signals::new(signals).map_err(|error| format!("cannot listen for signals: {error}"))?;
-    let watch = move || signals.forever().for_each(&mut act);
+    let watch = move || {
+        for signal in signals.forever() {
+            act(signal);
+        }
+    };
+
     let spawned = std::thread::Builder::new().name(thread.to_owned()).spawn(watch);
     spawned.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
 }
@@ -318,6 +357,7 @@ pub(crate) fn stop_when_removed(node: &Node, running: ShutdownHandle) -> Result<
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     let runtime = runtime.map_err(|error| format!("cannot watch the cluster: {error}"))?;
     let node = node.clone();
+
     let watch = move || {
         runtime.block_on(async {
             tokio::select! {
@@ -327,6 +367,7 @@ pub(crate) fn stop_when_removed(node: &Node, running: ShutdownHandle) -> Result<
         });
         running.shutdown();
     };
+
     let spawned = std::thread::Builder::new().name(String::from("removed")).spawn(watch);
     spawned.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
 }
@@ -342,11 +383,13 @@ fn say_when_ready(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     let runtime = runtime.map_err(|error| format!("cannot wait until the node is ready: {error}"))?;
     let node = node.clone();
+
     let ready = async move {
         while node.unready().is_some() {
             tokio::time::sleep(POLL_EVERY).await;
         }
     };
+
     let wait = move || {
         let is_ready = runtime.block_on(async {
             tokio::select! {
@@ -358,6 +401,7 @@ fn say_when_ready(
             lines.say_ready(began);
         }
     };
+
     let spawned = std::thread::Builder::new().name(String::from("ready")).spawn(wait);
     spawned.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
 }

@@ -30,6 +30,7 @@ impl StartLines {
         let mut facts = vec![(format!("kvorum {}", env!("CARGO_PKG_VERSION")), String::new())];
         facts.extend(client_addresses(bound, has_tls, settings.console));
         facts.extend(cluster.into_iter().flat_map(peers));
+
         let mut add = |fact: String| facts.push((fact, String::new()));
         if max_clients < settings.max_clients {
             add(format!(
@@ -37,17 +38,21 @@ impl StartLines {
                 settings.max_clients
             ));
         }
+
         let memory = show_bytes(node.settings().memory_bytes);
-        let why = if settings.memory.is_none() {
+        let memory_origin = if settings.memory.is_none() {
             ", based on this machine's limit: --memory changes it"
         } else {
             ""
         };
-        add(format!("data {} (memory {memory}{why})", settings.data.display()));
+        add(format!("data {} (memory {memory}{memory_origin})", settings.data.display()));
 
         let is_development = cluster.is_none() && std::io::stdout().is_terminal();
-        if is_development && settings.durability == Durability::Synced {
-            slow_disk::advice(&settings.data).into_iter().for_each(add);
+        if is_development
+            && settings.durability == Durability::Synced
+            && let Some(advice) = slow_disk::advice(&settings.data)
+        {
+            add(advice);
         }
 
         let is_json = settings.log_format == log::Format::Json;
@@ -65,12 +70,15 @@ impl StartLines {
     }
 
     fn report(&self, node: &Node, began: Instant, is_logged: bool) -> bool {
-        let took = began.elapsed().as_millis();
+        let elapsed_ms = began.elapsed().as_millis();
         let problem = node.unready();
         let (event, state) = match &problem {
-            None => ("ready", format!("ready in {took} ms")),
-            Some(problem) => ("started", format!("started in {took} ms, not ready yet: {}", problem.text)),
+            None => ("ready", format!("ready in {elapsed_ms} ms")),
+            Some(problem) => {
+                ("started", format!("started in {elapsed_ms} ms, not ready yet: {}", problem.text))
+            }
         };
+
         if is_logged {
             self.log(event, &state);
         } else {
@@ -96,10 +104,12 @@ impl StartLines {
 
     fn print(&self, state: &str) -> std::io::Result<()> {
         let mut out = std::io::stdout().lock();
-        for (fact, next) in &self.facts {
-            writeln!(out, "{fact}{}{next}", if next.is_empty() { "" } else { "   " })?;
+        for (fact, hint) in &self.facts {
+            let separator = if hint.is_empty() { "" } else { "   " };
+            writeln!(out, "{fact}{separator}{hint}")?;
         }
         writeln!(out, "{state}")?;
+
         let durability = match self.durability {
             Durability::Synced => {
                 "synced: survives power loss; --durability written ≈ Redis everysec, faster"
@@ -124,19 +134,21 @@ fn client_addresses(bound: &Bound, has_tls: bool, console: ConsoleAccess) -> Vec
     let resp = bound.resp_address();
     let mut client_addresses =
         vec![(format!("resp {resp}"), format!("try: redis-cli {tls}-h {} -p {}", resp.ip(), resp.port()))];
+
     if let Some(cluster) = bound.resp_cluster_address() {
-        let next = format!("try: redis-cli {tls}-c -h {} -p {}", cluster.ip(), cluster.port());
-        client_addresses.push((format!("resp-cluster {cluster}"), next));
+        let hint = format!("try: redis-cli {tls}-c -h {} -p {}", cluster.ip(), cluster.port());
+        client_addresses.push((format!("resp-cluster {cluster}"), hint));
     }
     if let Some(replica) = bound.resp_replica_address() {
-        let next = format!("try: redis-cli {tls}-h {} -p {} ROLE", replica.ip(), replica.port());
-        client_addresses.push((format!("resp-replica {replica}"), next));
+        let hint = format!("try: redis-cli {tls}-h {} -p {} ROLE", replica.ip(), replica.port());
+        client_addresses.push((format!("resp-replica {replica}"), hint));
     }
     if let Some(sentinel) = bound.sentinel_address() {
-        let next =
+        let hint =
             format!("try: redis-cli {tls}-h {} -p {} SENTINEL MASTERS", sentinel.ip(), sentinel.port());
-        client_addresses.push((format!("sentinel {sentinel}"), next));
+        client_addresses.push((format!("sentinel {sentinel}"), hint));
     }
+
     if let Some(http) = bound.http_address() {
         client_addresses.push((format!("http {http}"), format!("try: curl {scheme}://{http}/healthz")));
         if console != ConsoleAccess::Off {
@@ -149,13 +161,15 @@ fn client_addresses(bound: &Bound, has_tls: bool, console: ConsoleAccess) -> Vec
 
 /// Returns the lines of the startup message about the address at which other nodes reach this one.
 fn peers(cluster: &ClusterSettings) -> Vec<(String, String)> {
-    let (peer, name) = (cluster.listener.address(), &cluster.name);
-    let how = match &cluster.bootstrap {
+    let peer = cluster.listener.address();
+    let name = &cluster.name;
+    let membership = match &cluster.bootstrap {
         Bootstrap::Alone => "of a cluster that others may join".to_owned(),
         Bootstrap::Peers(peers) => format!("of {} nodes", peers.len()),
         Bootstrap::Join(address) => format!("of the cluster of {address}"),
     };
-    let mut lines = vec![(format!("peer {peer}"), format!("node {name} {how}"))];
+    let mut lines = vec![(format!("peer {peer}"), format!("node {name} {membership}"))];
+
     if cluster.secret.is_none() && cluster.tls.is_none() && !peer.ip().is_loopback() {
         let text = format!(
             "WARNING: no cluster secret: any client that reaches {peer} can read and change everything (--cluster-secret-file FILE)"
@@ -167,10 +181,10 @@ fn peers(cluster: &ClusterSettings) -> Vec<(String, String)> {
 
 /// The address by which a browser on this machine reaches a listener.
 fn reached_at(listener: SocketAddr) -> SocketAddr {
-    let here: IpAddr = match listener.ip() {
+    let reachable_ip: IpAddr = match listener.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
         ip => ip,
     };
-    SocketAddr::new(here, listener.port())
+    SocketAddr::new(reachable_ip, listener.port())
 }

@@ -19,7 +19,7 @@ pub(crate) fn status(settings: &Settings, shards: bool) -> Result<(), String> {
     Ok(())
 }
 
-fn text_of(status: &Value, each: bool) -> String {
+fn text_of(status: &Value, lists_shards: bool) -> String {
     let cluster = &status["cluster"];
     let is_own_error = |problem: &Value| problem["severity"] == "error" && problem["node"].is_null();
     let is_standby_cluster = |link: &Value| link["covers_cluster"] == true && link["role"] != "primary";
@@ -40,13 +40,15 @@ fn text_of(status: &Value, each: bool) -> String {
     if cluster["version"].as_u64().unwrap_or(0) > 0 {
         let control =
             cluster["control"].as_str().map_or("has no leader".to_owned(), |name| format!("led by {name}"));
-        let (id, version) = (show(&cluster["cluster"]), show(&cluster["version"]));
+        let id = show(&cluster["cluster"]);
+        let version = show(&cluster["version"]);
         text.push_str(&format!("\ncluster {id}  map {version}  control plane {control}"));
     }
     text.push('\n');
+
     text.push_str(&problems(status));
     if !list(&cluster["nodes"]).is_empty() {
-        text.push_str(&tables(cluster, each, status["time"].as_u64().unwrap_or(0)));
+        text.push_str(&tables(cluster, lists_shards, status["time"].as_u64().unwrap_or(0)));
     }
     text + &standbys(status) + &operations(status)
 }
@@ -62,6 +64,7 @@ fn standbys(status: &Value) -> String {
             names(&link["standbys"]),
         ]
     };
+
     let rows: Vec<_> = list(&status["standbys"]).iter().map(row).collect();
     if rows.is_empty() {
         String::new()
@@ -75,12 +78,16 @@ fn operations(status: &Value) -> String {
     let mut rows = Vec::new();
     for node in list(&status["nodes"]) {
         let others = list(&node["operations"]).iter().filter(|operation| operation["kind"] != "transfer");
-        rows.extend(
-            others.map(|one| {
-                vec![show(&one["kind"]), show(&node["node"]), show(&one["subject"]), progress(one)]
-            }),
-        );
+        rows.extend(others.map(|operation| {
+            vec![
+                show(&operation["kind"]),
+                show(&node["node"]),
+                show(&operation["subject"]),
+                progress(operation),
+            ]
+        }));
     }
+
     if rows.is_empty() {
         String::new()
     } else {
@@ -101,8 +108,9 @@ fn problems(status: &Value) -> String {
     let now = status["time"].as_u64().unwrap_or(0);
     let problem = |problem: &Value| {
         let seconds = now.saturating_sub(problem["since"].as_u64().unwrap_or(now)) / 1000;
-        let (severity, text, remedy) =
-            (show(&problem["severity"]), show(&problem["text"]), show(&problem["remedy"]));
+        let severity = show(&problem["severity"]);
+        let text = show(&problem["text"]);
+        let remedy = show(&problem["remedy"]);
         format!("\n{severity}, for {}: {text}\n  {remedy}\n", duration(seconds))
     };
     list(&status["problems"]).iter().map(problem).collect()
@@ -117,30 +125,36 @@ fn duration(seconds: u64) -> String {
     }
 }
 
-fn tables(cluster: &Value, each: bool, now: u64) -> String {
+fn tables(cluster: &Value, lists_shards: bool, now: u64) -> String {
     let mut nodes: Vec<_> = list(&cluster["nodes"]).iter().map(node).collect();
     let mut heads = vec!["NODE", "STATE", "PEER", "RESP", "HTTP", "VOTES", "KEEPS", "LEADS"];
+
     let zones: Vec<&str> =
         list(&cluster["nodes"]).iter().map(|node| node["zone"].as_str().unwrap_or_default()).collect();
     if zones.iter().any(|zone| !zone.is_empty()) {
         heads.push("ZONE");
-        nodes.iter_mut().zip(zones).for_each(|(row, zone)| row.push(zone.escape_debug().to_string()));
+        for (row, zone) in nodes.iter_mut().zip(zones) {
+            row.push(zone.escape_debug().to_string());
+        }
     }
+
     let mut text = format!("\n{}\n", table(&heads, &nodes));
     let shards = list(&cluster["shards"]);
-    if each {
+    if lists_shards {
         let rows: Vec<_> = shards.iter().map(shard).collect();
         text.push_str(&table(&["SHARD", "EPOCH", "LEADER", "MEMBERS", "LEARNERS", "HERE"], &rows));
     } else {
         text.push_str(&table(&["NAMESPACE", "SHARDS", "LED", "REPLICAS", "COMING"], &by_namespace(shards)));
     }
+
     // Before cluster version 4, every shard is a replica group of its own, so a table of groups would only
     // repeat what `--shards` lists.
     let groups: Vec<_> = list(&cluster["groups"]).iter().map(group).collect();
-    if cluster["upgrade"]["version"].as_u64() >= Some(4) && !groups.is_empty() && !each {
+    if cluster["upgrade"]["version"].as_u64() >= Some(4) && !groups.is_empty() && !lists_shards {
         text.push('\n');
         text.push_str(&table(&["GROUP", "LEADER", "MEMBERS"], &groups));
     }
+
     for group in list(&cluster["planner"]["overloaded"]) {
         text.extend([
             "\nThe group ",
@@ -150,6 +164,7 @@ fn tables(cluster: &Value, each: bool, now: u64) -> String {
             ".\n",
         ]);
     }
+
     text.push_str(&decisions(cluster, now));
     let transfers: Vec<_> = list(&cluster["transfers"]).iter().map(transfer).collect();
     if !transfers.is_empty() {
@@ -168,6 +183,7 @@ fn decisions(cluster: &Value, now: u64) -> String {
         let action = decision["to"].as_str().map_or(action, |to| format!("move leader to {to}"));
         vec![format!("{age} ago"), group, action, state, format!("{reason}: {detail}")]
     };
+
     let rows: Vec<_> = list(&cluster["planner"]["decisions"]).iter().take(DECISIONS_MAX).map(row).collect();
     if rows.is_empty() {
         return String::new();
@@ -212,18 +228,21 @@ fn show(value: &Value) -> String {
 
 fn node(node: &Value) -> Vec<String> {
     let state = show(&node["state"]);
-    let silent = node["reachable"] == false && state != "down";
-    let state = if silent { format!("{state}, unreachable") } else { state };
+    let is_unreachable = node["reachable"] == false && state != "down";
+    let state = if is_unreachable { format!("{state}, unreachable") } else { state };
     let state = if node["clock_wrong"] == true { format!("{state}, clock wrong") } else { state };
     let state = match left_to_transfer(node) {
         Some(rest) => format!("{state}: {rest}"),
         None => state,
     };
+
     let field = |name: &str| match show(&node[name]) {
         empty if empty.is_empty() => "-".to_owned(),
         shown => shown,
     };
-    let (peer, resp, http) = (field("peer"), field("resp"), field("http"));
+    let peer = field("peer");
+    let resp = field("resp");
+    let http = field("http");
     vec![field("name"), state, peer, resp, http, field("votes"), field("members"), field("leads")]
 }
 
@@ -234,37 +253,50 @@ fn names(value: &Value) -> String {
 fn shard(shard: &Value) -> Vec<String> {
     let leader = show(&shard["leader"]);
     let leader = if shard["led"] == true { leader } else { format!("{leader} (not yet)") };
-    let here = &shard["here"];
-    let here = match here["role"].as_str() {
-        Some(role) => format!("{role} at {}", show(&here["checkpoint"])),
+    let local = &shard["here"];
+    let local_role = match local["role"].as_str() {
+        Some(role) => format!("{role} at {}", show(&local["checkpoint"])),
         None => "-".to_owned(),
     };
     let place = format!("{}/{}", show(&shard["namespace"]), show(&shard["place"]));
-    vec![place, show(&shard["epoch"]), leader, names(&shard["members"]), names(&shard["learners"]), here]
+    vec![
+        place,
+        show(&shard["epoch"]),
+        leader,
+        names(&shard["members"]),
+        names(&shard["learners"]),
+        local_role,
+    ]
 }
 
 /// Returns one row per namespace: the number of shards, how many have a leader, the live and the wanted
 /// replicas, and how many shards are getting a new replica.
 fn by_namespace(shards: &[Value]) -> Vec<Vec<String>> {
     let mut order = Vec::new();
-    let mut of: BTreeMap<String, Vec<&Value>> = BTreeMap::new();
+    let mut by_name: BTreeMap<String, Vec<&Value>> = BTreeMap::new();
     for shard in shards {
         let name = show(&shard["namespace"]);
         if !order.contains(&name) {
             order.push(name.clone());
         }
-        of.entry(name).or_default().push(shard);
+        by_name.entry(name).or_default().push(shard);
     }
+
     let row = |name: String| {
-        let shards = of.get(&name).map(Vec::as_slice).unwrap_or_default();
-        let count = |is: &dyn Fn(&Value) -> bool| shards.iter().filter(|shard| is(shard)).count().to_string();
+        let shards = by_name.get(&name).map(Vec::as_slice).unwrap_or_default();
+        let count = |matches: &dyn Fn(&Value) -> bool| {
+            shards.iter().filter(|shard| matches(shard)).count().to_string()
+        };
         let numbers =
             |field: &str| shards.iter().filter_map(|shard| shard[field].as_u64()).collect::<Vec<_>>();
-        let (replicas, wanted) = (numbers("replicas"), numbers("wanted"));
+
+        let replicas = numbers("replicas");
+        let wanted = numbers("wanted");
         let least = replicas.iter().min().copied().unwrap_or(0);
         let most = replicas.iter().max().copied().unwrap_or(0);
         let live = if least == most { most.to_string() } else { format!("{least} to {most}") };
         let replicas = format!("{live} of {}", wanted.iter().max().copied().unwrap_or(0));
+
         let led = count(&|shard| shard["led"] == true);
         let coming = count(&|shard| !list(&shard["learners"]).is_empty());
         vec![name, shards.len().to_string(), led, replicas, coming]

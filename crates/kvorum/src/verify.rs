@@ -12,10 +12,13 @@ use std::time::Duration;
 pub(crate) fn verify(settings: &Settings) -> Result<(), String> {
     let node = NodeClient::of(settings, "this command")?.with_long_timeout();
     let verified = std::thread::scope(|scope| {
-        let ((_running, ended), watched) = (mpsc::channel(), node.other(node.address).with_short_timeout());
+        // Dropping `_running` at the end of this closure stops the progress reports.
+        let (_running, ended) = mpsc::channel();
+        let watched = node.other(node.address).with_short_timeout();
         scope.spawn(move || show_progress(&watched, &ended));
         node.json("/v1/cluster/verify", &HttpRequest::Get)
     })?;
+
     let (text, differing) = text_of(&verified);
     tell!("{text}");
     match differing {
@@ -39,21 +42,27 @@ fn show_progress(node: &NodeClient<'_>, ended: &Receiver<()>) {
             }
             Err(error) => Some(error),
         };
+
         // The comparison goes on even if standard error is closed.
-        _ = line.map(|line| writeln!(std::io::stderr(), "comparing: {line}"));
+        if let Some(line) = line {
+            _ = writeln!(std::io::stderr(), "comparing: {line}");
+        }
     }
 }
 
+/// Returns the report and the number of shards that differ.
 fn text_of(verified: &Value) -> (String, u64) {
     let shards = verified["shards"].as_array().map(Vec::as_slice).unwrap_or_default();
     let rows: Vec<_> =
         shards.iter().filter(|shard| shard["equal"].as_bool() != Some(true)).map(row).collect();
     let number = |name: &str| verified[name].as_u64().unwrap_or(0);
+
     let mut text = String::new();
     if !rows.is_empty() {
         text.push_str(&table(&["SHARD", "NODES", "EQUAL", "DETAIL"], &rows));
         text.push('\n');
     }
+
     let equal = shards.len() - rows.len();
     text.push_str(&format!(
         "{} shards compared: {equal} equal, {} differ, {} unknown\n",

@@ -53,17 +53,18 @@ pub(super) async fn open(options: &Options, address: &str) -> Result<Box<dyn Dup
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     let Some(tls) = &options.tls else { return Ok(Box::new(stream)) };
+
     let name = tls.name_for(address);
     let name = name.map_err(|error| Problem::Refused(format!("{address} has no host for TLS: {error}")))?;
     let secured = TlsConnector::from(Arc::clone(&tls.config)).connect(name, stream).await;
-    let secured =
-        secured.map_err(|error| match error.get_ref().is_some_and(|cause| cause.is::<Error>()) {
-            // A TLS error is permanent, because a new connection would get the same certificate.
-            true => {
-                Problem::Refused(format!("TLS failed: {}", kvorum_node::certificates::with_advice(&error)))
-            }
-            false => Problem::from(error),
-        })?;
+    let secured = secured.map_err(|error| {
+        // A TLS error is permanent, because a new connection would get the same certificate.
+        if error.get_ref().is_some_and(|cause| cause.is::<Error>()) {
+            Problem::Refused(format!("TLS failed: {}", kvorum_node::certificates::with_advice(&error)))
+        } else {
+            Problem::from(error)
+        }
+    })?;
     Ok(Box::new(secured))
 }
 

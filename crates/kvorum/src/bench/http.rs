@@ -38,6 +38,7 @@ impl HttpClient {
         let (sender, connection) = handshake(TokioIo::new(stream)).await?;
         // The task ends when the sender is dropped. Its errors reach the callers that wait for a response.
         tokio::spawn(connection);
+
         let paths = match (&options.namespace, options.quorum) {
             (Some(name), _) => Paths::Keys(format!("/v1/ns/{name}/keys/")),
             (None, Some((ack, from))) => Paths::Entity(format!("&ack={ack}&from={from}")),
@@ -59,17 +60,18 @@ impl HttpClient {
         answers: &mut Vec<Answer>,
     ) -> Result<(), Problem> {
         for operation in operations {
-            answers.push(self.one(*operation).await?);
+            answers.push(self.perform_one(*operation).await?);
         }
         Ok(())
     }
 
-    async fn one(&mut self, operation: Operation) -> Result<Answer, Problem> {
+    async fn perform_one(&mut self, operation: Operation) -> Result<Answer, Problem> {
         let key = key_name(operation.key);
         let path = match &self.paths {
             Paths::Entity(quorum) => format!("/v0/entity?id={key}{quorum}"),
             Paths::Keys(prefix) => format!("{prefix}{key}"),
         };
+
         let (method, body) =
             if operation.is_read { (Method::GET, Bytes::new()) } else { (Method::PUT, self.value.clone()) };
         let mut request = Request::builder().method(method).uri(path).header(HOST, &self.host);
@@ -77,6 +79,7 @@ impl HttpClient {
             request = request.header(AUTHORIZATION, authorization);
         }
         let request = request.body(Full::new(body)).map_err(|error| Problem::Refused(error.to_string()))?;
+
         self.sender.ready().await?;
         let response = self.sender.send_request(request).await?;
         let status = response.status();
@@ -84,6 +87,7 @@ impl HttpClient {
         while let Some(frame) = body.frame().await {
             frame?;
         }
+
         Ok(match status {
             StatusCode::NOT_FOUND if operation.is_read => Answer::Missing,
             status if status.is_success() => Answer::Done,

@@ -59,6 +59,7 @@ impl Run {
         };
         let handles: Vec<_> =
             (0..threads).map(spawn).collect::<Result<_, _>>().map_err(|error| error.to_string())?;
+
         let mut tally = BenchStats::new();
         for handle in handles {
             let counted =
@@ -75,11 +76,13 @@ impl Run {
             .build()
             .map_err(|error| error.to_string())?;
         let Options { clients, threads, .. } = self.options;
+
         runtime.block_on(async {
             let tasks: Vec<_> = (thread..clients)
                 .step_by(usize::try_from(threads).unwrap_or(1))
                 .map(|client| tokio::spawn(Arc::clone(self).client(client)))
                 .collect();
+
             let mut tally = BenchStats::new();
             for task in tasks {
                 let counted = task.await.map_err(|error| error.to_string())?;
@@ -94,26 +97,33 @@ impl Run {
         let mut workload = Workload::new(options, number);
         let mut tally = BenchStats::new();
         let mut ended = self.ended.clone();
+
         let address = self.address(number);
         let connected = Client::connect(options, address).await;
         // Wait even if connecting failed, because the barrier needs all clients.
         self.connected.wait().await;
         let mut connection =
             Some(connected.map_err(|problem| format!("cannot benchmark {address}: {problem}"))?);
+
         let start = *self.start.get_or_init(Instant::now);
         let end = start + options.time;
         let mut schedule = Schedule::new(self.rate, options.clients, number, start);
-        let (mut due, mut operations, mut answers) = (Vec::new(), Vec::<Operation>::new(), Vec::new());
+        let mut due = Vec::new();
+        let mut operations = Vec::<Operation>::new();
+        let mut answers = Vec::new();
+
         while self.begin(&mut schedule, end, &mut ended, &mut due).await {
             let Some(client) = &mut connection else { break };
             operations.clear();
             operations.extend(due.iter().map(|_| workload.next()));
             answers.clear();
+
             let performed = client.perform(&operations, &mut answers).await;
             let now = Instant::now();
             for ((operation, due), answer) in operations.iter().zip(&due).zip(&answers) {
                 tally.answer(operation.is_read, now.saturating_duration_since(*due), answer);
             }
+
             match performed {
                 Ok(()) => {}
                 Err(Problem::Refused(why)) => return Err(why),
@@ -142,6 +152,7 @@ impl Run {
         if schedule.next().is_some_and(|next| next >= end) {
             return false;
         }
+
         if let Some(next) = schedule.next() {
             tokio::select! {
                 biased;
@@ -149,10 +160,11 @@ impl Run {
                 _ = ended.wait_for(|ended| *ended) => return false,
             }
         }
+
         let now = Instant::now();
         while (due.len() as u64) < self.options.pipeline && now < end && self.left.fetch_sub(1, Relaxed) > 0 {
             match schedule.take(now) {
-                Some(at) => due.push(at),
+                Some(due_at) => due.push(due_at),
                 None => {
                     self.left.fetch_add(1, Relaxed);
                     break;
@@ -195,9 +207,9 @@ struct Schedule {
 impl Schedule {
     fn new(rate: Option<u64>, clients: u64, number: u64, start: Instant) -> Schedule {
         let next = rate.map(|rate| {
-            let apart = Duration::from_secs_f64(clients as f64 / rate as f64);
+            let interval = Duration::from_secs_f64(clients as f64 / rate as f64);
             // Stagger the clients, so that they are not all due at once.
-            (start + apart.mul_f64(number as f64 / clients as f64), apart)
+            (start + interval.mul_f64(number as f64 / clients as f64), interval)
         });
         Schedule { next }
     }
@@ -208,12 +220,14 @@ impl Schedule {
 
     /// Takes the next operation and returns its scheduled time; `None` if it is not due yet.
     fn take(&mut self, now: Instant) -> Option<Instant> {
-        let Some((next, apart)) = &mut self.next else { return Some(now) };
-        (*next <= now).then(|| {
-            let due = *next;
-            *next += *apart;
-            due
-        })
+        let Some((next, interval)) = &mut self.next else { return Some(now) };
+        if *next > now {
+            return None;
+        }
+
+        let due = *next;
+        *next += *interval;
+        Some(due)
     }
 }
 

@@ -30,6 +30,7 @@ pub(crate) fn bench(options: &Options) -> Result<(), String> {
     if let Some(ramp) = options.ramp {
         return run_ramp(options, ramp, &ended);
     }
+
     let Outcome { tally, took } = Run::new(options, options.rate, &ended).execute()?;
     tell!("{}", tally.table(took)?);
     if tally.operations() == 0 && tally.failures() > 0 {
@@ -40,18 +41,23 @@ pub(crate) fn bench(options: &Options) -> Result<(), String> {
 
 fn run_ramp(options: &Options, ramp: Ramp, ended: &StopSignal) -> Result<(), String> {
     print_line!("   asked/s   done/s   p50 ms   p99 ms p99.9 ms   errors");
-    let mut kept = None;
+
+    let mut sustained_rate = None;
     for step in 0..STEPS_MAX {
         let rate = ramp.start.saturating_add(ramp.step.saturating_mul(step));
         let Outcome { tally, took } = Run::new(options, Some(rate), ended).execute()?;
         if *ended.borrow() {
             break;
         }
-        let done = tally.operations() as f64 / took.as_secs_f64().max(f64::EPSILON);
+
+        let achieved_rate = tally.operations() as f64 / took.as_secs_f64().max(f64::EPSILON);
         let millis = |percent| tally.percentile(percent).map(|time| time.as_secs_f64() * 1000.0);
-        let (p50, p99, p999) = (millis(50.0)?, millis(99.0)?, millis(99.9)?);
-        print_line!("{rate:10} {done:8.0} {p50:8.3} {p99:8.3} {p999:8.3} {:8}", tally.failures());
-        let keeps_up = done >= rate as f64 * SUSTAINED_SHARE_MIN;
+        let p50 = millis(50.0)?;
+        let p99 = millis(99.0)?;
+        let p999 = millis(99.9)?;
+        print_line!("{rate:10} {achieved_rate:8.0} {p50:8.3} {p99:8.3} {p999:8.3} {:8}", tally.failures());
+
+        let keeps_up = achieved_rate >= rate as f64 * SUSTAINED_SHARE_MIN;
         if !keeps_up || p99 > ramp.until_p99.as_secs_f64() * 1000.0 || tally.failures() > 0 {
             let why = match (keeps_up, tally.failures()) {
                 (_, 1..) => "errors",
@@ -59,14 +65,17 @@ fn run_ramp(options: &Options, ramp: Ramp, ended: &StopSignal) -> Result<(), Str
                 (true, _) => "the 99th percentile exceeded --until-p99",
             };
             tell!("{}", tally.remarks());
-            match kept {
-                Some(kept) => print_line!("breaking point: {kept}/s sustained, {rate}/s not ({why})"),
+            match sustained_rate {
+                Some(sustained_rate) => {
+                    print_line!("breaking point: {sustained_rate}/s sustained, {rate}/s not ({why})");
+                }
                 None => print_line!("breaking point: below {rate}/s ({why})"),
             }
             return Ok(());
         }
-        kept = Some(rate);
+        sustained_rate = Some(rate);
     }
+
     if *ended.borrow() {
         print_line!("interrupted before a breaking point was found");
     } else {
@@ -86,7 +95,7 @@ fn end_on_signals() -> Result<StopSignal, String> {
 
 fn describe(options: &Options) -> String {
     let Options { clients, threads, pipeline, reads_percent, keys, value_bytes, .. } = options;
-    let what = match options.protocol {
+    let protocol = match options.protocol {
         Protocol::Resp => format!("RESP, pipeline {pipeline}"),
         Protocol::Http => String::from("HTTP"),
     };
@@ -96,7 +105,7 @@ fn describe(options: &Options) -> String {
         (None, None) => String::from("closed loop"),
     };
     format!(
-        "{}: {what}, {clients} clients on {threads} threads, {reads_percent} % reads, {keys} keys, values of {value_bytes} bytes, {pace}",
+        "{}: {protocol}, {clients} clients on {threads} threads, {reads_percent} % reads, {keys} keys, values of {value_bytes} bytes, {pace}",
         options.addresses.join(",")
     )
 }

@@ -210,10 +210,11 @@ impl Options {
             None => vec![settings.resp.as_str()],
         };
         let is_secured = addresses.iter().any(|address| is_secured(address, settings));
+
         let options = Options {
             protocol: if is_http { Protocol::Http } else { Protocol::Resp },
             addresses: addresses.into_iter().map(|address| split(address).1.to_owned()).collect(),
-            tls: is_secured.then(|| Tls::of(settings)).transpose()?,
+            tls: if is_secured { Some(Tls::of(settings)?) } else { None },
             login: login(settings),
             authorization: authorization(settings),
             namespace: matches.get_one::<String>("namespace").cloned(),
@@ -236,6 +237,7 @@ impl Options {
             value_bytes: number("value-bytes"),
             seed: number("seed"),
         };
+
         options.check()?;
         Ok(options)
     }

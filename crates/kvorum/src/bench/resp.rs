@@ -26,6 +26,7 @@ impl RespClient {
     ) -> Result<RespClient, Problem> {
         let stream = open(options, address).await?;
         let mut client = RespClient { stream, value, sent: Vec::new(), received: Vec::new() };
+
         let word = |word: &Option<String>| word.clone().map(|word| vec![word]);
         let Options { login, namespace, read, .. } = options;
         let steps = [("AUTH", login.clone()), ("SELECT", word(namespace)), ("CONSISTENCY READ", word(read))];
@@ -34,6 +35,7 @@ impl RespClient {
             let words: Vec<_> =
                 command.split(' ').chain(rest.iter().map(String::as_str)).map(str::as_bytes).collect();
             push(&mut client.sent, &words)?;
+
             let mut answers = Vec::new();
             client.exchange(1, &mut answers).await?;
             if let Some(Answer::Error(error)) = answers.pop() {
@@ -60,21 +62,24 @@ impl RespClient {
         self.exchange(operations.len(), answers).await
     }
 
+    /// Sends the encoded commands, and appends `count` replies to `answers`.
     async fn exchange(&mut self, count: usize, answers: &mut Vec<Answer>) -> Result<(), Problem> {
         self.stream.write_all(&self.sent).await?;
         self.stream.flush().await?;
         self.sent.clear();
-        let (mut at, mut left) = (0, count);
-        while left > 0 {
-            match reply(self.received.get(at..).unwrap_or_default())? {
+
+        let mut offset = 0;
+        let mut replies_left = count;
+        while replies_left > 0 {
+            match reply(self.received.get(offset..).unwrap_or_default())? {
                 Some((answer, length)) => {
                     answers.push(answer);
-                    at += length;
-                    left -= 1;
+                    offset += length;
+                    replies_left -= 1;
                 }
                 None => {
-                    self.received.drain(..at);
-                    at = 0;
+                    self.received.drain(..offset);
+                    offset = 0;
                     self.received.reserve(READ_BYTES);
                     if self.stream.read_buf(&mut self.received).await? == 0 {
                         return Err(Problem::Broken(String::from("the node closed the connection")));
@@ -82,7 +87,8 @@ impl RespClient {
                 }
             }
         }
-        self.received.drain(..at);
+
+        self.received.drain(..offset);
         Ok(())
     }
 }
@@ -107,28 +113,28 @@ fn reply(bytes: &[u8]) -> Result<Option<(Answer, usize)>, Problem> {
         Some(b'+' | b':') => Ok(Some((Answer::Done, end + 2))),
         Some(b'-') => {
             let code = text().split_whitespace().next().unwrap_or("ERR").to_owned();
-            let said = if code == "ERR" { text() } else { code };
-            Ok(Some((Answer::Error(said), end + 2)))
+            let message = if code == "ERR" { text() } else { code };
+            Ok(Some((Answer::Error(message), end + 2)))
         }
         Some(b'_') => Ok(Some((Answer::Missing, end + 2))),
         Some(b'$') if line == b"-1" => Ok(Some((Answer::Missing, end + 2))),
         Some(b'$') => {
             let length: usize =
                 text().parse().map_err(|_| Problem::Broken(format!("invalid reply length {}", text())))?;
-            let whole = end + 2 + length + 2;
-            Ok((bytes.len() >= whole).then_some((Answer::Done, whole)))
+            let total_length = end + 2 + length + 2;
+            Ok((bytes.len() >= total_length).then_some((Answer::Done, total_length)))
         }
         Some(b'*') => {
             let count: usize =
                 text().parse().map_err(|_| Problem::Broken(format!("invalid array length {}", text())))?;
-            let mut whole = end + 2;
+            let mut total_length = end + 2;
             for _ in 0..count {
-                let Some((_, length)) = reply(bytes.get(whole..).unwrap_or_default())? else {
+                let Some((_, length)) = reply(bytes.get(total_length..).unwrap_or_default())? else {
                     return Ok(None);
                 };
-                whole += length;
+                total_length += length;
             }
-            Ok(Some((Answer::Done, whole)))
+            Ok(Some((Answer::Done, total_length)))
         }
         _ => Err(Problem::Broken(String::from("the node does not speak RESP"))),
     }

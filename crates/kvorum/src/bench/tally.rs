@@ -33,14 +33,15 @@ impl BenchStats {
     pub(crate) fn answer(&mut self, is_read: bool, latency: Duration, answer: &Answer) {
         match answer {
             Answer::Error(code) => {
-                let known = self.errors.len() < ERROR_KINDS_MAX || self.errors.contains_key(code);
-                let kind = if known { code.as_str() } else { "other" };
+                let has_own_count = self.errors.len() < ERROR_KINDS_MAX || self.errors.contains_key(code);
+                let kind = if has_own_count { code.as_str() } else { "other" };
                 *self.errors.entry(kind.to_owned()).or_default() += 1;
                 return;
             }
             Answer::Missing => self.missing += 1,
             Answer::Done => {}
         }
+
         let histogram = if is_read { &mut self.reads } else { &mut self.writes };
         histogram.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(LATENCY_MICROS_MAX));
     }
@@ -84,6 +85,7 @@ impl BenchStats {
     pub(crate) fn table(&self, took: Duration) -> Result<String, String> {
         let mut all = self.reads.clone();
         all.add(&self.writes).map_err(|error| error.to_string())?;
+
         let mut text =
             String::from("          ops      ops/s   p50 ms   p90 ms   p99 ms p99.9 ms   max ms\n");
         for (name, histogram) in [("read", &self.reads), ("write", &self.writes), ("all", &all)] {

@@ -26,7 +26,7 @@ impl Workload {
     /// Creates the workload of client number `client`.
     pub(crate) fn new(options: &Options, client: u64) -> Workload {
         // This fails only for a skew or key count that the options do not allow.
-        let zipf = (options.zipf > 0.0).then(|| Zipf::new(options.keys as f64, options.zipf).ok()).flatten();
+        let zipf = if options.zipf > 0.0 { Zipf::new(options.keys as f64, options.zipf).ok() } else { None };
         let random = SmallRng::seed_from_u64(options.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ client);
         Workload { random, keys: options.keys, reads_percent: options.reads_percent, zipf }
     }

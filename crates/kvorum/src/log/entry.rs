@@ -44,6 +44,7 @@ impl Entry {
         let mut fields = Fields::default();
         event.record(&mut fields);
         let text = format!("{spans}{}{}", fields.message, fields.others);
+
         let mut entry = Entry::new(*event.metadata().level(), &fields.event, text.trim_start());
         entry.facts = fields.facts;
         entry

@@ -49,6 +49,7 @@ impl LineFormatter {
     pub(crate) fn put(self, out: &mut String, entry: &Entry) {
         let mut time = String::new();
         let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+
         match self.format {
             Format::Text => self.put_text(out, &time, entry),
             Format::Json => put_json(out, &time, entry),
@@ -58,10 +59,12 @@ impl LineFormatter {
 
     fn put_text(self, out: &mut String, time: &str, entry: &Entry) {
         let level = entry.level.as_str();
-        let _ = match self.colours {
-            true => write!(out, "{time} \x1b[{}m{level:>5}\x1b[0m ", colour(entry.level)),
-            false => write!(out, "{time} {level:>5} "),
+        let _ = if self.colours {
+            write!(out, "{time} \x1b[{}m{level:>5}\x1b[0m ", colour(entry.level))
+        } else {
+            write!(out, "{time} {level:>5} ")
         };
+
         put_escaped(out, &entry.whole_text());
         for (name, value) in entry.shown_facts() {
             let _ = write!(out, " {name}=");
@@ -76,10 +79,11 @@ fn put_json(out: &mut String, time: &str, entry: &Entry) {
     let first = [("ts", time), ("level", &level), ("event", &entry.event), ("msg", &msg)];
     let node = NODE.get().map(|name| ("node", name.as_str()));
     let facts = entry.facts.iter().map(|(name, value)| (*name, value.as_str()));
-    let mut before = '{';
+
+    let mut separator = '{';
     for (name, value) in first.into_iter().chain(node).chain(facts).filter(|(_, value)| !value.is_empty()) {
-        let _ = write!(out, "{before}\"{name}\":{}", Value::from(value));
-        before = ',';
+        let _ = write!(out, "{separator}\"{name}\":{}", Value::from(value));
+        separator = ',';
     }
     out.push('}');
 }

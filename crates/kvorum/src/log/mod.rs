@@ -45,7 +45,7 @@ static DROPPED_LINES: AtomicU64 = AtomicU64::new(0);
 struct Log {
     lines: SyncSender<Message>,
     format: Format,
-    chosen: reload::Handle<Targets, Registry>,
+    filter_handle: reload::Handle<Targets, Registry>,
     /// The least severe level that is written.
     written: AtomicU8,
     last: LogLines,
@@ -65,19 +65,25 @@ pub(crate) fn start(level: LogLevel, format: Format) {
     let colours = !has_file()
         && std::io::stderr().is_terminal()
         && std::env::var_os("NO_COLOR").is_none_or(|set| set.is_empty());
+
     let (sender, messages) = sync_channel(LINES_MAX);
-    let (form, last) = (LineFormatter { format, colours }, LogLines::default());
-    let kept = last.clone();
+    let formatter = LineFormatter { format, colours };
+    let last = LogLines::default();
+    let last_for_writer = last.clone();
     let spawned = std::thread::Builder::new()
         .name("log-lines".to_owned())
-        .spawn(move || write_all(&messages, form, &kept));
-    let (filter, chosen) = reload::Layer::new(targets(level));
+        .spawn(move || write_all(&messages, formatter, &last_for_writer));
+
+    let (filter, filter_handle) = reload::Layer::new(targets(level));
     if spawned.is_err()
-        || LOG.set(Log { lines: sender, format, chosen, written: AtomicU8::new(level as u8), last }).is_err()
+        || LOG
+            .set(Log { lines: sender, format, filter_handle, written: AtomicU8::new(level as u8), last })
+            .is_err()
     {
         return;
     }
     let _ = tracing_subscriber::registry().with(filter).with(Lines).try_init();
+
     std::panic::set_hook(Box::new(|panic| {
         let affects_store = panic.location().is_none_or(kvorum_engine::panic_affects_store);
         if !affects_store && kvorum_node::containment::claim_panic() {
@@ -116,7 +122,7 @@ pub(crate) fn set_level(level: LogLevel) {
     if let Some(log) = LOG.get() {
         log.written.store(level as u8, Relaxed);
         // Ignore the result: changing the filter fails only if the `tracing` subscriber has been dropped.
-        let _ = log.chosen.reload(targets(level));
+        let _ = log.filter_handle.reload(targets(level));
     }
 }
 
@@ -128,14 +134,17 @@ pub(crate) fn last_lines() -> LogLines {
 /// Returns the filter for a level. Events at `INFO` are always collected for the console. Events of libraries
 /// are logged only at the levels meant for debugging them.
 fn targets(level: LogLevel) -> Targets {
-    let (own, others) = match level {
+    let (kvorum_level, library_level) = match level {
         LogLevel::Error | LogLevel::Warn | LogLevel::Info => (Level::INFO, None),
         LogLevel::Verbose => (Level::DEBUG, None),
         LogLevel::Debug => (Level::DEBUG, Some(Level::DEBUG)),
         LogLevel::Trace => (Level::TRACE, Some(Level::TRACE)),
     };
     // The HTTP client would log signed URLs, which grant access to the backups.
-    Targets::new().with_target("kvorum", own).with_target("ureq", None::<Level>).with_default(others)
+    Targets::new()
+        .with_target("kvorum", kvorum_level)
+        .with_target("ureq", None::<Level>)
+        .with_default(library_level)
 }
 
 /// Returns the log format; `None` if logging has not been started.
@@ -158,7 +167,8 @@ pub(crate) fn flush() {
 }
 
 fn send(place: &'static str, entry: Entry) {
-    if LOG.get().is_some_and(|log| log.lines.try_send(Message::Line { place, entry }).is_err()) {
+    let Some(log) = LOG.get() else { return };
+    if log.lines.try_send(Message::Line { place, entry }).is_err() {
         DROPPED_LINES.fetch_add(1, Relaxed);
     }
 }
@@ -187,9 +197,11 @@ impl<S: Subscriber + for<'l> LookupSpan<'l>> Layer<S> for Lines {
                 _ => spans.push_str(": "),
             }
         }
+
         let mut entry = Entry::of(event, &spans);
         let written = LOG.get().map_or(0, |log| log.written.load(Relaxed));
         entry.is_written = level_of(entry.level) as u8 <= written;
+
         // `tracing` names an event "event FILE:LINE", so the name identifies the call site for rate limiting.
         send(event.metadata().name(), entry);
     }
@@ -211,37 +223,48 @@ fn level_of(level: Level) -> LogLevel {
 fn keep(entry: &Entry, last: &LogLines) {
     let level = level_of(entry.level);
     if level <= LogLevel::Info && entry.event != "audit" {
-        let (event, text, facts) = (entry.event.clone(), entry.whole_text(), entry.facts.clone());
+        let event = entry.event.clone();
+        let text = entry.whole_text();
+        let facts = entry.facts.clone();
         last.add(LogLine { level, event, text, facts });
     }
 }
 
-fn write_all(messages: &Receiver<Message>, form: LineFormatter, last: &LogLines) {
+/// Runs the logging thread: writes the queued lines, and the summaries of those that were repeated or dropped.
+fn write_all(messages: &Receiver<Message>, formatter: LineFormatter, last: &LogLines) {
     #[expect(clippy::disallowed_methods, reason = "repeated lines are counted by real time")]
     let began = Instant::now();
     let mut repeats = Repeats::default();
+
     loop {
         let message = messages.recv_timeout(POLL_EVERY);
         let now = began.elapsed();
-        let (mut out, mut flushed) = (String::new(), None);
+
+        let mut out = String::new();
+        let mut flushed = None;
         let mut put = |entry: &Entry| {
             keep(entry, last);
             if entry.is_written {
-                form.put(&mut out, entry);
+                formatter.put(&mut out, entry);
             }
         };
-        repeats.over(now).iter().for_each(&mut put);
-        let left_out = DROPPED_LINES.swap(0, Relaxed);
-        if left_out > 0 {
-            let text = format!("{left_out} log lines were dropped: writing to standard error is too slow");
+
+        for summary in &repeats.over(now) {
+            put(summary);
+        }
+        let dropped = DROPPED_LINES.swap(0, Relaxed);
+        if dropped > 0 {
+            let text = format!("{dropped} log lines were dropped: writing to standard error is too slow");
             put(&Entry::new(Level::WARN, "lines_missing", text));
         }
+
         match message {
             Ok(Message::Line { place, entry }) if repeats.is_new(place, &entry, now) => put(&entry),
             Ok(Message::Line { .. }) | Err(RecvTimeoutError::Timeout) => {}
             Ok(Message::Flush(done)) => flushed = Some(done),
             Err(RecvTimeoutError::Disconnected) => return,
         }
+
         // If writing the log fails, there is nowhere left to report it.
         let _ = match FILE.get() {
             Some(path) if !out.is_empty() => append(path, &out),

@@ -28,13 +28,14 @@ impl Repeats {
     /// Returns whether a line should be written now; otherwise it is counted. `now` is the time since any
     /// fixed moment.
     pub(crate) fn is_new(&mut self, place: &'static str, entry: &Entry, now: Duration) -> bool {
-        let new = || CallSite { began: now, texts: BTreeSet::new(), left_out: 0, last: None };
-        let place = self.0.entry(place).or_insert_with(new);
-        if place.texts.len() < TEXTS_MAX && place.texts.insert(hash(entry)) {
+        let new_site = || CallSite { began: now, texts: BTreeSet::new(), left_out: 0, last: None };
+        let site = self.0.entry(place).or_insert_with(new_site);
+        if site.texts.len() < TEXTS_MAX && site.texts.insert(hash(entry)) {
             return true;
         }
-        place.left_out += 1;
-        place.last = Some(entry.clone());
+
+        site.left_out += 1;
+        site.last = Some(entry.clone());
         false
     }
 
@@ -42,16 +43,17 @@ impl Repeats {
     /// has ended.
     pub(crate) fn over(&mut self, now: Duration) -> Vec<Entry> {
         let mut lines = Vec::new();
-        self.0.retain(|_, place| {
-            if now.saturating_sub(place.began) < WINDOW {
+        self.0.retain(|_, site| {
+            if now.saturating_sub(site.began) < WINDOW {
                 return true;
             }
-            let Some(last) = place.last.take() else { return false };
+            let Some(last) = site.last.take() else { return false };
+
             // The summary repeats the last suppressed line, so that line counts as already logged in the next
             // rate-limiting window.
             let texts = [hash(&last)].into();
-            lines.push(Entry { more: place.left_out, ..last });
-            *place = CallSite { began: now, texts, left_out: 0, last: None };
+            lines.push(Entry { more: site.left_out, ..last });
+            *site = CallSite { began: now, texts, left_out: 0, last: None };
             true
         });
         lines

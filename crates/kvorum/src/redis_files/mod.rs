@@ -52,7 +52,10 @@ impl RedisFiles {
 
         let failed = |error: &dyn std::fmt::Display| format!("cannot open {}: {error}", data.display());
         if is_clustered || !is_unused(&StdFs, data).map_err(|error| failed(&error))? {
-            return used.iter().try_for_each(|path| self.check_is_known(data, path));
+            for path in &used {
+                self.check_is_known(data, path)?;
+            }
+            return Ok(());
         }
         if let ([one, other, ..], None) = (&used[..], self.append_only) {
             return Err(format!(
@@ -86,11 +89,12 @@ impl RedisFiles {
     /// and `redis-server` in a subdirectory whose name depends on `dbfilename`.
     fn store_with(&self, source: &Path, data: &Path) -> Option<PathBuf> {
         let directory = std::path::absolute(self.dump.with_file_name(".")).ok()?;
-        let own = std::path::absolute(data).ok()?;
+        let own_store = std::path::absolute(data).ok()?;
 
         let entries = std::fs::read_dir(&directory).ok()?.flatten();
         let stores = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("kvorum-data"));
-        let mut others = stores.map(|entry| entry.path()).chain([directory]).filter(|store| *store != own);
+        let mut others =
+            stores.map(|entry| entry.path()).chain([directory]).filter(|store| *store != own_store);
         others.find(|store| {
             known::is_known(store, source) == Ok(true)
                 && is_unused(&StdFs, store).is_ok_and(|is_unused| !is_unused)

@@ -69,7 +69,7 @@ fn export(copy: &ScratchDir, settings: &Settings) -> Result<File, String> {
 fn replace(data: &Path, dump: &Path, partial: &Path, snapshot: File) -> Result<(), String> {
     let failed = |error: io::Error| format!("cannot write {}: {error}", dump.display());
     let mut fingerprints = known::recorded(data)?;
-    let former = dump.exists().then(|| known::fingerprint(dump)).transpose()?;
+    let former = if dump.exists() { Some(known::fingerprint(dump)?) } else { None };
     if former.as_ref().is_some_and(|former| !fingerprints.contains(former)) {
         return Err(format!("another program has written {}: move it away first", dump.display()));
     }

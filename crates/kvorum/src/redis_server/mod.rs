@@ -85,19 +85,23 @@ impl RedisServer {
         let directory = Path::new(".").join(&configuration.directory);
         std::env::set_current_dir(&directory)
             .map_err(|error| format!("dir: cannot enter {}: {error}", directory.display()))?;
+
         if let Some(file) = configuration.value("logfile")? {
             log::write_to(file.into()).map_err(|error| format!("logfile: cannot open {file}: {error}"))?;
         }
 
         let supervisor = configuration.keyword("supervised", &["no", "systemd", "auto", "upstart"])?;
         let is_supervised = supervisor != "no" && crate::notify::has_service_manager();
-        let daemon = (configuration.is_enabled("daemonize")? && !is_supervised).then(Daemon::start);
-        let daemon = daemon.transpose().map_err(|error| format!("cannot daemonize: {error}"))?;
+        let daemon = if configuration.is_enabled("daemonize")? && !is_supervised {
+            Some(Daemon::start().map_err(|error| format!("cannot daemonize: {error}"))?)
+        } else {
+            None
+        };
 
         // An existing store has newer data than the files from which a temporary one would be loaded.
         let has_store = translation.store.exists() && !is_unused(&StdFs, &translation.store).unwrap_or(false);
         let is_temporary = !translation.is_persistent && !has_store;
-        let temporary = is_temporary.then(TemporaryStore::create).transpose()?;
+        let temporary = if is_temporary { Some(TemporaryStore::create()?) } else { None };
         translation.store = temporary.as_ref().map_or(translation.store, TemporaryStore::path);
 
         // Once the file exists, it is also used without any user, so that removing the last one takes effect.
@@ -176,7 +180,9 @@ impl RedisServer {
                 .map_err(|error| error.to_string())?;
         }
         // Redis does not start with invalid users, whereas a node would go on with the stored ones.
-        settings.users_file.as_deref().map_or(Ok(()), kvorum_server::check_users_file)?;
+        if let Some(file) = &settings.users_file {
+            kvorum_server::check_users_file(file)?;
+        }
 
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         let applying = self.translation.initial.apply_to_databases(node, settings.databases as u16);
@@ -208,9 +214,9 @@ impl RedisServer {
         }
 
         log::flush();
-        self.daemon
-            .take()
-            .map_or(Ok(()), Daemon::detach)
-            .map_err(|error| format!("cannot daemonize: {error}"))
+        if let Some(daemon) = self.daemon.take() {
+            daemon.detach().map_err(|error| format!("cannot daemonize: {error}"))?;
+        }
+        Ok(())
     }
 }

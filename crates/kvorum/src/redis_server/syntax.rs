@@ -89,7 +89,9 @@ impl Configuration {
             arguments = rest;
         }
 
-        options(arguments)?.into_iter().try_for_each(|option| configuration.add(option))?;
+        for option in options(arguments)? {
+            configuration.add(option)?;
+        }
         Ok(configuration)
     }
 
@@ -162,7 +164,8 @@ fn options(arguments: &[String]) -> Result<Vec<Directive>, String> {
         let awaits_value =
             options.last().is_some_and(|last| last.arguments.is_empty() && last.name != "save");
 
-        match (argument.strip_prefix("--").filter(|_| !awaits_value), options.last_mut()) {
+        let option = if awaits_value { None } else { argument.strip_prefix("--") };
+        match (option, options.last_mut()) {
             (Some(option), _) => {
                 options.push(Directive::parse(option.as_bytes(), "command line".to_owned())?);
             }

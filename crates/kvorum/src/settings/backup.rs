@@ -76,8 +76,10 @@ impl BucketUrl {
     pub(crate) fn parse(text: &str) -> Result<BucketUrl, String> {
         let form = || "a URL such as s3://bucket/prefix, without credentials, `..` or `//`".to_owned();
         let (scheme, rest) = text.split_once("://").ok_or_else(form)?;
-        let (provider, rest) = (Provider::of(scheme).ok_or_else(form)?, rest.trim_end_matches('/'));
+        let provider = Provider::of(scheme).ok_or_else(form)?;
+        let rest = rest.trim_end_matches('/');
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+
         // URL normalization would make these segments address another prefix.
         let is_ambiguous = rest.split('/').any(|segment| matches!(segment, "" | "." | ".."));
         if is_ambiguous
@@ -87,6 +89,7 @@ impl BucketUrl {
         {
             return Err(form());
         }
+
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
         Ok(BucketUrl { provider, bucket: bucket.to_owned(), prefix })
     }
@@ -131,7 +134,7 @@ pub(crate) fn endpoint(text: &str) -> Result<String, String> {
 
 /// Parses the name of a region, which may become part of a host name.
 pub(crate) fn region(text: &str) -> Result<String, String> {
-    is_plain(text).then(|| text.to_owned()).ok_or_else(|| "a region such as eu-west-1".to_owned())
+    if is_plain(text) { Ok(text.to_owned()) } else { Err("a region such as eu-west-1".to_owned()) }
 }
 
 pub(super) const TO: Setting = Setting {
@@ -249,7 +252,7 @@ pub(super) const PROXY: Setting = Setting {
     set: |settings, text| {
         let is_valid = text.is_empty() || text.starts_with("http") && ureq::Proxy::new(text).is_ok();
         settings.backup.proxy = Some(text.to_owned()).filter(|text| !text.is_empty());
-        is_valid.then_some(()).ok_or_else(|| "a URL such as http://proxy:3128".to_owned())
+        if is_valid { Ok(()) } else { Err("a URL such as http://proxy:3128".to_owned()) }
     },
     get: |settings| settings.backup.proxy.clone().unwrap_or_default(),
     quoted: true,

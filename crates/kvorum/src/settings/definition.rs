@@ -141,6 +141,7 @@ impl Setting {
         if self.is_free_text() {
             return value;
         }
+
         let lower = value.trim().to_ascii_lowercase();
         self.value.split('|').find(|keyword| *keyword == lower).unwrap_or(value.trim())
     }

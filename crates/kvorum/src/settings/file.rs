@@ -12,10 +12,14 @@ pub(super) fn read(file: &Path) -> Result<Vec<Assignment>, SettingsError> {
     let invalid = |problem: String| SettingsError::new(&place, problem);
     let text =
         text_file::read_to_string(file).map_err(|error| invalid(format!("cannot be read: {error}")))?;
-    let table = parse_toml(&text).map_err(|error| match redis::is_redis_conf(&text) {
-        true => invalid(format!("{error}. For a configuration of Redis, run `kvorum redis-server {place}`")),
-        false => invalid(error),
+    let table = parse_toml(&text).map_err(|error| {
+        if redis::is_redis_conf(&text) {
+            invalid(format!("{error}. For a configuration of Redis, run `kvorum redis-server {place}`"))
+        } else {
+            invalid(error)
+        }
     })?;
+
     let (spans, _) = DeTable::parse_recoverable(&text);
     let mut assignments = Vec::new();
     for (key, value) in &table {
@@ -25,6 +29,7 @@ pub(super) fn read(file: &Path) -> Result<Vec<Assignment>, SettingsError> {
                 _ => format!("unknown setting {key:?}{}", hint(key, |setting| setting.name.to_owned())),
             })
         })?;
+
         let source = spans.get_ref().get(key.as_str()).and_then(|value| text.get(value.span()));
         let value = as_text(setting, value, source.unwrap_or_default()).map_err(invalid)?;
         assignments.push(Assignment { setting, value, place: format!("{place}: {key}") });
@@ -38,6 +43,7 @@ pub(crate) fn parse_toml(text: &str) -> Result<Table, String> {
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or(text);
         let line = before.split('\n').count();
         let column = before.chars().rev().take_while(|letter| *letter != '\n').count() + 1;
+
         let name =
             text.lines().nth(line - 1).and_then(|line| line.trim().split([' ', '\t', '=', ':']).next());
         let form = name.and_then(by_name).map(|setting| format!("; {}", quoted_form(setting)));

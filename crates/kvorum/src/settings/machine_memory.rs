@@ -56,7 +56,9 @@ impl<'m> Mount<'m> {
     fn of(line: &'m str) -> Option<Mount<'m>> {
         let (place, kind) = line.split_once(" - ")?;
         let mut place = place.split(' ').skip(3);
-        let (top, point) = (place.next()?, place.next()?);
+        let top = place.next()?;
+        let point = place.next()?;
+
         let mut kind = kind.split(' ');
         let is_unified = match kind.next()? {
             "cgroup2" => true,
@@ -68,18 +70,21 @@ impl<'m> Mount<'m> {
 
     /// The lowest limit of the process' own group and those above it.
     fn limit_bytes(&self, root: &Path, groups: &str) -> Option<u64> {
-        let own = groups.lines().find_map(|line| {
+        let own_group = groups.lines().find_map(|line| {
             let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-            let is_own = match self.is_unified {
-                true => controllers.is_empty(),
-                false => controllers.split(',').any(|controller| controller == "memory"),
+            let is_own = if self.is_unified {
+                controllers.is_empty()
+            } else {
+                controllers.split(',').any(|controller| controller == "memory")
             };
             is_own.then_some(group)
         })?;
+
         let point = root.join(self.point.trim_start_matches('/'));
         // In a container, the root of the mount may be the container's own control group, while the group's
         // path is still the one on the host.
-        let below = own.strip_prefix(self.top).unwrap_or_default().trim_start_matches('/');
+        let below = own_group.strip_prefix(self.top).unwrap_or_default().trim_start_matches('/');
+
         // Above `memory.high`, the kernel throttles the process.
         let names: &[&str] =
             if self.is_unified { &["memory.max", "memory.high"] } else { &["memory.limit_in_bytes"] };

@@ -149,8 +149,8 @@ impl Settings {
     pub(crate) fn defaults() -> Settings {
         let mut settings = Settings::unset();
         for setting in TABLE {
-            let taken = (setting.set)(&mut settings, setting.default);
-            debug_assert!(taken.is_ok(), "the default of {} is refused: {taken:?}", setting.name);
+            let outcome = (setting.set)(&mut settings, setting.default);
+            debug_assert!(outcome.is_ok(), "the default of {} is refused: {outcome:?}", setting.name);
         }
         settings
     }
@@ -169,10 +169,11 @@ impl Settings {
         }
         settings.apply(&read_environment(&sources.environment)?)?;
         settings.apply(&read_flags(&sources.flags)?)?;
+
         if let Some(file) = &settings.requirepass_file {
-            let password = secrets::read_password(file);
-            settings.requirepass =
-                Some(password.map_err(|problem| SettingsError::new("requirepass_file", problem))?);
+            let password = secrets::read_password(file)
+                .map_err(|problem| SettingsError::new("requirepass_file", problem))?;
+            settings.requirepass = Some(password);
         }
         Ok(settings)
     }
@@ -180,17 +181,23 @@ impl Settings {
     /// Applies the assignments of one source.
     fn apply(&mut self, assignments: &[Assignment]) -> Result<(), SettingsError> {
         for pair @ [direct, file] in SECRET_PAIRS {
-            let mut given =
-                assignments.iter().filter(|one| pair.contains(&one.setting.name) && !one.value.is_empty());
+            let mut given = assignments
+                .iter()
+                .filter(|assignment| pair.contains(&assignment.setting.name) && !assignment.value.is_empty());
             let Some(first) = given.next() else { continue };
             if given.next().is_some() {
                 return Err(SettingsError::new(&first.place, format!("set only one of {direct} and {file}")));
             }
-            pair.into_iter()
-                .filter_map(by_name)
-                .try_for_each(|setting| self.set(setting, "", &first.place))?;
+
+            for setting in pair.into_iter().filter_map(by_name) {
+                self.set(setting, "", &first.place)?;
+            }
         }
-        assignments.iter().try_for_each(|one| self.set(one.setting, &one.value, &one.place))
+
+        for assignment in assignments {
+            self.set(assignment.setting, &assignment.value, &assignment.place)?;
+        }
+        Ok(())
     }
 
     fn set(&mut self, setting: &Setting, value: &str, place: &str) -> Result<(), SettingsError> {
@@ -204,7 +211,11 @@ impl Settings {
     /// Lists the settings that have a value, without secrets.
     pub(crate) fn describe(&self) -> String {
         let line = |setting: &Setting| {
-            let value = Some((setting.get)(self)).filter(|value| !value.is_empty())?;
+            let value = (setting.get)(self);
+            if value.is_empty() {
+                return None;
+            }
+
             let shown = if setting.may_reveal_secret(&value) { "(redacted)" } else { &value };
             Some(format!("{} = {}\n", setting.name, toml::Value::from(shown)))
         };
@@ -219,6 +230,7 @@ impl Settings {
              # SIGHUP makes a server reload this file. It applies console, durability, http_hosts, log,\n\
              # max_clients, protected_mode, requirepass, requirepass_file, timeout, tls_certificate, tls_key and the rates of long operations; the others need a restart.\n",
         );
+
         for setting in TABLE {
             text.push('\n');
             for line in setting.help.lines() {
@@ -226,6 +238,7 @@ impl Settings {
             }
             let default = if setting.default.is_empty() { "none" } else { setting.default };
             text.push_str(&format!("# Default: {default}\n"));
+
             let value = (setting.get)(self);
             let name = setting.name;
             if value.is_empty() || (name == "requirepass" && self.requirepass_file.is_some()) {
@@ -246,6 +259,7 @@ fn read_environment(environment: &BTreeMap<String, String>) -> Result<Vec<Assign
             && name != CONFIG_VARIABLE
             && !service::is_about_service(name, value)
     };
+
     let assignment = |(name, value): (&String, &String)| {
         let setting = TABLE.iter().find(|setting| setting.variable() == *name).ok_or_else(|| {
             SettingsError::new(
@@ -255,6 +269,7 @@ fn read_environment(environment: &BTreeMap<String, String>) -> Result<Vec<Assign
         })?;
         Ok(Assignment { setting, value: value.clone(), place: name.clone() })
     };
+
     environment.iter().filter(|(name, value)| is_ours(name, value)).map(assignment).collect()
 }
 
@@ -299,12 +314,13 @@ pub(crate) fn redis_advice(directive: &str, name: impl Fn(&Setting) -> String) -
 
 /// Returns the end of the error for an unknown name: the replacement of a Redis setting, or the most similar
 /// name if one is similar enough.
-fn hint(odd: &str, name: impl Fn(&Setting) -> String) -> String {
-    if let Some(advice) = redis_advice(odd.trim_start_matches(ENVIRONMENT_PREFIX), &name) {
+fn hint(unknown: &str, name: impl Fn(&Setting) -> String) -> String {
+    if let Some(advice) = redis_advice(unknown.trim_start_matches(ENVIRONMENT_PREFIX), &name) {
         return format!("; {advice}");
     }
-    let near = TABLE.iter().map(name).map(|name| (strsim::jaro_winkler(odd, &name), name));
-    match near.max_by(|a, b| a.0.total_cmp(&b.0)) {
+
+    let candidates = TABLE.iter().map(name).map(|name| (strsim::jaro_winkler(unknown, &name), name));
+    match candidates.max_by(|a, b| a.0.total_cmp(&b.0)) {
         Some((similarity, name)) if similarity > 0.75 => format!(", did you mean {name:?}?"),
         _ => String::from("; `kvorum config --print` shows all"),
     }

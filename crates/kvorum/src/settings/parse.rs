@@ -17,10 +17,12 @@ fn quantity(text: &str, factor: impl Fn(&str) -> Option<u64>) -> Option<u64> {
     let (number, unit) =
         text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+
     // Without a unit, the point in 1.000 is more likely a thousands separator.
     if unit.is_empty() && !fraction.is_empty() {
         return None;
     }
+
     let scaled =
         format!("{whole}{fraction}").parse::<u128>().ok()?.checked_mul(factor(unit.trim())?.into())?;
     scaled.div_ceil(10_u128.checked_pow(fraction.len().try_into().ok()?)?).try_into().ok()
@@ -222,10 +224,14 @@ pub(super) fn peers(text: &str) -> Result<Vec<(String, String)>, String> {
     let mut peers: Vec<(String, String)> = Vec::new();
     for peer in text.split(',').map(str::trim).filter(|peer| !peer.is_empty()) {
         let (name, address) = peer.split_once('=').ok_or_else(form)?;
-        let (name, address) = (name.trim(), address.trim());
+        let name = name.trim();
+        let address = address.trim();
+
         let port = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
-        let twice = peers.iter().any(|(other, there)| other == name || there == address);
-        if twice || port.is_none_or(|(host, port)| host.is_empty() || host.contains('=') || port == 0) {
+        let is_duplicate =
+            peers.iter().any(|(other, other_address)| other == name || other_address == address);
+        if is_duplicate || port.is_none_or(|(host, port)| host.is_empty() || host.contains('=') || port == 0)
+        {
             return Err(form());
         }
         peers.push((node_name(name)?, address.to_owned()));

@@ -35,11 +35,13 @@ pub(crate) fn read_cluster_secret(file: &Path) -> Result<Vec<u8>, String> {
     let place = file.display();
     let bytes = text_file::read_bytes(file)
         .map_err(|error| format!("cannot read the cluster's secret: {place}: {error}"))?;
+
     // Random bytes can start like a byte-order mark, but do not decode to mostly ASCII.
     let is_text = |text: &Vec<u8>| {
         str::from_utf8(text).is_ok() && text.iter().filter(|byte| byte.is_ascii()).count() * 2 >= text.len()
     };
     let text = text_file::decode(&bytes).filter(is_text).unwrap_or(bytes);
+
     let secret = text.trim_ascii();
     if secret.len() < CLUSTER_SECRET_BYTES_MIN {
         return Err(format!(

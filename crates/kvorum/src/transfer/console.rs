@@ -42,16 +42,19 @@ impl Observer for Console {
     }
 
     fn progress(&self, progress: Progress) {
-        let (mut phase, now) = (self.phase.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let mut phase = self.phase.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
         phase.take_if(|phase| phase.first.phase != progress.phase);
         let phase = phase.get_or_insert(Phase { first: progress, began: now, shown: now });
+
         if now - phase.shown < self.every {
             return;
         }
         phase.shown = now;
-        let rate = (progress.records.saturating_sub(phase.first.records) as f64
-            / (now - phase.began).as_secs_f64())
-        .ceil() as u64;
+
+        let records = progress.records.saturating_sub(phase.first.records);
+        let rate = (records as f64 / (now - phase.began).as_secs_f64()).ceil() as u64;
+
         let mut text = format!("{}: {}", progress.phase, HumanBytes(progress.bytes));
         if progress.records > 0 {
             text += &format!(", {} records, {} a second", HumanCount(progress.records), HumanCount(rate));
@@ -68,6 +71,7 @@ impl Observer for Console {
         if self.accepts_guesses || !stdin().is_terminal() || !stderr().is_terminal() {
             return self.accepts_guesses;
         }
+
         let mut answer = String::new();
         let asked = self.line.suspend(|| {
             write!(stderr(), "Import the table like this? [y/N] ")

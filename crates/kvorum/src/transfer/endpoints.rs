@@ -16,7 +16,7 @@ const PASSWORD_BYTES_MAX: u64 = 64 << 10;
 pub(crate) fn endpoint(settings: &Settings) -> Result<Endpoint, String> {
     let (scheme, address) = split(&settings.resp);
     let uses_tls = scheme.unwrap_or(settings.tls_required != Some(false) && is_secured(address, settings));
-    let tls = uses_tls.then(|| handshake(settings)).transpose()?;
+    let tls = if uses_tls { Some(handshake(settings)?) } else { None };
     Ok(Endpoint {
         user: settings.user.clone(),
         password: settings.requirepass.clone(),
@@ -31,16 +31,20 @@ pub(super) fn source(
     matches: &ArgMatches,
     settings: &Settings,
 ) -> Result<(Endpoint, Option<String>), String> {
-    let (url, file) = (Url::parse(url)?, |name| matches.get_one::<PathBuf>(name).cloned());
+    let url = Url::parse(url)?;
+    let file = |name| matches.get_one::<PathBuf>(name).cloned();
     let address = format!("{}:{}", url.host, url.port);
-    let mut own = settings.clone();
-    own.tls_authority = file("source-cacert");
-    own.tls_certificate = file("source-cert");
-    own.tls_key = file("source-key");
-    own.tls_verification.server_name = matches.try_get_one("source-sni").ok().flatten().cloned();
-    own.tls_verification.is_skipped = matches.try_get_one("source-insecure").ok().flatten() == Some(&true);
 
-    let tls = (url.is_secured || is_secured(&address, &own)).then(|| handshake(&own)).transpose()?;
+    let mut source_settings = settings.clone();
+    source_settings.tls_authority = file("source-cacert");
+    source_settings.tls_certificate = file("source-cert");
+    source_settings.tls_key = file("source-key");
+    source_settings.tls_verification.server_name = matches.try_get_one("source-sni").ok().flatten().cloned();
+    source_settings.tls_verification.is_skipped =
+        matches.try_get_one("source-insecure").ok().flatten() == Some(&true);
+
+    let uses_tls = url.is_secured || is_secured(&address, &source_settings);
+    let tls = if uses_tls { Some(handshake(&source_settings)?) } else { None };
     let password =
         file("source-password-file").map(|path| read_password(&path)).transpose()?.or(url.password);
     Ok((Endpoint { user: url.user, password, tls, ..Endpoint::new(address) }, url.namespace))
@@ -50,13 +54,11 @@ pub(super) fn source(
 pub(super) fn sentinels(source: &Endpoint, matches: &ArgMatches) -> Result<Vec<Endpoint>, String> {
     let password =
         matches.get_one::<PathBuf>("sentinel-password-file").map(|path| read_password(path)).transpose()?;
-    let sentinel = |address: &String| match address.contains(['@', '/']) {
-        true => Err("--sentinels takes HOST:PORT,…; see --sentinel-password-file".to_owned()),
-        false => Ok(Endpoint {
-            password: password.clone(),
-            tls: source.tls.clone(),
-            ..Endpoint::new(address.clone())
-        }),
+    let sentinel = |address: &String| {
+        if address.contains(['@', '/']) {
+            return Err("--sentinels takes HOST:PORT,…; see --sentinel-password-file".to_owned());
+        }
+        Ok(Endpoint { password: password.clone(), tls: source.tls.clone(), ..Endpoint::new(address.clone()) })
     };
     matches.get_many("sentinels").into_iter().flatten().map(sentinel).collect()
 }
@@ -65,10 +67,8 @@ fn read_password(path: &Path) -> Result<String, String> {
     let bytes = File::open(path).and_then(|file| read_at_most(file, PASSWORD_BYTES_MAX));
     let bytes = bytes.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     let text = decode(&bytes).and_then(|bytes| String::from_utf8(bytes).ok());
-    Ok(text
-        .ok_or_else(|| format!("{} is not a text file", path.display()))?
-        .trim_end_matches(['\r', '\n'])
-        .to_owned())
+    let text = text.ok_or_else(|| format!("{} is not a text file", path.display()))?;
+    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 fn handshake(settings: &Settings) -> Result<Handshake, String> {

@@ -63,6 +63,7 @@ fn import(matches: &ArgMatches, settings: &Settings) -> Missed {
         }
         _ => (Source::Path(path), None),
     };
+
     let table = TableOptions {
         key: text("key"),
         value: text("value"),
@@ -76,6 +77,7 @@ fn import(matches: &ArgMatches, settings: &Settings) -> Missed {
         no_header: matches.get_flag("no-header"),
         keep_totals: matches.get_flag("keep-totals"),
     };
+
     let options = ImportOptions {
         is_automatic: false,
         format: text("format").and_then(|name| Format::named(&name)),
@@ -89,6 +91,7 @@ fn import(matches: &ArgMatches, settings: &Settings) -> Missed {
         bytes_per_second: matches.get_one("max-rate").copied(),
         single_node: matches.get_flag("single-node"),
     };
+
     let counts = kvorum_transfer::import(
         &source,
         &endpoint(settings)?,
@@ -110,6 +113,7 @@ fn export(matches: &ArgMatches, settings: &Settings) -> Missed {
         restart: matches.get_flag("restart"),
         bytes_per_second: matches.get_one("max-rate").copied(),
     };
+
     if options.file.as_deref().is_some_and(|path| path.to_string_lossy().contains("://")) {
         return Err("an export is written to a file, not to a URL: name the server with --resp".into());
     }
@@ -129,16 +133,19 @@ fn migrate(matches: &ArgMatches, settings: &Settings) -> Missed {
         print_line!("{report}");
         return Ok(u64::from(!is_complete));
     };
+
     let (source, database) = endpoints::source(url, matches, settings)?;
     let from = matches.get_one("from").cloned().or(database).map(|text| text.parse::<u16>());
     let from = from
         .transpose()
         .map_err(|_| "the database of the source must be a number")?
         .map(|number| number.to_string());
+
     let into = matches.get_one::<String>("into").cloned();
     if into.is_some() && from.is_none() {
         return Err("--into needs --from, because a namespace receives one database".into());
     }
+
     let options = MigrateOptions {
         work_dir,
         ignore_commands: matches.get_flag("ignore-commands"),

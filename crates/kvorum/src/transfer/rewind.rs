@@ -51,6 +51,7 @@ impl Totals {
             HumanCount(self.restored),
             HumanCount(self.deleted)
         );
+
         for (count, one, several) in [
             (self.overwritten, "of them was written after {}", "of them were written after {}"),
             (
@@ -80,6 +81,7 @@ fn options(matches: &ArgMatches) -> Result<RewindOptions, &'static str> {
         }
         (None, prefix) => KeySelection::Prefix(prefix.unwrap_or_default()),
     };
+
     let when = |name| matches.get_one::<When>(name).cloned().unwrap_or(When::Now);
     Ok(RewindOptions {
         namespace: matches.get_one("namespace").cloned(),
@@ -103,12 +105,17 @@ fn argument(moments: &[Moment]) -> String {
 
 /// Runs the subcommand, and returns the number of keys that a real run has left because of later writes.
 pub(super) fn rewind(matches: &ArgMatches, node: &Endpoint) -> Result<u64, Box<dyn Error>> {
-    let (options, console) = (options(matches)?, Console::new(false));
-    let (is_dry_run, shows_namespace) = (options.dry_run, options.namespace.is_none());
+    let options = options(matches)?;
+    let console = Console::new(false);
+    let is_dry_run = options.dry_run;
+    let shows_namespace = options.namespace.is_none();
     let mut rewind = Rewind::prepare(node, options)?;
-    let (to, until) = (time_text(rewind.to[0].time_ms), time_text(rewind.until[0].time_ms));
+
+    let to = time_text(rewind.to[0].time_ms);
+    let until = time_text(rewind.until[0].time_ms);
     let period = format!("--to {} --until {}", argument(&rewind.to), argument(&rewind.until));
-    let (start, names) = (argument(&rewind.start), rewind.namespaces.join(", "));
+    let start = argument(&rewind.start);
+    let names = rewind.namespaces.join(", ");
     let noun = if rewind.namespaces.len() == 1 { "namespace" } else { "namespaces" };
     console.note(&format!("changes in {noun} {names} after {to} and until {until}"));
     if !is_dry_run {
@@ -116,13 +123,15 @@ pub(super) fn rewind(matches: &ArgMatches, node: &Endpoint) -> Result<u64, Box<d
             "if this is interrupted, repeat it with {period}, or undo it with --to {start} --until now"
         ));
     }
-    let (mut totals, lists_all) = (Totals::default(), matches.get_flag("list"));
+
+    let mut totals = Totals::default();
+    let lists_all = matches.get_flag("list");
     let result = rewind.run(&console, &mut |namespace, key, outcome| {
         let (Some(action), count) = totals.add(outcome) else { return };
         if lists_all || count <= EXAMPLE_KEYS {
-            let mut line =
-                if shows_namespace { format!("{action} {namespace} ") } else { format!("{action} ") }
-                    .into_bytes();
+            let prefix =
+                if shows_namespace { format!("{action} {namespace} ") } else { format!("{action} ") };
+            let mut line = prefix.into_bytes();
             words::quote(key, &mut line);
             console.print(&String::from_utf8_lossy(&line));
         } else if count == EXAMPLE_KEYS + 1 {
@@ -130,7 +139,9 @@ pub(super) fn rewind(matches: &ArgMatches, node: &Endpoint) -> Result<u64, Box<d
         }
     });
     drop(console);
-    let (summary, has_writes) = (totals.summary(is_dry_run, &until), totals.restored + totals.deleted > 0);
+
+    let summary = totals.summary(is_dry_run, &until);
+    let has_writes = totals.restored + totals.deleted > 0;
     let end = match result {
         Ok(end) => end,
         Err(error) if is_dry_run => return Err(error.into()),
@@ -139,6 +150,7 @@ pub(super) fn rewind(matches: &ArgMatches, node: &Endpoint) -> Result<u64, Box<d
             return Err(format!("{error}\nThe rewind is incomplete: it {summary}. {advice}").into());
         }
     };
+
     print_line!("{summary}");
     if has_writes && is_dry_run {
         print_line!("Nothing was changed. To rewind, repeat with {period} --yes");

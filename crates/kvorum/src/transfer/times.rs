@@ -32,6 +32,7 @@ fn parse(text: &str, now: Timestamp, zone: impl Fn() -> Result<TimeZone, String>
     } else if is_number || text.strip_prefix('-').is_some_and(|rest| rest.starts_with(char::is_numeric)) {
         return Ok(When::Time(text.to_owned()));
     }
+
     let time_ms = parse_time_in(text, now.as_millisecond().cast_unsigned(), zone)?;
     if time_ms == 0 {
         return Err("the time is before 1970".to_owned());

@@ -42,7 +42,9 @@ fn cursors_of_members(link: Link<'_>) -> Result<Vec<(String, String)>, Box<dyn E
             Err(error) if error.contains("no such namespace") => continue,
             status => status?,
         };
-        cursors.extend(field(&status, "unreplicated_after").map(|cursor| (name, cursor)));
+        if let Some(cursor) = field(&status, "unreplicated_after") {
+            cursors.push((name, cursor));
+        }
     }
     Ok(cursors)
 }

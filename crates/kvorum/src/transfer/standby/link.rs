@@ -32,7 +32,9 @@ impl Link<'_> {
         arguments: impl IntoIterator<Item = &'w str>,
     ) -> Result<Reply, String> {
         let mut words = vec!["STANDBY"];
-        words.extend(self.namespace.is_none().then_some("CLUSTER"));
+        if self.namespace.is_none() {
+            words.push("CLUSTER");
+        }
         words.push(action);
         words.extend(arguments);
 
@@ -53,9 +55,9 @@ impl Link<'_> {
 
     pub(super) fn describe(self, status: &Reply) -> String {
         let role = field(status, "role").unwrap_or_default();
-        let mut lines = match self.namespace.filter(|_| !covers_cluster(status)) {
-            Some(namespace) => vec![format!("namespace {namespace}: {role}")],
-            None => vec![format!("cluster: {role}")],
+        let mut lines = match self.namespace {
+            Some(namespace) if !covers_cluster(status) => vec![format!("namespace {namespace}: {role}")],
+            _ => vec![format!("cluster: {role}")],
         };
 
         lines.extend(field(status, "source").map(|source| format!("source: {source}")));
@@ -64,8 +66,11 @@ impl Link<'_> {
         );
         lines.extend(lag(status).map(|lag| format!("lag: {lag:.1} s")));
 
-        let complete_until = field(status, "complete_until").filter(|_| role == "superseded");
-        lines.extend(complete_until.map(|time| format!("its changes after {time} were not replicated")));
+        if let Some(time) = field(status, "complete_until")
+            && role == "superseded"
+        {
+            lines.push(format!("its changes after {time} were not replicated"));
+        }
         lines.extend(status.field("notes").items().iter().map(printable));
         lines.extend(field(status, "error").map(|error| format!("error: {error}")));
         lines.join("\n  ")

@@ -84,7 +84,9 @@ pub(super) fn run(matches: &ArgMatches, node: &Endpoint) -> Result<u64, Box<dyn 
 
             let status = link.status()?;
             print_line!("{}", link.describe(&status));
-            if let Some(time) = field(&status, "complete_until").filter(|_| action == "promote") {
+            if let Some(time) = field(&status, "complete_until")
+                && action == "promote"
+            {
                 print_line!("writes that the former primary accepted after {time} may be missing");
             }
         }

@@ -13,7 +13,10 @@ const LISTED_MAX: u64 = 100;
 pub(super) fn run(link: Link<'_>) -> Result<u64, Box<dyn Error>> {
     let first = link.call("VERIFY", []);
     let lacks_history = first.as_ref().is_err_and(|error| error.contains("has no history"));
-    let Some(namespace) = link.namespace.filter(|_| lacks_history) else { return compare(link, &first?) };
+    let namespace = match link.namespace {
+        Some(namespace) if lacks_history => namespace,
+        _ => return compare(link, &first?),
+    };
 
     // The standby of a single namespace usually has no history, and needs one to read its past.
     let set_history =
