@@ -211,10 +211,9 @@ impl Replica {
         self.core.log.settled = true;
         if let Role::Manager(manager) = &mut self.role
             && self.core.in_epoch(manager.promise.epoch)
+            && manager.adopted(&self.core, self.core.id, self.core.replica_state)
         {
-            if manager.adopted(&self.core, self.core.id, self.core.replica_state) {
-                self.lead(now, out);
-            }
+            self.lead(now, out);
         }
     }
 

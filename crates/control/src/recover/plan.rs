@@ -174,10 +174,10 @@ pub(super) fn force_members(map: &Map, shard: ShardId, row: &GroupRow, target: &
     steps.extend([(leader, Members::of(target)), (leader, Members::of(target))]);
 
     let known = map.nodes.values().map(|node| node.info.epoch).chain([row.register.epoch()]).max();
-    let mut above = known.unwrap_or_default().get() + EPOCHS_SKIPPED;
+    let first_floor = known.unwrap_or_default().get() + EPOCHS_SKIPPED;
     let mut last = row.register.epoch();
     let mut changes = Vec::new();
-    for (manager, members) in steps {
+    for (above, (manager, members)) in (first_floor..).zip(steps) {
         let (Some(floor), Some(epoch)) = (Epoch::new(above), Epoch::new(above + 1)) else {
             return Vec::new();
         };
@@ -191,7 +191,6 @@ pub(super) fn force_members(map: &Map, shard: ShardId, row: &GroupRow, target: &
         });
         changes.push(Change::Led { shard, epoch });
         last = epoch;
-        above += 1;
     }
 
     // The last nomination is the real one, so its leader must report by itself that it leads.

@@ -298,7 +298,7 @@ impl<'r> ElementChanges<'r> {
             if (best.1..=rank).contains(&anchor_rank) {
                 best = (rest, anchor_rank);
             }
-            guess = (before + rank).saturating_sub(found + near / 2);
+            guess = (before + rank).saturating_sub(anchor_rank + near / 2);
         }
 
         Ok(Some(best))

@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn refused_files_are_reported() {
         let status = |refused| CertificateStatus { ends_unix_seconds: i64::MAX, refused };
-        assert_eq!(of(&PEERS, &status(None), 0), []);
-        assert!(of(&PEERS, &status(Some("torn".into())), 0)[0].text.contains("torn"));
+        assert_eq!(findings_for(&PEERS, &status(None), 0), []);
+        assert!(findings_for(&PEERS, &status(Some("torn".into())), 0)[0].text.contains("torn"));
     }
 }
