@@ -121,7 +121,11 @@ impl Lives {
         let dropped = if is_registered { all.len().saturating_sub(FORMER_LIVES) } else { 0 };
         let lives = all.iter().skip(dropped).copied().collect();
         let mut batch = Batch::new();
-        log_tree.put_json(&mut batch, LIVES, &StoredLives { lives, is_whole: true, ..self.stored.clone() })?;
+        log_tree.put_json(
+            &mut batch,
+            LIVES,
+            &StoredLives { lives, is_whole: true, ..self.stored.clone() },
+        )?;
         log_tree.write_once(&batch)
     }
 }

@@ -14,7 +14,10 @@ const DEPTH_MAX: usize = 1_000;
 
 /// The number of matching steps that accumulate before they are charged against the script's instruction
 /// limit.
-const CHARGED_STEPS: u32 = 1_000;
+const CHARGED_STEPS: usize = 1_000;
+
+/// A long set or back-reference counts as one more step for this many of its bytes.
+const BYTES_PER_STEP: usize = 32;
 
 const ESCAPE: u8 = b'%';
 
@@ -34,7 +37,7 @@ pub(crate) struct Matcher<'a> {
     pattern: &'a [u8],
     captures: Vec<Capture>,
     depth: usize,
-    steps: u32,
+    steps: usize,
     meter: &'a Meter,
 }
 
@@ -80,10 +83,19 @@ impl<'a> Matcher<'a> {
     }
 
     fn step(&mut self) -> mlua::Result<()> {
-        self.steps += 1;
-        if self.steps == CHARGED_STEPS {
-            self.steps = 0;
-            self.meter.charge(CHARGED_STEPS.into())?;
+        self.add_steps(1)
+    }
+
+    /// Counts the work of reading this many bytes within one step.
+    fn count_bytes(&mut self, bytes: usize) -> mlua::Result<()> {
+        self.add_steps(bytes / BYTES_PER_STEP)
+    }
+
+    fn add_steps(&mut self, steps: usize) -> mlua::Result<()> {
+        self.steps += steps;
+        if self.steps >= CHARGED_STEPS {
+            let steps = std::mem::take(&mut self.steps);
+            self.meter.charge(steps as u64)?;
         }
         Ok(())
     }
@@ -130,6 +142,8 @@ impl<'a> Matcher<'a> {
                 },
                 _ => {
                     let end = self.class_end(item)?;
+                    self.count_bytes(end - item)?;
+
                     let fits = self.fits(at, item, end);
                     match self.item(end) {
                         b'?' => {
@@ -225,6 +239,8 @@ impl<'a> Matcher<'a> {
         }
 
         let end = self.class_end(item)?;
+        self.count_bytes(end - item)?;
+
         let byte = |place: Option<usize>| place.and_then(|place| self.text.get(place)).copied().unwrap_or(0);
         let begins = !self.in_set(byte(at.checked_sub(1)), item, end - 1)
             && self.in_set(byte(Some(at)), item, end - 1);
@@ -243,6 +259,7 @@ impl<'a> Matcher<'a> {
 
         let captured = captured.unwrap_or_default();
         let fits = self.text.get(at..).is_some_and(|rest| rest.starts_with(captured));
+        self.count_bytes(captured.len().min(self.text.len().saturating_sub(at)))?;
         Ok(fits.then_some(at + captured.len()))
     }
 
@@ -251,6 +268,7 @@ impl<'a> Matcher<'a> {
         let mut count = 0;
         while self.fits(at + count, item, end) {
             self.step()?;
+            self.count_bytes(end - item)?;
             count += 1;
         }
 
@@ -271,6 +289,8 @@ impl<'a> Matcher<'a> {
             if let Some(found) = self.matches(at, end + 1)? {
                 return Ok(Some(found));
             }
+
+            self.count_bytes(end - item)?;
             if !self.fits(at, item, end) {
                 return Ok(None);
             }

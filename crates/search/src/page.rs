@@ -45,7 +45,10 @@ impl Outline {
         let mut page = self.0;
         for hit in &mut page.hits {
             let later = loaded.remove(&hit.key)?;
-            if later.score != hit.score || later.sort_value != hit.sort_value || later.distances != hit.distances {
+            if later.score != hit.score
+                || later.sort_value != hit.sort_value
+                || later.distances != hit.distances
+            {
                 return None;
             }
             hit.content = later.content;

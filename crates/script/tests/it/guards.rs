@@ -87,6 +87,17 @@ fn binary_chunks_are_refused() {
     assert_eq!(bench.show("return type(string.dump)"), "\"nil\"");
 }
 
+/// Regression: a set or a back-reference counted as one step, however long it was.
+#[test]
+fn long_sets_and_back_references_count_their_bytes() {
+    let data = "local text, set = ('a'):rep(20000), '[' .. ('b'):rep(20000) .. 'a]'";
+    for pattern in
+        ["'^' .. set .. '*'", "'^' .. set .. '-$'", "set .. 'x'", "'%f' .. set .. 'x'", "'^(a*)%1x'"]
+    {
+        is_over_budget(&format!("{data} return string.find(text, {pattern})"));
+    }
+}
+
 #[test]
 fn patterns_count_their_steps() {
     for text in [

@@ -45,6 +45,9 @@ const COUNTED_BYTES_MIN: usize = 4 << 10;
 /// caches accordingly.
 const REPORT_STEP_BYTES: u64 = 4 << 20;
 
+/// The number of permits for the [`results`] of searches. One that would need more takes all, and therefore runs alone.
+const RESULT_PERMITS: u32 = 1_024;
+
 /// The memory of all connections of a server.
 pub(crate) struct Memory {
     bytes_max: u64,
@@ -204,7 +207,7 @@ impl Memory {
             relieved: Notify::new(),
             queue: Mutex::default(),
             copies: copies::permits(),
-            results: results::permits(),
+            results: Semaphore::new(RESULT_PERMITS as usize),
             next_id: AtomicU64::new(0),
             accounts: Mutex::default(),
             closed_at: Mutex::default(),

@@ -3,18 +3,10 @@
 //! A search can take long, so searches together use at most half of the clients' memory. The others wait here, where
 //! they neither delay other commands nor cause a client to be disconnected.
 
-use super::{Account, Memory, Reservation};
+use super::{Account, Memory, RESULT_PERMITS, Reservation};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use tokio::sync::{Semaphore, SemaphorePermit};
-
-/// The number of permits. A search that would need more takes all of them, and therefore runs alone.
-const PERMITS: u32 = 1_024;
-
-/// Returns the permits for [`ResultMemory::reserve`].
-pub(super) fn permits() -> Semaphore {
-    Semaphore::new(PERMITS as usize)
-}
+use tokio::sync::SemaphorePermit;
 
 /// Memory for results that the server is still producing; released on drop.
 pub(crate) struct ResultMemory<'m> {
@@ -25,8 +17,8 @@ pub(crate) struct ResultMemory<'m> {
 impl<'m> ResultMemory<'m> {
     /// Waits until results of `bytes` fit, and charges them to `account`.
     pub(crate) async fn reserve(memory: &'m Arc<Memory>, account: &Arc<Account>, bytes: u64) -> Self {
-        let bytes_per_permit = (memory.bytes_max / 2).div_ceil(PERMITS.into()).max(1);
-        let permits = bytes.div_ceil(bytes_per_permit).min(PERMITS.into()) as u32;
+        let bytes_per_permit = (memory.bytes_max / 2).div_ceil(RESULT_PERMITS.into()).max(1);
+        let permits = bytes.div_ceil(bytes_per_permit).min(RESULT_PERMITS.into()) as u32;
         let turn = memory.results.acquire_many(permits).await.expect("the semaphore is never closed");
         memory.room(bytes).await;
 

@@ -496,7 +496,7 @@ impl Pipeline {
     /// Sends the earlier replies, and then executes a command that may wait.
     async fn wait_for(
         &mut self,
-        spec: &CommandSpec,
+        spec: &'static CommandSpec,
         command: SessionCommand,
         args: Args<'_>,
         wire: &mut ClientSocket,
@@ -505,7 +505,8 @@ impl Pipeline {
         wire.finish().await?;
 
         self.session.begin_waiting(spec, command);
-        Ok(match command {
+        let begun = crate::base::time::now();
+        let reply = match command {
             _ if session::waits_for_replicas(command) => {
                 self.session.wait_for_replicas(command, args, wire.until_ended()).await
             }
@@ -523,7 +524,10 @@ impl Pipeline {
                 }
                 reply
             }
-        })
+        };
+
+        self.session.note_own_latency(spec, args, begun.elapsed());
+        Ok(reply)
     }
 
     /// Adds a reply that depends on no commit, and sends the output if it is long.

@@ -353,3 +353,17 @@ def test_large_hash(cluster: Cluster, count: int) -> None:
 
     site.call("HDEL", "large", "b", "c")
     assert site.call("FT.SEARCH", "texts", "word") == [0]
+
+
+@on_one_and_three
+def test_slow_log(cluster: Cluster, count: int) -> None:
+    """Regression test: searches, and flushes of a namespace with an index, were missing from the slow log."""
+    site = start(cluster, count)
+    site.call("FT.CREATE", "tags", "SCHEMA", "tag", "TAG")
+    site.call("CONFIG", "SET", "slowlog-log-slower-than", 0)
+    site.call("FT.SEARCH", "tags", "@tag:{a}")
+    site.call("FLUSHDB")
+
+    logged = [entry[3] for entry in site.call("SLOWLOG", "GET", -1)]
+    assert logged.count(["FT.SEARCH", "tags", "@tag:{a}"]) == 1
+    assert logged.count(["FLUSHDB"]) == 1

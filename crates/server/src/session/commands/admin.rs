@@ -10,8 +10,8 @@ use crate::settings::ServerSettings;
 use crate::status::hot_keys;
 use crate::status::report;
 use bytes::Bytes;
-use kvorum_model::{Args, ErrorReply, Reply, SessionCommand, parse_i64};
-use kvorum_node::Request;
+use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Run, SessionCommand, parse_i64};
+use kvorum_node::{Request, Waited};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -191,6 +191,24 @@ impl Session {
             &self.client,
             &self.settings,
         )
+    }
+
+    /// Like [`Session::note_latency`], for a command that the session has executed itself. Only those that work on keys
+    /// are recorded: the others wait by design, or may contain passwords.
+    pub(crate) fn note_own_latency(&self, spec: &'static CommandSpec, args: Args<'_>, took: Duration) {
+        use SessionCommand::{
+            CopyToDatabase, FlushWithIndexes, IndexDrop, IndexInfo, Move, ScanPermitted, Search,
+        };
+
+        if matches!(
+            spec.run,
+            Run::Session(
+                Search | IndexInfo | IndexDrop | FlushWithIndexes | ScanPermitted | Move | CopyToDatabase
+            )
+        ) {
+            let request = Request { namespace: self.namespace, spec, args };
+            self.note_latency(&[request], &BatchTimes::new(1, vec![(0, took)], took, Waited::default()));
+        }
     }
 
     /// `DEBUG SLEEP seconds`.
