@@ -3,7 +3,7 @@
 
 use crate::route;
 use bytes::Bytes;
-use kvorum_execute::wire as pubsub;
+use kvorum_execute::pubsub::wire as pubsub;
 use kvorum_replica as shard;
 use kvorum_transport as transport;
 

@@ -71,15 +71,27 @@ pub use kvorum_catalog::{is_mutated, reach};
 pub use kvorum_catalog::{offload, operations, version, zone};
 pub use kvorum_control::{NodeRelease, Recovery, Upgrade};
 pub use kvorum_engine::{LevelStats, StoreStats};
+pub use kvorum_execute::consistency::{Consistency, EffectiveConsistency, Quorum};
 #[doc(hidden)]
-pub use kvorum_execute::{Attempts, ExecutionPath};
+pub use kvorum_execute::counters::{
+    Attempts, DurationCounter, Durations, ExecutionPath, REPORTED_WORK_MIN, TransactionCounters, Waited,
+};
+pub use kvorum_execute::disk::{Fetched, Prefetch};
+pub use kvorum_execute::history::PastMoment;
+pub use kvorum_execute::idempotency::OWN_KEYS;
+pub use kvorum_execute::keyspace::{FolderEntry, FolderPage, FolderQuery, KeyMetadata};
+pub use kvorum_execute::limits::{PAGE_BYTES, RankSettings};
+pub use kvorum_execute::long::RunInterest;
+pub use kvorum_execute::namespaces::NamespaceInfo;
+pub use kvorum_execute::pubsub::{PubSub, PubSubStats, Subscriber, Topic};
+pub use kvorum_execute::script::{RunningCode, ScriptGuard, SentTo};
+pub use kvorum_execute::settings::{
+    Bootstrap, ClusterSettings, Durability, NodeSettings, PeerListener, PeerTls, SCRIPT_TIME_DEFAULT_MS,
+};
+pub use kvorum_execute::standalone::{StringEncoding, StringsRead};
 pub use kvorum_execute::{
-    Bootstrap, COMPOSITE_PREFIX, ClusterSettings, Consistency, Durability, DurationCounter, Durations,
-    EffectiveConsistency, Fetched, FolderEntry, FolderPage, FolderQuery, Interruption, KeyMetadata,
-    NamespaceInfo, NodeSettings, OWN_KEYS, PAGE_BYTES, PastMoment, PeerListener, PeerTls, Prefetch, Progress,
-    PubSub, PubSubStats, Quorum, REPORTED_WORK_MIN, RankSettings, Request, RunInterest, RunningCode,
-    SCRIPT_TIME_DEFAULT_MS, ScriptGuard, SentTo, Session, Step, StringEncoding, StringsRead, Subscriber,
-    Topic, Transaction, TransactionCounters, TransactionMode, TransactionOutcome, Waited, Watched,
+    COMPOSITE_PREFIX, Interruption, Progress, Request, Session, Step, Transaction, TransactionMode,
+    TransactionOutcome, Watched,
 };
 pub use kvorum_history::{Change, ChangeKind, FeedPage, Position};
 pub use kvorum_history::{local_zone, parse_time, parse_time_in};

@@ -15,10 +15,13 @@ use crate::runtime::{Cluster, ClusterStatus};
 use kvorum_catalog::{Error, NamespaceId, Result};
 use kvorum_control as control;
 use kvorum_engine::{Batch, Store};
+use kvorum_execute::counters::{Attempts, ExecutionPath, Timings, WorkObserver};
+use kvorum_execute::disk::{Fetched, OpenReads};
+use kvorum_execute::settings::{Durability, NodeSettings};
+use kvorum_execute::standalone::{StringEncoding, StringsRead, execute, read_strings, transaction};
+use kvorum_execute::worker::Worker;
 use kvorum_execute::{
-    Attempts, Durability, ExecutionPath, Fetched, LocalStore, NodeSettings, OpenReads, Progress, Request,
-    RestrictedRequests, Session, Step, StringEncoding, StringsRead, Timings, Transaction, Watched,
-    WorkObserver, Worker, execute, read_strings, store_settings, transaction,
+    LocalStore, Progress, Request, RestrictedRequests, Session, Step, Transaction, Watched, store_settings,
 };
 use kvorum_leaderless::Host;
 use kvorum_model::Reply;
@@ -375,7 +378,7 @@ impl Node {
         let restricted = RestrictedRequests::of(rules.as_ref(), requests);
         let restricted = restricted.as_ref().map(|restricted| restricted.requests(requests));
         let requests = restricted.as_deref().unwrap_or(requests);
-        transaction::transaction(&self.inner.local, session, requests, watched, &guard)
+        transaction(&self.inner.local, session, requests, watched, &guard)
     }
 
     /// Adds `keys` to `watched` with their current versions, in standalone mode and without blocking on the
@@ -394,7 +397,9 @@ impl Node {
             return Step::Elsewhere;
         };
 
-        match transaction::watch(&self.inner.local, session, namespace, keys, watched, &guard).transpose() {
+        match kvorum_execute::standalone::watch(&self.inner.local, session, namespace, keys, watched, &guard)
+            .transpose()
+        {
             Some(Ok(prefetch)) => Step::Blocked(prefetch),
             Some(Err(error)) => Step::Done(Err(error)),
             None => Step::Done(Ok(())),

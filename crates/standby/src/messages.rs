@@ -3,7 +3,7 @@
 
 use bytes::{Bytes, BytesMut};
 use kvorum_catalog::link::{Link, Point};
-use kvorum_execute::{DecodeError, Field, Reader, fields};
+use kvorum_execute::codec::{DecodeError, Field, Reader, fields};
 use kvorum_history::{Position, Stamp, StoredPage, StoredPlace};
 use serde::{Deserialize, Serialize};
 

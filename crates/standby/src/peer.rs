@@ -7,7 +7,7 @@ use crate::messages::{Description, Request, to_json};
 use crate::site::{Result, Site, UNKNOWN_REQUEST, failure, text_of};
 use bytes::Bytes;
 use kvorum_catalog::link::Point;
-use kvorum_execute::Field;
+use kvorum_execute::codec::Field;
 use kvorum_model::{Code, ErrorReply};
 use kvorum_node::{NamespaceId, NamespaceInfo};
 use serde::de::DeserializeOwned;

@@ -12,7 +12,7 @@ use crate::site::{Result, Site};
 use bytes::Bytes;
 use kvorum_catalog::link::Point;
 use kvorum_catalog::version::Feature;
-use kvorum_execute::{RequestPage, RequestRecord};
+use kvorum_execute::history::{RequestPage, RequestRecord};
 use kvorum_node::{NamespaceId, is_mutated};
 use std::collections::BTreeMap;
 

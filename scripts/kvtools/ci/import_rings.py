@@ -19,7 +19,7 @@ RING_MAX = 4
 
 # The folders of a crate, in order. Each may import only the folders before it.
 FOLDERS = {
-    "execute": "base namespaces counters functions pubsub cache evaluate history search".split(),
+    "execute": "base namespaces counters functions pubsub cache evaluate history search shard_scan".split(),
     "node": "manage runtime orphans eviction repair available route backup admin".split(),
     "server": "base memory net acl clients observe execute blocking status session resp sentinel http listen".split(),
 }

@@ -3,7 +3,9 @@
 //! leader starts its epoch with, or as a chunk of a transfer. Nodes of one cluster may have different memory
 //! settings, so a replica accepts data from other replicas regardless of its own settings.
 
-use crate::base::thresholds::Thresholds;
+pub use super::thresholds::{PAGE_BYTES, Thresholds};
+pub use crate::cache::ranks::RankSettings;
+
 use crate::settings::NodeSettings;
 use kvorum_catalog::Error;
 use kvorum_catalog::keys::USER_KEY_BYTES_MAX;

@@ -2,9 +2,14 @@
 //! with their changes and supplies the reply to a retry with the same key. A shard keeps the record for
 //! [`IDEMPOTENCY_MS`], so a retry must arrive within that time.
 
+pub use super::idempotency_record::{
+    CALL_KEYS, IdempotencyRecord, OWN_AGE_MS_MAX, OWN_KEYS, OWN_MS, idempotency_record_key,
+};
+pub use super::kept_records::incomplete_key;
+
 use super::disk::cache_miss::Needs;
 use super::evaluation::{CommitSite, Evaluation};
-use super::idempotency_record::{IDEMPOTENCY_MS, IdempotencyRecord, OWN_MS, is_own};
+use super::idempotency_record::{IDEMPOTENCY_MS, is_own};
 use super::site::Read;
 use super::transaction::WatchedKey;
 use super::view::stop;

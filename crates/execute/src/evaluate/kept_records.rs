@@ -13,6 +13,7 @@ use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::KeyKind;
 use kvorum_engine::{Direction, Tree, View};
 use kvorum_model::{WRITE_OVERHEAD_BYTES, expired_since};
+use std::sync::Arc;
 
 /// The maximum size of the records that one batch or log item keeps, including the overhead of each write.
 const KEPT_BYTES_MAX: u64 = 16 << 20;
@@ -24,7 +25,7 @@ pub fn incomplete_key() -> Vec<u8> {
 }
 
 /// Returns whether a tree may have idempotency records.
-pub fn has_records(tree: &Tree) -> bool {
+fn has_records(tree: &Tree) -> bool {
     tree.entries_with(KeyKind::Request as u8) > 0
 }
 
@@ -33,8 +34,20 @@ pub(super) fn has_any_records(namespace: &Namespace) -> bool {
     namespace.shards().filter_map(|(_, shard)| shard.tree.get()).any(has_records)
 }
 
+/// Brings the records of shards that are about to be cleared into the block cache, on a thread that may block.
+pub async fn load_records(local: &Arc<LocalStore>, shards: impl Iterator<Item = ShardId>) {
+    let shards: Vec<ShardId> = shards.filter(|shard| local.tree(*shard).is_some_and(has_records)).collect();
+    if shards.is_empty() {
+        return;
+    }
+
+    // If this fails, the records are read from the disk under the latch.
+    let local = Arc::clone(local);
+    _ = tokio::task::spawn_blocking(move || load(&local, shards.into_iter())).await;
+}
+
 /// Brings the records of `shards` into the block cache. Blocks.
-pub fn load(local: &LocalStore, shards: impl Iterator<Item = ShardId>) {
+pub(crate) fn load(local: &LocalStore, shards: impl Iterator<Item = ShardId>) {
     let mut keeper =
         RecordKeeper { now_ms: local.time.now(), left_bytes: KEPT_BYTES_MAX, is_incomplete: false };
     for tree in shards.filter_map(|shard| local.tree(shard)) {
@@ -44,7 +57,7 @@ pub fn load(local: &LocalStore, shards: impl Iterator<Item = ShardId>) {
 
 /// Collects the records that one batch or log item keeps. A flush never fails because of them: it is the way out of
 /// a full disk or a damaged tree.
-pub struct RecordKeeper {
+pub(crate) struct RecordKeeper {
     now_ms: u64,
     left_bytes: u64,
     is_incomplete: bool,
@@ -52,7 +65,7 @@ pub struct RecordKeeper {
 
 impl RecordKeeper {
     /// `used_bytes` is the size of the other writes of the batch or item.
-    pub fn new(local: &LocalStore, now_ms: u64, used_bytes: u64) -> RecordKeeper {
+    pub(crate) fn new(local: &LocalStore, now_ms: u64, used_bytes: u64) -> RecordKeeper {
         let left_bytes = match local.store.admission() {
             // A full disk accepts only writes that add next to nothing.
             Err(kvorum_engine::Error::DiskFull { .. }) => 0,
@@ -62,7 +75,7 @@ impl RecordKeeper {
     }
 
     /// Returns the records of a tree that a retry may still need, as far as they fit.
-    pub fn records_of(&mut self, tree: &Tree) -> Vec<IdempotencyRecord> {
+    pub(crate) fn records_of(&mut self, tree: &Tree) -> Vec<IdempotencyRecord> {
         let mut records = Vec::new();
         let is_complete = !has_records(tree) || self.read(tree, &mut records).unwrap_or(false);
         if is_complete {
@@ -106,7 +119,7 @@ impl RecordKeeper {
     }
 
     /// Logs a warning if records were left out.
-    pub fn finish(self) {
+    pub(crate) fn finish(self) {
         if self.is_incomplete {
             tracing::warn!(
                 "a flush could not keep all request ids: a retry of an earlier write may be executed again"

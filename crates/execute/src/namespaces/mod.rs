@@ -17,6 +17,11 @@ pub(crate) mod standalone;
 mod table;
 mod usage;
 
+pub use last_uses::KeyHash;
+pub use pending_reads::PendingReads;
+pub use shard::{Shard, Writer};
+pub use standalone::{ReplicationMode, StandaloneMode};
+
 pub use copies::TreeLease;
 pub use databases::Databases;
 pub use eviction::{SPACE_WAIT_MAX, active_eviction};

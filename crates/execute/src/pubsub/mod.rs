@@ -22,6 +22,8 @@ mod propagation;
 mod tests;
 pub mod wire;
 
+pub use wire::is_list;
+
 pub use names::Topic;
 pub(crate) use propagation::ListPart;
 

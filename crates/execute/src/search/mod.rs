@@ -16,3 +16,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 mod writer;
+
+pub use indexer::Indexer;
+pub use job::{SearchJob, SearchRequest, SearchStep, SearchedShards};
+pub use shard_indexer::Activity;

@@ -4,7 +4,7 @@ use crate::node::Inner;
 use kvorum_catalog::clock::TrustedTime;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Result, ShardId, is_mutated};
-use kvorum_execute::Namespace;
+use kvorum_execute::namespaces::Namespace;
 use kvorum_history::may_have_history;
 use kvorum_history::{Retention, WindowChange};
 use kvorum_replica::{Draft, ShardReplica};

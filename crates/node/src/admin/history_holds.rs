@@ -3,7 +3,7 @@
 use crate::node::Inner;
 use kvorum_catalog::clock::TrustedTime;
 use kvorum_catalog::link::Role;
-use kvorum_execute::Namespace;
+use kvorum_execute::namespaces::Namespace;
 use std::cell::OnceCell;
 use std::sync::atomic::Ordering::Relaxed;
 

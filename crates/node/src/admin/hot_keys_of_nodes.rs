@@ -14,7 +14,7 @@ use crate::runtime::Cluster;
 use bytes::Bytes;
 use kvorum_catalog::NamespaceId;
 use kvorum_catalog::tasks::{Boxed, join};
-use kvorum_execute::{AccessSampler, Counts};
+use kvorum_execute::counters::{AccessSampler, Counts};
 use kvorum_sync::StoreId;
 use serde::{Deserialize, Serialize};
 

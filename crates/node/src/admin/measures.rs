@@ -5,7 +5,7 @@ use crate::node::{Inner, Node};
 use crate::runtime::Halt;
 use kvorum_control::LeaderChange;
 use kvorum_engine::StoreStats;
-use kvorum_execute::{DurationCounter, Durations, LagSample, TransactionCounters};
+use kvorum_execute::counters::{DurationCounter, Durations, LagSample, TransactionCounters};
 use kvorum_sync::StoreId;
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 use crate::node::Inner;
 use kvorum_catalog::{Mode, Result};
 use kvorum_engine::Tree;
-use kvorum_execute::{LocalShare, Namespace};
+use kvorum_execute::namespaces::{LocalShare, Namespace};
 
 /// The default replication factor of an available namespace.
 const COPIES: u64 = 3;

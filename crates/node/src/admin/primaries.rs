@@ -82,7 +82,7 @@ impl Node {
 
         let is_up = |store: &&StoreId| map.nodes.get(store).is_some_and(|row| row.state == NodeState::Up);
         let fallback = running.iter().find(is_up).map(|store| (*store, 0));
-        let primary = |info: kvorum_execute::NamespaceInfo| {
+        let primary = |info: kvorum_execute::namespaces::NamespaceInfo| {
             let chosen = leader(&map, ShardId::of(info.id, 0)).or(fallback);
             let (store, epoch) = chosen.unwrap_or((cluster.me, 0));
             let node = stores.iter().position(|known| *known == store).unwrap_or_default();

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::{NamespaceId, Result, SLOTS, ShardId};
 use kvorum_control::{GroupRow, Map, NodeState};
-use kvorum_execute::keys_in_slot;
+use kvorum_execute::keyspace::keys_in_slot;
 use kvorum_sync::StoreId;
 
 /// The nodes, and the slots that each leads.

@@ -9,7 +9,7 @@ use kvorum_catalog::users::{Users, UsersChange};
 use kvorum_catalog::{Error, NamespaceId, Result};
 use kvorum_control::{Control, ControlError};
 use kvorum_engine::{Batch, Durability};
-use kvorum_execute::ScriptGuard;
+use kvorum_execute::script::ScriptGuard;
 use kvorum_model::{Args, ErrorReply, Reply, SessionCommand};
 use std::sync::Arc;
 use std::time::Duration;

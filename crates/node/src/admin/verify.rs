@@ -6,7 +6,7 @@ use kvorum_catalog::operations::{Operation, OperationKind, pause_after};
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::{Error, Mode, Result, ShardId};
 use kvorum_control::Map;
-use kvorum_execute::ReplicationMode;
+use kvorum_execute::namespaces::ReplicationMode;
 use kvorum_leaderless::{LeaderlessService, ReplicaRequest, ReplicaResponse, ReplicaStatus, RequestContext};
 use kvorum_sync::StoreId;
 use serde::Serialize;

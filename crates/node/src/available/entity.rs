@@ -9,7 +9,9 @@ use kvorum_catalog::keys::{USER_KEY_BYTES_MAX, USER_KEYS_END, shard_of, user_key
 use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::{CAPACITY_WAIT_MAX, Commit, Error, NamespaceId, Result};
 use kvorum_engine::{Attributes, Batch, Cached, Direction, Found, FoundKind, Sequence, Tree, View};
-use kvorum_execute::{Fetched, NODES, Prefetch, Quorum, Work, commit};
+use kvorum_execute::consistency::{NODES, Quorum};
+use kvorum_execute::disk::{Fetched, Prefetch, Work};
+use kvorum_execute::standalone::commit;
 use kvorum_leaderless::{ClientRequest, KeyRange, LeaderlessService, MergedRange, Operation, Outcome, TRIES};
 use kvorum_model::expired_since;
 use std::ops::Bound;

@@ -6,7 +6,8 @@ use crate::node::Node;
 use bytes::Bytes;
 use kvorum_catalog::keys::end_of_prefix;
 use kvorum_catalog::{NamespaceId, Result};
-use kvorum_execute::{FolderEntry, FolderPage, FolderQuery, Quorum, behind};
+use kvorum_execute::consistency::Quorum;
+use kvorum_execute::keyspace::{FolderEntry, FolderPage, FolderQuery, behind};
 use kvorum_leaderless::{KEYS_MAX, KeyRange, LeaderlessService, MergedRange};
 use std::sync::Arc;
 

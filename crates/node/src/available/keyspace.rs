@@ -5,7 +5,9 @@ use super::serve::copies;
 use crate::node::Node;
 use bytes::Bytes;
 use kvorum_catalog::keys::end_of_prefix;
-use kvorum_execute::{Consistency, Quorum, Request, SCAN_BYTES_MAX, SCAN_COUNT_MAX, VisibleKeys};
+use kvorum_execute::Request;
+use kvorum_execute::consistency::{Consistency, Quorum};
+use kvorum_execute::keyspace::{SCAN_BYTES_MAX, SCAN_COUNT_MAX, VisibleKeys};
 use kvorum_leaderless::{
     KEYS_MAX, KeyRange, LeaderlessService, MergedRange, ReplicaRequest, ReplicaResponse, RequestContext,
 };

@@ -7,7 +7,10 @@ use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::tasks::{Boxed, blocking, join};
 use kvorum_catalog::{Error, NamespaceId, Result};
 use kvorum_engine::Durability;
-use kvorum_execute::{Consistency, ExecutionPath, Quorum, ReplySizeCounter, Request};
+use kvorum_execute::Request;
+use kvorum_execute::consistency::{Consistency, Quorum};
+use kvorum_execute::counters::ExecutionPath;
+use kvorum_execute::limits::ReplySizeCounter;
 use kvorum_leaderless::{COPIES_MAX, ClientRequest, Entry, LeaderlessService, Operation, Outcome, TRIES};
 use kvorum_model::{
     Code, DataFn, Effect, Effects, ErrorReply, Invariant, Record, Reply, Run, Stop, StringView, ValueType,

@@ -15,7 +15,7 @@ use kvorum_catalog::system::System;
 use kvorum_catalog::users::Users;
 use kvorum_catalog::{Error, Mode, NamespaceId, Result, ShardId};
 use kvorum_engine::{Direction, Store, Tree, View};
-use kvorum_execute::tree_settings;
+use kvorum_execute::disk::tree_settings;
 use kvorum_leaderless::is_shadow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

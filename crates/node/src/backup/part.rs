@@ -128,7 +128,7 @@ pub(super) async fn handle_request(
     match ask {
         BackupRequest::Begin => {
             inner.begin_part(cluster, backup, from, sends_heartbeats)?;
-            let is_used = |namespace: &&kvorum_execute::Namespace| {
+            let is_used = |namespace: &&kvorum_execute::namespaces::Namespace| {
                 namespace.id().mode() == Mode::Available && namespace.has_trees()
             };
             let namespaces =

@@ -3,7 +3,7 @@
 use super::restore::id_text;
 use super::saves::Verification;
 use crate::node::Node;
-use kvorum_execute::ReplicationMode;
+use kvorum_execute::namespaces::ReplicationMode;
 
 impl Node {
     /// Returns the [`store_id`](super::Page::store_id) that a backup would have now, or `None` if the node

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kvorum_catalog::files::{Hasher, PIECE_BYTES, damaged};
 use kvorum_catalog::operations::{Operation, OperationKind, pause_after};
 use kvorum_catalog::{Error, Result};
-use kvorum_execute::ReplicationMode;
+use kvorum_execute::namespaces::ReplicationMode;
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::path::Path;

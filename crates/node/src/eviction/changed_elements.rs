@@ -2,10 +2,10 @@
 
 use super::element_sizes::ElementSizes;
 use super::walk::Budget;
-use crate::orphans::PurgeFilter;
 use bytes::Bytes;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::{KeyKind, PURGE_KEYS};
+use kvorum_catalog::purged::PurgeFilter;
 use kvorum_engine::{Baseline, Snapshot, Tree, View};
 use kvorum_model::Incarnation;
 

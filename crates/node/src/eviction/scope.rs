@@ -2,7 +2,8 @@
 
 use kvorum_catalog::eviction::Eviction;
 use kvorum_catalog::{NamespaceId, ShardId};
-use kvorum_execute::{LocalStore, Namespace, active_eviction};
+use kvorum_execute::LocalStore;
+use kvorum_execute::namespaces::{Namespace, active_eviction};
 
 /// Eviction keeps this fraction of `max-size` free.
 const FREE_FRACTION: f64 = 0.1;

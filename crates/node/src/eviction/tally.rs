@@ -2,7 +2,7 @@
 
 use super::scope::Scope;
 use super::walk::KeyInfo;
-use kvorum_execute::KeyHash;
+use kvorum_execute::namespaces::KeyHash;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::{AddAssign, SubAssign};
 

@@ -7,7 +7,8 @@ use super::walk::{Budget, KeyInfo, Visitor, Walk};
 use kvorum_catalog::Result;
 use kvorum_catalog::eviction::Eviction;
 use kvorum_engine::View;
-use kvorum_execute::{KeyHash, LocalStore, Namespace};
+use kvorum_execute::LocalStore;
+use kvorum_execute::namespaces::{KeyHash, Namespace};
 use kvorum_model::{EVICT, EVICT_VOLATILE, Reply};
 use std::ops::ControlFlow;
 

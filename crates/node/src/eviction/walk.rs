@@ -4,9 +4,9 @@
 //! key refers to are not visited, so sizes do not depend on compaction or on the orphan sweep.
 
 use super::element_sizes::ElementSizes;
-use crate::orphans::PurgeFilter;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::{KeyKind, USER_KEYS_END, end_of_prefix, user_key};
+use kvorum_catalog::purged::PurgeFilter;
 use kvorum_engine::{Direction, Found, ScanLimit, Tree, View, Visited};
 use kvorum_model::{Incarnation, Invariant, ValueType, expired_since, incarnation_in, key_expiry};
 use std::ops::{Bound, ControlFlow};

@@ -7,7 +7,7 @@ use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result};
 use kvorum_control::{Applied, Change, Control, ControlError, Map};
-use kvorum_execute::{NamespaceInfo, check_not_replaced, info, used_database};
+use kvorum_execute::namespaces::{NamespaceInfo, check_not_replaced, info, used_database};
 use kvorum_sync::{Members, StoreId};
 use std::sync::Arc;
 use std::time::Duration;

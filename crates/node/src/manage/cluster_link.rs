@@ -5,7 +5,7 @@ use kvorum_catalog::link::{HISTORY_MS_DEFAULT, Link, Role};
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, NamespaceId, Result};
-use kvorum_execute::{NamespaceInfo, info};
+use kvorum_execute::namespaces::{NamespaceInfo, info};
 use std::time::Duration;
 
 /// How long the creation of a namespace waits until it accepts writes. After that, the writes wait by themselves.

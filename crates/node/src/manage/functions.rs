@@ -10,7 +10,7 @@ use kvorum_catalog::functions::{
 use kvorum_catalog::tasks::{Boxed, blocking};
 use kvorum_catalog::version::Feature;
 use kvorum_control::{Control, ControlError};
-use kvorum_execute::SentTo;
+use kvorum_execute::script::SentTo;
 use kvorum_model::{ErrorReply, dumped_libraries, restored_libraries};
 use kvorum_script::{FunctionInfo, FunctionLibrary, Interpreter, Limits as LuaLimits};
 use std::collections::BTreeMap;

@@ -7,7 +7,7 @@ use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Mode, NamespaceId, Result};
 use kvorum_control::Change;
-use kvorum_execute::Namespace;
+use kvorum_execute::namespaces::Namespace;
 
 impl Namespaces {
     /// Returns the indexes of a namespace as this node knows them.

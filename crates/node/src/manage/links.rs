@@ -9,7 +9,7 @@ use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result};
 use kvorum_control::Change;
-use kvorum_execute::{Namespace, NamespaceInfo};
+use kvorum_execute::namespaces::{Namespace, NamespaceInfo};
 use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::watch;
 
@@ -91,7 +91,7 @@ impl Namespaces {
     pub async fn latest(&self, id: NamespaceId) -> Result<NamespaceInfo> {
         self.refresh_for_change().await?;
         Feature::Standby.check(self.node.inner.cluster_version())?;
-        self.by_id(self.node.current(id)).ok_or_else(|| kvorum_execute::dropped(&self.node.inner, id))
+        self.by_id(self.node.current(id)).ok_or_else(|| kvorum_execute::disk::dropped(&self.node.inner, id))
     }
 
     /// Replaces the link of `info` with its next revision, unless another change has come first. A namespace without a

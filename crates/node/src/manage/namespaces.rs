@@ -6,7 +6,8 @@ use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings, check_name};
 use kvorum_catalog::tasks::{Boxed, blocking};
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result};
-use kvorum_execute::{Consistency, EffectiveConsistency, NODES, Namespace, NamespaceInfo, Quorum, info};
+use kvorum_execute::consistency::{Consistency, EffectiveConsistency, NODES, Quorum};
+use kvorum_execute::namespaces::{Namespace, NamespaceInfo, info};
 use std::ops::Range;
 
 /// A handle for managing a node's namespaces, returned by [`Node::namespaces`](crate::Node::namespaces).

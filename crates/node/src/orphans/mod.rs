@@ -14,8 +14,6 @@ mod orphan;
 mod tests;
 mod write;
 
-pub(crate) use kvorum_execute::PurgeFilter;
-
 use crate::runtime::Cluster;
 use bytes::Bytes;
 use entries::OWNER;

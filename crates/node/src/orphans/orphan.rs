@@ -14,7 +14,8 @@ use kvorum_catalog::keys::{KeyKind, end_of_prefix, user_key};
 use kvorum_engine::{
     Cached, Direction, Found, FoundKind, FoundVersion, ScanLimit, Scanned, Snapshot, Tree, Version, View,
 };
-use kvorum_execute::{LocalStore, STAGED_TAG};
+use kvorum_execute::LocalStore;
+use kvorum_execute::long::STAGED_TAG;
 use kvorum_model::{ValueType, earliest_field_expiry, expired_since};
 use std::ops::Bound;
 

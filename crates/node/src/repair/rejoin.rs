@@ -6,7 +6,8 @@ use crate::runtime::known_peers;
 use kvorum_catalog::{Result, reach};
 use kvorum_control::Claim;
 use kvorum_engine::fs::Fs;
-use kvorum_execute::{LocalStore, NodeSettings};
+use kvorum_execute::LocalStore;
+use kvorum_execute::settings::NodeSettings;
 
 /// The file that asks the next start to set the store aside. It lists the addresses of the cluster to join.
 const REQUEST: &str = "REJOIN";

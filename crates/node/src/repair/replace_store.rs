@@ -10,7 +10,8 @@ use kvorum_catalog::files::{failed, write_whole};
 use kvorum_catalog::keys::{CONTROL_TREE, HINTS_TREE, SYSTEM_TREE};
 use kvorum_catalog::{Error, Mode, Result};
 use kvorum_engine::fs::Fs;
-use kvorum_execute::{ClusterSettings, LocalStore, NodeSettings};
+use kvorum_execute::LocalStore;
+use kvorum_execute::settings::{ClusterSettings, NodeSettings};
 use std::time::Duration;
 
 /// Written by a running node that wants its next start to replace the store. It contains the reason.

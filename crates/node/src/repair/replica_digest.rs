@@ -1,6 +1,6 @@
 //! The digest of a replica of a strong shard, which `kvorum cluster verify` compares.
 
-use crate::orphans::PurgeFilter;
+use kvorum_catalog::purged::PurgeFilter;
 use kvorum_catalog::{Error, Result, ShardId};
 use kvorum_engine::{Direction, Found, FoundKind, Tree, View};
 use kvorum_execute::LocalStore;

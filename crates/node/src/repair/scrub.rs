@@ -2,7 +2,8 @@
 
 use kvorum_catalog::operations::{OperationKind, Operations, pause_after};
 use kvorum_engine::{Clock, Store};
-use kvorum_execute::{NodeSettings, Pause};
+use kvorum_execute::settings::NodeSettings;
+use kvorum_execute::worker::Pause;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use crate::runtime::known_peers;
 use kvorum_catalog::files::{failed, list};
 use kvorum_catalog::{Result, reach};
 use kvorum_engine::fs::Fs;
-use kvorum_execute::NodeSettings;
+use kvorum_execute::settings::NodeSettings;
 use std::path::{Path, PathBuf, absolute};
 
 /// A subdirectory that keeps the last store that was set aside for some reason.

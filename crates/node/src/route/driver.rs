@@ -10,7 +10,8 @@ use super::gateway::interruption::refuse_next;
 use crate::node::Node;
 use crate::runtime::now;
 use kvorum_catalog::{Commit, Error, NamespaceId, offload};
-use kvorum_execute::{Fetched, Prefetch, Request, Session, Step, Transaction, TransactionOutcome, Watched};
+use kvorum_execute::disk::{Fetched, Prefetch};
+use kvorum_execute::{Request, Session, Step, Transaction, TransactionOutcome, Watched};
 use kvorum_model::{ErrorReply, Reply};
 
 /// The parts of execution that differ between the driver's callers.

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use kvorum_catalog::keys::range;
 use kvorum_catalog::{Commit, Result, ShardId};
 use kvorum_engine::{Sequence, Snapshot};
-use kvorum_execute::{KEY_OVERHEAD_BYTES, KeyspaceCommand, Request, commit};
+use kvorum_execute::Request;
+use kvorum_execute::keyspace::{KEY_OVERHEAD_BYTES, KeyspaceCommand};
+use kvorum_execute::standalone::commit;
 use kvorum_model::{ErrorReply, Invariant, Keyspace, literal_prefix, pattern_matches};
 use std::ops::ControlFlow;
 

@@ -9,7 +9,10 @@ use bytes::Bytes;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::{Commit, Error, Result};
 use kvorum_engine::{Durability, Sequence, Snapshot};
-use kvorum_execute::{LocalStore, LongRequest, Pages, Request, Session, State, TreeLease, blocking, commit};
+use kvorum_execute::disk::{LongRequest, Pages, State, blocking};
+use kvorum_execute::namespaces::TreeLease;
+use kvorum_execute::standalone::commit;
+use kvorum_execute::{LocalStore, Request, Session};
 use kvorum_model::{Keyspace, Reply, Run};
 use std::sync::Arc;
 

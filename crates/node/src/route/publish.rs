@@ -3,7 +3,7 @@
 use crate::node::Node;
 use bytes::Bytes;
 use kvorum_catalog::{NamespaceId, Result};
-use kvorum_execute::PubSub;
+use kvorum_execute::pubsub::PubSub;
 use kvorum_model::{Audience, Publication};
 use kvorum_sync::StoreId;
 use kvorum_transport::{Channel, NotSent};

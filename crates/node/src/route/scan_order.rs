@@ -6,7 +6,7 @@ use crate::node::Node;
 use bytes::Bytes;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::{Mode, NamespaceId};
-use kvorum_execute::ScanPosition;
+use kvorum_execute::keyspace::ScanPosition;
 use kvorum_model::ErrorReply;
 
 /// The order in which `SCAN` returns the keys of a namespace.

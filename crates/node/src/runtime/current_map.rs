@@ -4,7 +4,7 @@
 use super::Cluster;
 use kvorum_catalog::{Error, Result};
 use kvorum_control::Map;
-use kvorum_execute::ReplicationMode;
+use kvorum_execute::namespaces::ReplicationMode;
 use std::sync::Arc;
 use std::time::Duration;
 

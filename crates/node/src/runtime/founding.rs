@@ -3,7 +3,7 @@
 use kvorum_catalog::namespace::{BUILT_IN, Mode, numbered};
 use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_control::NamespaceRow;
-use kvorum_execute::{Namespace, Table};
+use kvorum_execute::namespaces::{Namespace, Table};
 use std::collections::BTreeMap;
 
 /// Returns the map rows for the namespaces of the founding node's store. If `database_shards` is set, the

@@ -4,7 +4,7 @@ use super::Cluster;
 use super::relay::Relayed;
 use bytes::Bytes;
 use kvorum_engine::Error;
-use kvorum_execute::is_list;
+use kvorum_execute::pubsub::is_list;
 use kvorum_sync::{Lane, StoreId};
 use kvorum_transport::{Channel, Handler, Identity, Pending};
 use std::sync::{Arc, OnceLock, Weak};

@@ -5,7 +5,7 @@ use super::inbound::refuse;
 use super::start::transport_settings;
 use bytes::Bytes;
 use kvorum_catalog::{Error, Result};
-use kvorum_execute::ClusterSettings;
+use kvorum_execute::settings::ClusterSettings;
 use kvorum_sync::{Lane, StoreId};
 use kvorum_transport::{Channel, Handler, Identity, Pending, Transport};
 use std::time::Duration;

@@ -4,7 +4,7 @@
 use kvorum_catalog::Result;
 use kvorum_catalog::files::failed;
 use kvorum_engine::fs::{Fs, replace_file};
-use kvorum_execute::{Bootstrap, ClusterSettings};
+use kvorum_execute::settings::{Bootstrap, ClusterSettings};
 use std::collections::BTreeSet;
 use std::path::Path;
 

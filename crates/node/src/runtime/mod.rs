@@ -73,7 +73,8 @@ use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_control::Control;
 use kvorum_engine::fs::Fs;
 use kvorum_engine::{Sequence, Store};
-use kvorum_execute::{PubSub, StandaloneMode, Table};
+use kvorum_execute::namespaces::{StandaloneMode, Table};
+use kvorum_execute::pubsub::PubSub;
 use kvorum_leaderless::LeaderlessService;
 use kvorum_replica::{Done, Group, HardStates, JobDone, ReplicaConfig, RunningJobs};
 use kvorum_sync::{OpId, StoreId};
@@ -121,8 +122,8 @@ pub(crate) struct Cluster {
     following: Mutex<()>,
     halt: Mutex<Option<Halt>>,
     clock: Arc<dyn kvorum_engine::Clock>,
-    running_syncs: Arc<kvorum_execute::RunningSyncs>,
-    traffic: Arc<kvorum_execute::Traffic>,
+    running_syncs: Arc<kvorum_execute::counters::RunningSyncs>,
+    traffic: Arc<kvorum_execute::counters::Traffic>,
     reached: PeerEvents,
     led: LedShards,
     stopped: watch::Sender<bool>,

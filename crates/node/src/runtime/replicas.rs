@@ -98,7 +98,7 @@ impl Cluster {
 
     /// Processes a replica's outputs. Must be called after its latch has been released.
     pub(crate) fn execute_effects(self: &Arc<Self>, shard: ShardId, out: Outbox) {
-        if self.table.shard(shard).is_some_and(kvorum_execute::Shard::start_ticking) {
+        if self.table.shard(shard).is_some_and(kvorum_execute::namespaces::Shard::start_ticking) {
             self.ticks.add(shard);
         }
         self.execute_outputs(shard, out);

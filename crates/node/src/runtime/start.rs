@@ -12,7 +12,8 @@ use kvorum_catalog::clock::Time;
 use kvorum_catalog::keys::{CONTROL_TREE, HINTS_TREE, SYSTEM_TREE};
 use kvorum_catalog::{Error, Result};
 use kvorum_control::{Bootstrap as ControlBootstrap, Control, ControlParts, NodeInfo, PROTOCOL};
-use kvorum_execute::{Bootstrap, ClusterSettings, LocalStore, PeerTls};
+use kvorum_execute::LocalStore;
+use kvorum_execute::settings::{Bootstrap, ClusterSettings, PeerTls};
 use kvorum_leaderless::{Host, LeaderlessService};
 use kvorum_replica::{HardStates, ReplicaConfig, ReplicaInput};
 use kvorum_sync::{Epoch, StoreId};
@@ -27,7 +28,7 @@ use tokio::sync::watch;
 /// The maximum number of data lanes to each node. Additional threads share lanes.
 const LANES_MAX: u8 = 16;
 
-const _: () = assert!(kvorum_execute::FRAME_BYTES_MAX == kvorum_transport::FRAME_BYTES_MAX);
+const _: () = assert!(kvorum_execute::limits::FRAME_BYTES_MAX == kvorum_transport::FRAME_BYTES_MAX);
 
 /// The number of threads for the replicas' disk-bound jobs.
 const JOB_THREADS: usize = 2;

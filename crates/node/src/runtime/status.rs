@@ -7,7 +7,7 @@ use super::planner_status::PlannerStatus;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::problem::Problem;
 use kvorum_control::{ControlStatus, GroupRow, Health, Leaving, Map, NodeRow, NodeState, Transfer, Upgrade};
-use kvorum_execute::ReplicationMode;
+use kvorum_execute::namespaces::ReplicationMode;
 use kvorum_replica::{self as shard, ReplicaRole};
 use kvorum_sync::{OpId, StoreId};
 use serde::Serialize;

@@ -2,8 +2,9 @@
 
 use super::changes::{Writes, divide};
 use super::command::CommandState;
-use super::groups::Groups;
+use super::groups::{Entries, Groups, LockedGroup, QueryError};
 use super::keyspace::read_all;
+use super::query::{Query, QueryResult};
 use super::task::{Deferral, LockedKey, Task, TaskResult, replace_version};
 use super::view::GroupsView;
 use crate::base::commit_records::{KeyChange, ShardChanges};
@@ -16,10 +17,12 @@ use crate::evaluate::idempotency::{recorded_reply, reused_id};
 use crate::evaluate::idempotency_record::IdempotencyRecord;
 use crate::evaluate::seeds::seed_of;
 use crate::evaluate::transaction_steps::{CommandSteps, Conclusion, TransactionSteps, run_transaction};
+use crate::local_store::LocalStore;
 use bytes::Bytes;
 use kvorum_catalog::boot_time::now;
 use kvorum_catalog::should_panic;
 use kvorum_catalog::{NamespaceId, ShardId};
+use kvorum_commit::GrantId;
 use kvorum_model::containment::contain;
 use kvorum_model::{
     Args, Effect, Effects, ErrorReply, Keyspace, Reply, Run, Stop, ValueType, View, check_flush,
@@ -65,13 +68,26 @@ struct Evaluation<'e> {
     commands: usize,
 }
 
-/// Evaluates `tasks`. Fails with the index of a group whose lock may have been lost. Blocks.
-pub fn evaluate(
-    groups: &Groups<'_>,
-    tasks: &[Arc<Task>],
-    may_take_long: bool,
+/// Everything that the evaluation of a batch needs.
+pub struct BatchInput {
+    pub tasks: Vec<Arc<Task>>,
+    pub locked: Vec<LockedGroup>,
+    pub entries: Entries,
+    pub now_ms: u64,
+    pub may_take_long: bool,
+}
+
+/// Evaluates a batch, and reads what it lacks through `ask`. Fails with the index of a group whose lock may have been
+/// lost. Blocks.
+pub fn evaluate_batch(
+    local: &Arc<LocalStore>,
+    input: BatchInput,
+    ask: &dyn Fn(GrantId, ShardId, Query) -> Result<QueryResult, QueryError>,
 ) -> Result<EvaluatedTasks, usize> {
-    match contain(|| evaluate_tasks(groups, tasks, may_take_long)) {
+    let BatchInput { tasks, locked, entries, now_ms, may_take_long } = input;
+    let groups = Groups::new(local, &locked, ask, now_ms, entries);
+
+    match contain(|| evaluate_tasks(&groups, &tasks, may_take_long)) {
         Ok(outcome) => outcome,
         Err(panicked) => {
             let results = tasks.iter().map(|_| TaskResult::Refused(panicked.error_reply())).collect();

@@ -44,7 +44,7 @@ pub(crate) type Ask<'a> = &'a dyn Fn(GrantId, ShardId, Query) -> Result<QueryRes
 pub type Entries = HashMap<(ShardId, Bytes), StoredEntry>;
 
 /// The stored data that a batch may use.
-pub struct Groups<'g> {
+pub(crate) struct Groups<'g> {
     pub(super) local: &'g Arc<LocalStore>,
     /// The groups in ascending order.
     pub(super) locked: &'g [LockedGroup],
@@ -71,7 +71,7 @@ pub struct Groups<'g> {
 
 impl<'g> Groups<'g> {
     /// `entries` are those that came with the locks.
-    pub fn new(
+    pub(super) fn new(
         local: &'g Arc<LocalStore>,
         locked: &'g [LockedGroup],
         ask: Ask<'g>,

@@ -96,7 +96,7 @@ pub(crate) fn put_element(
 }
 
 /// Adds a change of an element to an item's write set.
-pub fn add_element(writes: &mut WriteSet, key: &[u8], change: &ElementChange<'_>) {
+pub(crate) fn add_element(writes: &mut WriteSet, key: &[u8], change: &ElementChange<'_>) {
     match &change.value {
         Some(value) => writes.put(key, value.as_slice(), Attributes::default()),
         None => writes.delete(key, Attributes::default()),

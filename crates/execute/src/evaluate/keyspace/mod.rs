@@ -7,11 +7,15 @@ pub(crate) mod visible_keys;
 pub(crate) mod walk;
 mod with_changes;
 
+pub use crate::cache::cursor::{Cursors, ScanPosition};
+pub use folders::{FolderEntry, FolderPage, FolderQuery, KeyMetadata, ShardListing, behind};
+pub use visible_keys::VisibleKeys;
+pub use walk::{KEY_OVERHEAD_BYTES, SCAN_BYTES_MAX, Walk, too_many_keys};
+
 pub(crate) use with_changes::StoredKeys;
 
-use crate::cache::cursor::{Cursor, ScanPosition};
-use crate::evaluate::keyspace::visible_keys::VisibleKeys;
-use crate::evaluate::keyspace::walk::{Page, PastTrees, Walk};
+use crate::cache::cursor::Cursor;
+use crate::evaluate::keyspace::walk::{Page, PastTrees};
 use crate::local_store::LocalStore;
 use crate::session::Request;
 use bytes::Bytes;

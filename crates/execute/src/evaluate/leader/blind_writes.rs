@@ -6,7 +6,7 @@ use crate::base::paths::ExecutionPath;
 use crate::local_store::LocalStore;
 use foldhash::fast::FixedState;
 use hashbrown::HashSet;
-use kvorum_catalog::{is_mutated, reach};
+use kvorum_catalog::{NamespaceId, ShardRange, is_mutated, reach};
 use kvorum_model::{Effect, Reply, StringWrite, Value, ValueType};
 
 /// The minimum number of writes for which the fast path pays.
@@ -15,7 +15,7 @@ const WRITES_MIN: usize = 8;
 /// A log item that was built in advance from consecutive string writes, each of which replies with `OK`.
 pub struct BlindWrites<'l, 'r> {
     commands: &'l [Command<'r>],
-    pub item: Item<'r>,
+    item: Item<'r>,
     /// The time from which expiry times were computed, if there are any.
     time_ms: Option<u64>,
 }
@@ -54,6 +54,11 @@ impl<'l, 'r> BlindWrites<'l, 'r> {
 
         let fits = item.bytes as u64 <= local.limits.batch_bytes_max.min(ITEM_BYTES_MAX as u64);
         fits.then_some(BlindWrites { commands, item, time_ms })
+    }
+
+    /// Encodes the item in advance, for a group that has all shards of the namespace.
+    pub fn encode_for_all_shards(&mut self, namespace: NamespaceId) {
+        self.item.encoded = Some(self.item.encode(namespace, ShardRange::all_of(namespace)));
     }
 
     /// Returns what evaluating the commands would return, or `None` if that involves more than storing them.

@@ -8,18 +8,25 @@
 //! - A reply that depends on an expiry later than the time of the group's last item waits for an item that
 //!   carries the time.
 
-pub mod blind_writes;
+mod blind_writes;
+mod proposal;
 mod site;
 #[cfg(test)]
 mod tests;
+
+pub use super::kept_records::load_records;
+pub use super::seeds::{Seeds, seed_of};
+pub use super::standalone::direct_reads::{BufferedStrings, read_into_buffer};
+pub use super::transaction::TransactionResult;
+pub use crate::cache::ranks::RankChanges;
+pub use blind_writes::BlindWrites;
+pub use proposal::keep_records;
 
 use super::disk::cache_miss::Needs;
 use super::evaluation::Evaluation;
 use super::idempotency_record::IdempotencyRecord;
 use super::overlay::Overlay;
-use super::seeds::Seeds;
 use super::site::Isolation;
-use super::transaction::TransactionResult;
 use super::view::BufferView;
 use crate::base::commit_records::RecordKey;
 use crate::base::interruption::Interruption;

@@ -437,7 +437,7 @@ fn a_command_too_large_to_forward_is_refused_before_anything_is_done() {
     world.local.limits = Limits {
         short_elements_max: usize::MAX,
         script_bytes_max: u64::MAX,
-        thresholds: crate::Thresholds::default(),
+        thresholds: crate::limits::Thresholds::default(),
         value_bytes_max: 1 << 30,
         batch_bytes_max: 1 << 30,
         reply_bytes_max: 1 << 30,

@@ -29,6 +29,10 @@ pub(crate) mod unit;
 mod view;
 mod waits;
 
+pub use holds::LockTurn;
+pub use job::RunInterest;
+pub use pieces::{Piece, PieceError, PieceWriter, STAGED_TAG};
+
 use holds::KeyHolds;
 use memory_right::MemoryRight;
 use slots::Slots;

@@ -11,6 +11,11 @@ pub(super) mod remote_reads;
 pub(super) mod script_keys;
 pub(super) mod time_limit;
 
+pub use crate::functions::SentTo;
+pub use code::find_script;
+pub use guard::ScriptGuard;
+pub use long_scripts::RunningCode;
+
 use super::atomic_unit::AtomicUnit;
 use super::call::{Call as CommandCall, Pacing};
 use super::command::CommandEnv;
@@ -21,7 +26,6 @@ use crate::base::limits::{Limits, effect_bytes};
 use crate::local_store::LocalStore;
 use code::{Code, INTERPRETER};
 use cpu_time::CpuTimer;
-use guard::ScriptGuard;
 use key_count::KeyCount;
 use kvorum_catalog::NamespaceId;
 use kvorum_model::{
@@ -30,7 +34,6 @@ use kvorum_model::{
 };
 use kvorum_script::{Call, Ended, Host, Interpreter, Limits as LuaLimits, LogLevel, ScriptFlags};
 use large_writes::LargeWrites;
-use long_scripts::RunningCode;
 use remote_reads::RemoteReads;
 use script_keys::ReadAll;
 use std::sync::Arc;

@@ -6,7 +6,7 @@
 //! value, a disk read, or an error.
 
 use super::early_loads;
-use super::strings::StringSink;
+use super::strings::{BufferSink, STRINGS_BYTES, StringEncoding, StringSink};
 use crate::base::paths::ExecutionPath;
 use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
@@ -20,7 +20,7 @@ use smallvec::SmallVec;
 
 /// Serves as many leading requests as possible. Returns their number, the log sequence that the replies
 /// depend on, and the durability that this sequence must reach before they are sent.
-pub fn answer(
+pub(super) fn answer(
     local: &LocalStore,
     session: &Session,
     requests: &[Request<'_>],
@@ -73,10 +73,37 @@ pub(super) fn durability(
     Some(namespace.durability(session.consistency.durability, local.durability()))
 }
 
+/// The result of [`read_into_buffer`].
+pub struct BufferedStrings {
+    /// The size of the value of each request that was served.
+    pub lengths: SmallVec<[u64; 16]>,
+    /// The number of those whose key exists.
+    pub found: usize,
+    /// Whether the reads ended because the replies are large enough to be sent.
+    pub is_full: bool,
+}
+
+/// Encodes the strings of the leading requests into `buffer`, until one needs the general path. Each entry that a reply
+/// depends on is passed to `depend_on`. Expiry is checked against the node's time or `group_ms`, whichever is later.
+pub fn read_into_buffer<'t>(
+    local: &LocalStore,
+    requests: &[Request<'_>],
+    tree_of: impl Fn(&[u8]) -> Option<&'t Tree>,
+    group_ms: u64,
+    buffer: &mut Vec<u8>,
+    form: &StringEncoding,
+    depend_on: impl FnMut(FoundVersion),
+) -> BufferedStrings {
+    let mut strings = BufferSink::new(buffer, form);
+    let mut capacity = STRINGS_BYTES;
+    let lengths = read(local, requests, tree_of, group_ms, &mut strings, &mut capacity, depend_on);
+    BufferedStrings { lengths, found: strings.found, is_full: capacity == 0 }
+}
+
 /// Reads the strings of the leading requests, until one needs the general path or their size reaches `capacity`.
 /// Returns the size of each value, and passes each entry that a reply depends on to `depend_on`. Expiry is checked
 /// against the node's time or `group_ms`, whichever is later.
-pub fn read<'t>(
+fn read<'t>(
     local: &LocalStore,
     requests: &[Request<'_>],
     tree_of: impl Fn(&[u8]) -> Option<&'t Tree>,

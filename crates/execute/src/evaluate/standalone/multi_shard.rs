@@ -194,7 +194,7 @@ fn replica_of<'l>(latches: &'l mut Latches<'_>, shard: ShardId) -> &'l mut Shard
 }
 
 /// Adds an effect to an item's write set.
-pub fn add(writes: &mut WriteSet, effect: &Effect<'_>) {
+pub(crate) fn add(writes: &mut WriteSet, effect: &Effect<'_>) {
     with_user_key(effect.key(), |key| match effect {
         Effect::Put { value, expires_at, value_type, .. } => {
             writes.put(key, value.as_slice(), Attributes { expires_at: *expires_at, tag: value_type.tag() });

@@ -4,8 +4,11 @@ use kvorum_catalog::Commit;
 use kvorum_engine::{Cached, FoundKind, FoundVersion, Result, Tree, View};
 use kvorum_model::Reply;
 
+/// The size of values after which `read_strings` returns to its caller.
+pub(super) const STRINGS_BYTES: u64 = 128 << 10;
+
 /// A sink for the results of consecutive string reads.
-pub trait StringSink {
+pub(super) trait StringSink {
     /// Looks up a key and appends its value, if it has one.
     fn take(&mut self, tree: &Tree, key: &[u8]) -> Result<Cached<Option<FoundVersion>>>;
 
@@ -71,7 +74,7 @@ pub struct StringsRead {
 }
 
 /// A sink that encodes replies into an output buffer.
-pub struct BufferSink<'b> {
+pub(super) struct BufferSink<'b> {
     buffer: &'b mut Vec<u8>,
     form: &'b StringEncoding,
     /// The offset of the last reply in `buffer`.
@@ -79,11 +82,11 @@ pub struct BufferSink<'b> {
     /// The length of the last reply's value.
     last_value_bytes: u64,
     /// The number of keys read so far that exist.
-    pub found: usize,
+    pub(super) found: usize,
 }
 
 impl<'b> BufferSink<'b> {
-    pub fn new(buffer: &'b mut Vec<u8>, form: &'b StringEncoding) -> BufferSink<'b> {
+    pub(super) fn new(buffer: &'b mut Vec<u8>, form: &'b StringEncoding) -> BufferSink<'b> {
         BufferSink { buffer, form, last_offset: 0, last_value_bytes: 0, found: 0 }
     }
 }

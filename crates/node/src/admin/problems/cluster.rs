@@ -7,7 +7,7 @@ use crate::runtime::{ClusterStatus, GroupStatus, NodeStatus, ShardStatus};
 use kvorum_catalog::problem::Severity;
 use kvorum_catalog::version::NEWEST;
 use kvorum_control::Upgrade;
-use kvorum_execute::ClusterSettings;
+use kvorum_execute::settings::ClusterSettings;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use super::Finding;
 use kvorum_catalog::problem::Severity;
-use kvorum_execute::NodeSettings;
+use kvorum_execute::settings::NodeSettings;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;

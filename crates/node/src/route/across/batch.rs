@@ -1,7 +1,6 @@
 //! Runs one batch: executes the steps that its [`Coordinator`] asks for, and replies to its tasks.
 
 use super::calls::CallFailure;
-use super::evaluate::Input;
 use super::queue::{Attempted, GroupItems, Obstacle, Queued, Sharing};
 use crate::node::Node;
 use crate::route::gateway::detached::DetachedRouting;
@@ -15,7 +14,8 @@ use kvorum_catalog::{ShardId, ShardRange, offload, reach};
 use kvorum_commit::{
     Answer, BatchId, Coordinator, DECISION_KEPT_MICROS, GrantId, LEASE_MICROS, Outcome, Rules, Scope, Step,
 };
-use kvorum_execute::{Entries, LockedGroup, ShardChanges, TaskResult};
+use kvorum_execute::across::{BatchInput, Entries, LockedGroup, TaskResult};
+use kvorum_execute::commit_records::ShardChanges;
 use kvorum_history::Stamp;
 use kvorum_model::SpaceUse;
 use kvorum_sync::{Moment, OpId};
@@ -289,7 +289,7 @@ impl Batch<'_> {
         }
 
         let tasks = tasks.iter().map(|queued| Arc::clone(&queued.task)).collect();
-        let input = Input { tasks, locked, entries, now_ms: self.time_ms, may_take_long };
+        let input = BatchInput { tasks, locked, entries, now_ms: self.time_ms, may_take_long };
         let mut evaluated = match self.router.evaluate(input).await {
             Ok(evaluated) => evaluated,
             Err(lost_group) => {

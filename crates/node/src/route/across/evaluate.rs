@@ -8,12 +8,10 @@ use crate::route::leader::leader_executor::{LeaderExecutor, NotExecuted};
 use crate::route::wire::commit_messages::{CommitReply, CommitRequest};
 use kvorum_catalog::ShardId;
 use kvorum_commit::GrantId;
-use kvorum_execute::{
-    Entries, EvaluatedTasks, Groups, LockedGroup, Query, QueryError, QueryResult, Task, batch,
-};
+use kvorum_execute::across::{BatchInput, EvaluatedTasks, Query, QueryError, QueryResult, evaluate_batch};
 use kvorum_model::containment::uncontained;
 use kvorum_replica::{ReplicaRole, ShardReplica};
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, oneshot};
 
@@ -26,31 +24,19 @@ static POOL: LazyLock<Option<Runtime>> = LazyLock::new(|| {
     Builder::new_current_thread().max_blocking_threads(THREADS_MAX).thread_name("across").build().ok()
 });
 
-/// Everything that the evaluation of a batch needs.
-pub(super) struct Input {
-    pub(super) tasks: Vec<Arc<Task>>,
-    pub(super) locked: Vec<LockedGroup>,
-    pub(super) entries: Entries,
-    pub(super) now_ms: u64,
-    pub(super) may_take_long: bool,
-}
-
 type Answer = Result<QueryResult, QueryError>;
 type RemoteQuery = (ShardId, CommitRequest, oneshot::Sender<Answer>);
 
 impl Router<'_> {
     /// Evaluates a batch. Fails with the index of a group that has not answered.
-    pub(super) async fn evaluate(&self, input: Input) -> Result<EvaluatedTasks, usize> {
+    pub(super) async fn evaluate(&self, input: BatchInput) -> Result<EvaluatedTasks, usize> {
         kvorum_catalog::reach!("path/across-groups");
         let node = self.node.clone();
         let (remote, mut queries) = mpsc::channel(1);
 
         let running = POOL.as_ref().ok_or(0_usize)?.spawn_blocking(move || {
-            let Input { tasks, locked, entries, now_ms, may_take_long } = input;
-
             let ask = |grant, shard, query| uncontained(|| ask(&node, &remote, shard, grant, query));
-            let groups = Groups::new(&node.inner.local, &locked, &ask, now_ms, entries);
-            batch::evaluate(&groups, &tasks, may_take_long)
+            evaluate_batch(&node.inner.local, input, &ask)
         });
 
         while let Some((shard, request, answer_sender)) = queries.recv().await {

@@ -12,7 +12,8 @@ use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
 use bytes::Bytes;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::{NamespaceId, ShardRange};
-use kvorum_execute::{Request, decode_versions};
+use kvorum_execute::Request;
+use kvorum_execute::watched::decode_versions;
 use kvorum_model::Reply;
 use std::collections::BTreeSet;
 

@@ -7,7 +7,8 @@ use super::queue::Scopes;
 use super::undeclared::{Need, UndeclaredKeys, may_use_undeclared};
 use kvorum_catalog::{NamespaceId, ShardRange, reach};
 use kvorum_commit::Scope;
-use kvorum_execute::{Deferral, Request, Task};
+use kvorum_execute::Request;
+use kvorum_execute::across::{Deferral, Task};
 use std::collections::BTreeSet;
 
 /// The number of dry runs after which a task locks all keys.

@@ -7,7 +7,7 @@ use super::undeclared::UndeclaredKeys;
 use crate::runtime::now;
 use kvorum_catalog::{NamespaceId, ShardId, ShardRange};
 use kvorum_commit::Scope;
-use kvorum_execute::{Task, TaskResult};
+use kvorum_execute::across::{Task, TaskResult};
 use kvorum_model::ErrorReply;
 use kvorum_sync::{Moment, OpId};
 use parking_lot::Mutex;

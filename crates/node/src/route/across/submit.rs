@@ -13,10 +13,10 @@ use crate::route::wire::commit_messages::{CommitReply, CommitRequest, LockReques
 use crate::runtime::now;
 use kvorum_catalog::{Mode, NamespaceId, ShardRange};
 use kvorum_commit::Scope;
-use kvorum_execute::{
-    Deferral, Request, SPACE_WAIT_MAX, Task, TaskResult, TransactionMode, TransactionOutcome, Watched,
-    Written, idempotency_record_key, replace_version,
-};
+use kvorum_execute::across::{Deferral, Task, TaskResult, replace_version};
+use kvorum_execute::idempotency::idempotency_record_key;
+use kvorum_execute::namespaces::SPACE_WAIT_MAX;
+use kvorum_execute::{Request, TransactionMode, TransactionOutcome, Watched, Written};
 use kvorum_model::{ErrorReply, Reply, Run};
 use kvorum_sync::Moment;
 use kvorum_transport::gather;

@@ -11,7 +11,8 @@ use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{ShardId, reach};
 use kvorum_control::Map;
-use kvorum_execute::{OWN_AGE_MS_MAX, OWN_KEYS, ReplicationMode};
+use kvorum_execute::idempotency::{OWN_AGE_MS_MAX, OWN_KEYS};
+use kvorum_execute::namespaces::ReplicationMode;
 use kvorum_sync::{Epoch, Moment};
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -6,7 +6,7 @@
 use super::record::read_entries;
 use crate::route::wire::forward_codec::CommandOutcome;
 use bytes::Bytes;
-use kvorum_execute::Reader;
+use kvorum_execute::codec::Reader;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

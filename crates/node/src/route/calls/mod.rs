@@ -22,7 +22,7 @@ pub(crate) mod record;
 pub(crate) mod slots;
 
 use bytes::BytesMut;
-use kvorum_execute::{DecodeError, Field, Reader, fields};
+use kvorum_execute::codec::{DecodeError, Field, Reader, fields};
 use kvorum_sync::Epoch;
 
 /// The identity of a call.

@@ -9,7 +9,9 @@ use super::slots::CallSlots;
 use crate::route::wire::forward_codec::CommandOutcome;
 use bytes::Bytes;
 use kvorum_catalog::{ShardId, ShardRange};
-use kvorum_execute::{DecodeError, Evaluated, IdempotencyRecord, Item};
+use kvorum_execute::codec::DecodeError;
+use kvorum_execute::idempotency::IdempotencyRecord;
+use kvorum_execute::leader::{Evaluated, Item};
 use kvorum_model::Reply;
 use kvorum_sync::Epoch;
 use kvorum_testkit::seeds;
@@ -140,7 +142,7 @@ impl World {
             shard: shard(home),
             expires_at: 0,
             batch_bytes_max: 1 << 20,
-            error_format: kvorum_execute::ErrorFormat::Typed,
+            error_format: kvorum_execute::codec::ErrorFormat::Typed,
         };
         let position = |at: usize| {
             (at < left).then(|| CallPosition {

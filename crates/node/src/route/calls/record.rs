@@ -15,10 +15,10 @@ use crate::route::wire::forward_codec::CommandOutcome;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::KeyKind;
-use kvorum_execute::{
-    CALL_KEYS, DecodeError, ErrorFormat, Evaluated, ITEM_BYTES_MAX, IdempotencyRecord, Item, Reader, reply,
-    reply_bytes,
-};
+use kvorum_execute::codec::{DecodeError, ErrorFormat, Reader, reply, reply_bytes};
+use kvorum_execute::idempotency::{CALL_KEYS, IdempotencyRecord};
+use kvorum_execute::leader::{Evaluated, Item};
+use kvorum_execute::limits::ITEM_BYTES_MAX;
 use kvorum_model::{ErrorReply, Reply};
 use smallvec::SmallVec;
 

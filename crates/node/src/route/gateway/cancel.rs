@@ -10,7 +10,9 @@ use crate::node::Node;
 use bytes::{Bytes, BytesMut};
 use kvorum_catalog::reach;
 use kvorum_catalog::tasks::Boxed;
-use kvorum_execute::{OWN_KEYS, Request, Session, TransactionMode, TransactionOutcome, Watched, codec};
+use kvorum_execute::codec;
+use kvorum_execute::idempotency::OWN_KEYS;
+use kvorum_execute::{Request, Session, TransactionMode, TransactionOutcome, Watched};
 use kvorum_model::{Args, Cause, ErrorReply, Reply, resolve};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 

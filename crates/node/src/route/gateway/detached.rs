@@ -3,7 +3,7 @@
 use super::router::Router;
 use crate::node::Node;
 use crate::runtime::Cluster;
-use kvorum_execute::Waits;
+use kvorum_execute::counters::Waits;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 

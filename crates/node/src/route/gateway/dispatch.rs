@@ -9,10 +9,11 @@ use crate::runtime::{Cluster, now};
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::words::ReadMode;
 use kvorum_catalog::{Mode, NamespaceId};
-use kvorum_execute::{
-    ReplicationMode, ReplySizeCounter, Request, RestrictedRequests, Session, TransactionOutcome, Unit,
-    Watched, dropped,
-};
+use kvorum_execute::counters::Unit;
+use kvorum_execute::disk::dropped;
+use kvorum_execute::limits::ReplySizeCounter;
+use kvorum_execute::namespaces::ReplicationMode;
+use kvorum_execute::{Request, RestrictedRequests, Session, TransactionOutcome, Watched};
 use kvorum_model::{ErrorReply, Invariant, Keyspace, Reply, Run};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

@@ -11,7 +11,8 @@ use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::{Error, Mode, NamespaceId, Result};
 use kvorum_control::Map;
 use kvorum_engine::{Sequence, Snapshot};
-use kvorum_execute::{FolderPage, FolderQuery, ShardListing, Walk, commit};
+use kvorum_execute::keyspace::{FolderPage, FolderQuery, ShardListing, Walk};
+use kvorum_execute::standalone::commit;
 use kvorum_model::{ErrorReply, Reply};
 use std::collections::BTreeSet;
 

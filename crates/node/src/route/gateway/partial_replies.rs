@@ -5,7 +5,8 @@ use super::layout::Layout;
 use super::split::{ReplyMerger, ShardPart, SplitRequests};
 use crate::route::wire::forward_codec::CommandOutcome;
 use kvorum_catalog::ShardId;
-use kvorum_execute::{HeldReplies, REPLIES_BYTES, Request, Session};
+use kvorum_execute::limits::REPLIES_BYTES;
+use kvorum_execute::{HeldReplies, Request, Session};
 use kvorum_model::{Invariant, Reply};
 use std::any::Any;
 

@@ -16,7 +16,8 @@ use crate::route::wire::forward_codec::{ForwardReply, Work};
 use bytes::Bytes;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Mode, NamespaceId, ShardRange};
-use kvorum_execute::{OWN_KEYS, Request, Written, recorded_reply, with_record_namespace};
+use kvorum_execute::idempotency::{OWN_KEYS, recorded_reply, with_record_namespace};
+use kvorum_execute::{Request, Written};
 use kvorum_model::{ErrorReply, Reply};
 
 const DIVIDED_DIFFERENTLY: &str = "UNKNOWN this request id was used before the replica groups of the keys \

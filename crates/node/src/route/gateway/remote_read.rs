@@ -10,7 +10,7 @@ use crate::runtime::now;
 use bytes::Bytes;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::{Error, Result, ShardId};
-use kvorum_execute::LongRequest;
+use kvorum_execute::disk::LongRequest;
 use kvorum_model::Reply;
 use kvorum_sync::StoreId;
 

@@ -7,7 +7,8 @@ use crate::route::across::undeclared::Need;
 use crate::route::wire::forward_codec::CommandOutcome;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::{NamespaceId, ShardRange};
-use kvorum_execute::{Command, Interruption, Request, Session};
+use kvorum_execute::leader::Command;
+use kvorum_execute::{Interruption, Request, Session};
 use kvorum_model::{ErrorReply, Reply};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

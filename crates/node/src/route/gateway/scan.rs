@@ -9,9 +9,10 @@ use kvorum_catalog::random_key::weighted_start;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Mode, NamespaceId, ShardId, ShardRange};
-use kvorum_execute::{
-    KEY_OVERHEAD_BYTES, Request, SCAN_COUNT_MAX, ScanPosition, VisibleKeys, Written, too_many_keys,
+use kvorum_execute::keyspace::{
+    KEY_OVERHEAD_BYTES, SCAN_COUNT_MAX, ScanPosition, VisibleKeys, too_many_keys,
 };
+use kvorum_execute::{Request, Written};
 use kvorum_model::{ErrorReply, Keyspace, Reply, ScanOptions, check_flush};
 use std::collections::VecDeque;
 

@@ -1,7 +1,9 @@
 //! The node's script cache, and the rewriting of `EVALSHA` for the group that executes it.
 
 use crate::node::Node;
-use kvorum_execute::{Command, Request, RunningCode, find_script};
+use kvorum_execute::Request;
+use kvorum_execute::leader::Command;
+use kvorum_execute::script::{RunningCode, find_script};
 use kvorum_model::{
     Args, CommandSpec, ErrorReply, ScriptName, lookup, script_command_by_digest, script_command_by_text,
     script_name,

@@ -13,7 +13,8 @@ use kvorum_catalog::tasks::{Boxed, blocking};
 use kvorum_catalog::{NamespaceId, Result, ShardRange};
 use kvorum_control::Map;
 use kvorum_engine::Sequence;
-use kvorum_execute::{SearchJob, SearchRequest, SearchStep, SearchedShards, commit};
+use kvorum_execute::search::{SearchJob, SearchRequest, SearchStep, SearchedShards};
+use kvorum_execute::standalone::commit;
 use kvorum_model::{ErrorReply, Reply};
 use kvorum_search::{Part, Search, Statistics, Totals, timed_out};
 

@@ -6,10 +6,9 @@ use super::router::{Router, millis};
 use crate::route::driver::drive_to_commit;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::{Mode, NamespaceId, ShardId, ShardRange};
-use kvorum_execute::{
-    Databases, Namespace, ReplicationMode, Request, Session, Step, Transaction, TransactionOutcome, Watched,
-    transaction_as_sole_replica,
-};
+use kvorum_execute::namespaces::{Databases, Namespace, ReplicationMode};
+use kvorum_execute::standalone::transaction_as_sole_replica;
+use kvorum_execute::{Request, Session, Step, Transaction, TransactionOutcome, Watched};
 use kvorum_model::{ErrorReply, Keyspace, Run};
 
 /// Which nodes have replicas of a set of shards.

@@ -4,7 +4,8 @@ use super::layout::{Layout, without_keys};
 use crate::route::wire::forward_codec::CommandOutcome;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::{ShardId, ShardRange};
-use kvorum_execute::{ATOMIC_KEYS_MAX, Request};
+use kvorum_execute::Request;
+use kvorum_execute::limits::ATOMIC_KEYS_MAX;
 use kvorum_model::{
     Args, CommandSpec, Effects, ErrorReply, Publication, Reply, Run, Stop, StringView, evaluate,
 };

@@ -17,10 +17,8 @@ use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Mode, NamespaceId, ShardRange};
-use kvorum_execute::{
-    Request, RestrictedRequests, Session, TransactionMode, TransactionOutcome, Watched, decode_versions,
-    decode_watches, encode_watches,
-};
+use kvorum_execute::watched::{decode_versions, decode_watches, encode_watches};
+use kvorum_execute::{Request, RestrictedRequests, Session, TransactionMode, TransactionOutcome, Watched};
 use kvorum_model::{Args, ErrorReply, Keyspace, Reply, Run, as_block, can_be_block};
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -94,7 +94,9 @@ impl Node {
 
     async fn held_standalone(&self, session: &Session, wants_local: bool, within: Option<Duration>) -> Held {
         let sequence = session.written.sequence;
-        if wants_local && let Some(commit) = kvorum_execute::commit(&self.inner, sequence, Durability::Synced)
+        if wants_local
+            && let Some(commit) =
+                kvorum_execute::standalone::commit(&self.inner, sequence, Durability::Synced)
         {
             // After a failed sync the writes are simply reported as not held.
             let _ = match within {

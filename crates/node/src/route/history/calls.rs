@@ -10,7 +10,9 @@ use crate::route::wire::forward_codec::{ForwardReply, Work};
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Mode, NamespaceId, ShardRange, is_mutated};
-use kvorum_execute::{Extent, HistoryReply, HistoryRequest, HistoryWork, no_history, standalone};
+use kvorum_execute::history::{
+    Extent, HistoryReply, HistoryRequest, HistoryWork, answer_standalone, no_history,
+};
 use kvorum_history::Stamp;
 use kvorum_model::ErrorReply;
 
@@ -93,7 +95,7 @@ impl Node {
             if known.settings().history_ms == 0 && !request.work.needs_no_history() {
                 return Err(no_history(&known.name()));
             }
-            standalone::answer(&self.inner.local, known, request).await.map_err(|error| match error {
+            answer_standalone(&self.inner.local, known, request).await.map_err(|error| match error {
                 // `UNKNOWN` would be misleading, because this request has written none of the client's data.
                 Error::Unknown(text) => Error::Storage(text).error_reply(),
                 error => error.error_reply(),

@@ -1,6 +1,6 @@
 //! The gateway's side of the history: `HISTORY`, `ASOF` and `CHANGES`.
 //!
-//! Each begins by asking the groups for their [extents](kvorum_execute::Extent). The highest stamp in use
+//! Each begins by asking the groups for their [extents](kvorum_execute::history::Extent). The highest stamp in use
 //! stands for the present. A group closes a stamp before it answers for it, so that the answers of all groups, and
 //! of all their later leaders, describe the same state.
 

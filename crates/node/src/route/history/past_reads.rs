@@ -10,11 +10,13 @@ use bytes::Bytes;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::{NamespaceId, ShardId, ShardRange};
 use kvorum_commit::{GrantId, Scope};
-use kvorum_execute::{
-    Entries, EvaluatedTasks, ExecutionPath, Groups, HistoryReply, HistoryRequest, HistoryWork, LockedGroup,
-    PastMoment, Query, QueryError, QueryResult, Request, RestrictedRequests, Task, TaskResult,
-    TransactionOutcome, batch,
+use kvorum_execute::across::{
+    BatchInput, Entries, EvaluatedTasks, LockedGroup, Query, QueryError, QueryResult, Task, TaskResult,
+    evaluate_batch,
 };
+use kvorum_execute::counters::ExecutionPath;
+use kvorum_execute::history::{HistoryReply, HistoryRequest, HistoryWork, PastMoment};
+use kvorum_execute::{Request, RestrictedRequests, TransactionOutcome};
 use kvorum_history::Stamp;
 use kvorum_model::{Audience, ErrorReply, Reply};
 use std::sync::{Arc, LazyLock};
@@ -157,8 +159,15 @@ impl Node {
                 sender.blocking_send((shard, query, answer_sender)).map_err(|_| QueryError::Interrupted)?;
                 answer.blocking_recv().unwrap_or(Err(QueryError::Interrupted))
             };
-            let groups = Groups::new(&local, &locked, &ask, moment.time_ms, Entries::new());
-            batch::evaluate(&groups, &[task], true)
+
+            let input = BatchInput {
+                tasks: vec![task],
+                locked,
+                entries: Entries::new(),
+                now_ms: moment.time_ms,
+                may_take_long: true,
+            };
+            evaluate_batch(&local, input, &ask)
         });
 
         let mut failure = None;

@@ -8,7 +8,7 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{ShardId, ShardRange};
-use kvorum_execute::{Extent, HistoryReply, HistoryWork, RequestPage, RequestRecord};
+use kvorum_execute::history::{Extent, HistoryReply, HistoryWork, RequestPage, RequestRecord};
 use kvorum_history::{FeedPage, FeedQuery, Position, Stamp, StoredPage, StoredPlace, Wanted};
 use kvorum_model::ErrorReply;
 

@@ -3,7 +3,8 @@
 use crate::node::Node;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, NamespaceId};
-use kvorum_execute::{Extent, ReplicationMode, gone};
+use kvorum_execute::history::{Extent, gone};
+use kvorum_execute::namespaces::ReplicationMode;
 use kvorum_history::{CursorError, Position, Stamp, parse_time, time_text};
 use kvorum_model::ErrorReply;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

@@ -11,7 +11,9 @@ use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::now;
 use kvorum_catalog::Error;
 use kvorum_engine::{Found, Snapshot, Tree, View};
-use kvorum_execute::{Command, DecodeError, Evaluated, Item, OWN_MS, ReadDependencies, incomplete_key};
+use kvorum_execute::codec::DecodeError;
+use kvorum_execute::idempotency::{OWN_MS, incomplete_key};
+use kvorum_execute::leader::{Command, Evaluated, Item, ReadDependencies};
 use kvorum_model::{Reply, expired_since};
 use kvorum_replica::ShardReplica;
 

@@ -9,9 +9,11 @@ use bytes::Bytes;
 use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::{NamespaceId, ShardRange, is_mutated};
 use kvorum_engine::{Cached, Found, FoundKind};
-use kvorum_execute::{
-    Command, ExecutionPath, LocalStore, REPLIES_BYTES, Request, may_have_prepares, seed_of,
-};
+use kvorum_execute::commit_records::may_have_prepares;
+use kvorum_execute::counters::ExecutionPath;
+use kvorum_execute::leader::{Command, seed_of};
+use kvorum_execute::limits::REPLIES_BYTES;
+use kvorum_execute::{LocalStore, Request};
 use kvorum_model::{
     Args, CommandSpec, Effects, ElementKey, ElementRange, Flags, Hints, Label, Meta, Record, Reply, Run,
     ScriptCall, Stop, ValueType, View, ViewSettings, Visit, earliest_field_expiry, expired_since, no_scripts,

@@ -7,10 +7,12 @@ use crate::route::wire::forward_codec::ForwardReply;
 use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::now;
 use kvorum_catalog::ShardRange;
-use kvorum_execute::{
-    AWAIT_MAX, ClosedShards, Extent, HistoryReply, HistoryRequest, HistoryWork, IdempotencyRecord, Item,
-    PendingReads, ReadDependencies, RequestRecord, no_history,
+use kvorum_execute::history::{
+    AWAIT_MAX, ClosedShards, Extent, HistoryReply, HistoryRequest, HistoryWork, RequestRecord, no_history,
 };
+use kvorum_execute::idempotency::IdempotencyRecord;
+use kvorum_execute::leader::{Item, ReadDependencies};
+use kvorum_execute::namespaces::PendingReads;
 use kvorum_history::{Recorder, Stamp, WindowChange};
 use kvorum_replica::{Outbox, ShardReplica};
 use std::sync::Arc;

@@ -4,16 +4,14 @@ use super::leader_executor::{BatchContext, LeaderExecutor};
 use crate::route::gateway::retry::TIMEOUT_MS;
 use crate::route::wire::forward_codec::CommandOutcome;
 use crate::runtime::{Completion, now};
-use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::{ShardId, ShardRange, SpareBatch, is_mutated};
-use kvorum_engine::{Attributes, Durability};
-use kvorum_execute::{
-    BlindWrites, Command, Evaluated, IdempotencyRecord, Item, Ops, PendingReads, RankChanges,
-    ReadDependencies, add_effect, add_element, decision_key,
+use kvorum_catalog::{SpareBatch, is_mutated};
+use kvorum_engine::Durability;
+use kvorum_execute::leader::{
+    self, BlindWrites, Command, Evaluated, Item, Ops, RankChanges, ReadDependencies,
 };
-use kvorum_replica::{Done, Draft, Outbox, ShardReplica, WriteSet};
+use kvorum_execute::namespaces::PendingReads;
+use kvorum_replica::{Done, Draft, Outbox, ShardReplica};
 use kvorum_sync::{Moment, OpId, ShortList};
-use smallvec::SmallVec;
 use std::time::Duration;
 
 /// The proposed log entries and the reads of one batch, whose outcome is not known yet.
@@ -87,7 +85,7 @@ impl LeaderExecutor<'_> {
         if let Some(first) = items.first_mut() {
             depend_on_reads(replica, first, &dependencies);
         }
-        self.keep_records(replica, &mut items);
+        leader::keep_records(&self.node.inner, replica, &mut items);
 
         let wall_ms = self.node.inner.time.now();
         let mut batch = SpareBatch::take();
@@ -100,11 +98,11 @@ impl LeaderExecutor<'_> {
 
             let reads = chained_reads(item, ops.last().copied().or(after));
 
-            keep_decisions(replica, item);
+            item.keep_decisions(replica);
             let draft = Draft {
                 token: Some(token),
                 wall_ms: wall_ms.max(item.time_ms),
-                writes: self.take_or_encode_writes(item, shards),
+                writes: item.take_writes(self.namespace, shards),
                 reads: ShortList::of(&reads),
                 stamp: item.stamp,
                 window: item.window,
@@ -113,14 +111,14 @@ impl LeaderExecutor<'_> {
             match replica.propose(now, draft, &mut batch, out) {
                 Ok(op) => {
                     ops.push(op);
-                    self.note_ranks(&mut rank_changes, replica, item, op);
+                    item.note_ranks(&mut rank_changes, &self.node.inner, self.namespace, replica, op);
                 }
                 Err(why) => {
                     self.cluster.completions.complete(token, Done::Refused(why));
                     break;
                 }
             }
-            outdate_reads(pending_reads, item);
+            item.outdate_reads(pending_reads);
         }
 
         if !ops.is_empty() {
@@ -168,16 +166,6 @@ impl LeaderExecutor<'_> {
         self.submit(replica, pending_reads, Vec::new(), dependencies, None, batch_context, out)
     }
 
-    /// Returns the writes of an item. Writes that were encoded without the latch are valid only in a group that has all
-    /// shards of its namespace.
-    fn take_or_encode_writes(&self, item: &mut Item<'_>, shards: ShardRange) -> WriteSet {
-        let has_all_shards = shards.count == self.namespace.shards();
-        match item.encoded.take() {
-            Some(writes) if has_all_shards => with_records(writes, item, shards),
-            _ => self.writes(item, shards),
-        }
-    }
-
     /// Wakes the consumers that wait for the next change in the history.
     fn wake_feeds(&self, replica: &ShardReplica) {
         if replica.has_history()
@@ -187,59 +175,13 @@ impl LeaderExecutor<'_> {
         }
     }
 
-    /// Adds the changes that an item makes to the cached ranks of sorted sets and streams.
-    fn note_ranks(&self, changes: &mut RankChanges, replica: &ShardReplica, item: &Item<'_>, op: OpId) {
-        for effect in item.effects.iter().filter(|effect| RankChanges::may_concern(effect)) {
-            let shard = shard_of(self.namespace, effect.key());
-            let tree = replica.tree(shard).expect("the replica accepts only writes to its own shards");
-            changes.add(&self.node.inner.ranks, tree, op.version(), effect, shard.index, &item.elements);
-        }
-    }
-
     /// Builds the item of `list` without the latch, if its commands allow that.
     pub(super) fn blind_writes<'l, 'r>(&self, list: &'l [Command<'r>]) -> Option<BlindWrites<'l, 'r>> {
         let mut blind = BlindWrites::of(list, &self.node.inner, self.node.inner.time.now())?;
         if self.shard.index == 0 {
-            blind.item.encoded = Some(self.writes(&blind.item, ShardRange::all_of(self.namespace)));
+            blind.encode_for_all_shards(self.namespace);
         }
         Some(blind)
-    }
-
-    /// Encodes the changes of an item for the replica of the group with these shards.
-    pub(super) fn writes(&self, item: &Item<'_>, shards: ShardRange) -> WriteSet {
-        let mut writes = WriteSet::with_capacity(item.effects.len() + item.elements.len(), item.bytes);
-        // The replica refuses an item with an offset outside its group.
-        let offset = |shard: ShardId| shards.offset(shard).unwrap_or(u16::MAX);
-        let offset_of =
-            |key: &[u8]| if shards.count == 1 { 0 } else { offset(shard_of(self.namespace, key)) };
-
-        for shard in item.clears.iter().copied() {
-            writes.in_shard(offset(shard)).clear();
-        }
-
-        // Each replica finds a tree and its memtable once for consecutive writes to it.
-        let mut effects: SmallVec<[_; 32]> =
-            item.effects.iter().map(|effect| (offset_of(effect.key()), effect)).collect();
-        effects.sort_unstable_by_key(|(offset, _)| *offset);
-        if is_mutated!("write-omits-a-key") && effects.len() > 1 {
-            effects.pop();
-        }
-        for (offset, effect) in effects {
-            add_effect(writes.in_shard(offset), effect);
-        }
-
-        for (key, change) in item.elements.iter() {
-            add_element(writes.in_shard(offset_of(change.owner.as_slice())), key, change);
-        }
-
-        for (shard, key, content) in &item.commit_records {
-            match content {
-                Some(content) => writes.in_shard(offset(*shard)).put(key, content, Attributes::default()),
-                None => writes.in_shard(offset(*shard)).delete(key, Attributes::default()),
-            }
-        }
-
-        with_records(writes, item, shards)
     }
 
     /// Waits until the outcome is known, or no caller waits for it any more.
@@ -397,41 +339,4 @@ fn chained_reads(item: &Item<'_>, previous: Option<OpId>) -> Ops {
     let mut reads = item.reads.clone();
     reads.extend(previous.filter(|op| !item.reads.contains(op)));
     reads
-}
-
-/// Adds the idempotency records of an item to its writes.
-fn with_records(mut writes: WriteSet, item: &Item<'_>, shards: ShardRange) -> WriteSet {
-    for (shard, IdempotencyRecord { key, value, expires_at }) in &item.records {
-        let attributes = Attributes { expires_at: Some(*expires_at), tag: 0 };
-        writes.in_shard(shards.offset(*shard).unwrap_or(u16::MAX)).put(key, value, attributes);
-    }
-    writes
-}
-
-/// Makes an item write the decision records of the shards that it clears again. Other groups may still need them.
-fn keep_decisions(replica: &ShardReplica, item: &mut Item<'_>) {
-    if item.clears.is_empty() {
-        return;
-    }
-    let Some(transactions) = replica.transactions() else { return };
-
-    for decision in
-        transactions.decisions().iter().filter(|decision| item.clears.contains(&decision.batch.home))
-    {
-        let key = decision_key(decision.slot);
-        item.commit_records.push((decision.batch.home, key, Some(decision.content.clone())));
-    }
-}
-
-/// Invalidates the disk reads in progress for the keys that an item writes.
-fn outdate_reads(pending_reads: &mut PendingReads, item: &Item<'_>) {
-    if !item.clears.is_empty() {
-        pending_reads.all_written();
-    }
-    for effect in &item.effects {
-        pending_reads.written(effect.key());
-    }
-    for (_, record) in &item.records {
-        pending_reads.written(&record.key);
-    }
 }

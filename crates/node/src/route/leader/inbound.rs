@@ -12,7 +12,9 @@ use crate::route::wire::forward_codec::{
 use crate::runtime::now;
 use bytes::Bytes;
 use kvorum_catalog::{Error, offload};
-use kvorum_execute::{DecodeError, REPLIES_BYTES_MAX, find_script};
+use kvorum_execute::codec::DecodeError;
+use kvorum_execute::limits::REPLIES_BYTES_MAX;
+use kvorum_execute::script::find_script;
 use kvorum_model::{ErrorReply, Reply, ScriptName};
 use kvorum_sync::{Confirmation, StoreId};
 use kvorum_transport::FRAME_BYTES_MAX;
@@ -151,7 +153,7 @@ fn fit(answers: &mut [ForwardReply], writes: &[bool]) {
 /// Replaces a reply with an error, if that is shorter. A command that has not run keeps its outcome.
 fn drop_long_reply(outcome: &mut CommandOutcome) {
     if let CommandOutcome::Reply(reply) = outcome
-        && kvorum_execute::reply_bytes(reply) > REPLY_LOST.len() as u64
+        && kvorum_execute::codec::reply_bytes(reply) > REPLY_LOST.len() as u64
     {
         *reply = Reply::Error(ErrorReply::new(REPLY_LOST));
     }
@@ -217,7 +219,7 @@ mod tests {
             ForwardReply::CommandOutcome { last: 0, all: vec![CommandOutcome::Again, CommandOutcome::Again] };
         assert_eq!(answers, [outcome(30), again, outcome(10), ForwardReply::NotHere(None)]);
         assert!(
-            forward_batch::encode_replies(&answers, kvorum_execute::ErrorFormat::Typed).len()
+            forward_batch::encode_replies(&answers, kvorum_execute::codec::ErrorFormat::Typed).len()
                 <= FRAME_BYTES_MAX
         );
     }

@@ -17,10 +17,15 @@ use kvorum_catalog::full_disk::FullDisk;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::{NamespaceId, ShardId, ShardRange, is_mutated};
 use kvorum_commit::Scope;
-use kvorum_execute::{
-    Command, EvalContext, Evaluated, Fetched, Item, Needs, PendingRead, PendingReads, ReadDependencies,
-    Request, TransactionMode, TransactionResult, Waits, Watch, Work, Writer, idempotency_record_key, leader,
+use kvorum_execute::counters::Waits;
+use kvorum_execute::disk::{Fetched, Needs, PendingRead, Work};
+use kvorum_execute::idempotency::idempotency_record_key;
+use kvorum_execute::leader::{
+    self, Command, EvalContext, Evaluated, Item, ReadDependencies, TransactionResult,
 };
+use kvorum_execute::namespaces::{PendingReads, Writer};
+use kvorum_execute::watched::Watch;
+use kvorum_execute::{Request, TransactionMode};
 use kvorum_model::{ErrorReply, Invariant, Reply};
 use kvorum_replica::{Done, Outbox, ReplicaRole, ShardReplica};
 use kvorum_sync::{Confirmation, Epoch, Holders, Moment, OpId, StoreId};
@@ -247,7 +252,7 @@ impl<'n> LeaderExecutor<'n> {
 
     /// Empties shards of the group, atomically.
     pub(crate) async fn clear(&self, shards: ShardRange) -> ForwardReply {
-        self.load_records(shards.iter()).await;
+        kvorum_execute::leader::load_records(&self.node.inner.local, shards.iter()).await;
 
         let lock_turn = self.node.inner.long_commands.holds.queue_lock(shards, &Scope::All);
         match self.await_turn(lock_turn.as_ref()).await {

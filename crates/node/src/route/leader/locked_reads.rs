@@ -12,10 +12,10 @@ use kvorum_catalog::keys::KeyKind;
 use kvorum_catalog::{Error, ShardId, ShardRange, reach};
 use kvorum_commit::GrantId;
 use kvorum_engine::View;
-use kvorum_execute::{
-    ElementWrite, LockedTree, Piece, PieceError, PieceWriter, Query, QueryResult, add_elements, scan_group,
-};
-use kvorum_execute::{Prefetch, read_members};
+use kvorum_execute::across::{LockedTree, Query, QueryResult, add_elements, read_members, scan_group};
+use kvorum_execute::commit_records::ElementWrite;
+use kvorum_execute::disk::Prefetch;
+use kvorum_execute::long::{Piece, PieceError, PieceWriter};
 use kvorum_model::ElementChanges;
 use kvorum_replica::ShardReplica;
 use kvorum_replica::Trees;

@@ -3,7 +3,7 @@
 use crate::route::calls::Call;
 use crate::route::calls::local::LocalRecords;
 use crate::route::calls::record::CallPosition;
-use kvorum_execute::Command;
+use kvorum_execute::leader::Command;
 
 /// The marks of one command. In a list of them, commands beyond its end have none.
 #[derive(Debug, Clone, Copy, Default)]

@@ -8,7 +8,6 @@ pub(super) mod follower_reads;
 mod history;
 pub(super) mod in_flight;
 pub(super) mod inbound;
-mod kept_records;
 pub(super) mod leader_executor;
 mod lock_waits;
 pub(super) mod locked_reads;

@@ -12,9 +12,10 @@ use bytes::{Bytes, BytesMut};
 use kvorum_catalog::reach;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{BatchId, Decision, GrantId, Outcome, Resolution, Scope};
-use kvorum_execute::{
-    Field, Item, PendingReads, PrepareContent, ReadDependencies, ShardChanges, decision_key, prepare_key,
-};
+use kvorum_execute::codec::Field;
+use kvorum_execute::commit_records::{PrepareContent, ShardChanges, decision_key, prepare_key};
+use kvorum_execute::leader::{Item, ReadDependencies};
+use kvorum_execute::namespaces::PendingReads;
 use kvorum_model::INTERNAL_PREFIX;
 use kvorum_replica::{Outbox, ShardReplica, Transactions};
 use kvorum_sync::OpId;
@@ -121,7 +122,7 @@ impl LeaderExecutor<'_> {
                 .filter(|changes| changes.clears)
                 .map(|changes| self.shard_of(changes))
                 .collect();
-            self.load_records(cleared.into_iter()).await;
+            kvorum_execute::leader::load_records(&self.node.inner.local, cleared.into_iter()).await;
         }
 
         let answer = match request {

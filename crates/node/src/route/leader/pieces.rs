@@ -6,7 +6,7 @@ use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::{Cluster, Completion, now};
 use kvorum_catalog::{NamespaceId, ShardId};
 use kvorum_engine::{Batch, Durability};
-use kvorum_execute::{Piece, PieceError, PieceWriter};
+use kvorum_execute::long::{Piece, PieceError, PieceWriter};
 use kvorum_replica::{Done, Draft, WriteSet};
 use kvorum_sync::Epoch;
 use std::collections::VecDeque;

@@ -9,7 +9,9 @@ use super::prefetched::{CacheMiss, Prefetched};
 use crate::route::calls::record::CallRecorder;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
-use kvorum_execute::{Command, Evaluated, Fetched, idempotency_record_key};
+use kvorum_execute::disk::Fetched;
+use kvorum_execute::idempotency::idempotency_record_key;
+use kvorum_execute::leader::{Command, Evaluated};
 use kvorum_sync::OpId;
 
 /// Commands that were executed, and what their replies wait for.

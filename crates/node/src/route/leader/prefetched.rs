@@ -3,7 +3,8 @@
 use crate::runtime::Cluster;
 use kvorum_catalog::ShardId;
 use kvorum_commit::GrantId;
-use kvorum_execute::{Fetched, Seeds, Work};
+use kvorum_execute::disk::{Fetched, Work};
+use kvorum_execute::leader::Seeds;
 use kvorum_sync::Epoch;
 use std::sync::Arc;
 

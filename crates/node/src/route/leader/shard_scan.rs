@@ -9,68 +9,18 @@ use crate::route::gateway::retry::is_long_timeout;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::now;
-use bytes::Bytes;
-use kvorum_catalog::keys::keys_estimate;
 use kvorum_catalog::version::Feature;
-use kvorum_catalog::{Error, Mode, Result, ShardRange};
+use kvorum_catalog::{Error, ShardRange};
 use kvorum_commit::Contact;
-use kvorum_engine::{Found, Snapshot, Tree, View};
-use kvorum_execute::{
-    Cursor, Cursors, FolderQuery, Leader, LocalStore, Ops, Page, ReadDependencies, ScanPosition, SearchJob,
-    SearchRequest, SearchedShards, Walk, idempotency_record_key,
-};
-use kvorum_model::{ScanOptions, expired_since};
+use kvorum_execute::keyspace::{Cursors, ScanPosition};
+use kvorum_execute::leader::{Leader, Ops, ReadDependencies};
+use kvorum_execute::search::{SearchJob, SearchRequest};
+use kvorum_execute::shard_scan::{ScanAnswer, ShardScan, ShardSnapshot};
 use kvorum_replica::ShardReplica;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The number of keys that a scan can be expected to read within the usual timeout, even from the disk.
 const QUICK_KEYS_MAX: u64 = 200_000;
-
-/// The kind of scan.
-#[derive(Clone)]
-pub(crate) enum ShardScan {
-    Page {
-        after: Option<Bytes>,
-        looked_at_max: u32,
-        pattern: Option<Bytes>,
-        type_name: Option<Bytes>,
-    },
-    Keys(Bytes),
-    Folders(FolderQuery),
-    Search(Arc<SearchJob>),
-    /// The key that a cursor names.
-    ResolveCursor(Cursor),
-    Count,
-    /// The idempotency records of this request id.
-    Records(Bytes),
-    /// A random key, chosen with this seed.
-    RandomKey {
-        seed: u64,
-    },
-}
-
-/// A shard as it was at one moment.
-pub(crate) struct ShardSnapshot {
-    /// The trees of the shards, in order. Only `Page`, `Count`, `Keys`, `Records` and `Search` read more than the
-    /// first.
-    trees: Vec<Tree>,
-    /// The index of the first shard.
-    first: u16,
-    snapshot: Snapshot,
-    now_ms: u64,
-    /// The timestamp of the group's last log entry, in Unix milliseconds.
-    last_time_ms: u64,
-    /// The size limit of a key list, in bytes.
-    bytes_max: u64,
-}
-
-/// The result of a scan.
-struct ScanOutput {
-    answer: ForwardReply,
-    /// The latest expiry time among the keys that were skipped as expired.
-    expired_at: u64,
-}
 
 impl LeaderExecutor<'_> {
     pub(crate) async fn scan(&self, scan: ShardScan) -> ForwardReply {
@@ -116,7 +66,7 @@ impl LeaderExecutor<'_> {
         matches!(scan, ShardScan::Count | ShardScan::Keys(_) | ShardScan::ResolveCursor(_))
             && !is_long_timeout(self.until.micros_since(now()))
             && Feature::GroupReads.is_in(self.node.inner.cluster_version())
-            && snapshot.trees.iter().map(keys_estimate).sum::<u64>() > QUICK_KEYS_MAX
+            && snapshot.keys_estimate() > QUICK_KEYS_MAX
     }
 
     /// Scans several shards of the group as they are at one moment.
@@ -157,7 +107,8 @@ impl LeaderExecutor<'_> {
 
             let dependencies =
                 ReadDependencies { wanted: true, ops: pending(replica)?, ..ReadDependencies::default() };
-            let snapshot = self.take_snapshot(replica, shards, self.time_for_scan(replica));
+            let now_ms = self.time_for_scan(replica);
+            let snapshot = ShardSnapshot::take(&self.node.inner, self.namespace, replica, shards, now_ms);
             let in_flight = self.submit_reads(replica, pending_reads, dependencies, batch_context, out);
             Ok(Some((contact, snapshot, in_flight)))
         });
@@ -171,7 +122,7 @@ impl LeaderExecutor<'_> {
 
         let is_page = matches!(scan, ShardScan::Page { .. });
         let node = self.node.clone();
-        let output = kvorum_catalog::tasks::blocking(move || scan.walk(&snapshot, &node.inner.local)).await;
+        let output = kvorum_catalog::tasks::blocking(move || scan.run(&snapshot, &node.inner.local)).await;
         let output = output.map_err(|error| match error {
             Error::Replaced => NotExecuted::NotLeader(None),
             error => NotExecuted::Refused(error.error_reply()),
@@ -187,30 +138,18 @@ impl LeaderExecutor<'_> {
             }
         }
 
-        if is_page && let ForwardReply::Page { next: Some(key), .. } = &output.answer {
+        if is_page && let ScanAnswer::Page { next: Some(key), .. } = &output.answer {
             // Remember the cursor: any gateway node resolves unknown cursors at the leader.
             let position = ScanPosition { shard: self.namespace.index_of(key), after: Some(key.clone()) };
             self.node.inner.cursors.lock().give(self.namespace, &position);
         }
-        Ok(Ok(output.answer))
+        Ok(Ok(forward_reply(output.answer)))
     }
 
     /// Returns the time for a read of a snapshot that is taken under the same latch.
     pub(super) fn time_for_scan(&self, replica: &ShardReplica) -> u64 {
         let inner = &self.node.inner;
         inner.long_commands.holds.time_for_scan(replica.group().shards, replica.time_ms(inner.time.now()))
-    }
-
-    /// Takes a snapshot of the shard, with `now_ms` as the time for expiry.
-    fn take_snapshot(&self, replica: &ShardReplica, shards: ShardRange, now_ms: u64) -> ShardSnapshot {
-        ShardSnapshot {
-            trees: shards.iter().filter_map(|shard| replica.tree(shard)).cloned().collect(),
-            first: shards.first.index,
-            snapshot: self.node.inner.store.snapshot(),
-            now_ms: self.node.inner.namespaces.expiry_time(self.namespace.id(), now_ms),
-            last_time_ms: replica.item_time_ms(now_ms),
-            bytes_max: self.node.inner.limits.reply_bytes_max,
-        }
     }
 
     /// Proposes a log item that carries only the current time. This is needed when a result treats a key as
@@ -229,73 +168,11 @@ pub(crate) fn pending(replica: &ShardReplica) -> Result<Ops, NotExecuted> {
     replica.next_op().map(|_| replica.pending()).ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))
 }
 
-impl ShardSnapshot {
-    /// Returns the idempotency records of the request id `id` that have not expired. Blocks.
-    fn records(&self, id: &[u8]) -> Result<Vec<Bytes>> {
-        let key = idempotency_record_key(id);
-        let view = View::newest().of(&self.snapshot);
-        let is_live =
-            |found: &Found| found.is_value() && expired_since(found.expires_at, self.now_ms).is_none();
-
-        let mut records = Vec::new();
-        for tree in &self.trees {
-            records.extend(tree.get(&key, &view)?.filter(is_live).map(|found| found.value));
-        }
-        Ok(records)
-    }
-}
-
-impl ShardScan {
-    /// Runs the scan. Blocks.
-    fn walk(self, state: &ShardSnapshot, local: &LocalStore) -> Result<ScanOutput> {
-        let hidden = BTreeSet::new();
-        let tree = state.trees.first().ok_or_else(|| Error::Invalid("a scan needs a shard".into()))?;
-        let mut walk = Walk::new(&state.snapshot, Mode::Strong, state.now_ms, &hidden);
-        let page = |next, keys| ForwardReply::Page { next, keys };
-
-        let mut expired = None;
-        let answer = match &self {
-            ShardScan::Search(job) => {
-                let trees: Vec<_> = (state.first..).zip(&state.trees).collect();
-                let shards =
-                    SearchedShards { trees: &trees, snapshot: &state.snapshot, now_ms: state.now_ms };
-                let result = job.run(local, &shards);
-                expired = result.expired;
-                ForwardReply::one(0, result.reply.map_or(CommandOutcome::NeedsTime, CommandOutcome::Reply))
-            }
-            ShardScan::Count => ForwardReply::Count(walk.count(state.trees.iter(), &local.key_counts)?),
-            ShardScan::RandomKey { seed } => page(None, walk.random(&[tree], *seed)?.into_iter().collect()),
-            ShardScan::ResolveCursor(cursor) => page(cursor.search(tree, &walk.view(tree))?, Vec::new()),
-            ShardScan::Keys(pattern) => page(None, walk.keys(state.trees.iter(), pattern, state.bytes_max)?),
-            ShardScan::Records(id) => page(None, state.records(id)?),
-            ShardScan::Folders(query) => {
-                let part = query.read(tree, &state.snapshot, &mut walk)?;
-                ForwardReply::one(0, CommandOutcome::Reply(part.into_reply()))
-            }
-            ShardScan::Page { after, looked_at_max, pattern, type_name } => {
-                let options = ScanOptions {
-                    no_values: false,
-                    cursor: 0,
-                    pattern: pattern.as_deref(),
-                    count: u64::from(*looked_at_max),
-                    type_name: type_name.as_deref(),
-                };
-
-                let mut found = Page::default();
-                let mut after = after.clone();
-                for tree in &state.trees {
-                    after = walk.page(tree, after.as_deref(), &options, &mut found)?;
-                    if after.is_some() {
-                        break;
-                    }
-                }
-                page(after, found.keys)
-            }
-        };
-
-        // The replica may have been removed or rebuilt since the snapshot.
-        state.trees.iter().try_for_each(Tree::check_not_dropped)?;
-
-        Ok(ScanOutput { answer, expired_at: walk.expired().max(expired).unwrap_or(0) })
+fn forward_reply(answer: ScanAnswer) -> ForwardReply {
+    match answer {
+        ScanAnswer::Page { next, keys } => ForwardReply::Page { next, keys },
+        ScanAnswer::Count(count) => ForwardReply::Count(count),
+        ScanAnswer::Reply(reply) => ForwardReply::one(0, CommandOutcome::Reply(reply)),
+        ScanAnswer::NeedsTime => ForwardReply::one(0, CommandOutcome::NeedsTime),
     }
 }

@@ -11,10 +11,10 @@ use crate::runtime::now;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::words::ReadMode;
 use kvorum_catalog::{NamespaceId, ShardId, ShardRange, is_mutated, reach};
-use kvorum_execute::{
-    BufferSink, ExecutionPath, Ops, ReadDependencies, Request, STRINGS_BYTES, Session, StringEncoding,
-    StringsRead, direct_reads,
-};
+use kvorum_execute::counters::ExecutionPath;
+use kvorum_execute::leader::{BufferedStrings, Ops, ReadDependencies, read_into_buffer};
+use kvorum_execute::standalone::{StringEncoding, StringsRead};
+use kvorum_execute::{Request, Session};
 use kvorum_replica::{ShardReplica, Trees};
 use kvorum_sync::{Epoch, OpId};
 
@@ -56,16 +56,14 @@ impl Node {
         };
 
         let start = buffer.len();
-        let mut strings = BufferSink::new(buffer, form);
-        let mut capacity = STRINGS_BYTES;
         let mut pending = Ops::new();
         let time_ms = if is_mutated!("leader-read-by-own-clock") { self.inner.time.now() } else { time_ms };
         reach!("read/leadership-checked");
 
         // A key that a clear has deleted is found as a tombstone with the version of that clear.
-        let lengths =
-            direct_reads::read(local, requests, tree_of, time_ms, &mut strings, &mut capacity, |found| {
-                let op = OpId::from_version(found.version);
+        let BufferedStrings { lengths, found, is_full } =
+            read_into_buffer(local, requests, tree_of, time_ms, buffer, form, |entry| {
+                let op = OpId::from_version(entry.version);
                 if op > committed {
                     pending.push(op);
                 }
@@ -75,7 +73,7 @@ impl Node {
         }
 
         // If one request needs the general path, all of them take it, and so need only one quorum round.
-        let is_complete = lengths.len() == requests.len() || capacity == 0;
+        let is_complete = lengths.len() == requests.len() || is_full;
         let read_at = now();
         let rounds = &self.inner.batcher.read_rounds;
         let is_confirmed = is_complete
@@ -89,7 +87,7 @@ impl Node {
         self.count_for_leader(session, requests.get(..lengths.len()).unwrap_or(requests), None);
         session.waits.committed(read_at, 0);
         local.note_plain_reads(namespace, requests.iter().map(Request::command), &lengths, time_ms);
-        StringsRead { answered: lengths.len(), found: strings.found, commit: None }
+        StringsRead { answered: lengths.len(), found, commit: None }
     }
 
     /// Returns `None` unless the requests can take the fast path.

@@ -8,7 +8,7 @@ use crate::route::wire::forward_codec::CommandOutcome;
 use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::now;
 use kvorum_catalog::Error;
-use kvorum_execute::{Fetched, Prefetch, Work};
+use kvorum_execute::disk::{Fetched, Prefetch, Work};
 use kvorum_model::Reply;
 use kvorum_replica::ShardReplica;
 use std::time::Duration;

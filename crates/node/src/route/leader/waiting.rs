@@ -9,7 +9,7 @@ use crate::route::wire::forward_batch::ForwardBatch;
 use crate::route::wire::forward_codec::ForwardReply;
 use bytes::Bytes;
 use kvorum_catalog::{NamespaceId, ShardId};
-use kvorum_execute::Ops;
+use kvorum_execute::leader::Ops;
 use kvorum_replica::Group;
 use kvorum_sync::{Epoch, KeyHash, KeyState, Moment, OpId, ShortList, StoreId};
 use std::sync::Arc;

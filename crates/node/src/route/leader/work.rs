@@ -3,13 +3,13 @@
 use super::batcher::execute_list;
 use super::leader_executor::LeaderExecutor;
 use super::pages::next_page;
-use super::shard_scan::ShardScan;
 use crate::route::wire::forward_batch::resolved;
 use crate::route::wire::forward_codec::{ForwardReply, Work};
 use crate::route::wire::{repeated_words, transaction_mode};
 use bytes::Bytes;
 use kvorum_catalog::{ShardRange, offload};
-use kvorum_execute::decode_watches;
+use kvorum_execute::shard_scan::ShardScan;
+use kvorum_execute::watched::decode_watches;
 use kvorum_model::ErrorReply;
 use kvorum_sync::OpId;
 

@@ -15,11 +15,13 @@ use super::hindrance::Hindrance;
 use crate::route::calls::Call;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
-use kvorum_execute::SearchRequest;
-use kvorum_execute::{
-    DecodeError, ErrorFormat, Field, FolderQuery, HistoryReply, HistoryRequest, Reader, Result, codec,
-    fields, put_bytes, put_count, put_maybe, reply_bytes,
+use kvorum_execute::codec::{
+    self, DecodeError, ErrorFormat, Field, Reader, Result, fields, put_bytes, put_count, put_maybe,
+    reply_bytes,
 };
+use kvorum_execute::history::{HistoryReply, HistoryRequest};
+use kvorum_execute::keyspace::FolderQuery;
+use kvorum_execute::search::SearchRequest;
 use kvorum_model::{ErrorReply, Invariant, Reply};
 use kvorum_sync::{Epoch, Holders, StoreId};
 
@@ -63,7 +65,7 @@ pub(crate) enum Work<B> {
     /// Execute commands individually, in this order.
     Commands(Vec<Vec<B>>),
     /// Execute commands atomically, unless a watched key has changed. `watched` holds the state that each key
-    /// had when it was watched, as the wire form of a [`Watch`](kvorum_execute::Watch).
+    /// had when it was watched, as the wire form of a [`Watch`](kvorum_execute::watched::Watch).
     Transaction { watched: Vec<(B, u64)>, commands: Vec<Vec<B>> },
     /// Return the current versions of these keys, for `WATCH`.
     Versions(Vec<B>),

@@ -1,7 +1,9 @@
 use super::*;
 use crate::route::wire::commit_messages::{GroupWrites, SpaceClaim};
 use kvorum_commit::{BatchId, Scope};
-use kvorum_execute::{ElementWrite, HistoryWork, KeyChange, ShardChanges, StoredEntry};
+use kvorum_execute::across::StoredEntry;
+use kvorum_execute::commit_records::{ElementWrite, KeyChange, ShardChanges};
+use kvorum_execute::history::HistoryWork;
 use kvorum_history::{Change, ChangeKind, FeedPage, FeedQuery, Position, Stamp};
 use kvorum_model::{ErrorReply, ValueType};
 use kvorum_sync::OpId;

@@ -1,7 +1,7 @@
 //! The reasons for which a leader asks for a request to be sent again.
 
 use bytes::BytesMut;
-use kvorum_execute::{DecodeError, Field, Reader, fields};
+use kvorum_execute::codec::{DecodeError, Field, Reader, fields};
 use std::fmt;
 
 /// Why a leader cannot execute a request at the moment. A client sees it in `TRYAGAIN` if it lasts.

@@ -2,7 +2,7 @@
 
 use super::available::{end, execute, quorum, wait_until_connected};
 use super::*;
-use kvorum_execute::Consistency;
+use kvorum_execute::consistency::Consistency;
 use std::collections::BTreeSet;
 
 const ENTITY: NamespaceId = NamespaceId::ENTITY;

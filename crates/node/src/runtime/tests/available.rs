@@ -4,7 +4,7 @@ use super::*;
 use crate::Error;
 use kvorum_catalog::Mode;
 use kvorum_catalog::settings::{Conflicts, NamespaceSettings};
-use kvorum_execute::{Consistency, Quorum};
+use kvorum_execute::consistency::{Consistency, Quorum};
 use kvorum_leaderless::{ClientRequest, Entry, Operation};
 use kvorum_model::Reply;
 

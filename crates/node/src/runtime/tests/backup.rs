@@ -5,7 +5,7 @@ use super::*;
 use crate::Error;
 use crate::backup::{self, Held, Page};
 use kvorum_engine::fs::StdFs;
-use kvorum_execute::Quorum;
+use kvorum_execute::consistency::Quorum;
 use kvorum_model::Reply;
 use kvorum_testkit::sized;
 use std::collections::HashSet;

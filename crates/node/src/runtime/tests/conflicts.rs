@@ -4,7 +4,7 @@ use super::available::{end, execute, until, wait_until_connected};
 use super::*;
 use kvorum_catalog::Mode;
 use kvorum_catalog::settings::{Conflicts, NamespaceSettings};
-use kvorum_execute::Consistency;
+use kvorum_execute::consistency::Consistency;
 use kvorum_leaderless::{
     ClientRequest, Entry, LeaderlessService, Operation, Outcome, ReplicaRequest, RequestContext, WriteReason,
 };

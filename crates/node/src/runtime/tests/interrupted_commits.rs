@@ -8,7 +8,8 @@ use kvorum_catalog::settings::NamespaceChange;
 use kvorum_catalog::words::ReadMode;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{BatchId, GrantId, Scope};
-use kvorum_execute::{KeyChange, Query, ShardChanges, user_lock};
+use kvorum_execute::across::Query;
+use kvorum_execute::commit_records::{KeyChange, ShardChanges, user_lock};
 use kvorum_history::Stamp;
 use kvorum_model::Reply;
 

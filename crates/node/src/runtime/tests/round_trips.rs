@@ -292,7 +292,7 @@ fn a_script_is_forwarded_by_its_digest_and_again_as_text_to_a_leader_that_lacks_
 #[test]
 fn a_pipeline_of_long_scripts_continues_after_a_partial_first_attempt() {
     const SCRIPT_BYTES: usize = 600 << 10;
-    const CALLS: usize = kvorum_execute::FORWARD_BYTES_MAX / SCRIPT_BYTES + 10;
+    const CALLS: usize = kvorum_execute::limits::FORWARD_BYTES_MAX / SCRIPT_BYTES + 10;
     run(async {
         let fixture = Fixture::with_groups(1).await;
         // The long replies make the leader stop early.
@@ -323,7 +323,7 @@ fn a_pipeline_of_long_scripts_continues_after_a_partial_first_attempt() {
 #[test]
 fn a_transaction_carries_a_script_once() {
     const SCRIPT_BYTES: usize = 200 << 10;
-    const CALLS: usize = kvorum_execute::FRAME_BYTES_MAX / SCRIPT_BYTES + 1;
+    const CALLS: usize = kvorum_execute::limits::FRAME_BYTES_MAX / SCRIPT_BYTES + 1;
     run(async {
         let fixture = Fixture::with_groups(1).await;
         let gateway = fixture.gateway();

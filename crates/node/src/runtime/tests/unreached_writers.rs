@@ -2,7 +2,7 @@
 
 use super::{World, run, within};
 use bytes::Bytes;
-use kvorum_execute::{Subscriber, Topic};
+use kvorum_execute::pubsub::{Subscriber, Topic};
 use kvorum_model::Publication;
 use std::sync::Arc;
 use tokio::sync::watch;

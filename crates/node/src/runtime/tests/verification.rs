@@ -3,7 +3,7 @@
 use super::{World, requests, run, within, words};
 use crate::Session;
 use kvorum_catalog::NamespaceId;
-use kvorum_execute::Quorum;
+use kvorum_execute::consistency::Quorum;
 
 /// Regression test: the replicas were read one after the other, so a key that kept changing counted as a difference.
 #[test]

@@ -1,5 +1,5 @@
 use super::*;
-use crate::evaluate::{StringEncoding, read_strings};
+use crate::standalone::{StringEncoding, read_strings};
 use crate::test_store::{NOW, TestStore, with_requests};
 use fastrand::Rng;
 use kvorum_catalog::NamespaceId;
