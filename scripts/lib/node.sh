@@ -5,7 +5,7 @@ target=${CARGO_TARGET_DIR:-$root/target}
 kvorum=${KVORUM:-$target/release/kvorum}
 passed=0 failed=0
 # Every Python environment runs the package from the checkout.
-export PYTHONPATH=$root/scripts
+export PYTHONPATH=$root/scripts:$root/bench
 
 # Builds the release binary, unless KVORUM names another one.
 build_release() { [ -n "${KVORUM:-}" ] || (cd "$root" && cargo build --release --quiet); }

@@ -79,7 +79,7 @@ def violations(name: str, text: str) -> Iterator[str]:
 def main() -> int:
     root = Path(__file__).parents[3]
     found: list[str] = []
-    for pattern in ["crates/**/*.rs", "crates/server/console/*.js", "crates/server/console/*.html"]:
+    for pattern in ["crates/**/*.rs", "testing/**/*.rs", "bench/load/**/*.rs", "crates/server/console/*.js", "crates/server/console/*.html"]:
         files = [path.relative_to(root) for path in sorted(root.glob(pattern))]
         if not files:
             found.append(f"no file matches {pattern}")

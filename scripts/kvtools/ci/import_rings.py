@@ -177,8 +177,8 @@ def main() -> int:
     options = parser.parse_args()
     root = options.root or Path(__file__).resolve().parents[3]
     faults = 0
-    print(f"{'crate':<12}{'files':>6}{'lines':>8}  rings")
-    for folder in sorted((root / "crates").iterdir()):
+    print(f"{'crate':<14}{'files':>6}{'lines':>8}  rings")
+    for folder in sorted([*root.glob("crates/*"), *root.glob("testing/*")]):
         if not (folder / "src").is_dir():
             continue
         crate = Crate(folder)
@@ -188,7 +188,7 @@ def main() -> int:
         is_too_large = max(map(len, rings), default=0) > RING_MAX
         wrong = crate.layout_faults(FOLDERS[folder.name], LOOSE_FILES[folder.name]) if folder.name in FOLDERS else []
         faults += is_too_large + len(wrong)
-        print(f"{folder.name:<12}{len(crate.modules):>6}{lines:>8}  {sizes}" + (f"  (at most {RING_MAX} are allowed)" if is_too_large else ""))
+        print(f"{folder.name:<14}{len(crate.modules):>6}{lines:>8}  {sizes}" + (f"  (at most {RING_MAX} are allowed)" if is_too_large else ""))
         for fault in wrong:
             print(f"    {fault}")
         if options.list:

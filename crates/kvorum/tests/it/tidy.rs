@@ -70,9 +70,9 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("kvorum-testkit", &[]),
     ("kvorum-load", &[]),
     ("kvorum-sim", &["kvorum-sync"]),
-    ("kvorum-trial", &["kvorum-world", "kvorum-guest"]),
-    ("kvorum-guest", &["kvorum-world"]),
-    ("kvorum-world", &[]),
+    ("kvorum-trial", &["kvorum-sim-machines", "kvorum-sim-preload"]),
+    ("kvorum-sim-preload", &["kvorum-sim-machines"]),
+    ("kvorum-sim-machines", &[]),
     ("kvorum-script", &["kvorum-model"]),
     ("kvorum-search", &["kvorum-model"]),
     ("kvorum-engine", &[]),
@@ -162,9 +162,8 @@ fn every_direct_dependency_is_explained() {
 /// Regression: `ACL SAVE` and `CONFIG REWRITE` renamed their files without syncing the directory.
 #[test]
 fn files_are_replaced_only_through_the_engine() {
-    // `transfer` cannot depend on the engine, and has a function of its own. The simulation acts as the disk.
-    let allowed =
-        ["engine/src/fs/std.rs", "transfer", "trial", "world"].map(|path| root().join("crates").join(path));
+    // `transfer` cannot depend on the engine, and has a function of its own.
+    let allowed = ["engine/src/fs/std.rs", "transfer"].map(|path| root().join("crates").join(path));
     let is_product = |file: &PathBuf| {
         let name = file.strip_prefix(root()).expect("a file of the workspace");
         !name.to_string_lossy().contains("test") && !allowed.iter().any(|path| file.starts_with(path))
