@@ -45,7 +45,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .key_specs(UPDATED)
         .arguments(BY_TEXT)
         .differs(
-            "See [Scripts](#scripts) for limits and key access. `redis.call` rejects `FLUSHALL` and \
+            "See [Scripts](scripts.md) for limits and key access. `redis.call` rejects `FLUSHALL` and \
              commands that change the state of the connection. A command that the user may not run raises `NOPERM`, \
              where Redis has `ERR`.",
         )

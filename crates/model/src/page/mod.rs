@@ -9,12 +9,20 @@ use std::fmt::Write;
 
 /// Returns the page `docs/guide/coming-from-redis.md`.
 pub fn coming_from_redis() -> String {
-    let mut page = concat!(include_str!("coming-from-redis.txt"), "\n").to_owned();
+    // Commands with the same note share a line, at the place of the first.
+    let mut notes: Vec<(&str, Vec<String>)> = Vec::new();
     let all = table().iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
-    let differing = all.filter(|spec| !spec.differs.is_empty());
-    for spec in differing {
-        let name = spec.name.to_ascii_uppercase().replace('|', " ");
-        line(&mut page, format_args!("- `{name}`: {}", spec.differs));
+    for spec in all.filter(|spec| !spec.differs.is_empty()) {
+        let name = format!("`{}`", spec.name.to_ascii_uppercase().replace('|', " "));
+        match notes.iter_mut().find(|(note, _)| *note == spec.differs) {
+            Some((_, names)) => names.push(name),
+            None => notes.push((spec.differs, vec![name])),
+        }
+    }
+
+    let mut page = concat!(include_str!("coming-from-redis.txt"), "\n").to_owned();
+    for (note, names) in notes {
+        line(&mut page, format_args!("- {}: {note}", names.join(", ")));
     }
     page
 }
