@@ -34,11 +34,16 @@ impl Workers {
             std::iter::repeat_n(("kvorum-compact", help_compacting as fn(&Shared)), shared.jobs - 1);
 
         for (name, work) in work.into_iter().chain(helpers) {
-            let shared = Arc::clone(shared);
-            let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || work(&shared));
-            let thread =
-                thread.map_err(|e| Error::io("start a thread for", std::path::Path::new(name), e))?;
-            workers.threads.push(thread);
+            let of_thread = Arc::clone(shared);
+            match std::thread::Builder::new().name(name.to_owned()).spawn(move || work(&of_thread)) {
+                Ok(thread) => workers.threads.push(thread),
+                Err(error) => {
+                    // The threads that have started would keep the directory locked.
+                    shared.signals.stop();
+                    workers.join();
+                    return Err(Error::io("start a thread for", std::path::Path::new(name), error));
+                }
+            }
         }
         Ok(workers)
     }

@@ -9,5 +9,6 @@ mod tests;
 mod writer;
 
 pub(crate) use file::{BlobSet, BlobStore};
+pub(crate) use format::HEAD_BYTES;
 pub(crate) use garbage::{live_bytes, small_files, victims};
 pub(crate) use writer::BlobWriter;

@@ -255,8 +255,11 @@ impl Scan {
         each: &mut impl FnMut(&[u8], &Found, u64) -> ControlFlow<()>,
     ) -> Result<Visited> {
         debug_assert!(!self.parts.backward, "sizes are visited in ascending order");
-        self.blob_handling = BlobHandling::Empty;
+        if let Some(ended) = self.ended {
+            return Ok(ended);
+        }
 
+        self.blob_handling = BlobHandling::Empty;
         loop {
             let step = self.find_forward();
             let found = match self.note_end(step)? {

@@ -78,7 +78,8 @@ impl BlobFile {
     pub(crate) fn of_file(fs: &dyn Fs, path: &Path, id: u64) -> Result<BlobFile> {
         let file = fs.open(path, false).map_err(|e| Error::io("open", path, e))?;
         let (file_bytes, hash) = hash_file(&*file, path)?;
-        Ok(BlobFile { id, file_bytes, hash, value_bytes: file_bytes })
+        let value_bytes = file_bytes.saturating_sub(crate::blob::HEAD_BYTES as u64);
+        Ok(BlobFile { id, file_bytes, hash, value_bytes })
     }
 
     /// Reads the whole file and checks its length and hash against the manifest.

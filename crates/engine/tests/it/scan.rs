@@ -243,3 +243,17 @@ fn a_scan_skips_the_older_versions_of_a_key() {
         }
     }
 }
+
+/// Regression test: a scan that could not start without the disk looked empty to `visit_sizes`.
+#[test]
+fn sizes_of_a_scan_that_needs_the_disk_are_not_reported_as_complete() {
+    let fs = SimFs::new(1);
+    let store = open(&fs);
+    let name = filled(&store, 100).name().to_string();
+    store.flush().expect("flushed");
+
+    let store = open(&fs.after_power_loss());
+    let tree = store.find_tree(&name).expect("the tree");
+    let visited = cached(&tree, Direction::Forward).visit_sizes(&mut |_, _, _| ControlFlow::Continue(()));
+    assert_eq!(visited.expect("readable"), Visited::WouldRead);
+}

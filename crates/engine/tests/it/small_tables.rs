@@ -45,3 +45,26 @@ fn the_small_tables_of_ascending_keys_are_joined() {
         );
     }
 }
+
+/// Regression test: the header of an ingested blob file counted as dead values, so the file was never joined with others,
+/// and a full disk rewrote it for nothing.
+#[test]
+fn an_ingested_blob_file_has_no_garbage() {
+    let fs = SimFs::new(1);
+    let mut settings = server_settings();
+    settings.background_threads = false;
+    let store = Store::open("/store", settings, Parts::new(Arc::new(fs.clone()), fs.clock())).unwrap();
+
+    let source = store.tree("source", TreeSettings::default()).unwrap();
+    let mut batch = Batch::new();
+    batch.put(&source, b"key", 1, &[7; 5000], Attributes::default());
+    store.write(batch, Durability::Synced).unwrap().wait().unwrap();
+    store.flush().unwrap();
+
+    let files: Vec<_> = source.export("/export").unwrap().files.into_iter().map(|(path, _)| path).collect();
+    let target = store.tree("target", TreeSettings::default()).unwrap();
+    target.ingest(&files, 1).unwrap();
+
+    assert!(target.stats().blob_bytes > 0);
+    assert_eq!(target.stats().dead_blob_bytes, 0);
+}
