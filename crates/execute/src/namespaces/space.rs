@@ -267,7 +267,7 @@ impl Namespace {
                 tracing::warn!(
                     event = "namespace_full",
                     namespace = name,
-                    "the namespace {name} has reached its max-size: it accepts only deletes"
+                    "the namespace {name} has reached its max-size: it refuses writes that add data"
                 );
             } else {
                 tracing::info!(

@@ -15,7 +15,8 @@ const NAMES: &str = "\
     vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim xackdel xcfgset xdelex xidmprecord \
     xnack";
 
-/// The prefixes of the commands of Redis' bundled modules.
+/// The prefixes of the commands of Redis' bundled modules. They include those that Kvorum has, because rules that were
+/// stored before it had them may name any command with such a prefix.
 const MODULES: [&str; 8] = ["bf.", "cf.", "cms.", "ft.", "json.", "tdigest.", "topk.", "ts."];
 
 /// Returns whether Redis accepts a rule that allows or denies `name`, which is not in the command table.

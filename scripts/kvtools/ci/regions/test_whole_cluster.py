@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -294,10 +295,11 @@ def test_new_namespaces(cluster: Cluster) -> None:
 
     with ThreadPoolExecutor(1) as pool:
         waits = pool.submit(lambda: [source.call("STANDBY", "WAIT", 0) for _ in range(3)])
+        deadline = time.monotonic() + 60
         number = 0
         while not waits.done():
             number += 1
-            assert number < 500, "the waits do not end"
+            assert time.monotonic() < deadline, "the waits do not end"
             source.call("NAMESPACE", "CREATE", f"tenant{number}", "shards", 1)
             run_in(source, f"tenant{number}", ["SET", "a", number])
             source.node.attempt("NAMESPACE", "DROP", f"tenant{number - 3}")
