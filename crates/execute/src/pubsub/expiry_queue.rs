@@ -1,5 +1,5 @@
-//! Keys that expire soon. They are only tracked while a client has subscribed to expiry
-//! notifications; otherwise compaction removes them in its own time.
+//! Keys that expire soon. They are only tracked while expiry notifications are enabled or
+//! client-side caching is in use; otherwise compaction removes them in its own time.
 //!
 //! Keys are added as they are written. Earlier ones are found by a scan of all keys, which is
 //! repeated when the queue had to drop some, when this node leads other shards than before, and at

@@ -1,5 +1,5 @@
 //! Keeps knowledge about individual commands in the command table (see `docs/internals/adding-a-command.md`), by
-//! rejecting comparisons of command names in `node` and `server`.
+//! rejecting comparisons of command names in `execute`, `node` and `server`.
 
 use crate::tidy::{root, sources};
 

@@ -214,7 +214,7 @@ const CLIENT: &[CommandSpec] = &[
         .flags(QUIET)
         .arguments(ON_OR_OFF)
         .differs("Only sets the flag in `CLIENT LIST`, and does not keep the connection's commands from counting as uses for eviction.")
-        .docs("7.2.0", "Controls whether the connection's commands update the access times of keys."),
+        .docs("7.2.0", "Sets or clears the connection's no-touch flag."),
     session("client|tracking", -3, SessionCommand::ClientTracking)
         .flags(QUIET)
         .arguments(&[

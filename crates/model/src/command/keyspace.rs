@@ -29,7 +29,7 @@ const fn flush(name: &'static str, run: Keyspace) -> CommandSpec {
         .category(Categories::KEYSPACE.with(Categories::DANGEROUS))
         .arguments(FLUSH_TYPE)
         .tips(ALL_SUCCEED)
-        .differs("Its duration does not depend on the number of keys, so `ASYNC` and `SYNC` are equivalent.")
+        .differs("The duration does not depend on the number of keys, so `ASYNC` and `SYNC` are equivalent.")
 }
 
 pub(crate) const SPECS: &[CommandSpec] = &[

@@ -95,11 +95,11 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     spec("ft.search", -3, SessionCommand::Search, READS)
         .arguments(SEARCH)
         .costs("O(N) where N is the number of documents that match the most selective condition.")
-        .differs("Sees every acknowledged write, and finds nearest vectors exactly. Fails at its timeout instead of returning a part. Not allowed in transactions and scripts.")
+        .differs("Sees every acknowledged write, and finds nearest vectors exactly. Fails at its timeout instead of returning partial results. Not allowed in transactions and scripts.")
         .docs("1.0.0", "Finds the documents of an index that match a query."),
     spec("ft.info", 2, SessionCommand::IndexInfo, READS)
         .arguments(&[INDEX])
-        .differs("Has no figures about memory.")
+        .differs("The figures about memory are always 0.")
         .docs("1.0.0", "Returns the definition of an index and its number of documents."),
     spec("ft._list", 1, SessionCommand::IndexList, READS)
         .costs("O(N) where N is the number of indexes.")

@@ -117,7 +117,8 @@ const CONFIG: &[CommandSpec] = &[
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .differs(
             "Writes the settings that both `CONFIG SET` and the file support: `durability`, `log`, \
-             `max_clients`, `protected_mode`, `requirepass`, `timeout`, `tls-cert-file`, `tls-key-file`.",
+             `max_clients`, `protected_mode`, `requirepass`, `timeout`, `tls-cert-file`, `tls-key-file`. \
+             [In the place of `redis-server`](redis-server.md), it writes the changed directives and users.",
         )
         .docs("2.8.0", "Writes changed settings into the configuration file."),
     CommandSpec::new("config|help", 2, Group::Server, Run::Answer(config_help))

@@ -98,6 +98,19 @@ fn client_reply_suppresses_replies() {
     assert_eq!(client.call("CLIENT REPLY x"), "-ERR syntax error|");
 }
 
+/// Regression test: a second `MONITOR` replaced the registration of the first, and ended both.
+#[test]
+fn a_repeated_monitor_keeps_monitoring() {
+    let server = start();
+    let mut watcher = server.connect();
+    assert_eq!(watcher.call("MONITOR"), "+OK|");
+    assert_eq!(watcher.call("MONITOR"), "+OK|");
+
+    server.connect().call("GET marker");
+    let line = watcher.reply();
+    assert!(line.contains(r#""GET" "marker""#), "{line}");
+}
+
 #[test]
 fn monitor_shows_commands_but_no_passwords() {
     let server = start();

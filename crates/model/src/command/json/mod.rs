@@ -117,7 +117,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs(SINCE, "Returns the first index of a value in each array at a path."),
     write("json.numincrby", 4, update::numincrby)
         .arguments(KEY_PATH_NUMBER)
-        .differs("A legacy path without a number is an error with RESP3 too, here and in the next two commands.")
+        .differs("A legacy path without a number is an error with RESP3 too, here and in `JSON.NUMMULTBY` and `JSON.NUMPOWBY`.")
         .docs(SINCE, "Adds to the numbers at a path."),
     write("json.nummultby", 4, update::nummultby).arguments(KEY_PATH_NUMBER).docs(SINCE, "Multiplies the numbers at a path."),
     write("json.numpowby", 4, update::numpowby).arguments(KEY_PATH_NUMBER).docs(SINCE, "Raises the numbers at a path to a power."),

@@ -65,6 +65,8 @@ impl Session {
             C::ClientCaching => return self.set_caching(args.at(2)),
             C::ClientGetRedir => Reply::Integer(self.redirect()),
             C::ReplConf => self.configure_snapshot(args)?,
+            // Dropping the earlier registration would also remove the new one, which has the same id.
+            C::Monitor if self.watching.is_some() => Reply::Ok,
             C::Monitor => {
                 let mailbox = self.client.mailbox(&shared.memory).clone();
                 self.watching = Some(shared.monitors.add(self.client.clone(), mailbox));
