@@ -58,6 +58,8 @@ impl Workers {
     }
 }
 
+/// Runs the log thread until the store closes. Every `LOG_TURN` it checks the disk space, maintains the log, evicts
+/// hot objects and persists the GC watermarks. A request in between only syncs the log and prepares its next segment.
 fn keep_log(shared: &Shared) {
     let now = || shared.parts.clock.monotonic();
     let mut last_turn = now();
@@ -84,6 +86,8 @@ pub(crate) fn check_disk_space(shared: &Shared) {
     shared.ballast.adjust(&*shared.parts.fs, &shared.path, shared.settings.disk_reserve_bytes, free, now);
 }
 
+/// Runs the flush thread until the store closes. A failed flush is retried with exponential back-off, unless the
+/// store is poisoned.
 fn flush(shared: &Shared) {
     let mut back_off = BACK_OFF_MIN;
     while shared.signals.await_flush(FLUSH_TURN) {
@@ -108,7 +112,8 @@ fn flush(shared: &Shared) {
     }
 }
 
-/// Runs one flush if one is needed. Returns whether there may be more to do.
+/// Runs one round of the flush thread: flushes the memtables that need it, reloads evicted filters that lookups have
+/// missed, and removes obsolete files. Returns whether it flushed, in which case there may be more to do.
 pub(crate) fn turn(shared: &Shared) -> Result<bool> {
     let flushed = shared.flush_some()?;
     if flushed {
@@ -134,7 +139,8 @@ fn help_compacting(shared: &Shared) {
     run_compactions(shared, || shared.signals.await_help(), Shared::help_compacting);
 }
 
-/// Calls `compact_one` whenever `await_work` returns `true`, until the store closes.
+/// Calls `compact_one` whenever `await_work` returns `true`, until the store closes. A failed compaction is retried
+/// with exponential back-off, unless the store is poisoned.
 fn run_compactions(shared: &Shared, await_work: impl Fn() -> bool, compact_one: fn(&Shared) -> Result<bool>) {
     let mut back_off = BACK_OFF_MIN;
     while await_work() {

@@ -48,8 +48,9 @@ impl Ballast {
         }
     }
 
-    /// Creates the ballast file, which holds disk space for emergencies, when there is plenty of free space.
-    /// Removes it when the disk is nearly full and its removal was requested.
+    /// Grows the ballast file, which holds disk space for emergencies, when there is plenty of free space. On a
+    /// nearly full disk, removes it if that was requested, and otherwise lets it take the remaining space once
+    /// `USED_FOR` has passed since the last removal.
     pub(crate) fn adjust(&self, fs: &dyn Fs, path: &Path, reserve_bytes: u64, free: u64, now: Duration) {
         if free < reserve_bytes / PART {
             let mut given_up = self.given_up.lock();

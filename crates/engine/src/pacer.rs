@@ -85,7 +85,8 @@ impl Pacer {
         Pacer { tolerance_bytes: tolerance_bytes as f64, lead: Mutex::default() }
     }
 
-    /// Returns how long a write of this size must wait, or `None` if it may be made now.
+    /// Returns how long a write of this size must wait because earlier writes are ahead of the rate by more than the
+    /// tolerance, or `None` if it may be made now. Small writes may then still use half of the rate.
     pub(crate) fn wait_before(&self, bytes: u64, limit: Limit) -> Option<Duration> {
         let lead = self.lead.lock().advance(limit);
         let mut excess_bytes = lead.bytes - self.tolerance_bytes;
@@ -96,7 +97,8 @@ impl Pacer {
         (excess_bytes > 0.0).then(|| limit.time_for(excess_bytes))
     }
 
-    /// Counts a write that has been accepted.
+    /// Adds an accepted write to the lead, the bytes by which writes are ahead of the rate. A small write beyond the
+    /// tolerance also counts against the separate allowance for small writes.
     pub(crate) fn charge(&self, bytes: u64, limit: Limit) {
         let mut lead = self.lead.lock();
         lead.advance(limit);

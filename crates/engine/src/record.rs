@@ -114,6 +114,7 @@ impl<'a> Operations<'a> {
         Operations { rest: record, last: Last::default() }
     }
 
+    /// Decodes the next operation of a batch's log record. An error describes what was expected.
     #[inline]
     fn read(&mut self) -> Result<Operation<'a>, &'static str> {
         let head = self.take(1, "an operation")?.first().copied().unwrap_or_default();

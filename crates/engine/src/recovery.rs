@@ -329,6 +329,9 @@ fn check_files(files: &Files, state: &StoreState, orphans: Orphans) -> Result<()
     check_dir(files, &files.blobs_dir, "blob", &blobs, removed_below)
 }
 
+/// Checks that `dir` has a file with this extension for every id in `live`, and fails with `Damaged` otherwise.
+/// Removes the other files whose id is below `removed_below`, and warns about the rest. With 0, it neither removes
+/// nor warns.
 fn check_dir(
     files: &Files,
     dir: &Path,

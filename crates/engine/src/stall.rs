@@ -92,6 +92,8 @@ impl Stall {
         }
     }
 
+    /// Fails with `Busy` if the write buffers are full, or if writes are too far ahead of `limit` for one of this
+    /// size. The first refusal for full buffers starts the time that `blocked_for` reports.
     fn check_within(&self, bytes: u64, limit: Limit) -> Result<()> {
         if self.used() >= self.limit {
             _ = self.blocked_since.compare_exchange(0, nanos(limit.now), Relaxed, Relaxed);
@@ -126,6 +128,8 @@ impl Stall {
         self.limit_with(1.0, clock)
     }
 
+    /// Returns the lower of the write rates that the memory and the compaction backlog allow, with the latter
+    /// multiplied by `backlog_factor`. Returns `None` if neither limits writes.
     #[inline]
     fn limit_with(&self, backlog_factor: f64, clock: &dyn Clock) -> Option<Limit> {
         let backlog_rate = self.backlog_bytes_per_second.load(Relaxed);
@@ -207,6 +211,8 @@ impl Stall {
         self.longest_pause_micros.fetch_max(u64::try_from(time.as_micros()).unwrap_or(u64::MAX), Relaxed);
     }
 
+    /// Returns how long writes have been refused for full write buffers without any progress. If the buffers have
+    /// room again or the disk is full, resets that time and returns zero.
     pub(crate) fn blocked_for(&self, is_disk_full: bool, clock: &dyn Clock) -> Duration {
         if self.used() < self.limit || is_disk_full {
             self.blocked_since.store(0, Relaxed);

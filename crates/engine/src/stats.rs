@@ -146,6 +146,8 @@ impl Store {
     }
 }
 
+/// Returns the statistics that are kept for the store as a whole. Those that are summed over the trees are left at
+/// their defaults.
 fn figures(shared: &Shared) -> StoreStats {
     let usage = shared.log.usage();
     let now = shared.parts.clock.monotonic();

@@ -92,7 +92,8 @@ impl BlobStore {
         Ok(Some(value))
     }
 
-    /// Returns the open file. Its header is verified on first use.
+    /// Returns the open file. Its header is verified on first use. With `Access::Cached`, returns `None` unless the
+    /// file is already open and verified.
     fn file(&self, access: Access) -> Result<Option<Arc<dyn File>>> {
         let cache = &self.files.cache;
         if access == Access::Cached {

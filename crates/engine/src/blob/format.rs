@@ -115,6 +115,8 @@ impl RecordSealer {
         (out.len() - start) as u64
     }
 
+    /// Compresses `value` into `scratch` and returns the compressed length. Returns `None` if compression is off,
+    /// fails, or saves no more than an eighth.
     fn compressed(&mut self, value: &[u8]) -> Option<usize> {
         if !self.compress {
             return None;

@@ -169,7 +169,9 @@ impl Registry {
         }
     }
 
-    /// Replaces parts that are rarely used with the filters that lookups have missed. Blocks.
+    /// Evicts indexes and filters of tables that exceed `limit_bytes`. While some are evicted, and at most once per
+    /// `BALANCE_EVERY`, also decays the counts of uses and reloads the filters that lookups have missed, in place of
+    /// less valuable indexes and filters. Blocks.
     pub(super) fn balance(&self, limit_bytes: u64, now: Duration) {
         self.make_room(0, limit_bytes);
 
@@ -209,6 +211,8 @@ impl Registry {
         }
     }
 
+    /// Returns the indexes and the filter of every open table, whether loaded or evicted, as candidates for staying
+    /// in memory.
     fn candidates(&self) -> Vec<Candidate> {
         // A table that is dropped takes the lock, so no reference may be released under it.
         let owners: Vec<_> = self.owners.lock().values().filter_map(Weak::upgrade).collect();

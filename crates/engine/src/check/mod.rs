@@ -67,8 +67,8 @@ impl Checked {
         }
     }
 
-    /// Records a failure to read the store as damage. An error that is unrelated to its files is returned
-    /// instead, and ends the check.
+    /// Returns the value of a successful read of the store's files. If the read found damage, a missing file or an
+    /// I/O error, records that and returns `None`. Any other error is returned, and ends the check.
     fn note<T>(&mut self, result: Result<T>) -> Result<Option<T>> {
         match result {
             Ok(value) => Ok(Some(value)),
@@ -194,6 +194,8 @@ impl Source {
         checked
     }
 
+    /// Verifies all tables and blob files of a tree, and records their damage in `checked`. `show` receives the
+    /// progress, as the number of bytes checked so far.
     fn check_tree(
         &self,
         record: &TreeRecord,

@@ -25,8 +25,8 @@ pub struct Misordered {
     pub revived_entries: u64,
 }
 
-/// Finds the entries of a tree that a misplaced table hides. Each table that 0.2.0 or earlier may have
-/// misplaced in level 0 is compared with the older tables whose versions it may hide.
+/// Finds the entries of a tree that a misplaced table hides. Each table that 0.2.0 or earlier may have misplaced in
+/// level 0 is compared with the older tables whose versions it may hide. Returns `None` if no entry reads wrongly.
 pub(super) fn check(record: &TreeRecord, files: &Arc<Files>) -> Result<Option<Misordered>> {
     let levels = Levels::of(record, files);
     let tables: Vec<_> = levels.tables().collect();
@@ -46,7 +46,8 @@ pub(super) fn check(record: &TreeRecord, files: &Arc<Files>) -> Result<Option<Mi
     Ok((found.hidden_entries + found.revived_entries > 0).then_some(found))
 }
 
-/// Reads the common key range of two tables side by side.
+/// Counts the entries of `older` that read wrongly because `table` is searched first: higher versions that a lookup
+/// misses because it stops in `table`, and retract markers whose undone write is visible again in `table`.
 fn compare(table: &TableFile, older: &TableFile, found: &mut Misordered) -> Result<()> {
     let properties = &table.meta.properties;
     let older_properties = &older.meta.properties;

@@ -65,6 +65,8 @@ pub fn rebuild(
     save(&Source::of_log(log.as_ref(), settings, parts)?, into.as_ref(), settings, parts)
 }
 
+/// Copies the intact tables, log records and GC watermarks of `source` into a new store in `into`, which must be
+/// empty or absent.
 fn save(source: &Source, into: &Path, settings: &Settings, parts: &Parts) -> Result<Salvaged> {
     let exists = parts.fs.exists(into).map_err(|e| Error::io("look for", into, e))?;
     if exists && !parts.fs.list(into).map_err(|e| Error::io("list", into, e))?.is_empty() {
@@ -187,6 +189,7 @@ impl Saver<'_> {
         self.write()
     }
 
+    /// Adds an operation to the pending batch, and first writes that batch to the new store if it has no room for it.
     fn add(
         &mut self,
         tree: &Tree,
@@ -196,6 +199,7 @@ impl Saver<'_> {
         value: &[u8],
         attributes: Attributes,
     ) -> Result<()> {
+        // The 64 bytes below allow for the operation's header in the log record.
         let limit = self.store.settings().batch_limit_bytes();
         if self.batch.len() >= BATCH_OPERATIONS
             || (self.batch.bytes() + key.len() + value.len()) as u64 + 64 > limit
@@ -206,6 +210,8 @@ impl Saver<'_> {
         Ok(())
     }
 
+    /// Adds an operation to the pending batch without checking the size of the batch. Also records whether its key is
+    /// a purge marker (a range deletion) or of the kind that one can cover, which requires a newer store format.
     fn push(
         &mut self,
         tree: &Tree,
@@ -234,6 +240,8 @@ impl Saver<'_> {
         }
     }
 
+    /// Writes the pending batch to the new store, flushing whenever that is busy. First raises the store's format if
+    /// purge markers (range deletions) require it.
     fn write(&mut self) -> Result<()> {
         if self.has_purges {
             self.store.raise_format(FORMAT_WITH_PURGES)?;

@@ -136,6 +136,9 @@ impl Backlog {
         publish(self.bytes_per_second(self.pressure(&totals)));
     }
 
+    /// Returns how far compaction is behind, from 0 (writes are not limited) to 1 (they get the lowest rate). The
+    /// worse of two measures counts: the bytes that await compaction in all trees, and the depth of the deepest level
+    /// 0.
     fn pressure(&self, totals: &Totals) -> f64 {
         let excess_bytes = totals.bytes.saturating_sub(self.budget_bytes * BUDGETS_SLOW);
         let range_bytes = self.budget_bytes * BUDGETS_RANGE + totals.base_bytes / BASE_PART;

@@ -11,7 +11,12 @@ use crate::sst::TableMeta;
 pub(super) const SKIPPED_ENTRIES_MIN: u64 = 1 << 17;
 const SKIPPED_ENTRIES_EACH: u64 = 4;
 
-/// Returns the most useful of these compactions, if any is worth its cost. `base` is the level below level 0.
+/// Chooses a compaction that removes garbage, or returns `None` if none is worth its cost. `base` is the level below
+/// level 0.
+///
+/// The reasons, in order of priority: a large share of garbage in a table; overwritten data, if the disk is short of
+/// space or the store is idle; blob files that should be emptied; any expired value, if the disk is full; garbage
+/// that slows down scans.
 pub(super) fn clean(
     shape: &Shape<'_>,
     sizes: &Sizes,
@@ -36,7 +41,9 @@ pub(super) fn clean(
     }
 }
 
-/// Chooses how to remove the garbage of a table.
+/// Chooses how to remove the garbage of a table. It is rewritten on its own if purge markers (range deletions) cover
+/// much of it, or if it comes from a flush and overlaps far more data in the level `base`. Otherwise it is compacted
+/// together with the tables beneath it.
 fn remove_garbage(
     shape: &Shape<'_>,
     gc_limits: &GcLimits<'_>,

@@ -21,6 +21,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl ChoiceInputs {
+    /// Summarizes the state on which the choice of a tree's next compaction depends. While the summary is unchanged,
+    /// a tree that needed no compaction is not examined again.
     pub(super) fn of(shared: &Shared, tree: &TreeState, sizes: &Sizes) -> ChoiceInputs {
         let sources = tree.sources.load();
         ChoiceInputs {
@@ -53,8 +55,8 @@ pub(super) struct CompactionContext {
 }
 
 impl CompactionContext {
-    /// Captures the state for a compaction of tables, or for a flush of the memtables in `flushed`, newest
-    /// first.
+    /// Captures a tree's memtables and tables, and the rules for what may be dropped from them. `flushed` has the
+    /// memtables of a flush, newest first, and is empty for a compaction. May wait for a sync of the log.
     pub(super) fn of(
         shared: &Shared,
         tree: &TreeState,
@@ -69,6 +71,7 @@ impl CompactionContext {
         let gc_floor = tree.floor(FloorKind::Gc);
         let present = present_of(shared, tree, floor);
 
+        // Taking the writer lock waits for such a write if it is still being inserted.
         drop(crate::schedule::lock(&shared.writer));
         let sources = tree.sources.load_full();
         if shared.is_replaying() {
@@ -183,8 +186,9 @@ fn present_of(shared: &Shared, tree: &TreeState, floor: Option<Version>) -> Opti
     Some(Present { floor: present_floor.max(floor?), expired_by: tree.expired_by(), past_keys })
 }
 
-/// Finds the purge markers (range deletions) that compaction may apply. Only tables and the memtables being
-/// flushed are searched, so that all of the markers are durable.
+/// Finds the purge markers (range deletions) that compaction may apply. Only tables and the memtables being flushed
+/// are searched, so that all of the markers are durable. Also returns the version up to which the tree has no other
+/// markers.
 fn gather(
     keys: PurgeKeys,
     sources: &Sources,

@@ -39,8 +39,9 @@ impl Departures {
         self.shadowed_from = None;
     }
 
-    /// Decides about the entries of the current key's next version. They are given newest first, each with the index
-    /// of the oldest view that sees it.
+    /// Returns why the entries of the current key's next lower version move to the past (the files that only reads of
+    /// earlier states search), or `None` if they stay in the present. `pair` has the entries of that key and version,
+    /// newest first, each with the index of the oldest view that sees it.
     pub(super) fn decide(
         &mut self,
         pair: &[(usize, InternalEntry)],
@@ -71,6 +72,9 @@ impl Departures {
         self.death_of(entry).filter(|_| hides_nothing())
     }
 
+    /// Returns why an entry that nothing shadows can leave the present: it is a tombstone, or a value that has
+    /// expired. A value with an expiry time counts as expired at once if only reads of the past use its key
+    /// (`past_keys`). Returns `None` for a live entry.
     fn death_of(&self, entry: &InternalEntry) -> Option<Departure> {
         match (entry.kind, entry.expires_at) {
             (Kind::Tombstone, _) => Some(Departure::Deleted),

@@ -111,6 +111,8 @@ impl GcLimits<'_> {
         self.baseline(table).map_or(0, |baseline| baseline.entries)
     }
 
+    /// Counts the GC watermarks that no longer hold back any garbage of a table, because they have passed all entries
+    /// that they apply to. A rise of this count shows that a rewrite may now drop more.
     fn passed_limits(&self, p: &Properties) -> usize {
         let waits_for_floor = p.shadowed > 0 || self.present.is_some() && p.expiring > 0;
         let passed = [
@@ -137,8 +139,10 @@ impl GcLimits<'_> {
         (!disposal.tables.is_empty()).then_some(disposal)
     }
 
-    /// Returns `None` if the table cannot be dropped unread. Otherwise returns an upper bound on the versions
-    /// of the deletions that are lost with it.
+    /// Returns `None` if the table cannot be dropped unread. Otherwise returns an upper bound on the versions of the
+    /// deletions that are lost with it. A table can be dropped if it has no note (an opaque record of the caller)
+    /// that is still needed, and its data is absent, covered by a clear or a purge marker, or all expired. `index` is
+    /// its level and its position there.
     fn can_drop_unread(
         &self,
         shape: &Shape<'_>,
@@ -266,7 +270,8 @@ impl GcLimits<'_> {
         self.estimate(p, true) > excused || has_expired
     }
 
-    /// Versions are assumed to be evenly distributed.
+    /// Estimates a table's garbage by kind from its properties, assuming that versions are evenly distributed.
+    /// Reports none while a snapshot is older than the table's last write.
     fn garbage(&self, p: &Properties) -> Garbage {
         if p.largest_sequence > self.oldest_view {
             return Garbage::default();

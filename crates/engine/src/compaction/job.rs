@@ -58,6 +58,8 @@ pub(super) enum SpaceGuard<'s> {
 }
 
 impl Shared {
+    /// Returns the size limits for a compaction of this tree. As the disk fills up, less garbage justifies a rewrite,
+    /// and a compaction may take less space.
     fn sizes(&self, tree: &TreeState, job: Job) -> Sizes {
         let level_0_bytes = self.settings.level_0_bytes();
         let unflushed = self.stall.used();
@@ -71,6 +73,8 @@ impl Shared {
         }
     }
 
+    /// Returns whether the tree has very little data and the store has many trees. Such a tree is not compacted
+    /// merely because the store is idle, since the job would mostly create and sync files.
     fn is_one_of_many_tiny(&self, tree: &TreeState) -> bool {
         let sources = tree.sources.load();
         let level_0 = sources.levels.level(0);
@@ -82,8 +86,9 @@ impl Shared {
         is_tiny && self.trees.read().by_id.len() > SETTLED_TREES_MAX
     }
 
-    /// Takes the disk space for rewriting `inputs`. Compactions run together only if each needs a small part of it, so
-    /// that they cannot fill the disk and then all give up.
+    /// Takes the disk space for rewriting `inputs`. Compactions run together only if each needs a small part of it,
+    /// so that they cannot fill the disk and then all give up. Returns `None` if other compactions have the space and
+    /// `job` does not wait for them.
     pub(super) fn take_space(&self, inputs: &[Arc<TableFile>], job: Job) -> Option<SpaceGuard<'_>> {
         let bytes: u64 = inputs.iter().map(|file| file.meta.file_bytes).sum();
         let share_bytes = self.disk.spare_bytes(self.stall.used()) / 2 / (self.jobs as u64 + 1);
@@ -103,7 +108,8 @@ impl Shared {
         FILE_BYTES.min(self.disk.total_bytes / FILE_PART)
     }
 
-    /// Runs one compaction in a tree, if it needs one.
+    /// Runs one compaction in a tree, if it needs one. The tree's past (its files of old versions) comes first.
+    /// Returns `Postponed` if other compactions have the disk space that this one needs.
     pub(super) fn compact_tree(
         &self,
         state: &mut TreeCompactions,

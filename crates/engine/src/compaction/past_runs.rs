@@ -27,7 +27,9 @@ const MERGED_PART: u64 = 5;
 const GROWTH_MIN: u64 = 4;
 
 impl Shared {
-    /// Runs one compaction of a tree's past, if one is due.
+    /// Runs one compaction of a tree's past, which stores old versions as runs of tables. Drops the oldest runs if
+    /// the GC watermarks and the expiry horizon have passed them, and otherwise merges adjacent small runs if there
+    /// are enough.
     pub(super) fn compact_past(&self, tree: &TreeState, job: Job) -> Result<Outcome> {
         let sources = tree.sources.load_full();
         let runs = sources.past.runs();
@@ -63,6 +65,8 @@ impl Shared {
         Ok(())
     }
 
+    /// Merges adjacent runs of a tree's past, given oldest first, into one, so that reads of old versions have fewer
+    /// to search. Every entry is kept.
     fn merge_runs(&self, tree: &TreeState, sources: &Sources, runs: &[Arc<Run>]) -> Result<()> {
         let inputs = Removed::Runs(runs).files();
         let properties = || inputs.iter().map(|file| &file.meta.properties);
@@ -104,7 +108,9 @@ fn merged(runs: &[Arc<Run>]) -> Result<Merge> {
     Ok(Merge::new(cursors, Space::Data, false))
 }
 
-/// Chooses adjacent runs to merge, given the size of each. Prefers the smallest merge.
+/// Chooses adjacent runs of the past to merge, given the size of each, and prefers the smallest merge. Returns `None`
+/// if no range of at least `MERGED_RUNS_MIN` runs is `GROWTH_MIN` times as large as its largest run, and within both
+/// `bytes_max` and a fixed part of the total size.
 fn choose_merge(sizes: &[u64], bytes_max: u64) -> Option<Range<usize>> {
     let bytes_max = bytes_max.min(sizes.iter().sum::<u64>() / MERGED_PART);
     let shortest_from = |start: usize| {

@@ -115,6 +115,8 @@ impl Shared {
         Ok(())
     }
 
+    /// Makes the manifest edit of a compaction durable, and then shows its result to readers: the outputs replace the
+    /// inputs, and the `unreferenced` blob files leave the tree. No file is deleted here.
     fn commit_replacement(
         &self,
         tree: &TreeState,

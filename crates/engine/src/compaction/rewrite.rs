@@ -197,7 +197,8 @@ impl<'f, 'a> Sink<'f, 'a> {
         if kept.is_past { self.past.add(space, kept) } else { self.present.add(space, kept) }
     }
 
-    /// Counts an entry that was read. Returns whether that has caused a report.
+    /// Counts an entry that a flush or compaction has read. At intervals, checks that the store is open and reports
+    /// the job's progress and disk usage, which may sleep for the rate limit. Returns whether it has reported.
     ///
     /// # Errors
     /// `Closed` and `DiskFull` if the job must stop.
@@ -263,6 +264,8 @@ impl Shared {
         sink.finish(Until { version, time: dropped.moved_expiry }, dropped)
     }
 
+    /// Writes the entries of one key space that `stream` keeps from `merge` to `sink`, and reports expired keys to
+    /// the expiry listener. Returns a summary of what was dropped.
     fn filter(
         &self,
         tree: &TreeState,

@@ -20,7 +20,8 @@ use std::sync::atomic::Ordering::Acquire;
 const URGENT_TURNS_MAX: u32 = 3;
 
 impl Shared {
-    /// Runs one compaction if a tree needs it. Returns whether there may be more to do.
+    /// Runs one compaction if a tree needs it and the rate limit allows it. Trees with a backlog come first, but
+    /// after `URGENT_TURNS_MAX` of those the others get a turn. Returns whether there may be more to do.
     pub(crate) fn compact_some(&self) -> Result<bool> {
         if !self.may_compact_now()? {
             return Ok(false);
@@ -51,6 +52,8 @@ impl Shared {
         self.compact_in_turn(Job { idle: true, aim: Aim::Any, waits: true })
     }
 
+    /// Runs one compaction in the tree with the most urgent backlog that no other thread is compacting. Returns
+    /// whether there was one.
     fn compact_most_urgent(&self) -> Result<bool> {
         let long_merge = self.compactions.long_merges.iter().find_map(Mutex::try_lock);
         // The other threads, and a caller of `Store::compact`, may be busy with the first of these.
@@ -62,6 +65,8 @@ impl Shared {
         self.compact_first_of(jobs, |_| self.compactions.rotation.lock().urgent_turns += 1)
     }
 
+    /// Runs one compaction in the next tree that needs it, searching all trees round-robin from the one after the
+    /// last that had its turn. Returns whether there was one.
     fn compact_in_turn(&self, job: Job) -> Result<bool> {
         let mut rotation = self.compactions.rotation.lock();
         rotation.urgent_turns = 0;
@@ -118,6 +123,8 @@ impl Shared {
         }
     }
 
+    /// Runs one compaction in a tree if it needs one, and updates the backlog with the result. Returns `Postponed` if
+    /// another thread is compacting the tree and `job` does not wait.
     fn compact_unless_busy(&self, tree: &TreeState, job: Job) -> Result<Outcome> {
         let state = if job.waits { Some(tree.compactions.lock()) } else { tree.compactions.try_lock() };
         let Some(mut state) = state else { return Ok(Outcome::Postponed) };

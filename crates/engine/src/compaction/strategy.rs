@@ -130,7 +130,10 @@ impl Choice {
     }
 }
 
-/// Returns the next compaction for a tree, or `None` if none is needed.
+/// Returns the next compaction for a tree, or `None` if none is needed. In order of priority, it drops tables that
+/// hold only garbage, shrinks the most oversized level, removes garbage, empties level 0 of an idle store, or joins
+/// small tables; `sizes.aim` can override this order. A merge for which the disk has no space is cut down to its
+/// first step.
 pub(crate) fn choose(
     shape: &Shape<'_>,
     sizes: &Sizes,
@@ -197,7 +200,8 @@ impl Targets {
         Targets { bytes, base: base.min(filled) }
     }
 
-    /// Returns the level that most exceeds its target. For level 0, the number of tables counts too.
+    /// Returns the level that most exceeds its target, or `None` if none does. For level 0, the number of tables
+    /// counts too. The last level is never returned.
     fn most_oversized(&self, shape: &Shape<'_>) -> Option<usize> {
         let score = |level: usize| {
             let tables = &shape.levels[level];

@@ -140,8 +140,8 @@ impl<'r> Stream<'r> {
         self.dropped
     }
 
-    /// Buffers an entry of the current key and version, unless it is garbage or a newer entry supersedes it
-    /// for every reader that sees it.
+    /// Buffers an entry of the current key and version, unless it is garbage or a newer entry supersedes it for every
+    /// reader that sees it. An expired value is buffered as a tombstone.
     fn take(&mut self, mut entry: InternalEntry) {
         let under_clear = self.clear.is_some_and(|(version, batch)| {
             entry.version < version || entry.version == version && entry.sequence < batch
@@ -206,7 +206,9 @@ impl<'r> Stream<'r> {
         }
     }
 
-    /// Returns whether the remaining entries of the current key and version move to the past.
+    /// Returns whether the remaining entries of the current key and version move to the past (the files that only
+    /// reads of earlier states search). Records a tombstone or an expired value that moves in `dropped`. `is_newest`
+    /// means that this is the key's highest version that was not retracted.
     fn departs(&mut self, version: Version, is_newest: bool) -> bool {
         let departure =
             self.departures.as_mut().and_then(|departures| departures.decide(&self.pair, &self.key_rules));
@@ -346,7 +348,9 @@ impl<'r> Stream<'r> {
         }));
     }
 
-    /// Returns whether a clear can be dropped.
+    /// Returns whether a clear (a tombstone for the whole tree) can be dropped: a higher clear is final, it was
+    /// undone before any snapshot saw it, or it is final itself and covers nothing outside the compaction's inputs. A
+    /// clear is final ("settled") once every reader sees it and it can no longer be undone.
     fn clear_goes(&mut self, clear: &InternalEntry) -> bool {
         let identity = (clear.version, clear.sequence);
         let mark =

@@ -55,6 +55,9 @@ impl<'a> Throttle<'a> {
         u64::try_from(part / u128::from(self.input_entries.max(1))).unwrap_or(u64::MAX)
     }
 
+    /// Records that the compaction has read `entries` more entries, and has written `written_bytes` in total. Reduces
+    /// the backlog by the part that is done, and charges the I/O to the rate limit. With background threads, sleeps
+    /// until that limit allows more.
     pub(super) fn progress(&mut self, entries: u64, written_bytes: u64) -> Result<()> {
         self.entries += entries;
         let steps = self.part_of(RELIEF_STEPS);
@@ -85,7 +88,8 @@ impl Shared {
         Ok(self.owed().is_zero())
     }
 
-    /// Returns the time to wait, which is zero if a caller is waiting for compaction or soon would be.
+    /// Returns how long a compaction must wait for the rate limit. The debt is forgiven, and the result zero, if a
+    /// caller is waiting for compaction, or if memory, disk space or the backlog make it urgent.
     fn owed(&self) -> Duration {
         let now = self.parts.clock.monotonic();
         if self.rate_limiter.owed(now) < WAIT_MIN {
@@ -101,6 +105,8 @@ impl Shared {
         self.rate_limiter.owed(now)
     }
 
+    /// Sleeps until the limit on background I/O lets a compaction continue. Fails with `Closed` if the store closes
+    /// meanwhile.
     fn wait_for_rate(&self) -> Result<()> {
         loop {
             let owed = self.owed();

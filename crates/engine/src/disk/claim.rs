@@ -16,6 +16,9 @@ pub struct SpaceClaim {
 }
 
 impl Disk {
+    /// Reserves `bytes` of free disk space against other claims, until they are written or the claim is dropped.
+    /// Fails with `DiskFull` unless all claims together leave half of the reserve free, or half of the free space if
+    /// that is less.
     pub(crate) fn claim(&self, bytes: u64) -> Result<SpaceClaim> {
         let mut claimed = self.claimed.lock();
         let free = self.measure();

@@ -98,6 +98,8 @@ impl Disk {
         self.measure_with(&mut self.measurement.lock())
     }
 
+    /// Measures the free space and returns it. Also updates whether the disk is full, for which the space that
+    /// running jobs and obsolete files will give back counts as available.
     fn measure_with(&self, measurement: &mut Measurement) -> u64 {
         // Obsolete files are counted first, so that one that is removed in between is not missed.
         let returning = measurement.lent_bytes + self.files.graveyard.obsolete_bytes();

@@ -128,7 +128,8 @@ struct ForwardState {
 }
 
 impl ForwardState {
-    /// Records that the merge is at an entry of this key.
+    /// Records that the merge is at an entry of this key. A new key resets the state. A further entry of a key whose
+    /// result is already decided counts as skipped.
     #[inline]
     fn go_to(&mut self, key: &[u8]) {
         // Adjacent keys have a long common prefix, and nearly always differ in their last bytes.
@@ -221,7 +222,9 @@ impl Scan {
         Scan { blob_handling: BlobHandling::Empty, ..self }
     }
 
-    /// Adds up the sizes of the remaining entries of a forward scan, for [`Tree::live_bytes`](crate::Tree::live_bytes).
+    /// Adds up the sizes of the remaining entries of a forward scan, for
+    /// [`Tree::live_bytes`](crate::Tree::live_bytes). Entries that expired by `expiry_floor` are left out. Returns
+    /// `None` if `budget` runs out first.
     pub(crate) fn sum_bytes(mut self, expiry_floor: u64, budget: &mut CountBudget) -> Result<Option<u64>> {
         self.blob_handling = BlobHandling::Empty;
         self.limit = ScanLimit { entries: budget.entries, bytes: u64::MAX };

@@ -17,6 +17,8 @@ pub(super) struct FirstBytes {
 }
 
 impl FirstBytes {
+    /// Counts an entry under the first byte of its key. If that byte has no slot and none is free, only records the
+    /// overflow.
     #[inline]
     pub(super) fn count(&self, key: &[u8]) {
         let Some(&first) = key.first() else { return };

@@ -230,6 +230,7 @@ impl Memtable for HashMemtable {
         }
     }
 
+    /// Passes the entries of `key` with a version at or below `at` to `visit`, newest first, until it breaks.
     fn lookup(&self, key: &[u8], hash: u64, at: Version, visit: &mut Visit<'_>) -> Result<()> {
         let mut next =
             self.index.first(hash).map(|first| self.shortcuts.start(&self.entries, hash, first, at));
@@ -268,6 +269,9 @@ impl Memtable for HashMemtable {
         None
     }
 
+    /// Returns up to `limit` notes (the caller's opaque records) or clears (tombstones for the whole tree), by
+    /// descending version or backwards, starting after the version and sequence in `after`. The result is empty for
+    /// `Space::Data`.
     fn side_entries(
         &self,
         space: Space,
@@ -299,6 +303,8 @@ impl Memtable for HashMemtable {
         }
     }
 
+    /// Passes the key of each entry with a sequence above `after` and up to `upto` to `visit`, until that breaks.
+    /// Searches from the last inserted entry backwards, and stops where no earlier entry can be above `after`.
     fn keys_between(
         &self,
         after: Sequence,

@@ -58,8 +58,9 @@ impl Order {
         Order { rule, ..Order::default() }
     }
 
-    /// Sorts the entries in this key range and returns the total number of entries in the memtable. Returns
-    /// `None` if that would take longer than `access` allows.
+    /// Adds the unsorted entries of the key prefixes ("sections") that this range touches to the memtable's sorted
+    /// order, so that a scan can read them. Returns the total number of entries in the memtable, or `None` if sorting
+    /// would take longer than `access` allows.
     pub(super) fn cover(&self, entries: &Entries, keys: &Keys, access: Access) -> Option<u32> {
         let len = entries.len();
         if self.covered.load(Acquire) >= len {

@@ -41,6 +41,8 @@ impl Group {
         self.firsts.place(entries, key, is_before).saturating_sub(1)
     }
 
+    /// Inserts the entry `new`, which has this `index` in `entries`, into the group's sorted run where it belongs.
+    /// Splits that run if it becomes too long.
     fn insert(&mut self, entries: &Entries, index: u32, new: &Entry) {
         let piece_index = self.piece(entries, new.key(), |other| other.internal_order(new).is_lt());
         let Some(piece) = self.pieces.get_mut(piece_index) else { return };
@@ -146,6 +148,8 @@ impl Pieces {
         Pieces::of(entries, merged)
     }
 
+    /// Inserts the entry with this index into the memtable's sorted order. Splits its group of sorted runs if that
+    /// becomes too large.
     pub(super) fn insert(&mut self, entries: &Entries, index: u32) {
         let Some(new) = entries.get(index) else { return };
         let group_index = self.group(entries, |other| other.internal_order(new).is_lt());

@@ -38,8 +38,9 @@ impl Shared {
 }
 
 impl LockedTree<'_> {
-    /// Returns the object of a key if it satisfies `is_visible`. Otherwise, the sources have all entries of the key
-    /// afterwards.
+    /// Returns the hot object of a key (its cached newest entry) if it satisfies `is_visible`, and marks it as used.
+    /// Otherwise returns `None` after writing back a dirty object, so that the memtables and tables have all entries
+    /// of the key.
     #[inline]
     pub(crate) fn object(
         &mut self,

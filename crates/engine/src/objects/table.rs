@@ -159,7 +159,8 @@ impl Table {
         }
     }
 
-    /// Adds an object, whose key must not be in the table.
+    /// Adds a hot object, whose key must not be in the table. Its part of the table doubles if it would become more
+    /// than three quarters full.
     pub(super) fn insert(&mut self, object: NewObject<'_>) {
         let hash = object.hash;
         if self.parts.is_empty() {

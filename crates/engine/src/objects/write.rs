@@ -78,8 +78,9 @@ impl LockedTree<'_> {
         late
     }
 
-    /// Applies a write to a key that has an object. The new entry replaces the object if it can, and otherwise the
-    /// object is removed.
+    /// Applies a write to a key that has a hot object. With `may_defer`, the write may change only the object, and
+    /// reach the memtable later; otherwise it is stored there now. The object is removed if the new entry cannot
+    /// replace it: that is not a value, is too large, or has a lower version.
     fn overwrite(&mut self, position: Position, object: NewObject<'_>, may_defer: bool) {
         let NewObject { head, hash, key, value } = object;
         let was_dirty = self.memory.table.slot(position).is_dirty;
@@ -103,7 +104,9 @@ impl LockedTree<'_> {
         }
     }
 
-    /// Replaces an object by a dirty one.
+    /// Applies a write to the key's hot object only, which becomes dirty: the memtable gets the entry later, but
+    /// already covers its sequence so that the log keeps it. A dirty entry that is replaced is queued, because a
+    /// reader may still need it.
     #[inline]
     fn defer(&mut self, position: Position, object: NewObject<'_>) {
         let head = object.head;
@@ -129,7 +132,9 @@ impl LockedTree<'_> {
         }
     }
 
-    /// Drops the replaced entries that no reader can need, before a batch whose lowest version in this tree is `lowest`.
+    /// Drops the dirty entries that later writes have replaced, so that they never reach the memtable. The replacing
+    /// write must be acknowledged and have a version below `lowest`, the lowest that the next batch writes in this
+    /// tree. An entry that a snapshot may see is stored in the memtable instead.
     #[inline]
     pub(crate) fn drop_replaced(&mut self, superseding: &Superseding, lowest: Version) {
         // The caller may still write or retract a version until it has gone on to a higher one.
@@ -171,8 +176,9 @@ impl LockedTree<'_> {
         &**self.memory.active.get_or_insert_with(|| self.tree.begin_memtable(self.shared.settings.sections))
     }
 
-    /// Accounts for the memory that the changes so far have taken. Must be called before the lock is released. Returns
-    /// the size of the active memtable with the dirty entries.
+    /// Charges the growth of the hot objects to the cache, and that of the active memtable and the dirty entries to
+    /// the write buffers, which may request a flush. Must be called before the tree's lock is released. Returns the
+    /// size of the active memtable with the dirty entries.
     #[inline]
     pub(crate) fn account(&mut self) -> u64 {
         self.report_objects();
@@ -195,7 +201,8 @@ impl LockedTree<'_> {
             && self.tree.sources.load().wants_garbage_flush()
     }
 
-    /// Seals the active memtable, unless dirty entries belong to it. Called under the writer lock, between two batches.
+    /// Seals the active memtable and returns `true`, unless dirty hot objects must first be written back to it.
+    /// Called under the writer lock, between two batches.
     pub(crate) fn try_seal(&mut self) -> bool {
         if !self.memory.dirty.is_empty() {
             return false;

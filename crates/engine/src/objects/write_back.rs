@@ -36,8 +36,8 @@ pub(crate) fn first_bytes_of(bounds: &Bounds) -> FirstBytes {
 }
 
 impl Shared {
-    /// Locks a tree whose sources then have all entries of `keys`. Returns `None` if writing them back would take longer
-    /// than `access` allows.
+    /// Locks a tree and copies its dirty hot objects with these first key bytes into the memtable, so that a scan of
+    /// the memtables and tables misses nothing. Returns `None` if that would take longer than `access` allows.
     #[inline]
     pub(crate) fn lock_written_back<'t>(
         &'t self,
@@ -102,6 +102,7 @@ impl LockedTree<'_> {
         }
     }
 
+    /// Copies a dirty hot object into the active memtable and marks it as clean. The object stays in the hash table.
     fn write_back_dirty(&mut self, position: Position) {
         // A memtable takes the entries of a key in the order in which they were written.
         self.write_back_replaced();

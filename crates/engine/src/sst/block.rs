@@ -43,6 +43,8 @@ pub(super) struct Raw {
 }
 
 impl Block {
+    /// Parses the tail of an uncompressed block, and checks that its restart points and hash buckets fit. The entries
+    /// are checked only when they are read.
     pub(crate) fn new(bytes: Bytes) -> Result<Block, Malformed> {
         let malformed = |at, expected| Malformed { at, expected };
         let tail = bytes.len().checked_sub(TAIL_BYTES).ok_or(malformed(0, "a block's tail"))?;
@@ -110,6 +112,8 @@ impl Block {
             .ok_or(Malformed { at: position, expected: "an entry" })
     }
 
+    /// Decodes the entry at the reader's position, and returns it with the offset of the next one. Returns `None` if
+    /// it is malformed.
     #[inline(always)]
     fn decode(&self, reader: &mut Reader<'_>) -> Option<(Raw, usize)> {
         let shared = reader.varint_len()?;

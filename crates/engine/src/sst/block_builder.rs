@@ -125,6 +125,9 @@ impl BlockBuilder {
         &self.bytes
     }
 
+    /// Builds the block's hash index. Each bucket names the restart interval in which its keys begin, or says that it
+    /// has no key or keys of several intervals. The result is empty, for no index, if the block has no hashed keys or
+    /// is too large for one.
     fn buckets(&self) -> Vec<u8> {
         let count = self.keys.len() * 4 / 3 + 1;
         if self.keys.is_empty() || self.restarts.len() > HASHED_GROUPS_MAX || count > usize::from(u16::MAX) {

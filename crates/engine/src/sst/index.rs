@@ -127,6 +127,9 @@ impl Index {
         Some(Index::flatten(&separators, &ends, continued, offsets.into()))
     }
 
+    /// Builds the in-memory index from the blocks' concatenated separator keys, which end at the offsets in `ends`.
+    /// Their common prefix is stored once, and the next eight bytes of each also as a number, which decides most
+    /// comparisons.
     fn flatten(keys: &[u8], ends: &[u32], continued: Box<[Option<Version>]>, offsets: Box<[u64]>) -> Index {
         let key = |i: usize| slice_of(keys, ends, i);
         let common = match ends.len() {

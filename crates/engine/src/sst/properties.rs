@@ -292,6 +292,8 @@ impl Properties {
         Ok((properties, layout))
     }
 
+    /// Decodes one tagged field into these properties. Ignores an unknown tag, and returns `None` if the value is
+    /// malformed.
     fn read(&mut self, tag: u64, value: &[u8]) -> Option<()> {
         let mut reader = Reader::new(value);
         let mut number = || reader.varint();
@@ -353,6 +355,8 @@ impl Properties {
 }
 
 impl Layout {
+    /// Decodes the location of the filter or, for any other tag, those of the indexes. Returns `None` if the value is
+    /// malformed.
     fn read(&mut self, tag: u64, value: &[u8]) -> Option<()> {
         let mut reader = Reader::new(value);
         let mut handle = || Some(BlockHandle { offset: reader.varint()?, stored_bytes: reader.varint()? });

@@ -18,7 +18,9 @@ pub(crate) const SLOTS_PER_ENTRY: u64 = 2;
 pub(crate) type RandomBelow<'r> = &'r mut dyn FnMut(u64) -> u64;
 
 impl Table {
-    /// Returns the key and version in a random slot, among the `entries` whose key begins with the byte `first`.
+    /// Draws the key and version of a random entry whose key begins with the byte `first`; the table has `entries` of
+    /// those. Each block gets the same number of slots, so that entries are about equally likely although blocks
+    /// differ in size. Returns `None` if the drawn slot is empty.
     pub(crate) fn random_entry(
         &self,
         first: u8,

@@ -166,6 +166,8 @@ impl Table {
         self.reload_indexes()
     }
 
+    /// Reads the table's evicted block indexes again and caches them. All such reads take turns on one thread, which
+    /// bounds the memory that decoding needs.
     #[cold]
     fn reload_indexes(&self) -> Result<Arc<Indexes>> {
         let mut turn = self.cache.index_loader.take_turn();

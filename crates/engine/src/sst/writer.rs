@@ -184,6 +184,8 @@ impl TableWriter {
         Ok(pointer)
     }
 
+    /// Includes an entry in the table's properties: its counts, and its ranges of keys, versions and expiry times.
+    /// `new_key` means that it is the first entry of its key.
     fn count(&mut self, space: Space, entry: &InternalEntry, new_key: bool) {
         let properties = &mut self.properties;
         properties.raw_bytes += (entry.key.len() + entry.payload.len()) as u64;

@@ -158,8 +158,9 @@ impl Shared {
         self.log.admission()
     }
 
-    /// Accepts or rejects a write of `bytes`, and counts it. `frees` means that it removes data. The caller holds the
-    /// writer lock.
+    /// Accepts or rejects a write of `bytes`, and charges it to the rate limits if it is accepted. A `Pending` write
+    /// must pass all checks, a `Granted` one fails only on a full disk, and a `Reserved` one never fails. `frees`
+    /// means that it removes data. The caller holds the writer lock.
     pub(super) fn admit(&self, bytes: u64, frees: bool, admission: Admission) -> Result<()> {
         let clock = &*self.parts.clock;
         let space = self.check_space(bytes, frees);
@@ -183,7 +184,9 @@ impl Shared {
         Ok(())
     }
 
-    /// Checks that the disk has space for a write of `bytes`. A write that removes data (`frees`) may use the reserve.
+    /// Checks that the disk has space for a write of `bytes`. A write that removes data (`frees`) may use the
+    /// reserve. If a flush would make room, requests one and fails with `Busy`. A removal on a full disk requests the
+    /// release of the ballast file, which holds space for emergencies.
     fn check_space(&self, bytes: u64, frees: bool) -> Result<()> {
         if !frees {
             let mut space = self.disk.check_space(bytes, self.stall.used());

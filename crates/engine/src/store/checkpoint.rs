@@ -51,6 +51,8 @@ impl Store {
         self.checkpoint_where(dir.as_ref(), &|tree| !trees.contains(&tree))
     }
 
+    /// Creates a store in the empty directory `dir` with the trees that `is_wanted` accepts. They are flushed and
+    /// their files hard-linked where possible, so the copy needs no log.
     fn checkpoint_where(&self, dir: &Path, is_wanted: &dyn Fn(TreeId) -> bool) -> Result<Checkpoint> {
         let shared = &self.shared;
         shared.check_open()?;

@@ -180,6 +180,8 @@ impl Store {
 }
 
 impl Closer {
+    /// Closes the store: stops the background threads, makes the log durable, records the clean shutdown, and
+    /// releases the lock of the directory. Later calls do nothing.
     fn close(&self) -> Result<()> {
         let shared = &self.shared;
         {

@@ -28,6 +28,8 @@ struct Replayer<'s> {
 }
 
 impl Replay for Replayer<'_> {
+    /// Replays one log record into the memtables, and flushes the largest of them if memory runs short. Fails if the
+    /// store has no manifest, because its log must then be empty.
     fn record(&mut self, first: Sequence, record: &[u8]) -> Result<()> {
         let shared = self.shared;
         let log_dir = || shared.settings.log_dir(&shared.path);
@@ -48,7 +50,9 @@ impl Replay for Replayer<'_> {
         Ok(())
     }
 
-    /// A log that has filled the disk cannot be flushed as a whole. It is then turned into tables piece by piece.
+    /// Flushes all memtables once they amount to half of the free disk space. Returns whether it did, so that the
+    /// replayed part of the log can be discarded. A log that has filled the disk cannot be flushed as a whole, and is
+    /// thus turned into tables piece by piece.
     fn needs_space(&mut self) -> Result<bool> {
         let shared = self.shared;
         let piece_bytes = (shared.disk.free_bytes() / 2).max(FLUSHED_BYTES_MIN);
@@ -82,8 +86,9 @@ impl Shared {
         Ok((recovered, replayer.operations))
     }
 
-    /// Returns the record's last sequence, and the number of operations that were not in
-    /// tables yet. For a malformed record, the error describes what was expected.
+    /// Applies the operations of a log record, whose first sequence is `first`, that are not in tables yet. Returns
+    /// the record's last sequence and the number of those operations. For a malformed record, the error describes
+    /// what was expected.
     fn replay_record(&self, first: Sequence, record: &[u8]) -> Result<(Sequence, u64), &'static str> {
         let trees = self.trees.read();
         let mut last = first;

@@ -80,6 +80,8 @@ impl Shared {
         tables.chain(blobs).map(|(path, bytes, hash)| ManifestFile { path, bytes, hash }).collect()
     }
 
+    /// Reads a whole file, and fails with `Damaged` if its length or hash differs from the manifest's. Returns
+    /// `Break` if `pace` has ended the reading early.
     fn check_file(
         &self,
         file: &ManifestFile,

@@ -184,6 +184,8 @@ impl Store {
 }
 
 impl Shared {
+    /// Removes a tree from memory once the manifest has dropped it, and frees its share of the write buffers.
+    /// Existing handles then find it empty, and its files are deleted when their last reader is done.
     fn forget_tree(&self, name: &str, state: &TreeState) {
         let mut trees = self.trees.write();
         trees.by_name.remove(name);

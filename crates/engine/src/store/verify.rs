@@ -69,6 +69,8 @@ impl Store {
 }
 
 impl Shared {
+    /// Checks the hashes of a tree's tables and blob files. If the tables are intact, also searches its entries for
+    /// versions that were used for two values of a key. All findings are added to `verified`.
     fn verify_tree(&self, tree: &TreeState, verified: &mut Verified) {
         let (pin, blobs) = self.versions.read(|state| {
             let blobs =

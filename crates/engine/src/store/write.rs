@@ -56,6 +56,8 @@ impl Store {
         self.write_as(batch.borrow(), durability, Admission::Reserved)
     }
 
+    /// Checks a batch, appends it to the log, applies it to its trees, and makes it visible to readers. `admission`
+    /// decides which limits can still reject it. Returns a commit that resolves when the batch has this durability.
     fn write_as(&self, batch: &Batch, durability: Durability, admission: Admission) -> Result<Commit> {
         let _changing = Changing::begin();
         let shared = &*self.shared;
@@ -154,8 +156,8 @@ fn check_tree(tree: &BatchTree, takes_over: bool) -> Result<()> {
 }
 
 impl Shared {
-    /// Applies the operations of a logged batch, whose first sequence is `first`, to their trees. The caller holds the
-    /// writer lock.
+    /// Applies the operations of a logged batch, whose first sequence is `first`, to their trees. The caller holds
+    /// the writer lock. Memtables that have become large, or whose garbage slows down scans, are sealed for a flush.
     fn insert(&self, batch: &Batch, first: Sequence) -> Result<()> {
         let superseding = Superseding::new(self, first);
         let mut hashed = batch.hashes.iter().zip(&batch.hashed_trees);

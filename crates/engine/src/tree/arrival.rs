@@ -47,7 +47,9 @@ impl IngestedFiles {
 }
 
 impl Shared {
-    /// Installs ingested tables. They rank as newer than all flushed data and older than all later writes.
+    /// Installs ingested tables. They rank as newer than all flushed data and older than all later writes. The tree
+    /// is flushed first. The source's runs of the past (its old versions) stay runs only if the tree can take them,
+    /// and otherwise become ordinary tables.
     pub(super) fn install_foreign(&self, tree: &Arc<TreeState>, mut foreign: IngestedFiles) -> Result<()> {
         let _flushing = self.flushing.lock();
         let sealed = self.flush_held(std::slice::from_ref(tree), || {
@@ -82,6 +84,9 @@ impl Shared {
             && (rules_hold || is_mutated(Mutation::AnyRunIngested))
     }
 
+    /// Adds ingested ("foreign") files to the manifest and shows them to readers, as if written at the sequence
+    /// `sealed`. The tables go to level 0, unless the tree has no others. The tree's hot objects are removed, because
+    /// any key may have changed.
     fn publish_foreign(&self, tree: &TreeState, foreign: IngestedFiles, sealed: Sequence) -> Result<()> {
         let IngestedFiles { tables, runs: records, blobs, clears, blobs_added: mut changes, .. } = foreign;
         let arrive = |(meta, foreign): (TableMeta, IngestedMeta)| {

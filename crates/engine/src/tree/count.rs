@@ -92,7 +92,10 @@ impl Tree {
     }
 }
 
-/// Returns the tables of the last level in which each entry is a key that counts, unless another source has that key too.
+/// Returns the tables of the last level that can be counted without being read: each of their entries is a distinct,
+/// visible key in `bounds` and outside `always_visited`, with a value that never expires. Another source may still
+/// have such a key too. Returns none if the tree has retract markers, or if correcting for the other sources would
+/// cost more than a scan.
 fn countable_tables(
     sources: &Sources,
     bounds: &Bounds,
@@ -126,7 +129,8 @@ fn countable_tables(
     last_level.iter().filter(is_countable).cloned().collect()
 }
 
-/// Visits the values of `scan` that are newer than the entries of `tables`, and returns how many of the latter remain.
+/// Returns how many keys of `tables` no entry of `scan`, which covers all other sources, overwrites or deletes.
+/// Passes the values of `scan` to `each`, except those for whose key `tables` have a higher version.
 fn count_beneath(
     scan: Scan,
     tables: &[Arc<TableFile>],

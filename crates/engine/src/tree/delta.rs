@@ -96,6 +96,8 @@ impl Delta {
         self.view.upto
     }
 
+    /// Returns the next value or tombstone in the view with a version above `since`, or `None` at the end. Skips
+    /// those that were retracted or that the clear in `cleared` deletes.
     fn advance(&mut self) -> Result<Option<DeltaEntry>> {
         while let Some(head) = self.merge.head().copied() {
             let is_visible = head.version > self.since && self.view.admits(head.version, head.sequence);

@@ -115,6 +115,8 @@ impl Tree {
         result
     }
 
+    /// Links the files of another store's export into this store, makes their names durable, and installs them in the
+    /// tree. `progress` records the new paths, so that the caller can remove them after a failure.
     fn take_in(
         &self,
         files: &[impl AsRef<Path>],
@@ -167,7 +169,8 @@ impl Tree {
         Ok(IngestedFiles { tables, runs, blobs, clears, ceiling: progress.ceiling, blobs_added })
     }
 
-    /// Takes the tables of a run out of the list of tables. Runs must be taken oldest first.
+    /// Reads the exported description of a run of the past (tables of old versions), and moves the tables that it
+    /// lists from `progress.tables` into a new run. Runs must be taken oldest first.
     fn take_run(&self, path: &Path, progress: &mut IngestProgress) -> Result<()> {
         let run = ExportedRun::read(&*self.shared.parts.fs, path)?;
         let mut tables = Vec::new();
@@ -184,6 +187,8 @@ impl Tree {
         Ok(())
     }
 
+    /// Links an exported blob file into this store under a new id, and records which id it had in the source, because
+    /// the exported tables refer to that one.
     fn take_blob(&self, from: &Path, progress: &mut IngestProgress) -> Result<()> {
         let shared = &self.shared;
         let source_id = id_in_name(from)
@@ -200,6 +205,9 @@ impl Tree {
         Ok(())
     }
 
+    /// Links an exported table into this store under a new id, and translates its references to blob files, which
+    /// must have been taken before. If the source had itself ingested the table, its origin file gives the ids of
+    /// those blob files and may lower `ceiling`, the highest visible version.
     fn take_table(&self, from: &Path, ceiling: Version, progress: &mut IngestProgress) -> Result<()> {
         let shared = &self.shared;
         let id = shared.versions.new_file_id()?;

@@ -47,6 +47,8 @@ impl Tree {
         }
     }
 
+    /// Looks up the newest entry of a key without waiting for the disk, and returns its metadata. If it is a value,
+    /// calls `begin` with its length and then appends it to `out`.
     pub(super) fn append_by(
         &self,
         key: &[u8],
@@ -125,6 +127,8 @@ impl Tree {
         Ok(entry.is_value().then_some((entry, bytes)))
     }
 
+    /// Returns the metadata of the entry that the view sees for a key, without reading a blob file. `admit` decides
+    /// whether the entry may become a hot object.
     pub(super) fn version_by(
         &self,
         key: &[u8],
@@ -182,7 +186,9 @@ impl Tree {
         Ok(LookupStart::Request(LookupRequest { key, hash, sources, upto, ticket }))
     }
 
-    /// Searches the memtables and tables.
+    /// Searches the memtables, the tables and, if the view needs it, the past for the entry that the view sees.
+    /// Returns it with its payload, which may be a blob pointer, and makes it a hot object if the request allows
+    /// that. Returns `WouldRead` if the search needs disk I/O that `access` forbids.
     fn find(
         &self,
         request: &LookupRequest<'_>,
@@ -293,7 +299,8 @@ fn find_in_tables(
     Ok(LookupOutcome::Done)
 }
 
-/// Searches every run that may have a higher version than the best so far.
+/// Offers the lookup the entries of every wanted run of the past (tables of old versions) that may have a higher
+/// version than the best so far.
 fn find_in_past(
     sources: &Sources,
     wanted: Wanted,

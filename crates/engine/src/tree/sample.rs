@@ -65,6 +65,8 @@ impl Tree {
         Ok(None)
     }
 
+    /// Draws the key and version of a random stored entry from a memtable or table. Returns `None` if the draw hits
+    /// no entry whose key begins with the byte `first`. The entry may be deleted or overwritten.
     fn draw_entry(
         &self,
         source: &Source<'_>,

@@ -65,6 +65,8 @@ impl Tree {
     /// [`Tree::scan_cached`] does not have to. Does not wait for the disk.
     pub fn bring_into_order<'k>(&self, keys: impl RangeBounds<&'k [u8]>) {
         let bounds = owned(&keys);
+        // Both the lock and the cursors are taken for their side effects: the lock writes dirty hot objects back
+        // to the memtable, and creating a cursor sorts its range.
         drop(self.shared.lock_written_back(&self.state, &first_bytes_of(&bounds), Access::Wait));
 
         let Bounds { low, high } = bounds;
@@ -73,6 +75,8 @@ impl Tree {
         }
     }
 
+    /// Starts a scan of the keys in `bounds` on a fixed state of the tree. If starting would take longer than
+    /// `access` allows, this still succeeds, and the scan's first step returns `WouldRead`.
     pub(super) fn scan_by(
         &self,
         bounds: Bounds,

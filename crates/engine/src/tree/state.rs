@@ -120,7 +120,8 @@ impl Sources {
         self.cursors_of(space, bounds, backward, Wanted::All, Reading::Cache)
     }
 
-    /// Like [`Sources::cursors`], but skips sources that have no `wanted` entry.
+    /// Returns cursors over the tree's memtables, tables and runs of the past, the newest first. Skips the sources
+    /// that have no `wanted` entry.
     pub(crate) fn cursors_of(
         &self,
         space: Space,

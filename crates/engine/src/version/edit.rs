@@ -194,6 +194,7 @@ impl Change {
         }
     }
 
+    /// Appends the body of this change, and returns the tag that identifies its kind in the manifest.
     fn encode(&self, out: &mut Vec<u8>) -> u64 {
         let mut numbers = |numbers: &[u64]| numbers.iter().for_each(|number| put_varint(out, *number));
         match self {
@@ -266,6 +267,8 @@ impl Change {
         }
     }
 
+    /// Decodes the body of a manifest change. Returns `None` if the tag is unknown, or the body is malformed or has
+    /// bytes left over.
     fn decode(tag: u64, body: &mut Reader<'_>) -> Option<Change> {
         let change = match tag {
             tag::TREE_CREATED => {

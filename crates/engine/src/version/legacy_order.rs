@@ -46,7 +46,12 @@ pub(crate) fn repair_legacy_order(state: &mut StoreState) {
     }
 }
 
-/// Decides whether the late bits of a table that is still unverified can be trusted.
+/// Decides whether a lookup may stop at a hit in this table, if release 0.2.0 or earlier wrote it and it is still
+/// unverified. If the table may be misplaced, its late bits (the flags that say whether an older table may have a
+/// higher version of a key) are ignored, so that lookups must go on to older tables after a hit in it.
+///
+/// That applies if the table was ingested from another store (`foreign`), or if an older table overlaps its keys and
+/// reaches its versions. Otherwise its late bits are marked as correct.
 fn verify(record: &mut TreeRecord, level: usize, index: usize) {
     let (meta, foreign) = &record.levels[level][index];
     if meta.properties.late_bits != LateBits::Unverified {

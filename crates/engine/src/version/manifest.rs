@@ -244,6 +244,8 @@ pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<StoredManifest>> {
     Ok(Some(StoredManifest { number, changes }))
 }
 
+/// Returns the changes of all edits in a manifest, in order. Each edit is stored twice, and one intact copy suffices.
+/// A last edit that a crash has torn is ignored; a truncated file or any other lost edit is damage.
 fn parse(path: &Path, number: u64, bytes: &[u8]) -> Result<Vec<Change>> {
     check_head(path, number, bytes)?;
 

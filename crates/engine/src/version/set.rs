@@ -64,7 +64,8 @@ impl VersionSet {
         })
     }
 
-    /// Allocates an id for a new file.
+    /// Allocates an id for a new file. If the reserved ids are used up, first reserves more in the manifest, so that
+    /// recovery recognizes a file that a crash left unreferenced as this store's.
     pub(crate) fn new_file_id(&self) -> Result<u64> {
         let id = self.next_file.fetch_add(1, Relaxed);
         if id < self.reserved_files.load(Acquire) {
@@ -113,6 +114,9 @@ impl VersionSet {
         self.failed.load(Acquire)
     }
 
+    /// Applies an edit to the state and appends it durably to the manifest. An edit for a dropped tree, or without
+    /// disk space, fails with no effect. After any later failure the manifest's contents are unknown, and all further
+    /// edits are refused.
     fn write(&self, inner: &mut Inner, changes: &[Change]) -> Result<()> {
         if self.failed.load(Acquire) {
             return Err(Error::Poisoned { reason: "an earlier edit of the manifest failed".into() });
@@ -138,6 +142,8 @@ impl VersionSet {
         written
     }
 
+    /// Replaces a manifest that has grown to several times its initial size by a new one that holds only the current
+    /// state.
     fn rewrite_if_long(&self, inner: &mut Inner) -> Result<()> {
         if inner.manifest.bytes() < REWRITE_BYTES_MIN.max(inner.begun_bytes * REWRITE_FACTOR) {
             return Ok(());

@@ -73,6 +73,8 @@ impl Commit {
 impl Future for Commit {
     type Output = Result<()>;
 
+    /// Polls for the write to reach its durability. If no other thread is doing the necessary I/O, this task writes
+    /// and syncs the log itself, but first yields once so that the writes of other tasks join the same group.
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<()>> {
         let this = &mut *self;
         loop {

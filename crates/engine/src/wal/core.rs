@@ -135,8 +135,9 @@ impl Core {
         }
     }
 
-    /// Adds a record to the forming group. Its space on disk is reserved before a sequence is assigned.
-    /// `admitted` means that the writer cannot retry; such a record may be larger than the buffer.
+    /// Adds a record to the forming group. Its space on disk is reserved before a sequence is assigned. `admitted`
+    /// means that the writer cannot retry; such a record may be larger than the buffer. Returns `NeedsSegment`, and
+    /// adds nothing, if the caller must first create a segment.
     pub(super) fn push(
         &mut self,
         record: &[u8],

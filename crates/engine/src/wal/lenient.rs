@@ -33,6 +33,9 @@ pub(crate) fn read_intact_records(
     Ok(damages)
 }
 
+/// Passes the intact records of one log segment to `replay`, up to the offset `end` if that is known. Adds each bad
+/// group to `damages` and continues at the next valid one. A torn tail and discarded records below `needed_from` are
+/// not damage. The log is known to have been durable up to `reaches`.
 fn read_segment(
     fs: &dyn Fs,
     segment: &Segment,

@@ -178,6 +178,9 @@ impl Log {
         self.push_as(record, operations, durability, false)
     }
 
+    /// Adds a record to the buffer for the next group commit and returns its first sequence, creating a segment if
+    /// none has space for it. `admitted` means that the writer cannot retry, so the record may be larger than the
+    /// buffer.
     fn push_as(
         &self,
         record: &[u8],

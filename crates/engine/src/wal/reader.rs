@@ -224,6 +224,8 @@ impl SegmentReader {
         Ok(operations)
     }
 
+    /// Returns the offset of the first valid group that satisfies `is_sought` after the bad group at `bad`, which
+    /// began at sequence `first`. The length of the bad group cannot be trusted, so every aligned offset is tried.
     fn search(
         &mut self,
         bad: u64,

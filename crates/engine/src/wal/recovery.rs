@@ -128,7 +128,8 @@ impl UnreplayedLog {
         Ok(stored)
     }
 
-    /// Returns the end offset of the newest segment and the next sequence.
+    /// Returns the end offset of the newest segment and the next sequence, and records a torn tail in `self.torn`. If
+    /// `writable` is set, rewrites and syncs the last groups, which no later group proves to be durable.
     fn find_end(&mut self, fs: &dyn Fs, segment: &Segment, writable: bool) -> Result<(u64, Sequence)> {
         let mut reader = SegmentReader::open(fs, segment.clone())?;
         let mut unproven = Unproven::default();
@@ -175,7 +176,8 @@ impl UnreplayedLog {
         })
     }
 
-    /// Passes every record to `replay`, in order.
+    /// Passes every record to `replay`, in order. Whenever `replay` says that it needs the disk space, the part of
+    /// the current segment that it has already received is discarded, except for the last group.
     ///
     /// # Errors
     /// `Damaged` for an invalid group, since all groups are known to have been durable. Any error from
@@ -286,8 +288,9 @@ fn read_groups(
     Ok((offset, None))
 }
 
-/// Classifies the data at `at` in the newest segment, where a group starting at sequence `first` should be,
-/// as damage, a torn tail, or unused space.
+/// Classifies the data at `at` in the newest segment, where a group starting at sequence `first` should be, as
+/// damage, a torn tail, or unused space. Damage is an error, and is assumed only if a later group proves that the
+/// data had been synced. Returns `None` for unused space.
 fn judge_end(reader: &mut SegmentReader, at: u64, first: Sequence, bad: BadGroup) -> Result<Option<Torn>> {
     let path = reader.segment.path.clone();
     if let Some(proof) = reader.proof_of_durability(at, first)? {

@@ -149,6 +149,9 @@ struct Unusable {
     body_used: bool,
 }
 
+/// Reads the header of log segment `id`, and returns it with the length of the file. A blank or invalid header yields
+/// `Unusable`, which says whether the segment shows signs of use. The header of another segment or of an unknown
+/// format is an error.
 fn read_header(
     fs: &dyn Fs,
     path: &Path,

@@ -47,6 +47,9 @@ impl Scan {
         self.visit_with(entries, |key, found, _| each(key, found))
     }
 
+    /// Passes each visible key to `each`, in the direction of the scan, until it breaks or the work limit is used up.
+    /// After each key, the entry limit is reset to `entries`. Reaching the end, an error, or a need for forbidden
+    /// disk I/O ends the scan for good.
     fn visit_with(
         &mut self,
         entries: u64,
@@ -73,6 +76,8 @@ impl Scan {
         visited
     }
 
+    /// Passes the visible keys to `each` in descending order, until it breaks or the work limit is used up. After
+    /// each key, the entry limit is reset to `entries`.
     fn visit_backward(
         &mut self,
         entries: u64,
@@ -92,6 +97,8 @@ impl Scan {
         }
     }
 
+    /// Passes the visible keys to `each` in ascending order, until it breaks or the work limit is used up. Seeks past
+    /// the old versions of a key that has many.
     fn visit_forward(
         &mut self,
         entries: u64,
@@ -110,7 +117,8 @@ impl Scan {
         }
     }
 
-    /// Visits keys until the visit ends, or until it has met so many older entries of one key that it should seek.
+    /// Visits keys until the visit ends, or until it has met so many older entries of one key that it should seek. In
+    /// that case `forward.skipped` has reached `SKIPPED_VERSIONS_MAX`, and the result is meaningless.
     fn visit_until_seek(
         &mut self,
         entries: u64,

@@ -114,7 +114,9 @@ impl Core {
         Some(Work { write: Some(self.take_group(true)), sync: Some(self.take_sync(self.synced, true)) })
     }
 
-    /// Takes the forming group, chooses its segment and reserves its space there.
+    /// Takes the buffered log records as the next group to write, and gives the caller the role of writing. Reserves
+    /// their space in the current segment, or switches to the next one if they do not fit. A switch syncs, so it
+    /// takes the role of syncing too.
     fn take_group(&mut self, is_followed_by_sync: bool) -> GroupWrite {
         let switch = self.needs_switch();
         let group = std::mem::replace(&mut self.forming, std::mem::take(&mut self.spare));
@@ -204,6 +206,8 @@ impl Core {
         self.poisoned.is_some()
     }
 
+    /// Adds to `wakers` the callers whose writes have reached their durability, and counts those writes as
+    /// acknowledged. Also adds a waiting caller for each write or sync that needs a leader.
     fn wake_waiters(&mut self, wakers: &mut Vec<Waker>) {
         self.acknowledged = self.acknowledged.max(self.synced);
 

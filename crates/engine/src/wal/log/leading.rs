@@ -48,7 +48,8 @@ impl Log {
         self.prepare(true);
     }
 
-    /// Writes the forming group, or waits for the thread that is in the way.
+    /// Frees the log buffer by writing its records on this thread. If another thread's write or sync prevents that,
+    /// only waits for one to finish, so the caller must check for room again.
     pub(super) fn make_room(&self) {
         let mut core = self.core.lock();
         let last = core.last();
@@ -72,6 +73,8 @@ impl Log {
         }
     }
 
+    /// Performs the write and the sync that this thread was assigned as commit leader, and reports each to the
+    /// waiting callers. Wakes the background thread after a switch of segments, or if much data is unsynced.
     fn carry_out(&self, Work { write, sync }: Work) {
         if let Some(mut write) = write {
             let result = self.write(&mut write);
@@ -90,6 +93,7 @@ impl Log {
         }
     }
 
+    /// Writes a group of records to the log, first switching to the new segment if the group brings one.
     fn write(&self, write: &mut GroupWrite) -> Result<()> {
         let mut writer = self.writer.lock();
         if let Some(prepared) = write.segment.take() {
