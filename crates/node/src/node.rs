@@ -105,7 +105,8 @@ impl Node {
         Node::open_with(settings, NodeParts::real()?)
     }
 
-    /// Like [`Node::open`], but with the given file system, clock and seed.
+    /// Like [`Node::open`], but with the given file system, clock and seed. If the store is damaged or rolled back and
+    /// the node has peers, blocks until they can do without it, sets it aside, and opens a new one.
     pub fn open_with(settings: NodeSettings, parts: NodeParts) -> Result<Node> {
         rejoin::resume(&*parts.storage.fs, &settings)?;
 
@@ -122,6 +123,8 @@ impl Node {
         Node::open_once(settings, parts)
     }
 
+    /// Opens the store and starts the node on it. Fails with `Error::Unusable` if the store is damaged or rolled back,
+    /// so that the caller can replace it.
     fn open_once(settings: NodeSettings, parts: NodeParts) -> Result<Node> {
         let fs = &parts.storage.fs;
         backup::refuse_backup(&**fs, &settings.data_dir)?;
@@ -145,6 +148,8 @@ impl Node {
         })
     }
 
+    /// Builds the node around an open store, and starts its cluster runtime, if the settings name a cluster, and its
+    /// background threads. Refuses a store that belongs to a cluster if the settings name none.
     fn start(settings: NodeSettings, parts: NodeParts, store: Store, timings: Timings) -> Result<Node> {
         let fs = &parts.storage.fs;
         let clock = &parts.storage.clock;

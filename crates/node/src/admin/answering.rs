@@ -10,6 +10,9 @@ use kvorum_transport::Pending;
 use std::sync::{Arc, Weak};
 
 impl NodeHandler for Weak<Inner> {
+    /// Handles a call from another node on the `Forward` channel. Most calls carry client commands, which this node
+    /// executes on its replicas. The others ask for this node's hot keys, or are requests for its server (the
+    /// client-facing layer). An error means that no command was executed.
     fn forwarded(&self, from: StoreId, body: Bytes) -> Pending<Result<Bytes, String>> {
         match self.upgrade() {
             Some(inner) if hot_keys_of_nodes::is_question(&body) => {

@@ -143,6 +143,8 @@ fn used_namespaces(local: &LocalStore) -> impl Iterator<Item = NamespaceId> {
     existing.map(|namespace| namespace.id()).filter(|namespace| local.trees(*namespace).next().is_some())
 }
 
+/// Returns the change mark of each of the namespace's trees, which shows later whether a key has been written since.
+/// Returns `None` if a tree may have changed since `snapshot`.
 fn marks(
     local: &LocalStore,
     namespace: NamespaceId,
@@ -157,6 +159,8 @@ fn expiry_time(local: &LocalStore, namespace: NamespaceId) -> u64 {
     if namespace.mode() == Mode::Available { local.hybrid.now_ms(wall) } else { wall }
 }
 
+/// Counts the unexpired keys of a namespace on this node. Once there are more than `COUNTED_MAX`, it estimates the
+/// counts from a sample instead. Blocks.
 fn count_namespace(local: &LocalStore, namespace: NamespaceId, snapshot: &Snapshot) -> Result<Counted> {
     let marks = marks(local, namespace, snapshot);
     let now_ms = expiry_time(local, namespace);

@@ -41,8 +41,9 @@ impl Inner {
         mapped.or_else(|| Some(self.namespaces.get(namespace)?.settings().history_ms)).unwrap_or(0)
     }
 
-    /// Tells the replica of the group that begins with `first` what its history needs. On the leader, also starts,
-    /// trims or stops that history. Blocks.
+    /// Tells this node's replica of the group that begins with `first` which old versions its history of changes still
+    /// needs. On the leader, also proposes to start, trim or stop that history if that is due at the time `passed`.
+    /// Does nothing without a readable replica. Blocks.
     pub(super) fn upkeep_of_group_history(&self, first: ShardId, passed: TrustedTime) -> Result<()> {
         let Some(cluster) = self.cluster.get() else { return Ok(()) };
         let state = |replica: &ShardReplica| {

@@ -28,7 +28,10 @@ impl<'n> HistoryHolds<'n> {
         HistoryHolds { node, cluster_link: node.namespaces.cluster_link(), has_disk_room: OnceCell::new() }
     }
 
-    /// Returns the time by which a history is shortened instead of the present, `passed`. Blocks.
+    /// Returns the time that counts as the present when the namespace's history is shortened. That is `passed`, the
+    /// trusted present, or an earlier time while a standby still needs older changes and there is room to keep them. It
+    /// is zero, which keeps the whole history, while the namespace or its cluster is giving up, or has lost, the role
+    /// of primary. Blocks.
     pub(super) fn trim_time(&self, namespace: &Namespace, passed: TrustedTime) -> TrustedTime {
         let settings = namespace.settings();
         let own = (namespace, OWN_MARGIN_MS);

@@ -102,8 +102,10 @@ impl Inner {
         })
     }
 
-    /// Logs the problems that began or ended, and asks for a restart if the store has to be replaced.
+    /// Logs the problems that began or ended. Also requests a restart that replaces the store, if this node must rejoin
+    /// its former cluster or has damage that no replica can repair.
     fn watch(&self) {
+        // Called for its side effects: it logs the changes, and reports this node's problems to the other nodes.
         self.problems();
         let Some(cluster) = self.cluster.get() else { return };
         if *self.wants_restart.borrow() {
@@ -176,7 +178,8 @@ impl Inner {
         self.system.forget_history()
     }
 
-    /// Returns the namespaces that get their upkeep in this round.
+    /// Returns the namespaces that get their periodic maintenance in this round: all that are not resting (see
+    /// `is_resting`), and in turn about `RESTING_PER_ROUND` of the others.
     fn due_namespaces(&self) -> Vec<&Namespace> {
         let turns = self.namespaces.all().count().div_ceil(RESTING_PER_ROUND);
         let round = self.upkeep_rounds.fetch_add(1, Relaxed);
@@ -206,7 +209,8 @@ impl Inner {
             })
     }
 
-    /// Runs in every round, because the job of a transfer can still create files after its replica was closed.
+    /// Removes the files that replica transfers of dropped namespaces have left behind. Runs in every round, because
+    /// the job of a transfer can still create files after its replica was closed.
     fn remove_dropped_transfers(&self) {
         let Some(map) = self.cluster.get().map(|cluster| cluster.control.map()) else { return };
         let is_dropped = |id| map.namespaces.get(&id).is_some_and(|row| row.dropped);
@@ -217,7 +221,10 @@ impl Inner {
         }
     }
 
-    /// Raises the GC watermarks of a namespace. `trims_by` is the time by which its history is shortened.
+    /// Raises the GC watermarks of a namespace's shards, so that compaction can drop expired keys, overwritten versions
+    /// and tombstones, and adjusts its history of changes. `synced` is the durable end of the write-ahead log, `passed`
+    /// the time that has certainly been reached, and `trims_by` the time that counts as the present for shortening the
+    /// history.
     fn upkeep_of(
         &self,
         namespace: &Namespace,
@@ -291,7 +298,9 @@ impl Inner {
         Ok(())
     }
 
-    /// Delegates upkeep to the shard's replica, which knows what the other replicas still need.
+    /// Lets the replica of the group that begins with `shard` raise its GC watermarks, because it knows what the other
+    /// replicas still need. If expired keys cannot be freed until the group's time advances, first proposes an empty
+    /// log item that carries the time.
     fn upkeep_of_replica(&self, shard: ShardId, history_ms: u64, passed: TrustedTime) {
         let Some(cluster) = self.cluster.get() else { return };
         let history_micros = history_ms.max(MEMBER_HISTORY_MS).saturating_mul(1000);

@@ -10,7 +10,8 @@ use kvorum_execute::namespaces::{LocalShare, Namespace};
 const COPIES: u64 = 3;
 
 impl Inner {
-    /// Updates the remaining space of each namespace that has a size limit, unless an evictor does that.
+    /// Updates the remaining space of each namespace that has a size limit, unless an evictor does that. Flushes a
+    /// namespace if its measurement asks for that, so that deletes can free space.
     pub(crate) fn measure_namespaces(&self) -> Result<()> {
         for namespace in self.namespaces.all() {
             if let Some(bytes_max) = namespace.settings().bytes_max

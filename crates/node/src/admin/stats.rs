@@ -133,6 +133,7 @@ impl Node {
     }
 }
 
+/// Returns the storage engine's statistics by name, for `/metrics`.
 fn engine(stats: &StoreStats) -> Vec<(&'static str, u64)> {
     let mut figures = vec![
         ("trees", stats.trees),

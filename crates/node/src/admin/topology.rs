@@ -116,6 +116,8 @@ fn primary(map: &Map, shard: ShardId) -> Option<StoreId> {
     row.manager().map(|(_, nominee)| nominee).or_else(|| row.acting().as_slice().first().copied())
 }
 
+/// Returns the nodes of a cluster and the slots that each leads in `zero`, the namespace of database 0. Neighbouring
+/// shards with the same leader and the same availability form one range of slots.
 fn of_cluster(cluster: &Cluster, zero: NamespaceId, own_address: &str) -> Topology {
     let map = cluster.control.map();
     let others =

@@ -243,7 +243,8 @@ impl Verifier<'_> {
         self.verified(shard, stores, None, detail)
     }
 
-    /// Compares the replicas of a strong shard at the same version.
+    /// Compares the replicas of a strong shard at the same version. Sets `check.is_over` unless some reachable replica
+    /// could not be read at that version, in which case the result is unknown and the caller tries again.
     async fn strong(&self, check: &mut ShardCheck) -> VerifiedShard {
         let shard = check.shard;
         let members = self.map.group_of(shard).map(|(_, row)| row.members().as_slice().to_vec());
@@ -322,7 +323,9 @@ impl Verifier<'_> {
         join(stores.iter().map(ask).collect()).await.into_iter().flatten().collect()
     }
 
-    /// A replica's applied index, and the digest of its data at a version, if that is available.
+    /// Asks the node `of` for the applied index of its replica of a strong shard and, if `at` is set and the replica
+    /// can be read at that version, for the digest of its data there. Keys that expire by `expired_ms` are left out.
+    /// Returns `None` if the node does not answer.
     async fn replica(
         &self,
         shard: ShardId,
@@ -354,7 +357,9 @@ impl Verifier<'_> {
         join(reachable.into_iter().map(ask).collect()).await.into_iter().flatten().collect()
     }
 
-    /// Compares each pair of nodes on the data that both should store.
+    /// Runs one round of comparing a shard of an available namespace: each pair of reachable nodes is compared on the
+    /// slots that both should store. A difference counts only if every round has seen it, and one of the two digests
+    /// has never changed. Leaves `check.is_over` unset if another round is needed.
     async fn available(&self, check: &mut ShardCheck) -> VerifiedShard {
         let shard = check.shard;
         let placement = self.service().placement();
@@ -416,6 +421,8 @@ impl Verifier<'_> {
         self.verified(shard, &stores, Some(false), all.join(", "))
     }
 
+    /// Asks the node `of` for the digest of each slot of the shard `index` that it shares with the node `with`. Returns
+    /// `None` if it does not answer.
     async fn digests(
         &self,
         context: &RequestContext,

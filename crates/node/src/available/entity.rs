@@ -75,7 +75,7 @@ impl Entity {
             self.entry(found)?
         };
 
-        self.settle(depends_on).await?;
+        self.await_durable(depends_on).await?;
         Ok(entry)
     }
 
@@ -153,6 +153,8 @@ impl Entity {
         }
     }
 
+    /// Stores `value` under `id`, or deletes `id` if it is `None`. Returns the version of the write once it is durable:
+    /// in a cluster on the quorum's replicas, and otherwise in this node's store.
     async fn write(&self, id: &[u8], value: Option<&[u8]>, quorum: Quorum) -> Result<u64> {
         kvorum_catalog::reach!("path/entity");
         let inner = &*self.node.inner;
@@ -212,6 +214,7 @@ impl Entity {
         self.node.inner.cluster.get().map(|cluster| &cluster.available)
     }
 
+    /// Reads `id` from a quorum of its replicas. Returns `None` if the newest entry is missing, deleted or expired.
     async fn get_of_cluster(
         &self,
         service: &Arc<LeaderlessService>,
@@ -236,6 +239,8 @@ impl Entity {
         }
     }
 
+    /// Writes or deletes `id` on `ack` of its `from` replicas, and returns the version of the write. If a replica
+    /// already has a newer version, the write is repeated with a new timestamp, for at most `TRIES` attempts in all.
     async fn write_of_cluster(
         &self,
         service: &Arc<LeaderlessService>,
@@ -316,7 +321,7 @@ impl Entity {
     }
 
     /// Waits until the writes up to `depends_on` are as durable as the namespace requires.
-    async fn settle(&self, depends_on: Sequence) -> Result<()> {
+    async fn await_durable(&self, depends_on: Sequence) -> Result<()> {
         let durability = self.node.inner.durability_of(NamespaceId::ENTITY, self.node.durability());
         match commit(&self.node.inner, depends_on, durability) {
             Some(commit) => commit.durable().await,
@@ -366,7 +371,7 @@ impl Range {
     async fn piece_of_node(&mut self, sources: Sources) -> Result<Vec<(Bytes, Bytes)>> {
         let entity = self.entity.clone();
         let (entries, sources, depends_on) = blocking(move || sources.read(&entity)).await?;
-        self.entity.settle(depends_on).await?;
+        self.entity.await_durable(depends_on).await?;
         self.source = sources.map(Source::Node);
         Ok(entries)
     }
@@ -382,6 +387,8 @@ struct Sources {
 }
 
 impl Sources {
+    /// Opens the range `start..end` in every tree of the namespace, all in one snapshot, and reads the first entry of
+    /// each. Blocks.
     fn open(node: &Node, start: &[u8], end: &[u8]) -> Result<Sources> {
         let inner = &*node.inner;
         let snapshot = inner.store.snapshot();
@@ -400,6 +407,8 @@ impl Sources {
         Ok(Sources { heads, depends_on: snapshot.sequence() })
     }
 
+    /// Reads the next live keys and values in key order, up to the read-ahead limits. Also returns the sources, unless
+    /// they are exhausted, and the sequence that must be durable before the entries are sent. Blocks.
     fn read(mut self, entity: &Entity) -> Result<Piece> {
         let mut entries = Vec::new();
         let mut bytes = 0;
@@ -411,6 +420,7 @@ impl Sources {
             depends_on = depends_on.max(dependencies);
             if let Some(entry) = entry {
                 bytes += key.len() + entry.value.len();
+                // Strip the byte that marks a user key in the tree.
                 entries.push((key.slice(1..), entry.value));
             }
         }

@@ -70,6 +70,8 @@ impl Keys<'_> {
         MergedRange::begin(&self.node.inner.host, self.service, self.copies, range)
     }
 
+    /// Executes `SCAN` over the merged keys of all nodes. A page ends, with a cursor after its last key, once it has
+    /// examined the requested number of live keys, `GONE_MAX` deleted or expired ones, or `SCAN_BYTES_MAX` bytes.
     async fn scan(&self, request: &Request<'_>) -> Done {
         let options = ScanOptions::parse(request.args)?;
         let (from, is_first) = match options.cursor {
@@ -139,6 +141,7 @@ impl Keys<'_> {
         }
     }
 
+    /// Executes `KEYS`: returns all live keys that match `pattern`.
     async fn all(&self, pattern: &[u8]) -> Done {
         let mut keys = Vec::new();
         let merged = self.read(Bytes::new(), true, &literal_prefix(pattern), KEYS_MAX);
@@ -153,6 +156,7 @@ impl Keys<'_> {
         Ok(Reply::Array(keys))
     }
 
+    /// Executes `DBSIZE`, by reading the keys of all nodes and counting the live ones.
     async fn count(&self) -> Done {
         let mut count = 0;
         let merged = self.read(Bytes::new(), true, b"", KEYS_MAX);

@@ -104,6 +104,7 @@ impl<'n> QuorumRequest<'n> {
         })
     }
 
+    /// Executes one request in the available namespace, and returns its reply, which may be an error.
     async fn run(self, request: &Request<'_>) -> Reply {
         let done = match request.spec.run {
             Run::Data(_) if request.spec.name.eq_ignore_ascii_case("conflicts") => {
@@ -138,6 +139,8 @@ impl<'n> QuorumRequest<'n> {
         }
     }
 
+    /// Evaluates a command and writes its effects to the replicas. If a replica has a newer version of a written key,
+    /// starts again, for at most `TRIES` attempts in all. Sets `has_written` before any write is sent.
     async fn try_execute(
         self,
         run: DataFn,

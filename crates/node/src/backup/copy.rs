@@ -60,7 +60,8 @@ impl Filling {
         })
     }
 
-    /// Copies a strong shard of `source`, with all the versions that its history needs.
+    /// Copies the tree `from` of a strong shard in `source` to `to`, as far as `selection` includes it: first the state
+    /// at which its history begins, then every later version, and last the record of the history's extent (its window).
     pub(super) fn copy_strong(
         &mut self,
         source: &Store,
@@ -112,6 +113,7 @@ impl Filling {
         self.add_version(to, key, found.version, found.is_value().then_some(&found.value), attributes)
     }
 
+    /// Adds one version of a key to the batch, as a tombstone if `value` is `None`. Writes the batch once it is large.
     fn add_version(
         &mut self,
         to: &Tree,

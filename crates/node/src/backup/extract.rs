@@ -41,8 +41,9 @@ impl Source<'_> {
         Ok(damage)
     }
 
-    /// Creates the store whose files begin with `prefix`, and adds those that are damaged to `damage`. The result is
-    /// that of [`remove_damage`].
+    /// Creates a store in `to` from the backup's files whose names begin with `prefix`. A damaged file is an error,
+    /// unless the options accept damage, in which case it is added to `damage`. Returns the names of the trees that
+    /// have lost data, or `None` if the store's manifest is lost, so that no store was created.
     pub(super) fn extract(
         &self,
         prefix: &str,

@@ -100,6 +100,9 @@ pub(super) fn gather(
     wait(gather_with_retries(node, cluster, allow_partial))?
 }
 
+/// Repeats attempts at a backup of the cluster until one succeeds or `backup_retry_ms` has passed. Returns its manifest
+/// and the handle for reading its files, or `None` if another backup keeps running. With `allow_partial`, later
+/// attempts leave out the data that cannot be reached.
 async fn gather_with_retries(
     node: &Node,
     cluster: &Arc<Cluster>,
@@ -138,6 +141,7 @@ async fn gather_with_retries(
             Err(AttemptFailure::Transient(why)) => tracing::debug!("retrying the backup: {why}"),
         }
 
+        // The random id varies the pause, so that two backups that block each other do not retry at the same time.
         tokio::time::sleep(AGAIN_AFTER.mul_f64(1.0 + (backup % 256) as f64 / 256.0)).await;
     }
 }
@@ -233,8 +237,8 @@ impl ClusterBackup {
         Ok((absent, namespaces.into_iter().collect()))
     }
 
-    /// Takes a consistent cut of all strong shards. Returns, for each shard, the op id up to which its writes
-    /// belong to the backup, and its leader.
+    /// Takes a consistent cut of all strong shards. Returns, for each shard, the op id up to which its writes belong to
+    /// the backup, and its leader. A shard has `None` if no leader could mark it.
     async fn mark(&self) -> AttemptResult<BTreeMap<ShardId, Option<(u64, StoreId)>>> {
         reach!("backup/marked");
         self.of_all(&BackupRequest::Pause, PAUSED_WITHIN).await?;
@@ -501,6 +505,7 @@ impl ClusterBackup {
 }
 
 impl Drop for ClusterBackup {
+    /// Ends the backup on this node and on all others that were asked, so that they release their checkpoints.
     fn drop(&mut self) {
         if let Some(runtime) = self.reading.take() {
             // Dropping it would block, which the current thread may not be allowed to do.

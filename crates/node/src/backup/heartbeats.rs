@@ -26,6 +26,8 @@ pub(super) struct Heartbeats {
 }
 
 impl Heartbeats {
+    /// Starts a thread that tells the other nodes among `stores`, every `INTERVAL`, that the coordinator of `backup` is
+    /// still running. It ends when the result is dropped.
     pub(super) fn start(cluster: &Arc<Cluster>, backup: u64, stores: Vec<StoreId>) -> Result<Heartbeats> {
         let failed = |error| Error::Storage(format!("cannot start a thread for the backup: {error}"));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(failed)?;

@@ -14,8 +14,9 @@ use kvorum_history::{ShardHistory, Stamp, Window, time_text};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// Removes the later changes from the closed store in `dir`, whose backup was taken at `taken_ms`. Returns the
-/// namespaces that have no history for that moment.
+/// Turns the closed store in `dir`, whose backup was taken at `taken_ms`, back to its state at `time_ms`. Returns the
+/// requested namespaces that have no history for that moment, and so remain in a later state. Fails if no namespace can
+/// go back, or if one already had keys when its history began, after that moment.
 pub(super) fn go_back(
     parts: &NodeParts,
     dir: &Path,
@@ -96,7 +97,8 @@ fn interrupt_cluster_link(filling: &Filling) -> Result<Option<String>> {
     Ok(None)
 }
 
-/// Leaves out the `damaged` shards that have lost their history, so that the others can still go back.
+/// Returns the shards' trees by the name of their namespace. Leaves out the `damaged` shards that have lost their
+/// history, so that the others can still go back.
 fn trees_by_namespace(filling: &Filling, damaged: &BTreeSet<ShardId>) -> Result<BTreeMap<String, Vec<Tree>>> {
     let (system, found) = System::open(&filling.store)?;
     if system.is_replicated()? {

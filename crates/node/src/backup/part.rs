@@ -151,7 +151,7 @@ pub(super) async fn handle_request(
             json(&blocking(move || take(&node, backup, &shards, &namespaces)).await?)
         }
         BackupRequest::Read { name, offset, following } => {
-            let slot = inner.part(backup, |part| Arc::clone(&part.index))?;
+            let slot = inner.part(backup, |part| Arc::clone(&part.slot))?;
             blocking(move || slot.read(&name, offset, &following)).await
         }
         BackupRequest::Stay | BackupRequest::Alive => Ok(Bytes::new()),
@@ -172,6 +172,8 @@ fn json(answer: &impl Serialize) -> Result<Bytes> {
 }
 
 impl Inner {
+    /// Makes this node take part in the cluster backup `backup`, which the node `taker` coordinates. Fails if another
+    /// backup is running here, unless its coordinator is unreachable or silent.
     fn begin_part(
         &self,
         cluster: &Cluster,
@@ -195,7 +197,7 @@ impl Inner {
         let part = Participation {
             backup,
             taker,
-            index: Arc::new(slot),
+            slot: Arc::new(slot),
             marks: BTreeMap::new(),
             touched,
             silent_rounds,
@@ -253,7 +255,7 @@ fn take(node: &Node, backup: u64, shards: &[ShardId], namespaces: &[u16]) -> Res
     let inner = &*node.inner;
     let cluster =
         inner.cluster.get().ok_or_else(|| Error::Invalid("this node is not part of a cluster".into()))?;
-    let (slot, marks) = inner.part(backup, |part| (Arc::clone(&part.index), part.marks.clone()))?;
+    let (slot, marks) = inner.part(backup, |part| (Arc::clone(&part.slot), part.marks.clone()))?;
 
     let moved = |shard: &ShardId| {
         Error::NotNow(format!("shard {} of namespace {} has moved meanwhile", shard.index, shard.namespace))

@@ -169,7 +169,8 @@ pub fn restore_fetched(
     })
 }
 
-/// Fetches the files that `downloads` lacks.
+/// Fetches into `downloads` the backup's files that are not already there intact, each named after its hash, and
+/// returns the paths of all of them. A damaged or missing file is an error, unless the options accept damage.
 fn download(
     fs: &dyn Fs,
     page: &Page,

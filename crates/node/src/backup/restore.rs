@@ -149,7 +149,8 @@ pub(super) fn restore_with(
     })
 }
 
-/// See [`Damage::losses`]. The names of the namespaces are those in `copy`.
+/// Describes the requested shards, and the settings, that have lost data because of damaged files. Fails if there are
+/// any, unless the options accept damage. The names of the namespaces are read from the store in `copy`.
 fn describe_losses(
     parts: &NodeParts,
     copy: &Path,
@@ -255,7 +256,9 @@ fn remove_unfinished(fs: &dyn Fs, data: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Moves the store that `make_copy` creates into `data`. That function also returns the shards that lack some of their data.
+/// Lets `make_copy` create a store in a working directory, gives that store a new id and epoch, and moves it into
+/// `data`. `make_copy` returns a value that is passed on, and the shards that lack some of their data, whose histories
+/// are ended.
 fn fill<T>(
     parts: &NodeParts,
     data: &Path,

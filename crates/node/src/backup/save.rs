@@ -56,6 +56,8 @@ impl Node {
     }
 }
 
+/// Creates the checkpoint `checkpoints/<Unix milliseconds>`, which gets that name only when it is complete, and then
+/// removes the earlier ones. Returns its manifest. Blocks.
 fn save(inner: &Inner) -> Result<Page> {
     // If periodic maintenance made this write afterwards, it would count as a change since the checkpoint.
     inner.persist_clock_history()?;

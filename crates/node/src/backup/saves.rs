@@ -139,6 +139,8 @@ impl CheckpointTracker {
         self.data.join(STREAMS).join(self.streams.fetch_add(1, Relaxed).to_string())
     }
 
+    /// Returns the state of the checkpoints and backups. `visible` is the store's latest sequence, from which the
+    /// number of writes since the last checkpoint is derived.
     pub(crate) fn stats(&self, visible: u64) -> SaveStats {
         let verified_ms = self.verification.lock().as_ref().and_then(|verification| verification.oldest_ms);
         let state = self.state.lock();
@@ -168,6 +170,7 @@ impl CheckpointTracker {
         is_free
     }
 
+    /// Records that the running checkpoint has ended, with its manifest or its error.
     pub(super) fn end(&self, saved: &Result<Page>) {
         let mut state = self.state.lock();
         let took = state.running_since.take().map(|since| self.clock.monotonic().saturating_sub(since));
@@ -189,6 +192,7 @@ impl CheckpointTracker {
         }
     }
 
+    /// Durably records the time of the last sent backup, as the name of the only file in the directory `LAST_BACKUP`.
     fn store_sent(&self, taken_ms: u64) -> Result<()> {
         let fs = &*self.fs;
         let dir = self.data.join(LAST_BACKUP);

@@ -84,6 +84,9 @@ impl Node {
         Ok(self.take_backup(held, false, operation)?.map(Backup::into_temporary))
     }
 
+    /// Takes a backup for streaming: of the whole cluster if this node is replicated, and otherwise of its own store.
+    /// The stream omits the contents of the files whose hashes are `held`. Returns `None` if another backup is being
+    /// sent. Blocks.
     fn take_backup(
         &self,
         held: &HashSet<u128>,
@@ -174,6 +177,9 @@ impl Backup {
         Ok(Some(piece))
     }
 
+    /// Reads the next piece of the stream: first the manifest, then the contents of the files, of which several small
+    /// ones may share a piece. Returns `None` at the end. A file that does not match its hash is still sent, and its
+    /// node is asked to look for damage.
     fn read(&mut self) -> Result<Option<Bytes>> {
         if let Some(head) = self.head.take() {
             return Ok(Some(head));
@@ -185,6 +191,7 @@ impl Backup {
 
         let mut source = self.source.lock();
         let Some(source) = source.as_mut() else {
+            // Only a cancellation removes the source, and `pause` returns the error for that.
             return self.operation.pause(Duration::ZERO).map(|()| None);
         };
         let following: Vec<_> = following.iter().map(|(_, file)| file.name.as_str()).collect();

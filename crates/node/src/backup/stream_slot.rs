@@ -18,7 +18,7 @@ pub(crate) struct Participation {
     pub(super) backup: u64,
     /// The node that coordinates the backup.
     pub(super) taker: StoreId,
-    pub(super) index: Arc<StreamSlot>,
+    pub(super) slot: Arc<StreamSlot>,
     pub(super) marks: BTreeMap<ShardId, OpId>,
     /// The time of the last request by which the backup has made progress.
     pub(super) touched: Duration,
@@ -55,6 +55,8 @@ impl StreamSlot {
         Ok(piece.into())
     }
 
+    /// Appends the contents of the checkpoint's file `name` from `offset` on to `piece`, until that has `PIECE_BYTES`.
+    /// The name may come from another node, so one that leads outside the checkpoint is refused.
     fn append(&self, piece: &mut Vec<u8>, name: &str, offset: u64) -> Result<()> {
         let is_ours =
             name == PAGE || name.split_once('/').is_some_and(|(first, rest)| first == FILES && is_safe(rest));

@@ -24,7 +24,9 @@ fn owner(tree_key: &[u8]) -> Option<Incarnation> {
 }
 
 impl ChangedElements {
-    /// Finds the changes, and removes the collections from `sizes` that have to be read in full instead. Blocks.
+    /// Finds the elements that have changed between two snapshots, in the collections whose sizes are remembered in
+    /// `sizes`. Forgets the size of a collection that has a new purge marker, and all sizes if the changes are unknown
+    /// or too many, so that these collections are read in full. Blocks.
     pub(super) fn between(
         tree: &Tree,
         former: &Baseline,

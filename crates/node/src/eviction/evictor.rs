@@ -133,6 +133,8 @@ impl State {
         self.plan.excess = 0;
     }
 
+    /// Does the next piece of work, in this order of priority: evicts an oversized key, searches for victims while the
+    /// last plan has an excess, or continues a measurement. Returns `Idle` if no measurement is due either. Blocks.
     fn step(
         &mut self,
         counts: &mut Counts,
@@ -172,7 +174,8 @@ impl State {
         Ok(EvictionStep::Continue)
     }
 
-    /// Acts on a complete measurement.
+    /// Turns a complete measurement into a new plan: starts a search for victims if there is an excess, and tells the
+    /// namespace how much may be written until the next measurement.
     fn adopt(&mut self, counts: &Counts, local: &LocalStore, namespace: &Namespace, scope: &Scope) {
         let sizes = counts.sizes(scope);
         self.measured_at = Some(local.clock.monotonic());

@@ -130,6 +130,7 @@ impl Counts {
             .filter_map(|shard| Some((self.of_shards.get(&shard.id)?, shard.led_group.is_some())))
     }
 
+    /// Adds up the sizes of the counted shards: of all that this node stores, and of those that it leads.
     pub(super) fn sizes(&self, scope: &Scope) -> Sizes {
         let mut sizes = Sizes::default();
         for (count, is_led) in self.of_scope(scope) {

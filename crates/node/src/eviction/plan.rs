@@ -27,6 +27,9 @@ pub(super) struct Plan {
 }
 
 impl Plan {
+    /// Derives this node's plan from the `sizes` of its own shards. It extrapolates the size of the whole namespace,
+    /// and takes a share of the free space, and of the excess over the target size, that corresponds to the shards that
+    /// it leads.
     pub(super) fn of(scope: &Scope, sizes: Sizes) -> Plan {
         let ratio = |part: f64, whole: f64| if whole > 0.0 { part / whole } else { 0.0 };
 

@@ -158,7 +158,8 @@ impl ShardCount {
 }
 
 impl Changes {
-    /// Returns whether all keys have been accounted for.
+    /// Updates `tally` for the changed keys, by removing each as it was in the former snapshot and adding it as it is
+    /// in `current`. Returns `false` if the budget was used up before all were done. Blocks.
     fn advance(
         &mut self,
         scope: &Scope,

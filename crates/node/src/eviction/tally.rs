@@ -117,6 +117,8 @@ impl Tally {
         self.sample.retain(|_, expires_at| counts(*expires_at));
     }
 
+    /// Counts a key: in the total size, in the period in which it expires, and in the random sample if it is evictable
+    /// and its hash qualifies. A key that would not fit even into the empty cache is only listed as oversized.
     pub(super) fn add(&mut self, scope: &Scope, key: &[u8], info: KeyInfo) {
         let Some(size) = size_of(scope, info) else {
             self.oversized.insert(key.to_vec(), info);
@@ -135,6 +137,7 @@ impl Tally {
         if size.evictable > 0 && hash.leading_zeros() >= self.sample_bits {
             self.sample.insert(hash, info.expires_at);
             while self.sample.len() > self.sample_max {
+                // Each further bit halves the share of the keys that are sampled.
                 self.sample_bits += 1;
                 self.sample.retain(|hash, _| hash.leading_zeros() >= self.sample_bits);
             }

@@ -91,7 +91,8 @@ impl Search {
         self.shards_left == 0
     }
 
-    /// Does one step of the search for keys of `wanted_bytes` in total. Blocks.
+    /// Continues the search for idle keys of `wanted_bytes` in total, in the shards that this node leads. Returns the
+    /// keys that this step has found, which are all in one replica group, or `None` if it has found none. Blocks.
     pub(super) fn advance(
         &mut self,
         local: &LocalStore,

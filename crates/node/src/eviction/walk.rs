@@ -123,7 +123,9 @@ impl Walk {
         Ok(false)
     }
 
-    /// Like [`advance`](Walk::advance), but also stops at a collection whose elements must be read.
+    /// Passes the next keys to the visitor, until it pauses, the budget is used up, or a wanted key stores its elements
+    /// separately. Such a key is left in `self.collection`, for the caller to add up. Returns whether the end of the
+    /// shard was reached.
     fn visit_keys(
         &mut self,
         tree: &Tree,
@@ -166,8 +168,9 @@ pub(super) struct KeyLookup {
 }
 
 impl KeyLookup {
-    /// Breaks with what a [`Walk`] would pass on for the key. Otherwise the budget is used up, and the next call must
-    /// be for the same key and view. `sizes` describes that view. Blocks.
+    /// Looks up the size of one key, including its elements. Returns `Break` with the result, which is `None` for a
+    /// missing or expired key. `Continue` means that the budget is used up, and the next call must be for the same key
+    /// and view. `sizes` caches the sizes of large collections in that view. Blocks.
     pub(super) fn advance(
         &mut self,
         tree: &Tree,

@@ -45,6 +45,7 @@ impl Namespaces {
         }
     }
 
+    /// Creates a namespace through the control plane, and waits until this node has it. Fails if the name is in use.
     pub(super) async fn agree_on_new(
         &self,
         control: &Control,
@@ -102,6 +103,8 @@ impl Namespaces {
             .ok_or_else(|| Error::Unknown(format!("{name} was created, but this node does not know it yet")))
     }
 
+    /// Changes the settings of the namespace `name` through the control plane, and waits until this node has applied
+    /// them. Fails if `expected_id` is set and the name now belongs to another namespace.
     pub(super) async fn agree_on_settings(
         &self,
         control: &Control,

@@ -26,6 +26,8 @@ impl Inner {
         Some(shards.map(|shard| shard.latch().last_op().epoch().get().into()).collect())
     }
 
+    /// Durably takes a new epoch higher than `above`, and makes all shards of the namespace continue in it. Fails if
+    /// the node is no longer standalone. Blocks.
     fn raise_standalone_epochs(&self, id: NamespaceId, above: u64) -> Result<()> {
         let mut batch = Batch::new();
         self.system.skip_epochs_upto(above);

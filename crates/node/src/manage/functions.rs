@@ -95,6 +95,8 @@ impl Node {
         owner.filter(|_| Feature::LibraryOwners.is_in(self.inner.cluster_version()))
     }
 
+    /// Applies a client's change to the function libraries. Fails if this cluster is a standby, or if a switch to its
+    /// standby may have overtaken the change.
     fn change_libraries(
         &self,
         change: FunctionsChange,
@@ -119,6 +121,7 @@ impl Node {
         )
     }
 
+    /// Durably changes the function libraries: in a cluster through the control plane, and otherwise in the store.
     fn store_libraries(&self, change: FunctionsChange, sent_to: SentTo) -> Boxed<'_, Result<(), ErrorReply>> {
         Box::pin(async move {
             if let Some(cluster) = self.inner.cluster.get() {
@@ -140,6 +143,9 @@ impl Node {
         has_caught_up && self.inner.scripts.functions.acknowledge(change)
     }
 
+    /// Changes the function libraries through the control plane, and waits a limited time until all nodes know the
+    /// change. If a client sends the same command to all primaries, a refusal counts as success where another node has
+    /// already made that change.
     async fn agree_on_libraries(
         &self,
         control: &Control,
@@ -196,6 +202,8 @@ fn row_of(function: FunctionInfo) -> FunctionRow {
     FunctionRow { name: function.name, description: function.description, flags }
 }
 
+/// Decodes the payload of `FUNCTION RESTORE`, and runs each library to find its functions. Fails if a library is
+/// invalid or occurs twice. Blocks.
 fn read_payload(payload: &[u8], owner: Option<&str>) -> Result<BTreeMap<String, LibraryRow>, ErrorReply> {
     let mut libraries = BTreeMap::new();
     for text in restored_libraries(payload, LIBRARIES_BYTES_MAX)? {

@@ -110,6 +110,8 @@ impl Namespaces {
         Ok(info)
     }
 
+    /// Validates the name and the settings of a new namespace, and creates it. A name that consists of digits is that
+    /// of a numbered database. A hold on expiry begins now, unless it is copied from a source cluster.
     async fn store_new(&self, name: &str, mut settings: NamespaceSettings) -> Result<NamespaceInfo> {
         // A standby holds the same keys as its source.
         if let Some(since) = &mut settings.expiry_held_since
@@ -178,6 +180,8 @@ impl Namespaces {
         if sets_history { self.follow_history(info, had_history).await } else { Ok(info) }
     }
 
+    /// Durably changes the settings of a namespace: in a cluster through the control plane, and otherwise in the store.
+    /// A hold on expiry begins now, unless it is copied from a source cluster.
     async fn store_changes(
         &self,
         name: &str,
@@ -290,6 +294,7 @@ impl Namespaces {
         })
     }
 
+    /// Drops a namespace, or replaces it with an empty one if it is a numbered database.
     async fn remove(&self, name: &str) -> Result<()> {
         if self.get(name.as_bytes()).is_some_and(|info| info.id.number().is_some()) {
             let emptied = self.recreate_database(name, None).await?;

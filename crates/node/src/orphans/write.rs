@@ -32,6 +32,8 @@ pub(super) fn purge(
     }
 }
 
+/// Writes purge markers directly to the store for those of `orphans` that are still unreferenced under the shard's
+/// latch, and deletes their owner records. Returns their number, which is 0 if the shard cannot take the write now.
 fn purge_standalone(local: &LocalStore, shard: ShardId, orphans: &[Orphan]) -> Result<u64> {
     let (Some(latched), Some(tree)) = (local.shard(shard), local.tree(shard)) else { return Ok(0) };
     let mut writer = latched.latch();
@@ -72,6 +74,8 @@ fn purge_standalone(local: &LocalStore, shard: ShardId, orphans: &[Orphan]) -> R
     }
 }
 
+/// Proposes one log item with purge markers for those of `orphans` that are still unreferenced and not locked, without
+/// waiting for its commit. Returns their number, which is 0 if this node does not lead the shard or cannot write now.
 fn purge_as_leader(
     local: &LocalStore,
     cluster: &Arc<Cluster>,

@@ -9,7 +9,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// How long after a request the replica keeps its full history, because all replicas are read at one version.
 const HISTORY_KEPT_MICROS: u64 = 60_000_000;
 
-/// The applied index of this node's replica, and the digest of its data at a version. Waits for the disk.
+/// Returns the applied index of this node's replica, and the digest of its data at `version`, without the keys that
+/// expire by `expired_ms`. The digest is `None` without a version, or if the replica has not reached that version or no
+/// longer has it. The replica also keeps its old versions for a while, for the requests that follow. Waits for the
+/// disk.
 pub(crate) fn replica_digest(
     local: &LocalStore,
     shard: ShardId,

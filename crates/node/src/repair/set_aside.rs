@@ -83,6 +83,8 @@ impl StoreDirectory<'_> {
         self.sync(dir)
     }
 
+    /// Moves the store's files in `dir` into the temporary subdirectory `to.moving`, and durably renames that to
+    /// `to.kept`. A store that was set aside there earlier is deleted.
     fn finish_move(&self, dir: &Path, to: &Destination) -> Result<()> {
         reach!("repair/store-set-aside");
         let moving = dir.join(to.moving);

@@ -64,6 +64,7 @@ impl Node {
         requests
     }
 
+    /// Returns the namespaces of `requests` that a copy has replaced, each with that copy.
     fn copies_of(&self, requests: &[Request<'_>]) -> Vec<(NamespaceId, NamespaceId)> {
         let mut copies = Vec::new();
         for run in requests.chunk_by(|one, next| one.namespace == next.namespace) {
@@ -94,6 +95,8 @@ impl Node {
         self.can_repeat(session, requests, replies, from).then_some(from)
     }
 
+    /// Returns whether all requests from the index `from` on may run again: the session follows replaced namespaces,
+    /// none of these requests has had an effect, and no earlier write has interrupted the pipeline.
     fn can_repeat(
         &self,
         session: &Session,
@@ -170,6 +173,7 @@ impl Node {
         false
     }
 
+    /// Returns whether the role of a namespace is one in which a new copy may be about to replace it.
     fn expects_copy(&self, namespace: NamespaceId) -> bool {
         let known = self.inner.namespaces.get(namespace.id()).filter(|known| !known.is_dropped());
         known.is_some_and(|known| {

@@ -118,6 +118,8 @@ impl Node {
         }
     }
 
+    /// Makes one attempt at a transaction: in standalone mode if possible, and otherwise through the leaders. A watched
+    /// key whose namespace has been replaced counts as changed. Consumes the session's idempotency key.
     async fn try_transaction<C: Caller>(
         &self,
         caller: &mut C,

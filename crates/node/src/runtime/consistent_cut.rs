@@ -99,7 +99,9 @@ impl Cluster {
         answers
     }
 
-    /// Resumes a replica and proposes an empty log entry that marks the backup's position.
+    /// Resumes a replica and proposes an empty log entry that marks the backup's position. Returns its op id, or `None`
+    /// if the pause had expired, a transaction across groups is unresolved, or the entry cannot be written. The replica
+    /// then keeps its data as of that entry for the backup.
     fn mark(
         &self,
         replica: &mut ShardReplica,

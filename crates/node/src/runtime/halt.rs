@@ -62,6 +62,8 @@ impl Reopening {
     const PAUSE_MIN: Duration = Duration::from_secs(15);
     const PAUSE_MAX: Duration = Duration::from_secs(600);
 
+    /// Returns whether halted replicas should be opened again now, given why the store refuses writes: always if it
+    /// accepts them, never after a failed write or sync, and at growing intervals while the disk is full.
     pub(super) fn is_due(&mut self, halt: Option<&Halt>, now: Duration) -> bool {
         if !matches!(halt, Some(Halt::DiskFull(_))) {
             self.times = None;

@@ -65,7 +65,9 @@ impl Cluster {
         is_busy
     }
 
-    /// Checks the store and renews the reports to the control plane that still apply.
+    /// Runs one round of the periodic checks: of the store, of halted or failed replicas, and of the links to other
+    /// nodes. Also transfers leadership away from a draining node, and renews the reports to the control plane that
+    /// still apply.
     pub(super) fn check_health(self: &Arc<Self>) {
         self.check_store();
         self.retry_copies();
@@ -133,6 +135,7 @@ impl Cluster {
         is_alone.then_some(Report::LeaderMissing { shard, epoch, at })
     }
 
+    /// Reports each learner of a group that has caught up to the control plane, if this node leads the group.
     fn report_ready_learners(&self, shard: ShardId, row: &GroupRow) {
         let Some(local_shard) = self.table.shard(shard) else { return };
         let writer = local_shard.latch();

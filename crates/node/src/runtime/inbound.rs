@@ -19,7 +19,8 @@ pub(super) struct Inbound<A> {
 
 /// Handles the calls that need access to the whole node: forwarded commands and backup requests.
 pub(crate) trait NodeHandler: Send + Sync + 'static {
-    /// Executes forwarded commands. An error means that none of them was executed.
+    /// Executes forwarded client commands, or answers another request on the `Forward` channel. An error means that no
+    /// command was executed.
     fn forwarded(&self, from: StoreId, body: Bytes) -> Pending<Result<Bytes, String>>;
 
     /// Returns the task that completes interrupted transactions across groups while the node runs.
@@ -60,6 +61,8 @@ impl<A: NodeHandler> Handler for Inbound<A> {
         }
     }
 
+    /// Passes a call from another node to the part of this node that serves its channel. A relayed request that is
+    /// meant for a third node is sent on to it.
     fn call(&self, from: StoreId, channel: Channel, body: Bytes) -> Pending<Result<Bytes, String>> {
         let Some(cluster) = self.cluster() else { return refuse("the node is starting") };
 
@@ -83,6 +86,8 @@ impl<A: NodeHandler> Handler for Inbound<A> {
         }
     }
 
+    /// Answers a node that need not be a member, such as one that wants to join. Only the control plane accepts such
+    /// calls.
     fn non_peer_call(&self, _: &Identity, channel: Channel, body: Bytes) -> Pending<Result<Bytes, String>> {
         let Some(cluster) = self.cluster() else {
             let answer = kvorum_control::answer_while_starting(self.me, &body);
@@ -118,6 +123,8 @@ impl<A: NodeHandler> Handler for Inbound<A> {
         }
     }
 
+    /// Returns a future that delays reading data from other nodes while the store is throttling writes, or `None` if it
+    /// is not.
     fn pause(&self) -> Option<Pending<()>> {
         let cluster = self.cluster()?;
         let Err(Error::Busy { retry_after }) = kvorum_catalog::full_disk::FullDisk::admission(&cluster.store)

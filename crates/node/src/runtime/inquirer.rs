@@ -35,6 +35,8 @@ impl Handler for RefusingHandler {
 }
 
 impl Inquirer {
+    /// Starts a transport under this node's name, with a random store id and no cluster, through which it can ask other
+    /// nodes. It refuses all their calls.
     pub(crate) fn start(settings: &ClusterSettings) -> Result<Inquirer> {
         let failed =
             |error: &dyn std::error::Error| Error::Storage(format!("cannot ask the other nodes: {error}"));

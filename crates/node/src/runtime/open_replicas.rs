@@ -12,7 +12,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Cluster {
-    /// Opens and closes replicas. Tries all groups and then returns the first error. Blocks.
+    /// Closes the replicas that `map` has dropped, moved away, split or merged, opens those that it places on this
+    /// node, and removes the data of groups that are placed elsewhere. Tries all groups and then returns the first
+    /// error. Blocks.
     pub(super) fn open_and_close(self: &Arc<Self>, map: &Map) -> Result<()> {
         let is_wanted = |row: &GroupRow| row.has_replica_on(self.me);
         let open: Vec<Group> = self.replicas.open.lock().values().copied().collect();
@@ -148,6 +150,9 @@ impl Cluster {
         }
     }
 
+    /// Opens this node's replica of `group` from the store, installs it under the latch of the group's first shard, and
+    /// tells it which other replicas are reachable. A failed assertion while opening is no error: it is recorded, and
+    /// the replica is tried again after a pause. Blocks.
     fn open_replica(self: &Arc<Self>, group: Group, row: &GroupRow) -> Result<()> {
         let first = group.shards.first;
         let shards: Option<Vec<_>> = group.shards.iter().map(|shard| self.table.shard(shard)).collect();

@@ -64,6 +64,8 @@ impl Cluster {
         self.in_outbound_batch(true, work)
     }
 
+    /// Runs `work` while this thread collects the outputs of replicas. If the thread had no batch yet, begins one with
+    /// `with_data`, and processes the outputs when `work` ends.
     fn in_outbound_batch<T>(self: &Arc<Self>, with_data: bool, work: impl FnOnce() -> T) -> T {
         let is_outermost = BATCH.with_borrow_mut(|batch| {
             let is_outermost = batch.is_none();
@@ -79,7 +81,7 @@ impl Cluster {
 
     /// Adds a replica's outputs to this thread's current batch, or processes them immediately if there is
     /// none.
-    pub(super) fn want(
+    pub(super) fn batch_outputs(
         self: &Arc<Self>,
         shard: ShardId,
         sends: &[Send],
@@ -112,6 +114,8 @@ impl Cluster {
         });
     }
 
+    /// Processes the collected outputs of replicas: sends their messages, arranges the sync of their log records, and
+    /// wakes the requests that wait for them.
     fn flush_outbound(self: &Arc<Self>, batch: Outbound) {
         // Send first, because other nodes are waiting for the frames.
         for frame in batch.frames {

@@ -182,6 +182,7 @@ impl Cluster {
         map.namespaces.iter().any(|(id, row)| self.namespace_differs(*id, row))
     }
 
+    /// Returns whether this node still has to create, change or drop the namespace `id` to match its `row` in the map.
     fn namespace_differs(&self, id: u16, row: &NamespaceRow) -> bool {
         let known = self.table.get(id).filter(|known| !known.is_dropped());
         match known {

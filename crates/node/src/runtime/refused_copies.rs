@@ -23,7 +23,8 @@ impl Cluster {
         self.replicas.refused_copies.lock().insert(shard, RefusedCopy { bytes, at: self.clock.monotonic() });
     }
 
-    /// Reopens the replicas whose copies may fit now.
+    /// Reopens the replicas that have halted because a new copy of their data did not fit on the disk, if it fits now
+    /// or `RETRY_AFTER` has passed.
     pub(super) fn retry_copies(&self) {
         let now = self.clock.monotonic();
         let refused = self.replicas.refused_copies.lock().clone();
@@ -38,6 +39,7 @@ impl Cluster {
             let claim = self.store.claim_space(copy.bytes).ok();
             if claim.is_some() || now >= copy.at + RETRY_AFTER {
                 claims.extend(claim);
+                // Applying the cluster map, which is requested below, opens the replica again.
                 self.close_replica(shard);
             }
         }

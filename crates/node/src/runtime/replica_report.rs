@@ -73,6 +73,8 @@ impl Cluster {
             .any(|tree| tree.damage().is_some())
     }
 
+    /// Measures the open replicas whose sizes are due, and returns the mean size in bytes of a shard in each namespace
+    /// whose shards are large.
     fn shard_sizes(&self) -> Vec<(u16, u64)> {
         let groups: Vec<_> = self.replicas.open.lock().values().map(|group| group.shards).collect();
         let bytes_of = |shard| {
@@ -86,6 +88,8 @@ impl Cluster {
     }
 }
 
+/// Adds the state of one replica to the report for the control plane: whether it is being rebuilt or is behind, which
+/// members lag if it leads, and the transfers that it is sending.
 fn add_replica(report: &mut ReplicaReport, replica: &ShardReplica, row: &GroupRow) {
     let shard = replica.shard();
     if replica.is_rebuilding() {

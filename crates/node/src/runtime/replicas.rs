@@ -111,7 +111,7 @@ impl Cluster {
         }
 
         let moved = out.capacity || out.led || out.deposed || out.visible.is_some();
-        self.want(shard, &out.sends, out.written, out.done, moved);
+        self.batch_outputs(shard, &out.sends, out.written, out.done, moved);
         for job in out.jobs {
             self.submit_job(shard, job);
         }
@@ -195,7 +195,8 @@ impl Cluster {
         }
     }
 
-    /// Submits a job to the thread pool. Its result is fed back to the replica as an input.
+    /// Submits a replica's disk job to a thread pool. Its result is fed back to the replica as an input. A transfer
+    /// that the group can serve without is limited to `transfer_rate`, and is refused while transfers are paused.
     fn submit_job(self: &Arc<Self>, shard: ShardId, job: Job) {
         let cluster = Arc::clone(self);
 

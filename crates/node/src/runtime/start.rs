@@ -177,6 +177,9 @@ impl Cluster {
         }))
     }
 
+    /// Starts the threads of the cluster runtime: for the log's group commit, for the event loop and the `recovery` of
+    /// transactions, and two for the available namespaces, which run their background tasks and send the replies that
+    /// wait for durability.
     fn start_threads(self: &Arc<Self>, local: &Arc<LocalStore>, recovery: Pending<()>) -> Result<()> {
         let cluster = Arc::clone(self);
         let group_commit = move || {
@@ -194,11 +197,11 @@ impl Cluster {
         let available = Arc::clone(&self.available);
         let mut stopped = self.stopped.subscribe();
         let handle = runtime.handle().clone();
-        let settling = Arc::clone(&self.available);
+        let replying = Arc::clone(&self.available);
         let store = self.store.clone();
-        let settle = move || {
+        let send_durable_replies = move || {
             let _tasks = handle.enter();
-            settling.run_durable_replies(&store);
+            replying.run_durable_replies(&store);
         };
 
         // Use a separate thread from the replicas, because comparing replicas reads a lot of data.
@@ -218,7 +221,7 @@ impl Cluster {
             spawn("log", group_commit)?,
             spawn("shards", event_loop)?,
             spawn("repair", repair)?,
-            spawn("entities", settle)?,
+            spawn("entities", send_durable_replies)?,
         ];
         self.threads.lock().extend(threads);
         Ok(())
@@ -319,6 +322,8 @@ fn refused_start(local: &LocalStore, error: &io::Error) -> Error {
     failed("the control plane", error)
 }
 
+/// Collects what the control plane needs to start: this node's identity and addresses, how it finds its cluster, and
+/// the namespaces, functions and users with which it would found one.
 fn control_parts(
     local: &LocalStore,
     settings: &ClusterSettings,

@@ -304,7 +304,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the value of [`ClusterStatus::catching_up`], and remembers when this node has caught up.
+    /// Returns how many replicas of shards this node still has to receive after its start, or `None` once it has caught
+    /// up, which then holds until it restarts. This is the value of [`ClusterStatus::catching_up`].
     fn catching_up(&self) -> Option<usize> {
         if !self.checks.has_caught_up.load(Relaxed) && self.control.holds_only_copy() {
             return Some(0);
@@ -366,6 +367,7 @@ impl Cluster {
         self.nodes_of(&control.map, &control, &self.control.health()).into_iter().find(|node| node.id == id)
     }
 
+    /// Returns the status of every node in `map` as this node sees it, including those that have left.
     fn nodes_of(&self, map: &Map, control: &ControlStatus, health: &Health) -> Vec<NodeStatus> {
         let mut stored_shards = BTreeMap::new();
         let mut led_shards = BTreeMap::new();
@@ -415,6 +417,8 @@ impl Cluster {
         map.nodes.iter().map(node).collect()
     }
 
+    /// Returns the status of the first shard of a group. `serving` has the nodes that count as usable: those that this
+    /// node reaches, directly or through a relay, and whose stores have not failed.
     fn shard_status(
         &self,
         map: &Map,

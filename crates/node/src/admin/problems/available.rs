@@ -6,8 +6,9 @@ use crate::runtime::{ClusterStatus, FetchingStatus};
 use kvorum_catalog::problem::Severity;
 use std::time::Duration;
 
-/// Reports each node that lacks entries. The other nodes must keep their disks until it has them.
-pub(super) fn fetching(status: &ClusterStatus) -> impl Iterator<Item = Finding> {
+/// Returns a warning for each node that still has to fetch keys of available (leaderless) namespaces from other nodes,
+/// for example because it has just joined. The other nodes must keep their disks until it has them.
+pub(super) fn missing_entries(status: &ClusterStatus) -> impl Iterator<Item = Finding> {
     let is_down = |name: &&String| status.nodes.iter().any(|node| node.name == **name && !node.reachable);
     status.fetching.iter().map(move |fetching| {
         let down: Vec<&str> = fetching.from.iter().filter(is_down).map(String::as_str).collect();
@@ -28,6 +29,8 @@ pub(super) fn describe(fetching: &FetchingStatus) -> String {
     format!("still has to fetch entries of {} from {from}", fetching.namespaces.join(", "))
 }
 
+/// Reports the available namespaces in which some keys have too few running replicas for the default quorum, if there
+/// are any.
 pub(super) fn without_quorum(status: &ClusterStatus) -> Option<Finding> {
     let text = format!(
         "too few replicas are running for the default quorum: some keys of {} cannot be read or written with it",

@@ -30,7 +30,8 @@ pub(super) fn damaged(node: &Inner) -> Option<Finding> {
     Some(Finding::new("backup_damaged", Severity::Warning, text, remedy))
 }
 
-/// Reports that `restore_from` has had no effect.
+/// Reports that the setting `restore_from` has had no effect: the data was not created by a restore, or by one of
+/// another backup or moment.
 pub(super) fn restore_skipped(node: &Inner) -> Option<Finding> {
     let request = node.requested_restore.lock().clone()?;
     if is_restored(node)? && !request.differs_from_earlier {

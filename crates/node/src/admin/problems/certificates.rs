@@ -36,6 +36,8 @@ pub(super) fn prevents_restart(problem: &Problem, is_own: bool) -> bool {
         || is_own && [PEERS.refused_code, CLIENTS.refused_code].contains(&&*problem.code)
 }
 
+/// Checks the certificates that this node presents to other nodes and to clients. Reports those that have expired or
+/// soon will, and changed files that could not be loaded.
 pub(super) fn look(node: &Inner) -> Vec<Finding> {
     let status = node.cluster.get().and_then(|cluster| cluster.transport.certificates());
     let now = i64::try_from(node.clock.unix_ms() / 1000).unwrap_or(i64::MAX);
@@ -52,11 +54,12 @@ fn findings_for(audience: &Audience, status: &CertificateStatus, now: i64) -> Ve
             format!("the changed certificates cannot be used, so the previous ones remain in use: {why}");
         Finding::new(audience.refused_code, Severity::Warning, text, "install files that match each other")
     });
-    refused.into_iter().chain(ends(audience, status.ends_unix_seconds - now)).collect()
+    refused.into_iter().chain(expiry_finding(audience, status.ends_unix_seconds - now)).collect()
 }
 
-/// Returns the finding for a certificate that expires in `left_seconds`, if one is due.
-fn ends(audience: &Audience, left_seconds: i64) -> Option<Finding> {
+/// Returns the finding for a certificate that expires in `left_seconds`, or `None` if none of the `WARN_DAYS` has been
+/// reached. Each of them, and the expiry itself, is a new stage, which is logged again.
+fn expiry_finding(audience: &Audience, left_seconds: i64) -> Option<Finding> {
     let name = audience.name;
     let stage = WARN_DAYS.iter().filter(|days| left_seconds <= **days * DAY_SECONDS).count();
     let (severity, text) = match left_seconds {
@@ -79,10 +82,10 @@ mod tests {
 
     #[test]
     fn the_expiry_of_a_certificate_is_reported_thirty_seven_and_one_days_before() {
-        let stage = |days: i64| ends(&PEERS, days * DAY_SECONDS).map(|finding| finding.stage);
+        let stage = |days: i64| expiry_finding(&PEERS, days * DAY_SECONDS).map(|finding| finding.stage);
         let stages = [31, 30, 8, 7, 2, 1, 0].map(stage);
         assert_eq!(stages, [None, Some(1), Some(1), Some(2), Some(2), Some(3), Some(4)]);
-        assert_eq!(ends(&PEERS, -5).unwrap().severity, Severity::Error);
+        assert_eq!(expiry_finding(&PEERS, -5).unwrap().severity, Severity::Error);
     }
 
     #[test]

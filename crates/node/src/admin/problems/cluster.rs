@@ -17,7 +17,9 @@ pub(super) const FOUND_WITHIN: Duration = Duration::from_secs(30);
 /// The time after which an upgrade that has not been finalized is reported as a problem.
 const FINALIZED_WITHIN: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// `has_served` tells a failover from a start. `electing` has the namespaces that are electing their first leaders.
+/// Returns the problems of the cluster as this node sees it. Until the node is part of a running cluster, only that is
+/// reported. `has_served` says whether any shard has had a leader since this node started, which tells a failover from
+/// a start. `electing` has the namespaces that are electing their first leaders.
 pub(super) fn look(status: &ClusterStatus, has_served: bool, electing: &BTreeSet<&str>) -> Vec<Finding> {
     let mut found = Vec::new();
     found.extend(no_cluster(status));
@@ -31,7 +33,7 @@ pub(super) fn look(status: &ClusterStatus, has_served: bool, electing: &BTreeSet
         let is_expected_to_pass = has_served && can_elect(status);
         found.extend(unserved(status, electing).map(|finding| Finding { is_expected_to_pass, ..finding }));
         found.extend(under_replicated(status));
-        found.extend(available::fetching(status));
+        found.extend(available::missing_entries(status));
         found.extend(available::without_quorum(status));
         found.extend(wrong_clocks(status));
         found.extend(undecided_clocks(status));
@@ -172,7 +174,8 @@ fn first_shards(status: &ClusterStatus) -> impl Iterator<Item = &ShardStatus> {
     status.groups.iter().map(|group| &group.first_shard)
 }
 
-/// Returns the remedy for a lost majority.
+/// Returns the advice to the operator for a control plane or a group that has no leader. It depends on whether nodes
+/// have diverged, links are broken, an election can be expected, or nodes are down.
 fn regain_majority(status: &ClusterStatus) -> String {
     match names_of_down(status, " ") {
         _ if divergence::prevents_majority(status) && down(status).next().is_none() => divergence::CHOOSE_ONE.to_owned(),
@@ -185,6 +188,7 @@ fn regain_majority(status: &ClusterStatus) -> String {
     }
 }
 
+/// Returns a warning for each node that is down, with advice on how to bring it back or remove it.
 fn unreachable(status: &ClusterStatus) -> impl Iterator<Item = Finding> {
     // Suggest `remove --force` only if it would be accepted: the control plane and every replicated shard
     // must have a majority without the unreachable node.
@@ -231,6 +235,7 @@ pub(super) fn empty_leader_zone(node: &Inner, status: &ClusterStatus) -> Option<
     })
 }
 
+/// Reports the zones whose loss alone would stop a part of the cluster, if there are any.
 fn zones_at_risk(status: &ClusterStatus) -> Option<Finding> {
     let risks: Vec<String> = status
         .zones_at_risk
@@ -242,6 +247,7 @@ fn zones_at_risk(status: &ClusterStatus) -> Option<Finding> {
     (!risks.is_empty()).then(|| finding.log_after(Duration::from_secs(300)))
 }
 
+/// Reports that the control plane has no leader, unless no node is down and this one merely has a broken link.
 fn no_control(status: &ClusterStatus) -> Option<Finding> {
     let text = "the control plane has no leader: no shard can fail over to another node";
     let finding = || Finding::new("no_control_plane", Severity::Error, text, regain_majority(status));
@@ -253,7 +259,8 @@ fn no_control(status: &ClusterStatus) -> Option<Finding> {
     (status.control.is_none() && !is_relayed).then(|| finding().log_after(FAILOVER_WITHIN))
 }
 
-/// Reports shards without a leader that has a majority. This is critical if no shard has one.
+/// Reports shards without a leader that has a majority. This is critical if no shard has one. The namespaces in
+/// `electing`, which have not had their first leaders yet, do not count.
 fn unserved(status: &ClusterStatus, electing: &BTreeSet<&str>) -> Option<Finding> {
     let is_established = |group: &GroupStatus| !electing.contains(group.namespace.as_str());
     let all = status.count_shards(is_established);
@@ -276,6 +283,7 @@ fn unserved(status: &ClusterStatus, electing: &BTreeSet<&str>) -> Option<Finding
     Some(finding.log_after(FAILOVER_WITHIN))
 }
 
+/// Reports the shards that have fewer usable replicas than they should, if there are any.
 fn under_replicated(status: &ClusterStatus) -> Option<Finding> {
     let lacks = |shard: &ShardStatus| shard.replicas < shard.wanted;
     let count = status.count_shards(|group| lacks(&group.first_shard));

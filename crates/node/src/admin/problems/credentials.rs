@@ -12,6 +12,7 @@ pub(crate) struct CredentialsStatus {
     pub(super) differences: Vec<String>,
 }
 
+/// Reports that the credentials in this node's settings could not be applied, or differ from those of other nodes.
 pub(super) fn look(status: &CredentialsStatus) -> Vec<Finding> {
     let mut found = Vec::new();
     if let Some(failure) = &status.failure {

@@ -11,8 +11,9 @@ use std::time::Duration;
 pub(crate) struct FirstElections(Mutex<BTreeMap<String, Duration>>);
 
 impl FirstElections {
-    /// Returns the namespaces that have just come into use, and have not had all their leaders yet. Those that the node
-    /// finds before it `has_served` may be old.
+    /// Returns the namespaces that came into use less than `FAILOVER_WITHIN` ago and have not had all their leaders
+    /// yet, so that missing leaders are no problem there. A namespace that this node finds before it `has_served` may
+    /// be old, and is never returned.
     pub(super) fn look<'g>(
         &self,
         groups: &'g [GroupStatus],

@@ -42,6 +42,8 @@ impl ScriptAborts {
         all.insert(limit, Series { count: earlier + 1, ends_at, request });
     }
 
+    /// Reports the limits that have aborted at least `ABORTS_MIN` scripts in a series that has not ended yet, if there
+    /// are any.
     pub(super) fn look(&self, now: Duration) -> Option<Finding> {
         let mut parts = Vec::new();
         let mut settings = Vec::new();

@@ -9,6 +9,8 @@ const LAG_SECONDS_MAX: f64 = 10.0;
 /// A switch passes through most of these states within seconds.
 const LOG_AFTER: Duration = Duration::from_secs(5);
 
+/// Returns the problems of the namespaces that have a standby or are one. Problems with the same code are combined into
+/// one finding.
 pub(super) fn look(links: &[LinkStatus]) -> Vec<Finding> {
     let mut found: Vec<Finding> = Vec::new();
     for finding in links.iter().filter_map(describe) {
@@ -20,6 +22,7 @@ pub(super) fn look(links: &[LinkStatus]) -> Vec<Finding> {
     found
 }
 
+/// Returns the problem of one link between a primary and its standby, or `None` if the link is healthy.
 fn describe(link: &LinkStatus) -> Option<Finding> {
     const CHECK: &str = "check the other cluster and the network to it, and the settings standby_user, standby_password_file and standby_tls_authority";
     // The commands concern the whole cluster if they name no namespace.

@@ -81,7 +81,8 @@ pub(super) fn stalled(node: &Inner) -> Option<Finding> {
     Some(Finding::new("disk_stalled", Severity::Critical, text, format!("check the device of the {device}")))
 }
 
-/// Reports that a file of the store is damaged.
+/// Reports that a file of the store is damaged. This is only a warning if other nodes have a sound copy of every
+/// damaged shard.
 pub(super) fn damaged(node: &Inner) -> Option<Finding> {
     let mut damage = node.store.damage();
     // The indexer drops a damaged index, and logs that.

@@ -30,6 +30,7 @@ impl Timeouts {
         *series = Some(Series { first, last: now, group });
     }
 
+    /// Reports that commands keep timing out: they have done so for at least `SPAN_MIN`, and last within `GAP_MAX`.
     pub(super) fn look(&self, now: Duration) -> Option<Finding> {
         let series = self.0.lock();
         let Series { group, .. } = series

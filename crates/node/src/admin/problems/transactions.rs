@@ -16,6 +16,8 @@ pub(super) fn unresolved(node: &Inner) -> Option<Finding> {
     describe(&map, &node.transaction_counters.unresolved.lock())
 }
 
+/// Returns the finding for groups that cannot learn the outcome of a prepared transaction, or `None` if there are none.
+/// Each of `waits` is such a group, and the transaction's home group, which has the outcome.
 fn describe(map: &Map, waits: &[(ShardId, ShardId)]) -> Option<Finding> {
     let name = |(waiting, home): &(ShardId, ShardId)| {
         format!("group {} waits for group {}", map.group_name(*waiting), map.group_name(*home))

@@ -59,7 +59,9 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// Checks one activity. `is_excused` returns whether it is waiting for its client.
+    /// Checks one connection or task, and records it as stalled if it has been expected to make progress for the
+    /// sample's limit and has made none. `is_excused` returns whether it is waiting for its client, which restarts that
+    /// time.
     pub fn check(
         &mut self,
         activity: &Activity,
@@ -67,6 +69,7 @@ impl Sample {
         describe: impl Fn() -> String,
     ) {
         let state = activity.state.load(Relaxed);
+        // An even state means that the activity is at rest.
         if state & 1 == 0 {
             return;
         }
@@ -84,6 +87,7 @@ impl Sample {
         }
     }
 
+    /// Returns a warning that names the longest stalls of this sample, or `None` if nothing has stalled.
     fn finding(&self, code: &'static str, remedy: &str) -> Option<Finding> {
         let (Reverse(time), _) = self.longest.first()?;
         let mut names: Vec<_> = self.longest.iter().map(|(_, name)| name.clone()).collect();
@@ -132,7 +136,8 @@ impl Watchdog {
         WatchedStep { watchdog: self, id }
     }
 
-    /// Returns the problems of the work that has made no progress for `limit`.
+    /// Returns the problems of the client requests and background tasks that have made no progress for `limit`. Within
+    /// `INTERVAL_MIN` of the last sample, repeats its result.
     pub(super) fn look(&self, now: Duration, limit: Duration) -> Vec<Finding> {
         let mut last = self.last.lock();
         let interval = now.saturating_sub(last.0).min(INTERVAL_MAX);

@@ -17,7 +17,8 @@ const SPAN_MIN: Duration = Duration::from_secs(60);
 pub(crate) struct WriteOverload(Mutex<Option<RangeInclusive<Duration>>>);
 
 impl WriteOverload {
-    /// `pause` is the time for which a large write would be delayed now.
+    /// Records whether writers are being delayed, and reports an overload once that has gone on for `SPAN_MIN` without
+    /// a gap of more than `GAP_MAX`. `pause` is the time for which a large write would be delayed now.
     pub(super) fn look(&self, pause: Duration, now: Duration) -> Option<Finding> {
         let mut period = self.0.lock();
         period.take_if(|period| now > *period.end() + GAP_MAX);

@@ -30,7 +30,8 @@ const RENEW_EVERY: Duration = Duration::from_micros(LEASE_MICROS / 5);
 /// The maximum number of entries that are requested with a lock.
 const READS_MAX: usize = 10_000;
 
-/// Starts the batches that the waiting tasks of a node allow.
+/// Forms batches from this node's waiting transactions across groups, as long as the queue has one that can start. Each
+/// batch runs in a task of its own, which also renews its locks.
 pub(super) fn start_batches(node: &Node) {
     while let Some((number, tasks)) = node.inner.across.next_batch() {
         let running = Running { node: node.clone(), number };
@@ -128,7 +129,8 @@ impl Group {
     }
 }
 
-/// Returns the groups that `tasks` need, in ascending order.
+/// Returns the replica groups that `tasks` need, in ascending order. Each has the request for its lock, which names the
+/// keys to lock and those whose stored entries should come with the grant.
 fn groups_of(layout: &Layout, tasks: &[Queued]) -> Vec<Group> {
     let empty = |shards: &ShardRange| LockRequest {
         shards: *shards,
@@ -401,6 +403,9 @@ impl Batch<'_> {
         group.state.lock().record(&group.lock, step, reply)
     }
 
+    /// Asks the batch's home group whether it is committed, when the outcome of its decision is unknown. The home
+    /// accepts no decision afterwards. The answer is unknown if the home cannot be reached, or has no decision but may
+    /// already have deleted it.
     async fn inquire(&self, batch: BatchId<ShardId>) -> Answer {
         match self.router.persist(|| self.router.inquire(batch, true)).await {
             Some(true) => Answer::Yes,

@@ -26,11 +26,15 @@ pub(super) enum CallFailure {
     NotExecuted,
     /// Like `NotExecuted`, and repeating the request will not help.
     Refused(ErrorReply),
+    /// The request may have been executed, or may yet be: no reply has arrived in time, or the leader has changed.
     Lost,
 }
 
 impl Router<'_> {
-    /// Sends a request once.
+    /// Sends one request of the commit protocol for transactions across groups to the leader of the group of `shard`,
+    /// which may be this node, and does not retry. Queries that scan many keys get the timeout for long commands. Fails
+    /// with `CallFailure::Lost` if the request may have taken effect, which includes a change of the leader before the
+    /// reply.
     pub(super) async fn call(
         &self,
         shard: ShardId,
@@ -104,7 +108,8 @@ impl Router<'_> {
         }
     }
 
-    /// Asks the home once whether a batch is committed.
+    /// Asks the home group of a batch once whether the batch is committed. Returns `None` if there is no reply, or the
+    /// outcome is still open. With `gives_up`, the home accepts no decision afterwards.
     pub(super) async fn inquire(&self, batch: BatchId<ShardId>, gives_up: bool) -> Option<bool> {
         match self.call(batch.home, CommitRequest::Inquire { batch, gives_up }).await {
             Ok(CommitReply::Yes { .. }) => Some(true),

@@ -21,8 +21,10 @@ use std::collections::BTreeSet;
 const ROUND_MS: u64 = 250;
 
 impl Router<'_> {
-    /// Returns the replies to `requests`, or `None` if they must be executed under locks. All replies are in memory
-    /// at once, so a pipeline is accepted only if they are expected to be short.
+    /// Reads keys of several groups at one moment without locks: first watches all keys, then reads each group on
+    /// condition that its keys are unchanged. Returns `None` if that fails or `requests` are not plain reads, so that
+    /// they must be executed under locks. All replies are in memory at once, so a pipeline is accepted only if they are
+    /// expected to be short.
     pub(super) async fn read_without_locks(
         &self,
         layout: &Layout,
@@ -99,6 +101,7 @@ impl Router<'_> {
         transaction_replies(reply, part.pieces.len()).ok()
     }
 
+    /// Sends a read to the leader of the group of `part`. Returns `None` unless it has a reply within `ROUND_MS`.
     async fn ask_part(
         &self,
         namespace: NamespaceId,

@@ -26,6 +26,8 @@ pub(super) struct LockPlan<'p> {
 }
 
 impl<'p> LockPlan<'p> {
+    /// Plans the first attempt of a task. It locks all keys of the `needed` namespaces and, as a precaution, of those
+    /// in which one of its scripts has recently needed that according to `history`.
     pub(super) fn new(
         task: &'p Task,
         requests: &'p [Request<'p>],
@@ -43,6 +45,8 @@ impl<'p> LockPlan<'p> {
         LockPlan { task, requests, history, needed, precautions, dry_runs_left }
     }
 
+    /// Returns the keys to lock in each namespace for the next attempt: all of them where that is needed or a
+    /// precaution, and otherwise those that the task is known to use.
     pub(super) fn scopes(&self) -> Scopes {
         let mut scopes: Scopes =
             self.needed.union(&self.precautions).map(|namespace| (*namespace, Scope::All)).collect();
@@ -55,7 +59,8 @@ impl<'p> LockPlan<'p> {
         scopes
     }
 
-    /// Adapts the locks after an evaluation that has had no effect.
+    /// Adapts the locks for the next attempt, after an evaluation was deferred without any effect. A task that keeps
+    /// finding more keys, or needs all of them, then locks its whole namespace.
     pub(super) fn defer(&mut self, why: Deferral) {
         match why {
             Deferral::Full => {}
@@ -82,7 +87,8 @@ impl<'p> LockPlan<'p> {
         }
     }
 
-    /// Notes that the group of `shards` has made a batch abort. Returns whether this task had asked for locks there.
+    /// Notes that the group of `shards` has made a batch abort. Returns whether this task had asked for locks there. If
+    /// it had done so only as a precaution, the next attempt does without the precautions.
     pub(super) fn fail_at(&mut self, shards: ShardRange) -> bool {
         let covers = |namespaces: &BTreeSet<NamespaceId>| {
             namespaces.iter().any(|namespace| namespace.id() == shards.first.namespace)

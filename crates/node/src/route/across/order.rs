@@ -45,6 +45,9 @@ impl Router<'_> {
         steps.await
     }
 
+    /// Executes a pipeline over several groups in steps, each of which waits for the one before it, so that the
+    /// commands take effect in order. Returns only the first replies if they are large in total, or if a write was
+    /// interrupted.
     async fn step_by_step(
         &self,
         requests: &[Request<'_>],
@@ -102,7 +105,8 @@ impl Router<'_> {
         replies
     }
 
-    /// Returns the replies to the leading `requests`.
+    /// Executes one step of a pipeline by `method`, and returns the replies to the leading `requests`. A read without
+    /// locks (`Method::Snapshot`) that fails returns none.
     async fn step(
         &self,
         method: Method,
@@ -169,7 +173,9 @@ impl Router<'_> {
         }
     }
 
-    /// Returns the steps for at least the first of `requests`.
+    /// Plans how at least the first of `requests` is executed. Prefers a plan for the commands that would fit into one
+    /// batch across groups, if it covers more commands than their leaders could execute concurrently. Otherwise the
+    /// steps cover those concurrent commands, or only the first command if there are none.
     fn next_steps(&self, layout: &Layout, requests: &[Request<'_>], read: ReadMode) -> Vec<Step> {
         // Only the leader of a key can give each write a version of its own, and knows how often the key is used.
         let needs_leader =

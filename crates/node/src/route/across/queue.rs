@@ -121,7 +121,9 @@ impl TaskQueue {
         self.state.lock().waiting.len()
     }
 
-    /// Removes the tasks of a batch that can start now. Its number must later be passed to [`TaskQueue::end`].
+    /// Removes the waiting tasks that form the next batch: those whose keys overlap with no running batch and with no
+    /// earlier blocked task. Returns `None` if there are none, or too many batches are running. The batch's number must
+    /// later be passed to [`TaskQueue::end`].
     pub(super) fn next_batch(&self) -> Option<(u64, Vec<Queued>)> {
         let state = &mut *self.state.lock();
         let now = now();

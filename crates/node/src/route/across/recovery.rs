@@ -47,7 +47,8 @@ struct Totals {
     unresolved: Vec<(ShardId, ShardId)>,
 }
 
-/// Runs until its runtime is dropped.
+/// Periodically completes the interrupted transactions across groups in the groups that this node leads, and publishes
+/// their counts for the metrics. Runs until its runtime is dropped.
 pub(crate) async fn recover_transactions(inner: Weak<Inner>, cluster: Arc<Cluster>) {
     let mut running = BTreeMap::<_, JoinHandle<()>>::new();
     let mut published = Totals::default();
@@ -83,7 +84,8 @@ pub(crate) async fn recover_transactions(inner: Weak<Inner>, cluster: Arc<Cluste
     }
 }
 
-/// Ends the leases that have run out, and returns what else there is to do.
+/// Expires the locks whose leases have run out in the groups that this node leads. Returns the repairs that these
+/// groups need for their interrupted transactions, and the totals for the metrics.
 fn check_groups(cluster: &Cluster) -> (Vec<(ShardRange, Repair)>, Totals) {
     let mut repairs = Vec::new();
     let mut totals = Totals::default();
@@ -120,7 +122,8 @@ fn check_groups(cluster: &Cluster) -> (Vec<(ShardRange, Repair)>, Totals) {
     (repairs, totals)
 }
 
-/// Makes one attempt at a repair. If it fails, the next check finds it again.
+/// Makes one attempt at a step that completes interrupted transactions in the group of `shards`. Returns `None` if it
+/// fails, in which case the next check finds it again.
 async fn run(router: Router<'_>, shards: ShardRange, repair: Repair) -> Option<()> {
     reach!("commit/repair-attempted");
     match repair {
@@ -144,7 +147,8 @@ async fn run(router: Router<'_>, shards: ShardRange, repair: Repair) -> Option<(
     }
 }
 
-/// Reads the records of a new leader. It writes none meanwhile, because it serves nothing.
+/// Reads the transaction records and the state of the history of a group that this node has begun to lead, and passes
+/// them to its replica. The replica writes none meanwhile, because it serves nothing. Returns `None` on failure.
 async fn read_records(router: Router<'_>, shards: ShardRange) -> Option<()> {
     let (shards, trees, epoch) = router.node.inner.namespaces.read_replica(shards.first, |replica| {
         Some((replica.group().shards, replica.trees().clone(), replica.next_op()?.epoch()))

@@ -75,7 +75,9 @@ pub(super) fn steps_for(span: Span, end: usize) -> impl Iterator<Item = Step> {
 }
 
 /// Returns the steps for commands that would fit into one batch, each given by its span and by whether it writes.
-/// `pipelines` is the number of pipelines over several groups that this node is executing.
+/// `pipelines` is the number of pipelines over several groups that this node is executing. Consecutive commands with
+/// the same span form a turn. Turns run one after the other, unless there are so many that locking, or reading, all
+/// groups at once is cheaper.
 pub(super) fn plan(commands: impl Iterator<Item = (Span, bool)>, pipelines: usize) -> Vec<Step> {
     let mut turns: Vec<Turn> = Vec::new();
     for (end, (span, writes)) in (1..).zip(commands) {

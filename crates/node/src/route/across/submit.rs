@@ -253,7 +253,9 @@ impl Retries {
         self.waits_aside <= WAITS_ASIDE_MAX
     }
 
-    /// Returns the pause before the next attempt in milliseconds, or the error for the client.
+    /// Prepares another attempt after the group of `shards` has made the task's batch abort, and restricts with which
+    /// tasks it shares the next one. Returns the pause in milliseconds, or the error for the client if the time is up
+    /// or the leader has refused this task's own writes.
     fn next(
         &mut self,
         router: &Router<'_>,

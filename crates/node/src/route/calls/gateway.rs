@@ -74,7 +74,9 @@ impl Node {
         Some(OpenCall { call, shard, commands, begun: now(), timeout_micros, local: None })
     }
 
-    /// Ends a call whose outcome is known. Otherwise returns it, and [`Router::end_call`] must close it.
+    /// Ends a call (one attempt at forwarded writes) if `tried` shows its outcome, and returns `None`. A refusal by a
+    /// leader of a later epoch becomes a retry. If any of the outcome is unknown, returns the call, and
+    /// [`Router::end_call`] must close it.
     pub(in crate::route) fn end_if_known(&self, open: OpenCall, tried: &mut Tried) -> Option<OpenCall> {
         match tried {
             Err(RetryReason::Lost) => return Some(open),
@@ -114,7 +116,10 @@ impl Router<'_> {
         }
     }
 
-    /// Closes a call that [`Node::end_if_known`] has returned.
+    /// Resolves a call whose outcome is unknown, as returned by [`Node::end_if_known`]. The group's leader keeps the
+    /// rest of it from running and returns the replies that it has stored. These replace the unknown outcomes in
+    /// `tried`, and the commands without one are marked for a retry. If the leader cannot tell, the outcomes remain
+    /// unknown.
     pub(in crate::route) fn close(&self, open: OpenCall, tried: Tried) -> Boxed<'_, Tried> {
         reach!("call/lost");
         Box::pin(async move {
@@ -152,7 +157,9 @@ impl Router<'_> {
         })
     }
 
-    /// Closes a call. Returns the highest version that it has written, and the outcomes of its leading commands.
+    /// Asks the group's leader to keep the rest of a call from running. Returns the highest version that the call has
+    /// written, and the outcomes of its leading commands, or `None` if there is no reply or the records may have
+    /// expired.
     async fn recorded(&self, open: &OpenCall) -> Option<(u64, Vec<CommandOutcome>)> {
         let namespace = self.node.inner.namespaces.get(open.shard.namespace)?.id();
         let elapsed_ms = || now().micros_since(open.begun) / 1000;

@@ -56,7 +56,8 @@ impl LocalRecords {
         true
     }
 
-    /// Adds the replies to the outcomes that the committed records have. The other records belong to cancelled items.
+    /// Fills in `committed`, the outcomes from a call's committed log items, with the long replies that were kept in
+    /// memory instead of being replicated. Kept replies beyond its end belong to cancelled items, and are ignored.
     pub(super) fn complete(&self, committed: &mut [CommandOutcome]) {
         for (first, entries) in self.0.records.lock().iter() {
             let mut outcomes = Vec::new();

@@ -68,8 +68,9 @@ pub(crate) struct CallRecorder {
 }
 
 impl CallRecorder {
-    /// Adds records to the items of the commands that are `done`. `position` returns the place of a command in its
-    /// call, if it has one, also for the commands that are not done yet.
+    /// Stores the replies to the commands that are `done` in the log `items` that have their writes, so that a gateway
+    /// node which loses them can get them again. `position` returns the place of a command in its call, if it has one,
+    /// also for the commands that are not done yet.
     pub(crate) fn record<'c>(
         &mut self,
         settings: RecordSettings,
@@ -131,7 +132,9 @@ impl CallRecorder {
         self.bare_entries.clear();
     }
 
-    /// Adds an entry, with the reply if it fits. For a write, `bytes_max` is the size that the record may reach.
+    /// Appends a command's reply to the current record if it fits, and otherwise only whether the command has written.
+    /// For a write, `bytes_max` is the size that the record may reach. It is `None` for a read, whose replies have
+    /// their own limit.
     fn add(&mut self, evaluated: &Evaluated, format: ErrorFormat, bytes_max: Option<u64>) {
         let bare_entry = if evaluated.item.is_some() { EXECUTED } else { NO_EFFECT };
         self.bare_entries.push(bare_entry);

@@ -195,7 +195,8 @@ impl Node {
         requests.get(..count).expect_or_default()
     }
 
-    /// Serves a keyspace command.
+    /// Serves a command over all keys of a namespace, such as `SCAN`, `DBSIZE` or `FLUSHDB`. A flush consumes the
+    /// session's idempotency key, if it has one.
     async fn serve_all_keys(
         &self,
         router: &Router<'_>,
@@ -213,8 +214,8 @@ impl Node {
         {
             Box::pin(router.keyspace(kind, request, &mut session.written))
         } else {
-            let shell = &router.cluster.available;
-            Box::pin(available::keyspace(self, shell, &session.consistency, kind, request))
+            let service = &router.cluster.available;
+            Box::pin(available::keyspace(self, service, &session.consistency, kind, request))
         };
         serving.await
     }

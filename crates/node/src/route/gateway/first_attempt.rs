@@ -49,7 +49,9 @@ pub(super) enum BegunAttempt {
 }
 
 impl Router<'_> {
-    /// Prepares `commands` for the `leader` of the group of `shard`. `are_short` says that short replies are expected.
+    /// Begins the first attempt at `commands` on the `leader` of the group of `shard`. Short commands join a message
+    /// that is shared with other connections, and sent by another task. Others are only prepared, for this node or
+    /// another one, and run when the attempt is finished. `are_short` says that short replies are expected.
     pub(super) fn begin_attempt<'c>(
         &self,
         leader: StoreId,
@@ -64,6 +66,7 @@ impl Router<'_> {
         for (spec, args) in commands.clone() {
             writes |= spec.is_write();
             are_string_reads &= spec.reads_string;
+            // A blind write stores a string without reading anything.
             are_blind = are_blind && spec.writes_string.is_some_and(|write| write(args, 0).is_some());
             bytes += forward_batch::command_bytes(args);
         }

@@ -16,7 +16,8 @@ use std::time::Duration;
 const UNKNOWN_WORK: &str = "forwarded commands lack a kind of work";
 
 impl Router<'_> {
-    /// Sends a request that is not a call.
+    /// Sends a request once to the node `to`, without the identity of a `Call`, by which the outcome of a write could
+    /// be found after a lost reply.
     pub(crate) async fn forward<B: AsRef<[u8]>>(
         &self,
         to: StoreId,
@@ -28,7 +29,9 @@ impl Router<'_> {
         self.forward_call(to, shard, work, id, None, until).await
     }
 
-    /// Sends a request once, and returns the reply.
+    /// Sends a request for the group of `shard` once to the node `to`, and returns the reply. `id` is its idempotency
+    /// key, and `call` the identity by which the outcome of its writes can be found later. Of the errors, only
+    /// `RetryReason::Lost` means that it may have been executed.
     pub(crate) async fn forward_call<B: AsRef<[u8]>>(
         &self,
         to: StoreId,
@@ -92,7 +95,8 @@ impl Router<'_> {
         }
     }
 
-    /// Awaits `call` for as long as the node `to` leads the group, and for the usual timeout afterwards.
+    /// Awaits `call` for as long as the node `to` leads the group, and for the usual timeout afterwards. Returns `None`
+    /// if it has not finished by then.
     async fn while_leading<T>(
         &self,
         to: StoreId,

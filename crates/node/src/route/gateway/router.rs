@@ -291,7 +291,9 @@ impl Router<'_> {
         LeaderExecutor { waits: Some(self.waits), ..executor }
     }
 
-    /// Makes one attempt, locally or on another node.
+    /// Makes one attempt at commands for the group of `shard`. Plain reads are served by this node's replica if the
+    /// read mode allows that and it can. Everything else goes to the leader, which is `hint` if that is set. If the
+    /// reply to writes is lost, their outcome is looked up at the leader.
     async fn try_commands(
         &self,
         shard: ShardId,
@@ -331,7 +333,8 @@ impl Router<'_> {
         self.end_call(open_call, tried).await
     }
 
-    /// Makes one attempt at any request. It is a call if it `writes`.
+    /// Makes one attempt at any request on the group's leader, which may be this node. If the request `writes`, it is
+    /// sent as a `Call`, so that its outcome can be looked up after a lost reply.
     async fn try_work(
         &self,
         executor: LeaderExecutor<'_>,

@@ -144,6 +144,7 @@ impl Router<'_> {
         !self.own_shards || leader.is_some_and(|(_, leader)| leader == self.cluster.me)
     }
 
+    /// Executes `DBSIZE`: adds up the numbers of keys in the namespace's replica groups.
     async fn count(&self, namespace: NamespaceId) -> Outcome {
         let mut sum = 0;
         // Use `Work::Count` for a group with one shard, because earlier releases do not know
@@ -160,6 +161,8 @@ impl Router<'_> {
         Ok(Reply::Integer(i64::try_from(sum).unwrap_or(i64::MAX)))
     }
 
+    /// Executes `KEYS`: collects the matching keys of the namespace's replica groups. Fails if they exceed the size
+    /// limit of a reply.
     async fn keys(&self, namespace: NamespaceId, pattern: &[u8]) -> Outcome {
         let pattern = Bytes::copy_from_slice(pattern);
         let mut all = Vec::new();
@@ -282,7 +285,8 @@ impl Router<'_> {
         }
     }
 
-    /// `SCAN`: page by page through the groups.
+    /// Executes `SCAN`: asks one group after the other for keys from the cursor on, until one stops before its end,
+    /// there are enough keys, or `SCAN_REQUESTS_MAX` requests have been made.
     async fn scan(&self, request: &Request<'_>) -> Outcome {
         let namespace = request.namespace;
         let options = ScanOptions::parse(request.args)?;

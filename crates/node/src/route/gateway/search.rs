@@ -102,6 +102,7 @@ impl Node {
         Ok(None)
     }
 
+    /// Runs a step of a search that finds documents, and returns the result of each replica group.
     async fn find_parts(
         &self,
         namespace: NamespaceId,
@@ -137,6 +138,7 @@ impl Node {
         })
     }
 
+    /// Runs a step of a search that counts, and adds up the statistics of all replica groups.
     async fn sum_statistics(
         &self,
         namespace: NamespaceId,
@@ -149,7 +151,9 @@ impl Node {
         Ok(sum)
     }
 
-    /// Returns the reply of each group.
+    /// Runs one step of a search in the namespace's replica groups, and returns the reply of each. A standalone node
+    /// has a single reply. There is none if the namespace was never used, or if it has several groups and `groups` is
+    /// `OnlyOne`.
     async fn search_groups(
         &self,
         namespace: NamespaceId,
@@ -185,7 +189,8 @@ impl Node {
         }
     }
 
-    /// Returns `None` if the node is no longer standalone.
+    /// Runs a step of a search on a standalone node: first as a short job and, if that needs more time, as a long one.
+    /// Returns the reply once what it has read is durable, or `None` if the node is no longer standalone.
     async fn search_standalone(
         &self,
         namespace: NamespaceId,
@@ -208,7 +213,9 @@ impl Node {
         Err(timed_out())
     }
 
-    /// Returns the reply unless it needs more time, and the sequence that must be durable before it is sent. Blocks.
+    /// Runs a search job on a snapshot of all shards. Returns the reply, which is `None` if the job needs more time,
+    /// and the sequence that must be durable before it is sent. The outer `None` means that the node is no longer
+    /// standalone. Blocks.
     fn run_search(
         &self,
         namespace: NamespaceId,
@@ -243,6 +250,8 @@ enum Groups {
 }
 
 impl Router<'_> {
+    /// Sends a step of a search to the leaders of the namespace's groups, and returns their replies. With
+    /// `Groups::OnlyOne`, asks none and returns nothing if there are several groups.
     async fn search(
         &self,
         namespace: NamespaceId,

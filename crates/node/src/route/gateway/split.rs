@@ -316,6 +316,8 @@ impl Slot {
         self.merged().publishing(messages)
     }
 
+    /// Returns the client's reply to a request, which is merged from those of its portions if it was split. A missing
+    /// reply, or a write that only some groups have executed, results in an `UNKNOWN` error.
     fn merged(self) -> Reply {
         let no_reply = || Reply::Error(ErrorReply::new("UNKNOWN no reply was received for this command"));
         match self {

@@ -85,6 +85,9 @@ impl Node {
         is_possible.then_some(namespace)
     }
 
+    /// Executes a transaction on a node of a cluster: in standalone mode while that applies, and otherwise through the
+    /// leaders of its groups. If an attempt under an idempotency key of the server was given up, makes sure that it
+    /// cannot run later.
     async fn serve_transaction_clustered(
         &self,
         cluster: &Arc<Cluster>,

@@ -92,6 +92,8 @@ impl Node {
         self.inner.store.acknowledged(Durability::Synced) >= session.written.sequence
     }
 
+    /// Returns whether this node has synced the connection's writes, with no other replicas. With `wants_local`, first
+    /// waits for that sync, for at most `within`.
     async fn held_standalone(&self, session: &Session, wants_local: bool, within: Option<Duration>) -> Held {
         let sequence = session.written.sequence;
         if wants_local

@@ -59,7 +59,8 @@ impl Node {
         }
     }
 
-    /// Sends a request. Returns `None` if it must be repeated for the current [groups](Node::history_groups).
+    /// Sends a request about the history of some shards to the leader of their group, or answers it here on a
+    /// standalone node. Returns `None` if it must be repeated for the current [groups](Node::history_groups).
     pub(super) fn ask_history(
         &self,
         namespace: NamespaceId,
@@ -103,7 +104,8 @@ impl Node {
         })
     }
 
-    /// Sends a request to each group of `shards`. `work` receives the number of groups.
+    /// Sends a request about the history to each group of `shards`, and returns their replies. Starts again if groups
+    /// are split or merged meanwhile. `work` receives the number of groups.
     pub(super) async fn ask_groups(
         &self,
         namespace: NamespaceId,

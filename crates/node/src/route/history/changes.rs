@@ -72,6 +72,8 @@ impl Node {
         }
     }
 
+    /// Makes one attempt at the page of changes after `from`. It reads repeatedly if a filter hides changes or a
+    /// transaction is incomplete, until the page is full, reaches the present, or has taken too many reads.
     async fn try_changes(
         &self,
         request: FeedRequest<'_>,
@@ -106,6 +108,9 @@ impl Node {
         self.complete(namespace, request.cut(collected, after, present), options, memory).await
     }
 
+    /// Builds the query with which the groups are asked for changes. It lists `prefixes` only if there are several and
+    /// not too many, because the request carries their common prefix anyway. Fails if `options` need a newer cluster
+    /// version.
     pub(super) fn feed_query(
         &self,
         options: ChangeOptions,
@@ -240,6 +245,7 @@ impl Node {
         Ok(page)
     }
 
+    /// Reads the string that a change has written, which was too long to come with it, from the state at that change.
     async fn long_value(&self, namespace: NamespaceId, change: &Change) -> Result<Option<Bytes>, ErrorReply> {
         let words = [b"GET", change.key.as_deref().unwrap_or_default()];
         let args = Args::new(&words);

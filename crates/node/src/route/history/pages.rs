@@ -132,7 +132,9 @@ impl ChangeOptions {
             && self.fitting(&page.changes, TRANSACTION_BYTES_MAX) == page.changes.len()
     }
 
-    /// Returns the number of changes in whole transactions, or else in a part of the first that is not its last.
+    /// Returns how many of the page's changes to send so that they end with a complete transaction: whole transactions
+    /// are added until there are `wanted` changes, within `TRANSACTION_BYTES_MAX`. A first transaction that exceeds
+    /// that limit is cut there.
     fn whole_transactions(self, page: &FeedPage, wanted: usize) -> usize {
         let count_max = self.fitting(&page.changes, TRANSACTION_BYTES_MAX);
 
@@ -161,7 +163,9 @@ impl FeedRequest<'_> {
         }
     }
 
-    /// Cuts the visible changes after `after` to the size of a page.
+    /// Cuts `page`, which has the visible changes after `after`, to the size of a client's page, and chooses the
+    /// position from which the feed continues. With a filter, that is a visible change or the end of a commit, so that
+    /// it reveals no hidden key.
     pub(super) fn cut(&self, mut page: FeedPage, after: Position, present: Position) -> ChangePage {
         let options = self.options;
         let mut count = options.fitting(&page.changes, PAGE_BYTES).min(options.count);

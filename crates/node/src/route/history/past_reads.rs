@@ -103,6 +103,8 @@ impl Node {
         })
     }
 
+    /// Evaluates read-only `requests` on the state at a past `moment`, as a transaction if `is_atomic` is set. Starts
+    /// again if the groups change meanwhile. Fails if a script tries to write.
     async fn evaluate_past(
         &self,
         moment: PastMoment,
@@ -197,6 +199,8 @@ impl Node {
         }
     }
 
+    /// Answers one query of an evaluation from the history of `shards` at `moment`. Returns `None` if the groups have
+    /// changed.
     async fn query_past(
         &self,
         moment: PastMoment,

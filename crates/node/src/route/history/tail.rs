@@ -109,7 +109,9 @@ impl Node {
         self.complete(request.namespace, consumer_page, request.options, memory).await
     }
 
-    /// Serves the consumers of a tail until none of them waits.
+    /// Runs the shared reader of one namespace's change feed: waits for changes after the consumer that is furthest
+    /// behind, and passes them to those that they concern. Ends when no consumer waits. After an error, drops all
+    /// consumers, which then read the feed themselves.
     async fn run_tail(self, id: TailId, tail: Arc<Tail>) {
         let mut waiters = Vec::new();
         // Returns the position of the consumer that is furthest behind.

@@ -197,7 +197,9 @@ fn begin<'w>(
     }
 }
 
-/// Like [`finish`] when nothing waits for the disk, but with a much smaller future.
+/// Waits until the commands of a batch that were executed in `rounds` are committed, and returns each connection's
+/// reply. Commands that were not executed are marked for a retry. This is like [`finish`] when nothing waits for the
+/// disk, but with a much smaller future.
 async fn settle<'w>(
     leader: LeaderExecutor<'w>,
     batch: CommandBatch<'w>,
@@ -413,7 +415,8 @@ fn batches_of<'w>(
     {
         for (part_index, part) in asks.parts.iter().enumerate() {
             let commands = asks.resolved(part, words).map_err(ForwardReply::Refused);
-            let resolved = home(node, part.shard).and_then(|namespace| Ok((namespace, commands?)));
+            let resolved =
+                strong_namespace_of(node, part.shard).and_then(|namespace| Ok((namespace, commands?)));
             let (namespace, commands) = match resolved {
                 Ok(found) => found,
                 Err(answer) => {
@@ -469,7 +472,7 @@ fn batches_of<'w>(
 }
 
 /// Returns the strong namespace of a shard, or the reply for a shard that is unknown or not strong.
-pub(crate) fn home(node: &Node, shard: ShardId) -> Result<NamespaceId, ForwardReply> {
+pub(crate) fn strong_namespace_of(node: &Node, shard: ShardId) -> Result<NamespaceId, ForwardReply> {
     let namespace = node.inner.namespaces.get(shard.namespace).filter(|namespace| !namespace.is_dropped());
     let namespace = namespace.ok_or(ForwardReply::NotHere(None))?;
 

@@ -27,7 +27,8 @@ impl From<DecodeError> for Unreadable {
 }
 
 impl LeaderExecutor<'_> {
-    /// Checks that this leader may execute the calls of all `marks`.
+    /// Checks that this leader may execute the calls (attempts at forwarded writes) to which the commands with these
+    /// `marks` belong. Fails if one is meant for an earlier epoch, or its gateway node has already closed it.
     pub(super) fn admit_calls(&self, replica: &ShardReplica, marks: &[Mark<'_>]) -> Result<(), NotExecuted> {
         let epoch = replica.next_op().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.epoch();
 
@@ -48,7 +49,8 @@ impl LeaderExecutor<'_> {
         Ok(())
     }
 
-    /// Adds the replies to the commands that are `done` to the items of their calls.
+    /// Stores the replies to the commands that are `done` in the log `items` of their calls, so that a gateway node can
+    /// get them again if they are lost. Does nothing without `marks`.
     pub(super) fn record_calls(
         &self,
         replica: &ShardReplica,
@@ -120,7 +122,8 @@ impl LeaderExecutor<'_> {
     }
 }
 
-/// Reads the records of a call. Their expiry is ignored, so that a wrong clock cannot hide them. Blocks.
+/// Reads the stored replies of a call, and the highest version that it has written. A final `Unknown` means that a
+/// flush may have dropped further records. Their expiry is ignored, so that a wrong clock cannot hide them. Blocks.
 fn read_records(
     tree: &Tree,
     snapshot: &Snapshot,

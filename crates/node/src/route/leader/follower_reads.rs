@@ -103,7 +103,8 @@ impl LeaderExecutor<'_> {
         replica.applied().time.min(self.node.inner.time.now())
     }
 
-    /// Returns `None` unless the replica is known to be at most [`STALE_AGE_MAX_MS`] old.
+    /// Returns this node's replica at its applied index, for a stale read. Returns `None` unless the replica is known
+    /// to be at most [`STALE_AGE_MAX_MS`] old.
     fn stale_snapshot(&self) -> Option<FollowerSnapshot> {
         let now = now();
         let state = self.cluster.with_replica(self.shard, |replica, _, out| {
@@ -131,7 +132,8 @@ impl LeaderExecutor<'_> {
         })
     }
 
-    /// Asks the leader about the keys of `list`. Returns `None` if the leader must serve the reads.
+    /// Returns this node's replica together with the leader's report on the latest writes of the keys of `list`, which
+    /// makes reads of these keys linearizable. Returns `None` if the leader must serve the reads.
     async fn linearizable_snapshot(&self, list: &[Command<'_>], labelled: bool) -> Option<FollowerSnapshot> {
         let keys = || list.iter().flat_map(|(spec, args)| spec.keys_of(*args));
         let states = self.key_states(keys().map(|key| with_user_key(key, key_hash)).collect()).await?;
@@ -172,6 +174,8 @@ impl LeaderExecutor<'_> {
 }
 
 impl FollowerSnapshot {
+    /// Evaluates a read-only command on this snapshot. Fails with `AtLeader` if only the leader can serve it. Without
+    /// `may_block`, the inner result is `Stop::WouldRead` if the data is not in memory.
     fn evaluate(
         &self,
         spec: &'static CommandSpec,
@@ -245,6 +249,8 @@ impl FollowerView<'_> {
         Stop::WouldRead
     }
 
+    /// Looks a key up as of the op id `as_of`. Leaves the command to the leader if the key is in another group or
+    /// cannot be read. Unless this view may block, stops with `WouldRead` if the key is not in memory.
     fn find(&self, key: &[u8], as_of: OpId) -> Result<Option<Found>, Stop> {
         let view = kvorum_engine::View::at(as_of.version());
         let FollowerSnapshot { namespace, shards, trees, .. } = self.snapshot;
@@ -268,6 +274,9 @@ impl View for FollowerView<'_> {
         self.snapshot.local.limits.view_settings()
     }
 
+    /// Reads a key at the applied index or, for a linearizable read, at the later committed write that the leader has
+    /// reported. Leaves the command to the leader if this follower cannot tell whether the key or one of its fields has
+    /// expired.
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         let snapshot = self.snapshot;
         let mut as_of = snapshot.checkpoint;

@@ -39,6 +39,9 @@ impl LeaderExecutor<'_> {
         }
     }
 
+    /// Executes a request about the group's history. Most requests first close their stamp, so that no later commit can
+    /// get it or a lower one, and then read a snapshot. That waits a limited time for transactions across groups. After
+    /// it, a feed gets the changes that are closed so far, and other reads must be retried.
     async fn answer_history(&self, request: &HistoryRequest) -> Result<HistoryReply, NotExecuted> {
         match request.work {
             HistoryWork::Await => {
@@ -122,6 +125,8 @@ impl LeaderExecutor<'_> {
         })
     }
 
+    /// Discards the group's history, if it has one, and waits until that is committed. Asks for a retry while this
+    /// node's settings still want a history.
     async fn stop_history(&self, shards: ShardRange) -> Result<(), NotExecuted> {
         let in_flight = self.at_leader_to(false, |replica, pending_reads, batch_context, out| {
             check_shards(replica, shards)?;
@@ -137,6 +142,8 @@ impl LeaderExecutor<'_> {
         self.await_confirmation(in_flight).await
     }
 
+    /// Replicates idempotency records that were copied from another namespace into the first of `shards`, and waits
+    /// until they are committed.
     async fn store_requests(&self, shards: ShardRange, records: &[RequestRecord]) -> Result<(), NotExecuted> {
         let mut item = Item::default();
         for RequestRecord { key, value, expires_at, .. } in records {

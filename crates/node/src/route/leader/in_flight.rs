@@ -60,8 +60,9 @@ impl InFlight {
 }
 
 impl LeaderExecutor<'_> {
-    /// Proposes items in one batch and requests the confirmation of reads. `after` is the connection's
-    /// preceding item.
+    /// Proposes `items` to the group's log, writes them to the store in one batch, and requests the confirmation of
+    /// what the commands have read. Stops at the first item that the replica refuses. `after` is the connection's
+    /// preceding item. The caller holds the latch, and passes the result to `settle` after releasing it.
     #[expect(clippy::too_many_arguments, reason = "the state under the latch is borrowed separately")]
     pub(crate) fn submit(
         &self,
@@ -184,7 +185,9 @@ impl LeaderExecutor<'_> {
         Some(blind)
     }
 
-    /// Waits until the outcome is known, or no caller waits for it any more.
+    /// Waits until the proposed log items of a batch are committed or cancelled and its reads are confirmed, and
+    /// returns the outcome of each. The items' outcomes are unknown if that takes beyond the request's deadline or
+    /// `TIMEOUT_MS`.
     pub(crate) async fn settle(&self, in_flight: InFlight) -> ItemOutcomes {
         let InFlight { wait, items, reads, ops, met, all_accepted } = in_flight;
         let unanswered_reads = if reads.is_some() { ItemOutcome::Again } else { ItemOutcome::Confirmed };

@@ -1,6 +1,6 @@
 //! Serves the requests that other nodes forward for their clients.
 
-use super::batcher::{self, home};
+use super::batcher::{self, strong_namespace_of};
 use super::leader_executor::LeaderExecutor;
 use super::waiting::BatchReplies;
 use super::work::{execute, execute_words};
@@ -29,7 +29,8 @@ const ERRORS_BYTES: usize = 1 << 20;
 /// The size from which a request may have too many words for a network thread.
 const OFFLOADED_BYTES_MIN: usize = offload::WORDS_MIN * 8;
 
-/// Handles a call on the `Forward` channel. An error means that nothing was executed.
+/// Executes the client commands, or another request for a group, that the node `from` has forwarded, and returns the
+/// encoded replies. An error means that nothing was executed.
 pub(crate) async fn answer(node: &Node, from: StoreId, body: Bytes) -> Result<Bytes, String> {
     if forward_batch::is_batch(&body) {
         if node.inner.cluster.get().is_none() {
@@ -167,7 +168,7 @@ async fn execute_request(
     commands: Option<BorrowedCommands<'_>>,
 ) -> ForwardReply {
     let Some(cluster) = node.inner.cluster.get() else { return ForwardReply::NotHere(None) };
-    let namespace = match home(node, request.shard) {
+    let namespace = match strong_namespace_of(node, request.shard) {
         Ok(namespace) => namespace,
         Err(answer) => return answer,
     };

@@ -154,6 +154,8 @@ impl<'n> LeaderExecutor<'n> {
         self.with_outbound_batching(self.transact(list, watched, id, mode)).await
     }
 
+    /// Evaluates a transaction under the latch, again after each disk read or other wait that it needs, and returns its
+    /// reply once its writes are committed and its reads confirmed. `id` is its idempotency key.
     async fn transact(
         &self,
         list: &[Command<'_>],
@@ -337,8 +339,9 @@ impl<'n> LeaderExecutor<'n> {
         self.at_leader_unless(|| may_write, work)
     }
 
-    /// Like [`LeaderExecutor::at_leader`]. While the store is throttling writes, `must_wait` says whether that applies to
-    /// `work`.
+    /// Runs `work` on the replica under its latch, and then carries out the replica's output. Fails without running it
+    /// unless the replica leads and can serve. While the store is throttling writes, it also fails if `must_wait`
+    /// returns `true`.
     fn at_leader_unless<T>(
         &self,
         must_wait: impl Fn() -> bool,
@@ -445,6 +448,8 @@ impl<'n> LeaderExecutor<'n> {
         has_damage(replica) && self.cluster.control.has_successor(self.shard)
     }
 
+    /// Returns the context in which commands are evaluated on this leader while its latch is held. Fails if the replica
+    /// cannot assign an op id at the moment.
     pub(super) fn context<'g>(
         &'g self,
         replica: &'g ShardReplica,
@@ -477,9 +482,10 @@ impl<'n> LeaderExecutor<'n> {
         })
     }
 
-    /// Executes commands until one needs the disk. `after` is the connection's preceding item, and
-    /// `replied_bytes` the size of the preceding replies. `end_of` maps a command's index to the end index of
-    /// its connection's commands.
+    /// Evaluates and proposes the `remaining` commands under one acquisition of the latch, until one needs the disk or
+    /// another round, or the response is full. Does not wait for their commit. `progress` has the connection's
+    /// preceding item and the size of the preceding replies. `end_of` maps a command's index to the end index of its
+    /// connection's commands.
     pub(crate) fn round(
         &self,
         remaining: &[Command<'_>],

@@ -54,6 +54,8 @@ impl LeaderExecutor<'_> {
         self.await_locks_for(micros_max, is_ready).await
     }
 
+    /// Waits until `is_ready` accepts the group's lock table, for at most `micros_max`, and returns whether it has.
+    /// Fails if this node no longer leads the group.
     async fn await_locks_for(
         &self,
         micros_max: u64,
@@ -94,7 +96,9 @@ impl LeaderExecutor<'_> {
         Ok(Reservation { cluster: Arc::clone(self.cluster), shard: self.shard, id })
     }
 
-    /// Waits until the locks on `keys` that are held now have ended. For [`Contact::Written`], only the logged ones count.
+    /// Waits until the locks on `keys` that are held now have ended. For [`Contact::Written`], only the logged ones
+    /// count. Keeps waiting while their batches are still being evaluated, unless that delays other connections. The
+    /// error is the outcome with which the command is sent again.
     async fn await_holders(&self, keys: &Scope, contact: Contact) -> Result<(), CommandOutcome> {
         let awaited = |transactions: &mut Transactions| {
             let counts = |id: &GrantId| contact != Contact::Written || !transactions.locks.is_granted(*id);
@@ -185,7 +189,9 @@ impl LeaderExecutor<'_> {
         }
     }
 
-    /// Takes a lock for a batch.
+    /// Locks keys of this group for a batch of transactions across groups, waiting a limited time if the request allows
+    /// that. If the lock is not granted, the reply is `Occupied` where a long command or other running batches are in
+    /// the way, and otherwise `No`.
     pub(super) async fn lock(&self, request: &LockRequest) -> Result<CommitReply, NotExecuted> {
         let LockRequest { shards, scope, may_wait, .. } = request;
         let holds = &self.node.inner.long_commands.holds;

@@ -47,7 +47,8 @@ impl LockedState {
 }
 
 impl LeaderExecutor<'_> {
-    /// Renews a lock. Fails if it has been lost. A dry run has the grant zero, and may read any replica.
+    /// Renews the lock `grant`, and returns the group's trees and time for reading under it. Fails if the lock has been
+    /// lost. A dry run has the grant zero, and may read any replica.
     fn locked_state(&self, grant: GrantId) -> Result<LockedState, NotExecuted> {
         let state = |replica: &ShardReplica| LockedState {
             shards: replica.group().shards,
@@ -106,7 +107,8 @@ impl LeaderExecutor<'_> {
         self.node.inner.namespaces.note_uses(self.namespace, keys, now_ms);
     }
 
-    /// Answers a query from another node.
+    /// Answers a read of a batch that holds the lock `grant` and is evaluated on another node. A single key that is in
+    /// memory is answered at once, and anything else on a thread that may block.
     pub(super) async fn query(&self, grant: GrantId, query: &Query) -> Result<QueryResult, NotExecuted> {
         if let Query::Entry { key, with_value } = query
             && let state = self.locked_state(grant)?
@@ -129,7 +131,8 @@ impl LeaderExecutor<'_> {
         answer.await.unwrap_or(Err(NotExecuted::Retry(Hindrance::Unconfirmed)))
     }
 
-    /// Answers a query on a thread that may block.
+    /// Answers a read of a batch that holds the lock `grant`, or stages elements of a new collection for it. Fails if
+    /// the lock is lost before or during a read. Blocks.
     pub(crate) fn query_blocking(&self, grant: GrantId, query: &Query) -> Result<QueryResult, NotExecuted> {
         let state = self.locked_state(grant)?;
         let tree = state.tree(self.shard).ok_or(NotExecuted::NotLeader(None))?;
@@ -156,7 +159,8 @@ impl LeaderExecutor<'_> {
         result.map_err(|error| NotExecuted::Refused(error.error_reply()))
     }
 
-    /// Answers [`Query::Members`]. After any failure, a read of the tree finds the result or the error. Blocks.
+    /// Answers [`Query::Members`] from the indexes of sorted sets, loading the data that they need. Returns `None` for
+    /// another query or after any failure, in which case a read of the tree finds the result or the error. Blocks.
     fn read_indexed(&self, query: &Query) -> Option<QueryResult> {
         let Query::Members { owner, low, high, read } = query else { return None };
 

@@ -64,7 +64,8 @@ impl Latched<'_> {
         Ok((op, in_flight))
     }
 
-    /// Checks that the group can take the writes of a batch. Once they are prepared, it cannot refuse them.
+    /// Checks that the group can take the writes of a batch. Once they are prepared, it cannot refuse them. Also
+    /// charges them to the namespace's size limit, if the coordinator has not.
     fn admit(&mut self, writes: &GroupWrites) -> Result<(), NotExecuted> {
         let inner = &self.executor.node.inner;
         let refused = |error: &kvorum_catalog::Error| NotExecuted::Refused(error.error_reply());
@@ -113,7 +114,7 @@ impl Latched<'_> {
 }
 
 impl LeaderExecutor<'_> {
-    /// Executes a coordinator's request.
+    /// Executes one step of a transaction across groups on this group's leader, as its coordinator requests.
     pub(crate) async fn take_part(&self, request: &CommitRequest) -> ForwardReply {
         if let CommitRequest::Prepare { writes, .. } | CommitRequest::Decide { writes, .. } = request {
             let cleared: Vec<_> = writes
@@ -164,8 +165,9 @@ impl LeaderExecutor<'_> {
         ShardId { index: changes.index, ..self.shard }
     }
 
-    /// Runs `step` under the latch as soon as there is capacity, and waits for its item. `marks` are called
-    /// before and after that wait, for the simulation.
+    /// Runs `step` under the latch as soon as there is capacity, and waits for the log item that it proposes. The reply
+    /// says whether that item is committed. A step that needs no item supplies the reply itself. `marks` are called
+    /// before and after the wait, for the simulation.
     async fn commit_step(&self, marks: [fn(); 2], step: impl Fn(&mut Latched<'_>) -> Proposed) -> Answer {
         let until = now().after_micros(CAPACITY_MICROS_MAX);
         let in_flight = loop {
@@ -285,6 +287,8 @@ impl LeaderExecutor<'_> {
         .await
     }
 
+    /// Replies whether a batch whose home is this group is committed, aborted or still undecided. With `gives_up`,
+    /// first releases the batch's lock, so that no decision is accepted afterwards.
     fn inquire(&self, batch: BatchId<ShardId>, gives_up: bool) -> Answer {
         if gives_up {
             self.release(batch.grant)?;

@@ -53,6 +53,9 @@ impl ReplicatedWriter {
 }
 
 impl PieceWriter for ReplicatedWriter {
+    /// Proposes one piece of a staged collection as a log item, and returns its version without waiting for its commit.
+    /// First blocks while too many earlier pieces are uncommitted. Fails with `Busy` if the caller should try again,
+    /// and with `Interrupted` if this node no longer leads in the command's epoch.
     fn write(&mut self, shard: ShardId, piece: Piece<'_>) -> Result<u64, PieceError> {
         self.await_commits(UNCOMMITTED_MAX - 1)?;
 

@@ -28,6 +28,8 @@ impl LeaderExecutor<'_> {
         tokio::time::timeout(self.time_left(), answer).await.ok()?.ok()
     }
 
+    /// Asks the group's leader, through this node's replica, for the latest writes of `keys`. Returns `None` if there
+    /// is no answer in time, or the leader must serve the read.
     async fn ask_about(&self, mut keys: Vec<KeyHash>) -> Option<Arc<KeyStates>> {
         keys.sort_unstable();
         keys.dedup();

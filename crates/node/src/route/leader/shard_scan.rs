@@ -89,8 +89,10 @@ impl LeaderExecutor<'_> {
         }
     }
 
-    /// Returns the kind of lock if the scan must wait for one. As for a read of one key, that is the case
-    /// if a write is prepared, or if a key that may be locked has expired.
+    /// Makes one attempt at a scan of a snapshot of `shards`, and returns its reply once everything in that snapshot is
+    /// committed. Returns the kind of lock instead if the scan must wait for a transaction across groups. As for a read
+    /// of one key, that is the case if a write is prepared, or if a key that may be locked has expired. `gap` keeps new
+    /// locks away until the snapshot is taken.
     async fn try_scan(
         &self,
         shards: ShardRange,

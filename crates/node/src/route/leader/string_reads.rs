@@ -90,7 +90,9 @@ impl Node {
         StringsRead { answered: lengths.len(), found, commit: None }
     }
 
-    /// Returns `None` unless the requests can take the fast path.
+    /// Returns the state of this node's replica for reading strings without its latch. Returns `None` unless all
+    /// requests read a string, not in the stale mode, in one group that this node leads and that has no unresolved
+    /// prepared transaction.
     fn leadership(&self, session: &Session, requests: &[Request<'_>]) -> Option<Leadership> {
         let first = requests.first()?;
         let namespace = first.namespace;
@@ -121,7 +123,9 @@ impl Node {
     }
 }
 
-/// Returns an output for each connection if the reads are valid, and otherwise none.
+/// Confirms the string reads of several connections at once: this node must still lead in `epoch`, and the `pending`
+/// log items that each has read must be committed. Returns one unit value for each connection if so, and otherwise an
+/// empty list.
 async fn confirm(
     node: Node,
     (namespace, shard, epoch): (NamespaceId, ShardId, (Epoch, u64)),

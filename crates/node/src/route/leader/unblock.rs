@@ -18,8 +18,9 @@ const CAPACITY_CHECK_EVERY: Duration = Duration::from_millis(2);
 const CAPACITY_CHECKS_MAX: u32 = 2_500;
 
 impl LeaderExecutor<'_> {
-    /// Returns the state for the command's next evaluation, or its outcome if there is to be none. `advanced` means
-    /// that `prefetched` belongs to earlier commands.
+    /// Does what a command needs before it can be evaluated again, such as a disk read or a wait for locks. Returns the
+    /// state for that evaluation, or the command's outcome if there is to be none. `advanced` means that `prefetched`
+    /// belongs to earlier commands.
     pub(crate) async fn unblock(
         &self,
         miss: CacheMiss,

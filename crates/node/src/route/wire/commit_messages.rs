@@ -120,6 +120,8 @@ impl SpaceClaim {
         SpaceClaim::Stated(SpaceUse::Adds),
     ];
 
+    /// Returns the claim for writes with this use of space. `is_charged` says that the coordinator has already counted
+    /// them towards the namespace's `max-size`; otherwise the leader must, if they add data.
     pub(crate) fn new(space_use: SpaceUse, is_charged: bool, cluster_version: u16) -> SpaceClaim {
         if space_use == SpaceUse::Adds && !is_charged {
             SpaceClaim::Charged
