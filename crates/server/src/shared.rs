@@ -378,7 +378,8 @@ impl Shared {
         }
     }
 
-    /// Returns whether `CLIENT PAUSE` or `MONITOR` is active, so that commands must be checked one by one.
+    /// Returns whether `CLIENT PAUSE` or `MONITOR` is active, or a namespace may delay writes, so that commands must be
+    /// checked one by one.
     pub(crate) fn is_observed(&self) -> bool {
         self.pause.is_on() || self.node.may_delay_writes() || self.monitors.is_any()
     }
@@ -420,6 +421,8 @@ impl Host for Shared {
         Shared::publish(self, message, None);
     }
 
+    /// Executes the commands of the clients that are blocked on `key`, in their order of arrival, until one gets
+    /// nothing or has to retry by itself. Each kind of wait has its own queue.
     fn serve(&self, key: &Bytes) {
         // During `CLIENT PAUSE`, blocked clients are only woken, and each retries by itself once it may
         // continue.

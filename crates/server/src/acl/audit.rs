@@ -141,6 +141,8 @@ struct Writer {
 }
 
 impl Writer {
+    /// Writes events until the queue is closed. If some were dropped or could not be written, a `lost` event with their
+    /// number precedes the next one.
     fn run(&mut self, events: &Receiver<Line>) {
         while let Ok((time, event)) = events.recv() {
             let lost = self.lost.load(Relaxed);

@@ -112,7 +112,8 @@ impl Record {
         }
     }
 
-    /// Records those changes of the file that the stored users already have.
+    /// Records those changes of the users file that the stored users in `table` already have, so that this node does
+    /// not apply them again.
     pub(crate) fn note_users_in_force(&mut self, users: &FileUsers, table: &UserTable) {
         self.users.retain(|name, _| users.contains_key(&name.0) || table.stored(&name.0).is_some());
 
@@ -142,8 +143,9 @@ impl Record {
         Text::of(&user.text())
     }
 
-    /// Returns whether a credential has changed, unless another node has applied the same change in the meantime.
-    /// Applying it again in a rolling restart would undo the `ACL` commands since then.
+    /// Returns whether a credential of the settings must be applied: its `value` differs from this record, and no other
+    /// node has applied the same change in the meantime. Applying it again in a rolling restart would undo the `ACL`
+    /// commands since then. `entry_of` finds the credential in a record.
     fn is_due(&self, value: &[u8], others: &[Record], entry_of: impl Fn(&Record) -> Option<&Entry>) -> bool {
         let hash = hash(value);
         if entry_of(self).is_some_and(|entry| entry.hash == hash) {

@@ -24,6 +24,8 @@ pub(crate) fn read(file: &Path) -> Result<BTreeMap<Bytes, Vec<u8>>, String> {
     parse(&text, &name.to_string())
 }
 
+/// Parses the text of an ACL file into the rules of each user, in stored form. The error describes all invalid lines
+/// and duplicate users; `file` is the name that it shows.
 pub(super) fn parse(text: &[u8], file: &str) -> Result<BTreeMap<Bytes, Vec<u8>>, String> {
     let mut users = BTreeMap::new();
     let mut errors = Vec::new();

@@ -83,7 +83,8 @@ impl Usages {
         Arc::clone(self.0.lock().entry(user.clone()).or_default())
     }
 
-    /// Counts a connection. Returns no seat for a user without this limit.
+    /// Counts a connection until the returned seat is dropped, or refuses it if the user has reached `max-connections`.
+    /// Returns no seat for a user without this limit.
     pub(crate) fn connect(&self, user: &Bytes, limits: Limits) -> Result<Option<Seat>, ErrorReply> {
         let Some(limit) = limits.connections else { return Ok(None) };
 
@@ -100,7 +101,8 @@ impl Usages {
         Ok(Some(Seat(Arc::clone(&shared))))
     }
 
-    /// Counts a request that arrives at the time `now`.
+    /// Counts a request that arrives at the time `now`, or refuses it if the user has exceeded `max-requests`. The
+    /// requests of one second may arrive at once.
     pub(crate) fn request(&self, user: &Bytes, limits: Limits, now: Instant) -> Result<(), ErrorReply> {
         let Some(limit) = limits.requests else { return Ok(()) };
         let second = Duration::from_secs(1);

@@ -83,6 +83,8 @@ impl Databases {
         Databases { numbers, names: names.to_vec(), known: AtomicU32::new(0) }
     }
 
+    /// Returns whether a namespace is allowed. Built-in databases are checked by number, and others by name; the id of
+    /// the last one that was allowed by name is cached.
     pub(super) fn has(&self, namespace: &Namespace<'_>) -> bool {
         if let Some(number) = namespace.id.number().filter(|number| *number < STRONG_NAMESPACES) {
             return self.numbers >> number & 1 == 1;
@@ -230,6 +232,9 @@ impl CompiledSelector {
             && find(b"acl|setuser").is_some_and(|spec| self.commands.has(spec, Args::new(&[])))
     }
 
+    /// Checks whether this selector alone allows a command: the command itself, then its namespaces, keys and channels.
+    /// The error is the first check that fails. Commands through which a user could gain more access need further
+    /// rights.
     fn check(
         &self,
         spec: &'static CommandSpec,
@@ -281,6 +286,8 @@ impl CompiledSelector {
         Ok(())
     }
 
+    /// Checks that the selector grants the access that a command needs to each of its keys. A command such as
+    /// `FLUSHDB`, which affects keys without naming them, needs that access to all keys.
     fn check_keys(&self, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Denied> {
         if access_to_all(spec).is_some_and(|access| !self.may_access_all_keys(access)) {
             return Err(Denied::Key(0, Bytes::from_static(b"*")));
@@ -295,6 +302,8 @@ impl CompiledSelector {
         Ok(())
     }
 
+    /// Checks that the selector allows the channels to which a command publishes or subscribes. A pattern of
+    /// `PSUBSCRIBE` must literally equal an allowed one. Other commands pass.
     fn check_channels(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), Denied> {
         use SessionCommand::{PSubscribe, Publish, SPublish, SSubscribe, Subscribe};
         let Run::Session(command) = spec.run else { return Ok(()) };
@@ -391,7 +400,8 @@ impl Rights {
         self.script_rules.as_ref()
     }
 
-    /// Whether the user may run a command.
+    /// Checks whether one of the user's selectors allows a command. The error is the reason of the selector that passed
+    /// the most checks.
     pub(crate) fn check(
         &self,
         spec: &'static CommandSpec,

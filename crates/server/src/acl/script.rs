@@ -29,6 +29,8 @@ fn script_namespace() -> Namespace<'static> {
 }
 
 impl ScriptGuard for Guard {
+    /// Checks a command of a script against the rules of the script's caller. A denied command, key, channel or
+    /// namespace is recorded in the audit log and the ACL log of this node.
     fn check(&self, command: &'static CommandSpec, words: Args<'_>) -> Result<(), ErrorReply> {
         if let Err(denied) = self.rights.check(command, words, script_namespace()) {
             let user = self.rights.user();

@@ -141,6 +141,8 @@ impl Selector {
         }
     }
 
+    /// Allows `access`, a mask of `READ` and `WRITE`, to the keys that match `pattern`, in addition to what that
+    /// pattern already allows. Fails if the selector allows all keys anyway.
     fn add_keys(&mut self, access: u8, pattern: &[u8]) -> Result<(), BadRule> {
         if self.all_keys {
             return Err(BadRule::AfterAllKeys);

@@ -126,9 +126,10 @@ impl WaitQueues {
         state.by_key.get(key).into_iter().flatten().map(|queue| queue.kind.clone()).collect()
     }
 
-    /// Claims the right to run the command of the first client in a queue, and returns the claim with the
-    /// client's arrival number (ticket). Returns `None` if the queue is empty or the client was woken to
-    /// retry by itself.
+    /// Claims the right to run the command of the first client in a queue, and returns the claim with the client's
+    /// arrival number (ticket). Returns `None` if the queue is empty or the client was woken to retry by itself. That
+    /// happens for streams, if the client is not first for all of its keys, if it has parked no session, or if
+    /// `generation` is not the one under which its permissions were checked.
     pub(crate) fn claim(
         &self,
         key: &Bytes,

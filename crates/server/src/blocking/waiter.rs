@@ -168,8 +168,9 @@ impl Waiter {
         matches!(*self.state.lock(), WaiterState::Claimed { is_signalled: true, .. })
     }
 
-    /// Claims the right to execute a blocked client's command on its behalf. If the client has to retry by
-    /// itself, wakes it and returns `None`.
+    /// Claims the right to execute a blocked client's command on its behalf. This needs a parked session whose
+    /// permissions were checked at `generation`, the current change counter of the settings and users. Otherwise it
+    /// wakes the client to retry by itself, and returns `None`.
     pub(crate) fn claim(self: &Arc<Self>, generation: Option<u64>) -> Option<Claim> {
         let mut state = self.state.lock();
         match std::mem::take(&mut *state) {
@@ -205,8 +206,9 @@ pub(crate) enum ClaimOutcome {
 }
 
 impl Claim {
-    /// Executes the client's command. If it yields elements, `served` is called before the client is
-    /// notified.
+    /// Executes the client's command. If it yields elements, `served` is called before the client is notified. The
+    /// outcome is `Again` if it found nothing but a key was written meanwhile. After an error, or if a disk read is
+    /// needed, dropping the claim wakes the client to retry by itself.
     pub(crate) fn execute(mut self, served: impl FnOnce()) -> ClaimOutcome {
         let Some(mut parked) = self.parked.take() else { return ClaimOutcome::No };
         let command = Arc::clone(&parked.command);

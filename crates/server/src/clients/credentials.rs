@@ -44,6 +44,9 @@ pub(crate) async fn start(shared: &Arc<Shared>) -> Result<impl Future<Output = (
     })
 }
 
+/// Loads the users, and the record of the credentials that this node last read from its settings. A standalone node
+/// applies its credentials at once. A cluster node returns `Unconfirmed`, distrusts its copy of the users, and holds
+/// clients back if its settings may change the users.
 async fn prepare(shared: &Shared) -> Result<Progress, String> {
     reload_users(shared);
     let stored = shared.node.credentials_record().map_err(|error| error.to_string())?;
@@ -65,7 +68,8 @@ async fn prepare(shared: &Shared) -> Result<Progress, String> {
     Ok(Progress::Unconfirmed)
 }
 
-/// Applies the credentials whenever the settings have been read. Runs until the server stops.
+/// Applies the credentials whenever the settings have been read. Runs until the server stops. It repeats an attempt
+/// until that is complete, and admits the clients that were held back after the first success.
 async fn follow(shared: Arc<Shared>, mut passwords: watch::Receiver<Option<String>>) {
     while !shared.acl.trust.wait().await {}
 
@@ -129,6 +133,8 @@ async fn record_loads_of_others(shared: Arc<Shared>) {
     }
 }
 
+/// Deletes the stored user `default` if the setting `reset_default_user` asks for that, so that it has all permissions
+/// and the password from the settings again.
 async fn reset_default_user(shared: &Shared) -> Result<(), String> {
     reload_users(shared);
     if !shared.settings().reset_default_user || shared.acl.table().default_follows_settings() {
@@ -146,7 +152,9 @@ async fn reset_default_user(shared: &Shared) -> Result<(), String> {
     Ok(())
 }
 
-/// Applies the credentials that have changed since the node last read them. Fails if a change is due and not stored.
+/// Applies to the stored users what has changed in `requirepass` and the users file since the node last read them, and
+/// records what it has read. Returns `Unconfirmed` if another attempt is needed, because the file is unreadable or the
+/// node's users may be out of date. Fails if a change is due and not stored.
 async fn apply(shared: &Shared, password: Option<&str>) -> Result<Progress, String> {
     let _configuring = shared.acl.configuring.lock().await;
     let is_current = shared.node.has_current_users();
@@ -202,7 +210,8 @@ async fn read(path: &Path) -> Result<FileUsers, String> {
     spawn_blocking(move || file::read(&path)).await.map_err(|error| error.to_string())?
 }
 
-/// Changes and stores the record. `note` also gets the version of the users.
+/// Changes the record of the credentials that this node has last read from its settings, and stores it if it differs.
+/// `note` also gets the version of the users.
 async fn update_record(shared: &Shared, note: impl FnOnce(&mut Record, u64)) {
     let mut record = shared.acl.record.lock().clone().unwrap_or_default();
     note(&mut record, shared.acl.table().version);
@@ -219,6 +228,7 @@ async fn update_record(shared: &Shared, note: impl FnOnce(&mut Record, u64)) {
     }
 }
 
+/// Writes the users that the settings have changed or deleted to the audit log, and their number to the log.
 fn log_changes(shared: &Shared, rows: &Rows) {
     for (name, rules) in rows {
         let event = audit::Event::new(if rules.is_some() { "user_changed" } else { "user_deleted" });

@@ -83,7 +83,8 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
     }
 }
 
-/// Lists the differences, and returns whether all nodes are known to agree.
+/// Compares `requirepass` and the users file of this node with those of the others, and reports the differences to the
+/// node's list of problems. Returns whether all nodes have answered and agree.
 async fn compare(shared: &Arc<Shared>) -> bool {
     let server = Arc::clone(shared);
     let Ok(Some(own)) = tokio::task::spawn_blocking(move || Report::of(&server)).await else { return false };

@@ -19,6 +19,8 @@ pub(crate) struct EventFilter {
 }
 
 impl EventFilter {
+    /// Returns whether the subscriber gets a message. Only keyspace notifications are withheld: those that its user may
+    /// not receive and, for a Redis Cluster client, those about keys that another node serves.
     fn passes(&self, publication: &Publication) -> bool {
         let Publication { audience: Audience::Channel, channel, message } = publication else { return true };
         let Some(event) = KeyEvent::parse(channel, message) else { return true };

@@ -29,7 +29,9 @@ const CATCH_UP_WITHIN: Duration = Duration::from_secs(2);
 /// sent in the meantime.
 const BACKLOG_READ_WITHIN: Duration = Duration::from_millis(500);
 
-/// Periodically checks whether this node's copy of the users is current, until the server stops.
+/// Periodically checks whether this node's copy of the users is current, until the server stops. A node that has been
+/// cut off from its cluster for `ISOLATED_MAX` is marked stale, and then refuses all users but `default`. Returns at
+/// once without a cluster.
 pub(crate) async fn watch(shared: Arc<Shared>) {
     let node = &shared.node;
     let trust = &shared.acl.trust;

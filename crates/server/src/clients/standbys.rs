@@ -26,6 +26,7 @@ impl Server for Shared {
         self.publish(message, None);
     }
 
+    /// Returns the rules of all users, for a standby to copy, each with whether that user may change users.
     fn users(&self) -> BTreeMap<Text, UserRules> {
         renewal::reload_users(self);
         let table = self.acl.table();
@@ -52,6 +53,8 @@ impl Server for Shared {
         })
     }
 
+    /// Returns `host:port` at which clients reach the Redis protocol, or `None` if it listens on all addresses and no
+    /// host is advertised.
     fn advertised_address(&self) -> Option<String> {
         let settings = self.settings();
         if settings.advertise.is_none() && settings.resp.ip().is_unspecified() {
@@ -127,7 +130,9 @@ fn is_write(command: &str) -> bool {
     command == "exec" || find(command.as_bytes()).is_some_and(CommandSpec::is_write)
 }
 
-/// Closes the connections that were opened while this cluster was the primary, and later ones that write or subscribe.
+/// Closes connections to the namespaces in `moves`, whose primary has moved to another cluster: those that were opened
+/// before the move and, if the namespace was already linked, later ones that write or subscribe. Very young connections
+/// and those that manage the link stay open.
 fn disconnect(shared: &Shared, moves: &BTreeMap<String, Move>, now: Instant) {
     let mut clients = shared.clients.list();
     clients.retain(|client| {

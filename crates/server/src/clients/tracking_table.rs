@@ -186,7 +186,9 @@ impl TrackingTable {
         rights.is_some_and(|rights| rights.may_be_notified(written.namespace(), &written.channel))
     }
 
-    /// Invalidates the copies of a key. `namespace` is where it was written, if that is known.
+    /// Sends an invalidation to the clients that may have cached a key, and stops tracking it for them. `namespace` is
+    /// where it was written, if that is known, and `by` is the client that wrote it. That client gets no invalidation
+    /// if it uses `NOLOOP`.
     fn invalidate_readers(
         &self,
         state: &mut TrackingState,
@@ -216,7 +218,9 @@ impl TrackingTable {
         }
     }
 
-    /// Sends an invalidation; `None`: for all keys.
+    /// Sends a client, or the connection that it redirects to, the invalidation of a key, or of all keys for `None`. A
+    /// RESP2 connection gets it only as a subscriber that is redirected to. If that target has closed, a RESP3 client
+    /// is told so instead.
     fn send_invalidation(&self, tracker: &Tracker, key: Option<Bytes>) {
         let uses_resp3 = |client: &Client| client.facts.lock().protocol == 3;
         let (target, can_receive) = match &tracker.redirect {
@@ -237,6 +241,8 @@ impl TrackingTable {
 }
 
 impl TrackingState {
+    /// Records that `reader` may have cached `key`, in place of an earlier record for the same client, and counts the
+    /// memory.
     fn note(&mut self, reader: Reader, key: &[u8]) {
         let Some(readers) = self.readers.get_mut(key) else {
             self.readers.insert(Bytes::copy_from_slice(key), vec![reader]);

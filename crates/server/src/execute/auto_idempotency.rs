@@ -41,9 +41,10 @@ impl Shared {
 }
 
 impl RequestIds {
-    /// Gives `session` an idempotency key if `requests` need one, and returns how many of the requests to
-    /// forward together. An idempotency key covers one write, so a pipeline of pops or scripts is forwarded
-    /// in several batches.
+    /// Gives `session` an idempotency key if `requests` need one, and returns how many of the requests to forward
+    /// together. An idempotency key covers one write, so a pipeline of pops or scripts is forwarded in several batches.
+    /// Keys for other writes, and such splits, are limited in rate; beyond that rate the requests are forwarded
+    /// together without a key.
     fn assign(&self, session: &mut Session, requests: &[Request<'_>]) -> usize {
         let is_write = |index: &usize| requests.get(*index).is_some_and(|request| request.spec.is_write());
         let Some(taking_index) = requests.iter().position(is_taking) else {

@@ -90,7 +90,7 @@ struct Reapers {
 }
 
 impl Reapers {
-    /// Reaps `keys` with one command. If that is slow, also starts a task for each of them.
+    /// Deletes the expired `keys` with one `REAP` command. If that is slow, also starts a task for each of them.
     async fn reap_batch(&mut self, shared: &Arc<Shared>, namespace: NamespaceId, keys: Vec<Bytes>) {
         // A slow batch is not cancelled, because it may have deleted keys whose events it has yet to publish.
         let batch = reap(Arc::clone(shared), namespace, keys.clone(), 1);
@@ -107,7 +107,8 @@ impl Reapers {
         }
     }
 
-    /// Reaps a key with up to `rounds` commands. Waits while too many tasks are running.
+    /// Starts a task that runs `REAP` up to `rounds` times, to delete an expired key or the expired fields of a hash.
+    /// If the key already has a task, another one follows when that ends. Waits while too many tasks are running.
     async fn add(&mut self, shared: &Arc<Shared>, key: Key, rounds: usize) {
         if let Some(requested) = self.requested.get_mut(&key) {
             *requested = rounds.max(*requested);

@@ -55,7 +55,8 @@ impl Feed {
         }
     }
 
-    /// Returns the next page. Waits for a change until `give_up` resolves or the server stops.
+    /// Returns the next page. Waits for a change until `give_up` resolves or the server stops. In those two cases the
+    /// page may be empty.
     pub(crate) async fn next(
         &mut self,
         shared: &Shared,
@@ -96,8 +97,10 @@ impl Feed {
         }
     }
 
-    /// Reads a page, or `waits` briefly for a shared one. Returns `None` if the user's permissions have changed
-    /// meanwhile, because the page may have changes that were made after one was revoked.
+    /// Reads the page of changes after the consumer's cursor, and advances the cursor. With `waits`, it instead waits
+    /// briefly for a page that is shared with other consumers that have caught up; `waiting` keeps that wait between
+    /// calls. Returns `None` if the user's permissions have changed meanwhile, because the page may have changes that
+    /// were made after one was revoked.
     async fn step(
         &mut self,
         shared: &Shared,
@@ -194,7 +197,9 @@ pub(crate) fn cause_of(change: &Change) -> &'static str {
     if change.details.is_expiry { "expiry" } else { "client" }
 }
 
-/// Returns the field that says whether the change at `index` ends its transaction, or a list that was shortened.
+/// Returns the name and the value of the flag that the change at `index` carries, if any. With the option
+/// `transactions` it says whether the change ends its transaction. Otherwise only the last change of a shortened page
+/// has one.
 pub(crate) fn mark_of(
     page: &ChangePage,
     index: usize,

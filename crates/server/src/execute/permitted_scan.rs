@@ -97,6 +97,9 @@ impl<'s> PermittedScan<'s> {
         self.try_page(rights, args).await
     }
 
+    /// Reads one page of `SCAN` that counts only the keys that the user may see, so that its cursor reveals no hidden
+    /// key. It scans each prefix that the user's patterns cover separately and merges the results. `MATCH` and `TYPE`
+    /// filter the finished page.
     async fn try_page(&mut self, rights: &Rights, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let spec = resolve(args)?;
         let options = ScanOptions::parse(args)?;
@@ -144,7 +147,8 @@ impl<'s> PermittedScan<'s> {
         ]))
     }
 
-    /// Returns the next keys of a range.
+    /// Runs the next `SCAN` of a range of keys, and returns the keys, hidden ones included, each with its part of the
+    /// scan order. Advances the range's cursor and doubles its `COUNT`.
     async fn advance(&mut self, range: &mut Range, order: ScanOrder) -> Result<Vec<Place>, ErrorReply> {
         let cursor = range.cursor.take().unwrap_or_default();
         let count = range.count.to_string();

@@ -34,7 +34,8 @@ const FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
 pub(super) struct TokenLogin(pub(super) Option<tokens::Login>);
 
 impl TokenLogin {
-    /// Looks up the login for a token.
+    /// Looks up the login for a session token. There is none if the token has expired or was revoked, or if the console
+    /// is off. A read-only console makes the login read-only.
     pub(super) fn of(shared: &Shared, token: &[u8]) -> TokenLogin {
         let settings = shared.settings();
         let table = shared.acl.table();
@@ -62,6 +63,8 @@ pub(super) struct ConnectionAuth {
 }
 
 impl ConnectionAuth {
+    /// Derives the authentication state of a new connection from its TLS client certificate: whether a required one is
+    /// missing, and which users it names.
     pub(super) fn of(stream: &Stream, shared: &Shared) -> ConnectionAuth {
         let certificates = match &shared.certificates {
             Some(known) if stream.is_secured() => Some(known.in_use()),
@@ -99,8 +102,9 @@ impl<B> AuthenticatedRequest<B> {
     }
 }
 
-/// Authenticates a request. The error is the response to send. `generation` is the change counter of
-/// `settings` and `users`, or an earlier value of it; a cached login is valid only while it stays the same.
+/// Authenticates a request. The error is the response to send. `generation` is the change counter of `settings` and
+/// `users`, or an earlier value of it; a cached login is valid only while it stays the same. Health checks, the
+/// console's files and logins are admitted without credentials, and then have no permissions.
 pub(super) fn admit<B>(
     settings: &ServerSettings,
     users: &UserTable,
@@ -236,7 +240,8 @@ impl RequestOrigin<'_> {
         Some(Login { rights, is_open: self.users.is_open_for(self.settings, user), is_new: false })
     }
 
-    /// Refuses requests that a foreign page may have made a browser send.
+    /// Refuses requests that a foreign page may have made a browser send to a server without a password: those for a
+    /// host name that is not known to be this server's (DNS rebinding), and those from another origin.
     fn check_host(&self) -> Result<(), ShortResponse> {
         if let Some(host) = self.host
             && !is_own_host(self.settings, name_of(host))

@@ -120,6 +120,8 @@ impl Stream {
         Stream::Waiting(Box::pin(next(source)))
     }
 
+    /// Returns the next frame once it has been read, and prepares the read of the following one. The stream ends after
+    /// an error.
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
         let Stream::Waiting(waiting) = self else { return Poll::Ready(None) };
         let Poll::Ready((frame, source)) = waiting.as_mut().poll(context) else { return Poll::Pending };

@@ -132,6 +132,8 @@ pub(super) fn add_change(
     text.push("}");
 }
 
+/// Appends the edits of a collection's elements as a JSON list of lists of words, or `null` if there are none to
+/// report.
 fn add_edits(text: &mut JsonText, edits: Option<&[Vec<Bytes>]>) {
     let Some(edits) = edits else { return text.push("null") };
     text.push("[");

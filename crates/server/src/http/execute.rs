@@ -85,8 +85,9 @@ pub(super) async fn run_one(shared: &Shared, job: Job<'_>, words: &[&[u8]]) -> R
     replies.into_iter().next().ok_or_else(|| error_response(&Reply::Nil))
 }
 
-/// Runs commands and waits until their replies may be sent. `None`: nothing was executed, because a
-/// key does not have the expected version.
+/// Runs commands and waits until their replies may be sent. `None`: nothing was executed, because a key does not have
+/// the expected version. Writes first wait while their namespace is being switched. The events and cache invalidations
+/// of the commands are published before it returns.
 pub(super) async fn run(
     shared: &Shared,
     job: Job<'_>,
@@ -152,7 +153,8 @@ pub(super) async fn run(
     executed
 }
 
-/// Executes the requests, in order or as a transaction, and waits until their writes are durable.
+/// Executes the requests, in order or as a transaction, and waits until their writes are durable. Returns `None` if a
+/// transaction was not executed because a key does not have the expected version.
 async fn execute(
     shared: &Shared,
     execution: &mut Execution<'_, Session>,

@@ -179,6 +179,8 @@ async fn wait_for_users(shared: &Shared, path: &str) -> Result<(), ShortResponse
     Err(ShortResponse::text(StatusCode::SERVICE_UNAVAILABLE, crate::acl::trust::NO_USERS))
 }
 
+/// Authenticates a request, once the node knows its users, and passes it to its route. Turns a refusal into a response
+/// in the route's format, and adds the headers that keep browsers from interpreting values.
 async fn answer(
     shared: &Arc<Shared>,
     access: ConnectionAuth,

@@ -60,6 +60,8 @@ pub(crate) async fn serve(mut arrival: Arrival, shared: Arc<Shared>) {
     }
 }
 
+/// Completes the TLS handshake, if any, and serves a single request within short timeouts. Only the health checks and
+/// `/metrics` are served; other paths get 503.
 async fn exchange(arrival: Arrival, shared: Arc<Shared>) {
     let Arrival { stream, peer, endpoint, denied, .. } = arrival;
     let Ok(socket) = stream.register() else { return };

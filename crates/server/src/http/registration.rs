@@ -69,6 +69,7 @@ pub(super) struct Registration {
 
 impl Registration {
     /// Registers a request that has been admitted. Returns `None` for probes, logins and the list of clients itself.
+    /// Fails with 429 if the user has reached a limit, and with 403 if the access has just been revoked.
     pub(super) fn begin(
         shared: &Arc<Shared>,
         caller: &Caller<'_>,

@@ -282,7 +282,8 @@ impl Bound {
     }
 }
 
-/// Accepts connections until the server stops. Dropping `threads` ends the worker threads.
+/// Accepts connections until the server stops. Dropping `threads` ends the worker threads. It passes them to the worker
+/// threads in turn, and owns the server's background tasks, which end when it returns.
 async fn accept_all(
     shared: &Arc<Shared>,
     listeners: Vec<(TcpListener, Endpoint)>,
@@ -337,7 +338,9 @@ async fn accept_all(
     }
 }
 
-/// Does the periodic work for the connections.
+/// Does the work that is due every second: updates the command rate and the status of the certificates, closes
+/// connections that are revoked, idle or late to log in, and forgets unused subscriptions to written keys and the usage
+/// of deleted users.
 fn sweep_once(shared: &Shared) {
     shared.rate.tick(crate::base::counters::read(&shared.counters.commands));
     shared.wait_queues.sweep(&shared.node);

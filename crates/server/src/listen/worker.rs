@@ -110,6 +110,8 @@ async fn tidy_periodically(tidy: fn(), local: Arc<WorkerState>) {
     }
 }
 
+/// Runs a worker: spawns a task for each connection that arrives. When the sender is dropped, it gives busy connections
+/// a limited time to finish, and then closes all.
 async fn serve(
     shared: Arc<Shared>,
     thread: Arc<Thread>,

@@ -18,7 +18,8 @@ pub(super) const SPARED_FOR: Duration = Duration::from_secs(10);
 pub(super) const SEARCH_EVERY: Duration = Duration::from_millis(100);
 
 impl Memory {
-    /// Waits for a condition that depends on free memory.
+    /// Waits until `is_relieved`, a condition that depends on free memory, holds. Meanwhile it disconnects stalled
+    /// clients, and also the largest user if no memory is released for too long.
     pub(super) async fn until(&self, is_relieved: impl Fn() -> bool) {
         let mut released_at = time::now();
         while !is_relieved() {
@@ -68,8 +69,9 @@ impl Memory {
         }
     }
 
-    /// Disconnects the client with the largest memory use, at most one in [`EVICTION_DELAY`], since
-    /// its memory is released a moment later.
+    /// Disconnects the client with the largest memory use, at most one in [`EVICTION_DELAY`], since its memory is
+    /// released a moment later. It spares clients with `CLIENT NO-EVICT`, and for a limited time does nothing while a
+    /// reply is being fetched for any client.
     pub(crate) fn evict_largest(&self) {
         let accounts = self.accounts.lock();
         let now = time::now();
@@ -93,6 +95,8 @@ impl Memory {
         }
     }
 
+    /// Closes the connection of `account` to free its memory, and logs `why`. Does nothing if that has already been
+    /// done.
     fn disconnect(&self, account: &Account, why: &str) {
         let Some(task) = account.task.lock().take() else { return };
         *self.closed_at.lock() = Some(time::now());

@@ -26,6 +26,7 @@ pub(crate) async fn read(
         return Ok((fetched, Reservation::new(memory, account)));
     }
 
+    // Dropping this guard stops a long command, and dropping `_wanted` below stops a read between two values.
     let _interest = prefetch.interest();
     prefetch.wait_for_turn().await;
 

@@ -140,6 +140,8 @@ impl Stream {
 }
 
 impl TlsStream {
+    /// Encrypts up to one TLS record of `bytes` and sends it. Returns its length only once the socket has taken all of
+    /// it. After `WouldBlock` the caller must pass the same bytes again, which are not encrypted twice.
     fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let (socket, session) = self.inner.get_mut();
         if self.encrypted == 0 {
@@ -152,6 +154,8 @@ impl TlsStream {
         Ok(std::mem::take(&mut self.encrypted))
     }
 
+    /// Decrypts available input into the spare capacity of `into`, reading from the socket as needed. Returns 0 if the
+    /// client has closed its side, and `WouldBlock` if nothing has arrived.
     fn try_read(&mut self, into: &mut BytesMut) -> io::Result<usize> {
         let (socket, session) = self.inner.get_mut();
         loop {

@@ -41,6 +41,7 @@ impl<S> WriteTimeout<S> {
         WriteTimeout { account: Some(account), ..self }
     }
 
+    /// Reports the bytes of a completed write to the account, and applies the timeout to a blocked one.
     fn check_write(
         &mut self,
         context: &mut Context<'_>,
@@ -54,6 +55,8 @@ impl<S> WriteTimeout<S> {
         self.check_timeout(context, done)
     }
 
+    /// Passes on the result `done` of polling the stream, but fails with `TimedOut` once it has been pending for
+    /// `self.within`. Tells the account when a wait for the client begins or ends.
     fn check_timeout<T>(
         &mut self,
         context: &mut Context<'_>,

@@ -234,6 +234,8 @@ impl CommandStats {
         reply.error().map_or(0, |error| self.note_error(error))
     }
 
+    /// Counts an error under its code, unless the code is new and `CODES_MAX` are known. Always returns 1, the number
+    /// of failed calls.
     #[cold]
     fn note_error(&self, error: &ErrorReply) -> usize {
         let code = printable_code(error);
@@ -326,6 +328,7 @@ impl CommandStats {
             .filter(|(_, calls)| *calls > 0)
     }
 
+    /// Writes the lines of `INFO commandstats`, for the commands that were called or rejected.
     pub(crate) fn write_commands(&self, out: &mut String) -> std::fmt::Result {
         for counters in &self.commands {
             let calls = read(&counters.calls);
@@ -394,6 +397,8 @@ fn found(request: &Request<'_>, reply: &Reply) -> (usize, usize) {
     }
 }
 
+/// Infers from the reply to a read how many of its keys exist and how many do not, for `keyspace_hits` and
+/// `keyspace_misses`. Writes and replies that do not tell count as neither.
 fn found_of(request: &Request<'_>, reply: &Reply) -> (usize, usize) {
     if request.spec.is_write() {
         return (0, 0);

@@ -114,6 +114,8 @@ impl Latency {
 }
 
 impl Event {
+    /// Records a duration of `ms` in the Unix second `second`. Only the longest of each second is kept, for the newest
+    /// `SAMPLES_MAX` seconds with a sample.
     fn note(&mut self, second: u64, ms: u64) {
         self.most_ms = self.most_ms.max(ms);
         match self.samples.back_mut() {
@@ -136,6 +138,8 @@ fn integer(number: u64) -> Reply {
     Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
+/// Draws the text of `LATENCY GRAPH`: a bar for each sample, which is a Unix second and a duration in milliseconds,
+/// with its age written downwards below it. `most_ms` is the longest duration ever.
 fn draw(event: &[u8], samples: &[(u64, u64)], most_ms: u64, now: u64) -> String {
     let lengths = || samples.iter().map(|(_, ms)| *ms);
     let high = lengths().max().unwrap_or(0);

@@ -29,6 +29,8 @@ pub(crate) fn collect(shared: &Arc<Shared>) {
     }));
 }
 
+/// Keeps the duration of a slow evaluation until the connection that sent the request claims it. In a cluster it also
+/// gets a slow log entry without a client, which such a claim removes.
 fn add(shared: &Shared, request: &Request<'_>, took: Duration) {
     // The client may be connected to another node, which only sees a long wait. Internal commands do not resolve.
     let is_logged = shared.node.is_clustered() && resolve(request.args).is_ok();
@@ -42,7 +44,9 @@ fn add(shared: &Shared, request: &Request<'_>, took: Duration) {
     measurements.push_back(Measurement { fingerprint, ended: time::now(), took, entry });
 }
 
-/// Returns the index and the duration of each measured request of a batch that has just ended after `took`.
+/// Finds the requests of a batch, which has just ended after `took`, whose evaluation the node has measured as slow.
+/// Returns the index and the duration of each. Their measurements and their slow log entries without a client are
+/// removed, because the caller records them.
 pub(crate) fn claim(shared: &Shared, requests: &[Request<'_>], took: Duration) -> Vec<(usize, Duration)> {
     let mut claimed = Vec::new();
     if took < REPORTED_WORK_MIN || !requests.iter().any(Request::may_be_slow) {
@@ -72,6 +76,7 @@ pub(crate) fn claim(shared: &Shared, requests: &[Request<'_>], took: Duration) -
     claimed
 }
 
+/// Hashes the namespace and the beginning of a request, so that a connection can find the measurement of its command.
 fn fingerprint(request: &Request<'_>) -> u64 {
     let mut hasher = DefaultHasher::new();
     request.namespace.id().hash(&mut hasher);

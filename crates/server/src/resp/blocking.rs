@@ -151,6 +151,9 @@ impl Pipeline {
         }
     }
 
+    /// Executes a blocking command at once unless other clients already wait for its keys, and waits for elements if
+    /// that gives no final reply. With `may_defer`, the wait is only stored in `self.waiting`, for the caller to run
+    /// later.
     async fn try_or_wait(
         &mut self,
         request: Request<'_>,
@@ -235,7 +238,10 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Sets `next` if the wait continues in a namespace that has replaced that of the command.
+    /// Queues the client for the keys of its blocking command, and retries the command whenever it is woken, until it
+    /// has a reply, times out, is unblocked or disconnects. Between attempts the session may be parked, so that a
+    /// connection that writes a key can execute the command. Sets `next` if the wait continues in a namespace that has
+    /// replaced that of the command.
     async fn wait_in_namespace(
         &mut self,
         PendingWait { command, mut tries, until }: PendingWait,
@@ -421,7 +427,8 @@ impl Pipeline {
         Ok(false)
     }
 
-    /// Returns whether an attempt has failed for a temporary reason. That includes a switch, but not its result.
+    /// Returns whether an attempt has failed for a temporary reason. A `READONLY` error is temporary while the
+    /// namespace is being switched or if it is writable again, but not once it has become a standby.
     fn may_succeed_later(&self, request: Request<'_>, attempt: &Attempt) -> bool {
         let node = &self.shared().node;
         let namespace = node.current(request.namespace);
@@ -431,8 +438,9 @@ impl Pipeline {
                 || node.is_writable(namespace))
     }
 
-    /// Sends the result of an attempt at a blocking command to the client, unless the client has to keep
-    /// waiting. Returns whether it replied.
+    /// Sends the result of an attempt at a blocking command to the client, unless the client has to keep waiting.
+    /// Returns whether it replied. The client keeps waiting after a temporary error, after nil, and if `is_ignored` is
+    /// set.
     async fn reply_unless_waiting(
         &mut self,
         is_ignored: bool,
@@ -477,7 +485,9 @@ impl Pipeline {
         Ok((attempt.code() == Code::WrongType).then_some(attempt.reply))
     }
 
-    /// Executes the command once. Fails with [`CLIENT_GONE`] if the client has disconnected.
+    /// Executes a blocking command once, without waiting for elements, under the idempotency key in `tries`. The result
+    /// may hold a guard that pushes popped elements back unless they are delivered. Fails with [`CLIENT_GONE`] if the
+    /// client has disconnected.
     pub(super) async fn attempt(
         &mut self,
         request: Request<'_>,
@@ -576,7 +586,8 @@ impl Pipeline {
         self.deliver(&[request], attempt, tries, wire).await
     }
 
-    /// Adds the collected replies, which `attempt` got for `requests`, to the connection's output.
+    /// Adds the collected replies, which `attempt` got for `requests`, to the connection's output. It also records
+    /// their statistics and disarms the guard of the attempt, so that the popped elements are not pushed back.
     pub(super) async fn deliver(
         &mut self,
         requests: &[Request<'_>],

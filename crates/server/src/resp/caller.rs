@@ -87,6 +87,7 @@ async fn until_gone(wire: &mut ClientSocket, from: Option<Instant>) {
 }
 
 impl Pipeline {
+    /// Executes `WATCH`, and returns its reply. A temporary error interrupts the pipeline.
     pub(super) async fn watch(&mut self, args: Args<'_>, wire: &mut ClientSocket) -> io::Result<Reply> {
         if let Ok(spec) = resolve(args) {
             self.session.client.progress.begin(spec);
@@ -105,6 +106,8 @@ impl Pipeline {
         Ok(reply)
     }
 
+    /// Executes `EXEC`: runs the queued transaction, adds its reply to the output, where it waits for the commit, and
+    /// serves the clients that are blocked on the written keys.
     pub(super) async fn exec(&mut self, wire: &mut ClientSocket) -> io::Result<()> {
         let queue = match self.session.take_queue() {
             Ok(queue) => queue,

@@ -93,7 +93,8 @@ struct ThreadContext {
 }
 
 impl ThreadContext {
-    /// Serves the connection until it ends, or its socket has moved to another thread.
+    /// Serves the connection until it ends, or its socket has moved to another thread. Returns `None` if it has ended,
+    /// and otherwise the connection, its socket and the thread that is to continue.
     async fn serve(
         self,
         mut connection: Box<Connection>,
@@ -259,7 +260,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Executes all complete commands of the input.
+    /// Executes all complete commands of the input. It then prepares the buffer for the next read. Invalid input, or a
+    /// command that is too long to be buffered, closes the connection with an error.
     async fn serve_input(&mut self, wire: &mut ClientSocket) -> io::Result<()> {
         loop {
             self.batch.clear();

@@ -107,6 +107,8 @@ impl Input {
         .await
     }
 
+    /// Reads available input into the free end of the buffer, and returns its length; 0 means that the client has
+    /// closed its side. A connection without any input returns its buffer to the pool while it waits.
     fn poll_receive(
         &mut self,
         wire: &mut ClientSocket,

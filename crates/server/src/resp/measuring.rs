@@ -31,7 +31,8 @@ impl Pipeline {
         output.note_slow(session.note_latency(executed, &times));
     }
 
-    /// Records the executed requests, one for each reply, with their wait times.
+    /// Completes the requests whose replies are in `self.replies`: removes the keys that the user may not see, records
+    /// the durations and wait times, and queues the invalidations of client-side caches that the replies do not carry.
     pub(super) fn count(
         &mut self,
         requests: &[Request<'_>],

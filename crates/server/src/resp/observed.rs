@@ -8,8 +8,9 @@ use std::io;
 use std::sync::Arc;
 
 impl Pipeline {
-    /// Delays a command while clients are paused, then sends it to monitoring connections.
-    /// `pending` are the commands before it, which are executed before the delay.
+    /// Delays a command while clients are paused, then sends it to monitoring connections. `pending` are the commands
+    /// before it, which are executed before the delay. A write is also delayed while its namespace is being switched
+    /// with a standby, and the connection is closed if the primary is then in another cluster.
     pub(super) async fn observe(
         &mut self,
         args: Args<'_>,
@@ -39,7 +40,7 @@ impl Pipeline {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
 
-        // A switch may have replaced the namespace.
+        // Reload the permissions and the selected namespace, which a switch may have replaced.
         self.session.settings();
         if shared.monitors.is_any() {
             self.session.show(spec, args);

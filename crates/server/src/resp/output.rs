@@ -350,8 +350,10 @@ impl Output {
         self.woken_count = self.publishing.len();
     }
 
-    /// Waits until the writes that the buffered replies depend on are durable, then sends as much as the
-    /// client accepts. The rest is queued; [`ClientSocket::catch_up`] waits if that backlog is too large.
+    /// Waits until the writes that the buffered replies depend on are durable, then sends as much as the client
+    /// accepts. The rest is queued; [`ClientSocket::catch_up`] waits if that backlog is too large. If the commit has
+    /// failed, its error replaces those replies. The queued pub/sub messages and invalidations are published before the
+    /// replies are sent.
     pub(crate) async fn flush(
         &mut self,
         wire: &mut ClientSocket,

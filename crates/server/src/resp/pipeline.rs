@@ -86,7 +86,7 @@ impl Pipeline {
         }
     }
 
-    /// The current settings.
+    /// Returns the current settings, after updating the session's permissions and its selected namespace.
     pub(crate) fn settings(&mut self) -> &ServerSettings {
         self.session.settings()
     }
@@ -124,8 +124,8 @@ impl Pipeline {
         self.output.flush(wire, &self.session.shared, self.session.protocol).await
     }
 
-    /// Executes the commands of `batch`, whose spans refer to `input`, and adds their replies to
-    /// the output.
+    /// Executes the commands of `batch`, whose spans refer to `input`, and adds their replies to the output.
+    /// Consecutive data commands are collected and executed together; any other command first executes those before it.
     pub(crate) async fn run(
         &mut self,
         input: &[u8],
@@ -145,6 +145,7 @@ impl Pipeline {
         let is_observed = self.session.shared.is_observed();
         let mut commands = batch.commands(&words).peekable();
         while let Some(args) = commands.next() {
+            // `MULTI` has no arguments. If it begins a small block, that is added to `pending` and skipped here.
             if args.len() == 1
                 && let count @ 2.. =
                     self.defer_block(std::iter::once(args).chain(commands.clone()), &mut pending)
@@ -218,7 +219,9 @@ impl Pipeline {
         self.session.client.add_commands(commands);
     }
 
-    /// Executes the data commands in `pending`, adds their replies to the output, and empties `pending`.
+    /// Executes the data commands in `pending`, adds their replies to the output, and empties `pending`. It works in
+    /// batches whose size adapts to the length of the replies. A request is forwarded if another node must execute it,
+    /// and refused if an earlier failure has interrupted the pipeline and forbids it.
     pub(super) async fn execute(
         &mut self,
         pending: &mut Vec<Request<'_>>,
@@ -406,7 +409,8 @@ impl Pipeline {
         if is_long { self.flush(wire).await } else { Ok(()) }
     }
 
-    /// Executes a command that is not a data command, such as `EXEC` or one about the connection.
+    /// Executes a command that is not a data command, such as `EXEC` or one about the connection. It adds the reply to
+    /// the output, if there is one.
     async fn step(
         &mut self,
         admitted: Admitted<'_>,

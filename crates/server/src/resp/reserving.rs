@@ -73,8 +73,9 @@ impl Pipeline {
         }
     }
 
-    /// Reads from the disk on a thread that may block, and sends earlier replies in the meantime. Returns the
-    /// data and the duration of the read.
+    /// Reads from the disk on a thread that may block, and sends earlier replies in the meantime. Returns the data and
+    /// the duration of the read. It reserves memory for the data. A long command that only reads is abandoned with an
+    /// error if its client has left.
     pub(super) async fn fetch(
         &mut self,
         prefetch: Prefetch,
@@ -94,7 +95,7 @@ impl Pipeline {
         let ((fetched, read), took) = match &interest {
             None => tokio::try_join!(reading, self.flush(wire))?.0,
             Some(interest) => {
-                // The unit must not hold its keys while its client is slow to read.
+                // Flush first, because a long command must not hold its keys while its client is slow to read.
                 self.flush(wire).await?;
                 tokio::select! {
                     biased;

@@ -46,7 +46,8 @@ impl Pipeline {
         Ok(Ok(words))
     }
 
-    /// Returns the time until the first of these keys expires, which is zero if one is already gone.
+    /// Returns the time until the first of these keys expires, which is zero if one is already gone. Returns `None` if
+    /// none of them has a time to live.
     pub(super) async fn first_expiry(
         &mut self,
         request: Request<'_>,
@@ -85,6 +86,7 @@ impl Pipeline {
             let Some((words, spec)) = call.mark_seen_command(key).zip(lookup(b"XCLAIM")) else { continue };
             let request = Request { spec, args: Args::new(&words), ..request };
             let attempt = self.run_one(request, wire).await?;
+            // This adds no reply, but makes the output wait for the commit of the `XCLAIM`.
             self.append(&[], attempt.commit);
 
             match attempt.reply.error() {

@@ -21,7 +21,8 @@ const MESSAGES_BYTES: usize = 256 << 10;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Pipeline {
-    /// Waits for input, and sends messages in the meantime.
+    /// Waits for input, and sends push messages in the meantime. Returns the number of bytes received, which is 0 if
+    /// the client has closed its side.
     pub(super) async fn receive(&mut self, input: &mut Input, wire: &mut ClientSocket) -> io::Result<usize> {
         while let Some(mailbox) = self.mailbox() {
             if !wire.has_unsent() {
@@ -80,6 +81,8 @@ impl Pipeline {
         self.output.send(wire)
     }
 
+    /// Adds a message from the connection's mailbox to the output: a publication, a line for `MONITOR`, or a notice
+    /// about client-side caching. `CLIENT REPLY OFF` suppresses none of them.
     fn add_message(&mut self, message: Message) {
         let (publication, pattern) = match message {
             Message::Published(publication, pattern) => (publication, pattern),

@@ -372,7 +372,8 @@ impl ClientSocket {
         Ok(())
     }
 
-    /// Waits until the socket accepts more of the unsent replies or delivers more input.
+    /// Waits until the socket accepts more of the unsent replies or delivers more input, and then sends or buffers what
+    /// it can. It receives nothing while memory is short, and fails if the client has made no progress for too long.
     async fn exchange(&mut self) -> io::Result<()> {
         self.update_reservation();
 
@@ -420,7 +421,9 @@ impl ClientSocket {
         self.stream.ready(interest).await
     }
 
-    /// Fails if there was no progress for `timeout`.
+    /// Handles a wait for the client that has timed out. Fails if the client has made no progress for `timeout`.
+    /// Otherwise the wait was cut short because memory is scarce, and the client that uses the most may be
+    /// disconnected.
     fn check_stalled(&self, timeout: Duration) -> io::Result<()> {
         if self.idle_since().elapsed() < timeout {
             self.memory().evict_largest();

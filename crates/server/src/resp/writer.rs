@@ -107,6 +107,7 @@ fn verbatim(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(b"\r\n");
 }
 
+/// Appends a floating-point number, such as the score of a sorted set's member.
 #[inline]
 fn score(out: &mut Vec<u8>, number: f64, is_resp3: bool) {
     // Most scores are positive integers, which need no allocation.

@@ -80,6 +80,7 @@ impl Directory {
                 Reply::Array(service.replicas(&self.state).map(replica).collect())
             }
             _ => {
+                // The remaining subcommand is `CKQUORUM`.
                 let usable = self.state.nodes.iter().filter(|node| node.is_running).count();
                 let text =
                     format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached");
@@ -132,6 +133,7 @@ impl Directory {
         self.state.nodes.iter().filter_map(|node| Some((node, Address::parse(node.sentinel.as_deref()?))))
     }
 
+    /// Describes the primary of a service, as `SENTINEL MASTER` does.
     fn master(&self, service: &Service) -> Reply {
         let epoch = service.epoch.to_string();
         let others = self.other_sentinels().count().to_string();
@@ -153,6 +155,8 @@ impl Directory {
     }
 }
 
+/// Describes a node as a replica of a service, as `SENTINEL REPLICAS` does. A node to which clients cannot be sent is
+/// reported as down.
 fn replica(service: &Service, node: &SentinelNode, address: &Address) -> Reply {
     let flags = if is_usable(node) { "slave" } else { "s_down,slave,disconnected" };
     let link = if is_usable(node) { "ok" } else { "err" };

@@ -124,6 +124,8 @@ impl Connection {
         }
     }
 
+    /// Executes one command of a Sentinel client, and queues its reply or error. The connection is closed without a
+    /// reply if the input is HTTP, or if the node has no majority or no users yet, except for `CKQUORUM`.
     async fn execute(&mut self, args: Args<'_>) -> io::Result<()> {
         if is_http(args.name()) {
             self.session.closing = true;
@@ -133,6 +135,7 @@ impl Connection {
         if self.session.needs_users() {
             self.session.wait_for_users(&[args]).await;
         }
+        // Reload the permissions, which may have changed since the last command.
         self.session.settings();
 
         if let Err(error) = self.dispatch(args).await {
@@ -226,6 +229,7 @@ impl Connection {
 
     /// Sends the client the events that it has subscribed to and may see.
     async fn deliver(&mut self, events: &[Event]) -> io::Result<()> {
+        // Reload the permissions, which decide what the client may see.
         self.session.settings();
         for event in events {
             if self.session.may_discover(&event.namespace) {

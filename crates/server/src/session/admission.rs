@@ -174,7 +174,9 @@ impl Session {
         }
     }
 
-    /// Returns the time until which `CLIENT PAUSE` delays a command, if it does.
+    /// Returns the time until which a command is delayed, or `None` if it may run now. `CLIENT PAUSE` delays it until
+    /// the pause ends. A write to a namespace that is being switched with a standby is delayed briefly, and must then
+    /// be checked again.
     pub(crate) fn paused_until(&self, spec: &CommandSpec, args: Args<'_>) -> Option<Instant> {
         let is_switching = if self.uses_other_namespaces(spec, args) {
             self.shared.node.delays_any_writes()
@@ -200,7 +202,8 @@ impl Session {
         (is_switching && writes).then(|| crate::base::time::now() + SWITCH_CHECK_EVERY)
     }
 
-    /// Sends a command to monitoring connections.
+    /// Sends a command to the connections that have run `MONITOR`. Administrative commands, those flagged
+    /// `SKIP_MONITOR` and those of unauthenticated clients are left out.
     pub(crate) fn show(&self, spec: &CommandSpec, args: Args<'_>) {
         if !self.is_authenticated() || spec.flags.has(Flags::ADMIN) || spec.flags.has(Flags::SKIP_MONITOR) {
             return;

@@ -111,7 +111,8 @@ impl Session {
         }
     }
 
-    /// Refuses a command that was meant for another context. Inside `MULTI`, its `EXEC` is refused instead.
+    /// Refuses a command if an earlier one of its pipeline has failed to change the connection's context, as a failed
+    /// `SELECT` has. Commands that do not depend on the context pass. Inside `MULTI`, the `EXEC` is refused instead.
     pub(super) fn check_context(&mut self, spec: &CommandSpec) -> Result<(), ErrorReply> {
         // A missing condition concerns only `EXEC`.
         let failed = self.failed_changes.iter().find(|failed| failed.context != Context::Condition);
@@ -158,7 +159,8 @@ impl Session {
         refusal
     }
 
-    /// Records whether a command has failed to change a context, or has corrected an earlier failure.
+    /// Records whether a command such as `SELECT` or `AUTH` has failed to change the connection's context, or has
+    /// corrected an earlier failure. While a failure is recorded, the rest of the pipeline is refused.
     fn note_change(&mut self, args: Args<'_>, outcome: Result<(), &Reply>) {
         let Some(command) = named_command(args) else { return };
         if matches!(command, SessionCommand::Exec | SessionCommand::Discard) {
@@ -180,7 +182,8 @@ impl Session {
     }
 
     /// Returns the context that a command changes, and whether the connection has what it asks for anyway. That is so
-    /// for clients that send `SELECT 0` without the permission, or a password to a server that needs none.
+    /// for clients that send `SELECT 0` without the permission, or a password to a server that needs none. Returns
+    /// `None` if the command changes no context.
     fn requested_context(&self, command: SessionCommand, args: Args<'_>) -> Option<(Context, bool)> {
         use SessionCommand as C;
         let is = |index: usize, word: &str| args.at(index).eq_ignore_ascii_case(word.as_bytes());

@@ -40,6 +40,8 @@ impl Session {
         Reply::Verbatim(info::text(&self.shared, self.client.endpoint, self.namespace, args))
     }
 
+    /// Calls the handler of a command about the connection or the server that does not have to wait. `Ok(None)` means
+    /// that the command has no reply.
     fn session_command(
         &mut self,
         command: SessionCommand,

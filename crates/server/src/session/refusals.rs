@@ -49,7 +49,8 @@ impl Session {
 
     /// Returns the error for a command that is not a data command, if it must not be executed. `interruption` is set
     /// while the pipeline is interrupted. Commands that change only the connection are always executed, so that its
-    /// state is what the client expects.
+    /// state is what the client expects. For a write that was already refused, it returns `None` but may set
+    /// `interruption`. A write that cannot honour a pending request id is refused as well.
     pub(crate) fn refusal_of(
         &mut self,
         admitted: &Admitted<'_>,

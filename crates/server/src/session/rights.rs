@@ -86,6 +86,7 @@ impl Session {
         let may_skip = commands.iter().all(|args| resolve(*args).is_ok_and(is_health_check));
         let is_trusted = if may_skip { trust.holds() } else { trust.wait().await };
 
+        // Reload the permissions, which may have changed during the wait.
         self.settings();
         if is_trusted && self.login.is_early {
             self.login.is_early = false;
@@ -102,7 +103,9 @@ impl Session {
         self.reload_rights();
     }
 
-    /// Reloads the user's current permissions.
+    /// Reloads the user's current permissions, and recomputes whether the connection may run commands. A client that is
+    /// not logged in becomes the user that its certificate names. If the user has been deleted, the connection is
+    /// marked for closing.
     pub(super) fn reload_rights(&mut self) {
         let table = self.shared.acl.table();
         let login = &mut self.login;
@@ -211,8 +214,10 @@ impl Session {
         self.reload_rights();
     }
 
-    /// Checks the credentials of `AUTH` or of the `AUTH` option of `HELLO`.
+    /// Checks the credentials of `AUTH` or of the `AUTH` option of `HELLO`. On success the connection becomes that
+    /// user, unless the user's limit on connections is reached. A failure is counted and logged.
     pub(super) fn log_in(&mut self, user: &[u8], password: &[u8]) -> Result<(), ErrorReply> {
+        // Reload the settings, because `requirepass` may have changed.
         self.settings();
         let table = self.shared.acl.table();
         if let Some(rights) = table.log_in(&self.settings, user, password) {
@@ -301,7 +306,9 @@ impl Session {
                 && rights.check_computed_keys(spec, args, namespace).is_ok()
     }
 
-    /// Refuses a command that the user may not run.
+    /// Refuses a command if the client is not authenticated, if the node has not loaded its users or cannot trust its
+    /// copy of them, or if the user's rules deny the command. Health checks and commands such as `MULTI` need no
+    /// current copy.
     pub(super) fn permit(&self, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), ErrorReply> {
         if spec.flags.has(Flags::NO_AUTH) {
             return Ok(());
@@ -332,6 +339,7 @@ impl Session {
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) -> Result<(), ErrorReply> {
+        // Reload the permissions, which may have changed during the wait.
         self.settings();
         if self.is_allowed_by_fast_path(spec, args) {
             return Ok(());

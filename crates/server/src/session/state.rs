@@ -79,7 +79,9 @@ impl Session {
         session
     }
 
-    /// The current settings.
+    /// Brings the session up to date, and returns the current settings. It reloads the user's permissions if the
+    /// settings or the users have changed, and looks up the selected namespace again. Some callers need only these
+    /// effects.
     pub(crate) fn settings(&mut self) -> &ServerSettings {
         if self.shared.refresh(&mut self.generation, &mut self.settings) {
             self.reload_rights();

@@ -30,6 +30,8 @@ impl Session {
     }
 
     /// Refreshes the list of namespaces for `NAMESPACE LIST`, and for a `SELECT` of one that this node does not know.
+    /// Such a `SELECT` also creates a configured database that does not exist yet, and fails if the namespace stays
+    /// unknown while the node cannot reach a majority.
     async fn load_namespaces(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), ErrorReply> {
         let node = &self.shared.node;
         let needs_namespaces = match spec.run {
@@ -52,7 +54,8 @@ impl Session {
         Ok(())
     }
 
-    /// Stops expecting progress, unless the command works on keys as `COPY` does. The others take long by design.
+    /// Tells the watchdog for stalled requests that a waiting command begins. It expects progress only if the command
+    /// works on keys, as `COPY` does. The others take long by design.
     pub(crate) fn begin_waiting(&self, spec: &CommandSpec, command: SessionCommand) {
         let blocks = super::waits_for_replicas(command) || matches!(command, SessionCommand::Changes);
         if spec.group == Group::Generic && !blocks {
@@ -65,7 +68,7 @@ impl Session {
     /// Executes a command that waits for the disk or for other nodes.
     pub(crate) async fn wait_for(&mut self, command: SessionCommand, args: Args<'_>) -> Reply {
         let reply = self.execute_waiting(command, args).await;
-        // The following commands of the same input get the permissions from after the wait.
+        // Reload the permissions, so that the following commands of the same input get those from after the wait.
         self.settings();
         reply
     }
@@ -80,6 +83,8 @@ impl Session {
         Box::pin(scan.page(&self.login.rights, args)).await.unwrap_or_else(Reply::Error)
     }
 
+    /// Calls the handler of a command that may wait for the disk or for other nodes. Those without an arm of their own
+    /// are `NAMESPACE CREATE`, `SET` and `DROP`.
     async fn execute_waiting(&mut self, command: SessionCommand, args: Args<'_>) -> Reply {
         match command {
             SessionCommand::ConfigSet => self.config_set_blocking(args).await.unwrap_or_else(Reply::Error),

@@ -325,6 +325,7 @@ fn keyspace(input: &SectionInput<'_>, out: &mut String, numbered: bool) -> std::
     Ok(())
 }
 
+/// Formats a size as Redis does in `INFO`, such as `1.50M`, in powers of 1024.
 fn human(bytes: u64) -> String {
     let mut value = bytes as f64;
     let mut unit = "B";

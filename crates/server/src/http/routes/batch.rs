@@ -174,6 +174,8 @@ fn parse(body: &Value) -> Result<Vec<Operation>, String> {
     operations.iter().enumerate().map(parse_numbered).collect()
 }
 
+/// Translates one JSON operation of a batch, `put`, `delete` or `get`, into its command and the version that its key
+/// must have.
 fn parse_one(operation: &Value) -> Result<Operation, String> {
     let fields = operation.as_object().ok_or("must be an object")?;
     let known = ["op", "key", "key_base64", "value", "value_base64", "ttl_ms", "if_version"];

@@ -52,6 +52,7 @@ fn flag(query: &Query, name: &str) -> Result<bool, ShortResponse> {
     }
 }
 
+/// Appends the field `changes` with the changes of a page, and closes the JSON object that the caller has opened.
 fn add_list(
     text: &mut JsonText,
     page: &ChangePage,

@@ -28,7 +28,9 @@ use std::sync::Arc;
 /// The largest magnitude up to which every JSON parser reads integers exactly.
 const EXACT_MAX: u64 = 1 << 53;
 
-/// Executes the commands of a body.
+/// Handles `POST /v1/ns/{namespace}/commands`: executes the Redis commands in the JSON body in order, in a session of
+/// their own, and responds with their replies. With `if_key` and `if_version` they must be one transaction, and the
+/// status is 412 if the key has another version.
 pub(crate) async fn commands(
     shared: &Arc<Shared>,
     caller: &Caller<'_>,
@@ -222,7 +224,8 @@ impl Running<'_> {
         Ok(())
     }
 
-    /// Executes the pending data commands.
+    /// Executes the pending data commands. It adds their replies, and empties `pending`. After a write has failed for a
+    /// temporary reason, the commands that this interruption forbids are refused.
     async fn execute(
         &mut self,
         namespace: NamespaceId,

@@ -31,7 +31,8 @@ pub(crate) fn is_wanted(query: &Query) -> bool {
     query.get("delimiter").is_some() || query.get("details").is_some()
 }
 
-/// Returns the requested page of the listing.
+/// Returns a page of the sorted listing of the keys that the user may see. With `delimiter`, keys with a common prefix
+/// are grouped into `prefixes`; `details` adds the type, size, time to live and version of each key.
 pub(crate) async fn list(
     caller: &Caller<'_>,
     namespace: NamespaceId,

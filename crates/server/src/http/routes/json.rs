@@ -53,7 +53,9 @@ fn zero(shared: &Shared) -> Job<'static> {
     Job::in_order(database(shared), Consistency::default())
 }
 
-/// `POST /set` with `{"key": "value", …}`: atomic where possible.
+/// Handles `POST /set` with `{"key": "value", …}`, which sets keys in database 0, atomically where possible, and
+/// responds with their versions. A body in the form of a response of `GET /get` is a conditional write of that one key
+/// instead.
 pub(crate) async fn set(
     caller: &Caller<'_>,
     headers: &HeaderMap,

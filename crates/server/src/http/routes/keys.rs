@@ -82,6 +82,9 @@ pub(crate) async fn one(
     }
 }
 
+/// Responds to `GET` of a key with its value. The version becomes the entity tag, and headers give the time to live and
+/// the label of the read. The status is 412 if `If-Match` fails, 404 for a missing key, and 304 if `If-None-Match`
+/// names the version.
 async fn get(
     shared: &Shared,
     job: Job<'_>,

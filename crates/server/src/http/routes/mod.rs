@@ -182,7 +182,9 @@ async fn admit(caller: &Caller<'_>, head: &Parts) -> Result<Target, ShortRespons
     Ok(Target { handler: route.to, names, query })
 }
 
-/// Routes an authenticated request.
+/// Serves an authenticated request: a file of the console, or else a route, after checking its method, parameters and
+/// permissions. The request counts as a client until its response has been sent. Reads of data wait while the memory
+/// for clients is full.
 pub(super) async fn answer(
     shared: &Arc<Shared>,
     admitted: AuthenticatedRequest<Upload>,

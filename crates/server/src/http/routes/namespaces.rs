@@ -29,7 +29,8 @@ pub(crate) fn named(shared: &Shared, name: &[u8]) -> Result<NamespaceId, ShortRe
     shared.node.namespace(name).ok_or_else(|| of(&Error::NoNamespace(text(name))))
 }
 
-/// `GET`, `PUT`, `DELETE /v1/ns/{namespace}`.
+/// Handles `/v1/ns/{namespace}`: `GET` describes the namespace, `DELETE` drops it, and `PUT` creates it or changes its
+/// settings. `If-Match: *` requires that it exists, and `If-None-Match: *` that it does not.
 pub(crate) async fn one(
     caller: &Caller<'_>,
     name: &[u8],

@@ -49,7 +49,8 @@ pub(crate) async fn cancel(
         .into_response())
 }
 
-/// A removal is a state in the cluster map, which any node can change.
+/// Cancels the removal of the node `only`, or of all nodes that are leaving, and returns their number. No other node
+/// has to be asked, because a removal is a state in the cluster map, which any node can change.
 async fn cancel_removals(shared: &Shared, only: Option<&str>) -> Result<usize, ShortResponse> {
     // The removal may just have been requested through another node.
     shared.node.namespaces().refresh().await.map_err(|error| ShortResponse::of(&error))?;

@@ -68,8 +68,8 @@ pub(crate) struct Finished<'r> {
     pub(crate) traced: &'r Traced,
 }
 
-/// Records a request on keys if it was slow. `took` is the time from the request's headers to the response's
-/// headers.
+/// Adds an HTTP request to the slow log if it worked on keys and was slow. `took` is the time from the request's
+/// headers to the response's headers. The waits for the request's body and for a standalone node's commit do not count.
 pub(crate) fn note(shared: &Shared, request: &Finished<'_>, client: SocketAddr, took: Duration) {
     let Times { body, commit, waited } = request.traced.times();
     let settings = shared.settings();

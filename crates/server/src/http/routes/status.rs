@@ -101,6 +101,7 @@ pub(crate) fn number(value: Option<f64>) -> Value {
     }
 }
 
+/// Describes the free disk space and the space in use, by kind of file, in bytes.
 fn disk(measures: &kvorum_node::NodeMetrics) -> Value {
     let store = &measures.store;
     let files = &measures.other_files;

@@ -34,7 +34,9 @@ pub(crate) struct Write<'w> {
 }
 
 impl Write<'_> {
-    /// Makes the change if the conditions are satisfied; otherwise the response is 412.
+    /// Makes the change if the conditions are satisfied; otherwise the response is 412. Conditions that no single
+    /// command can check are compared with the version that is read first, and the write is retried if that version
+    /// changes in between.
     pub(crate) async fn run(
         &self,
         change: &Change<'_>,

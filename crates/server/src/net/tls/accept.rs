@@ -79,6 +79,8 @@ enum Opened {
     Plain(TcpStream),
 }
 
+/// Detects from its first byte whether a client uses TLS, and if so completes the handshake. A plaintext connection is
+/// `Ready` too, unless TLS is required: then it is returned as `Plain`, for the caller to refuse.
 async fn secure(socket: TcpStream, endpoint: Endpoint, tls: &ClientTls) -> io::Result<Opened> {
     let mut deadline = crate::base::time::now() + HANDSHAKE_WITHIN;
     let mut first_byte = [0];

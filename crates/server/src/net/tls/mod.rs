@@ -78,6 +78,8 @@ impl FromFiles for ClientTls {
             .collect()
     }
 
+    /// Reads the certificate files, and builds the TLS configurations of the Redis protocol and of HTTP. The handshake
+    /// of HTTP never requires a client certificate, because health checks are exempt.
     fn load(settings: &TlsSettings) -> Result<ClientTls, String> {
         let certificates = read_certificates(&settings.certificate_file)?;
         let key = read_key(&settings.key_file)?;

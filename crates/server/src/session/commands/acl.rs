@@ -71,7 +71,7 @@ impl Session {
             _ => self.load_or_save(command).await,
         };
 
-        // Reload the permissions, so that the change applies to the next command of the same input.
+        // `settings` reloads the permissions, so that the change applies to the next command of the same input.
         self.settings();
         changed
     }
@@ -98,7 +98,8 @@ impl Session {
         Ok(Reply::Ok)
     }
 
-    /// Adds rules to those of a user.
+    /// Adds ACL rules to those of a user, who is created if necessary, and stores the result. If the change takes this
+    /// connection's own access away, the connection closes after its reply.
     pub(crate) async fn set_rules(&mut self, name: &[u8], rules: &[Vec<u8>]) -> Result<(), ErrorReply> {
         let settings = self.shared.settings();
         let change = |table: &UserTable| {
@@ -125,7 +126,8 @@ impl Session {
         Ok(())
     }
 
-    /// `ACL DELUSER name …`.
+    /// Executes `ACL DELUSER name …`, and returns how many of the users existed. A connection that deletes its own user
+    /// closes after the reply.
     async fn delete_users(&mut self, names: &[&[u8]]) -> Result<Reply, ErrorReply> {
         if names.contains(&acl::DEFAULT) {
             return Err(ErrorReply::new("ERR The 'default' user cannot be removed"));

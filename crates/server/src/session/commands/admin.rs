@@ -160,7 +160,7 @@ impl Session {
         Ok(Reply::count(killed))
     }
 
-    /// Closes the chosen connections. The session's own one closes after the reply.
+    /// Closes the chosen connections. The session's own one closes after the reply. Returns their number.
     fn kill(&mut self, is_chosen: impl Fn(&Client) -> bool) -> usize {
         let mut killed = 0;
         for client in self.shared.clients.with_requests().iter().filter(|client| is_chosen(client)) {
@@ -253,6 +253,8 @@ impl Filter {
         std::str::from_utf8(word).ok()?.parse().ok()
     }
 
+    /// Parses the pairs of filter and value of `CLIENT KILL`. A `USER` must exist in `table`. A malformed address is no
+    /// error, but matches no client.
     fn parse(words: &[&[u8]], table: &UserTable) -> Result<Filter, ErrorReply> {
         let (pairs, rest) = words.as_chunks::<2>();
         if !rest.is_empty() {

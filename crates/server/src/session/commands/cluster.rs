@@ -89,6 +89,8 @@ pub(crate) async fn keys_in_slot(session: &Session, args: Args<'_>) -> Reply {
     }
 }
 
+/// Counts the keys of a slot or, if `args` has a count, lists up to that many. Only the listener for Redis Cluster
+/// clients allows this.
 async fn find_keys(session: &Session, args: Args<'_>) -> Result<Reply, ErrorReply> {
     if session.client.endpoint != Endpoint::RespCluster {
         return Err(disabled());
@@ -133,6 +135,7 @@ fn led_by(topology: &Topology, index: usize) -> impl Iterator<Item = &SlotRange>
     topology.slots.iter().filter(move |range| range.leader == Some(index))
 }
 
+/// Returns the reply to `CLUSTER SLOTS`: each slot range that has a leader, with that leader's address.
 fn slot_ranges(topology: &Topology) -> Reply {
     let row = |(range, node): (&SlotRange, &TopologyNode)| {
         let (host, port) = host_and_port(node)?;
@@ -146,6 +149,8 @@ fn slot_ranges(topology: &Topology) -> Reply {
     Reply::Array(ranges_with_leaders(topology).filter_map(row).collect())
 }
 
+/// Returns the reply to `CLUSTER SHARDS`. Each node that serves Redis Cluster clients appears as one shard, with the
+/// slots that it leads.
 fn shards(topology: &Topology) -> Reply {
     let row = |(index, node): (usize, &TopologyNode)| {
         let (host, port) = host_and_port(node)?;
@@ -170,6 +175,8 @@ fn shards(topology: &Topology) -> Reply {
     Reply::Array(topology.nodes.iter().enumerate().filter_map(row).collect())
 }
 
+/// Returns the text of `CLUSTER NODES`: a line for each node that serves Redis Cluster clients, with the slots that it
+/// leads. The first node of `topology` is this one.
 fn nodes(topology: &Topology) -> String {
     let line = |(index, node): (usize, &TopologyNode)| {
         let (host, port) = host_and_port(node)?;
@@ -190,6 +197,7 @@ fn nodes(topology: &Topology) -> String {
     topology.nodes.iter().enumerate().filter_map(line).collect()
 }
 
+/// Returns the text of `CLUSTER INFO`. The state is `ok` only if all slots are served.
 fn info(topology: &Topology) -> String {
     let served = topology.slots.iter().filter(|range| range.is_served);
     let served: u32 = served.map(|range| u32::from(range.last - range.first) + 1).sum();

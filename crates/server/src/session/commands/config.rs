@@ -132,6 +132,8 @@ impl Session {
         Ok(Reply::Ok)
     }
 
+    /// Executes `CONFIG SET requirepass` on the stored user `default`: makes `password` its only one or, if that is
+    /// empty, lets it log in without any. The value is remembered for `CONFIG REWRITE`.
     async fn set_stored_password(&mut self, password: &[u8]) -> Result<(), ErrorReply> {
         let rules = match password {
             [] => vec![b"nopass".to_vec()],
@@ -161,6 +163,8 @@ impl Session {
         Ok(changes)
     }
 
+    /// Applies changes of `maxmemory` and `maxmemory-policy` to the selected namespace. If that is a numbered database
+    /// and `limits_all_databases` is set, they apply to all numbered databases, which the user must be allowed to use.
     async fn set_limits(&self, changes: Vec<(&'static str, NamespaceChange)>) -> Result<(), ErrorReply> {
         let (names, changes): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
         if changes.is_empty() {
@@ -209,7 +213,8 @@ impl Session {
         self.shared.node.is_clustered() || !self.shared.acl.table().default_follows_settings()
     }
 
-    /// `CONFIG SET name value …`: changes all settings or none.
+    /// `CONFIG SET name value …`: changes all settings or none. It never waits, so it refuses the changes that need
+    /// `config_set_blocking`, which only reach it inside `MULTI`.
     pub(crate) fn config_set(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let words = args.from(2);
         let (pairs, rest) = words.as_chunks::<2>();

@@ -38,10 +38,12 @@ impl Session {
         })
     }
 
-    /// `AUTH [user] password`.
+    /// Executes `AUTH [user] password`. Without a name the user is `default`, and it is an error if that user needs no
+    /// password.
     pub(crate) fn auth(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let (user, password) = match args.from(1) {
             [password] => {
+                // Reload the settings, because `requirepass` may have changed.
                 self.settings();
                 let table = self.shared.acl.table();
                 if table.is_open(&self.settings) {
@@ -99,6 +101,7 @@ impl Session {
         if let Some((user, password)) = credentials {
             self.log_in(user, password)?;
         }
+        // Reload the permissions, because they decide whether the client needs a password.
         self.settings();
         if !self.is_authenticated() && !self.is_anonymous_sentinel_client() {
             return Err(ErrorReply::new(
@@ -115,6 +118,7 @@ impl Session {
         Ok(self.greeting())
     }
 
+    /// Returns the reply to `HELLO`, which describes the server and this connection.
     fn greeting(&self) -> Reply {
         let role = if self.client.endpoint == Endpoint::RespReplica { "replica" } else { "master" };
         Reply::Map(vec![

@@ -64,6 +64,8 @@ fn unknown(subcommand: &str) -> ErrorReply {
     ErrorReply::new(text)
 }
 
+/// Executes `FUNCTION LOAD [REPLACE] code`, and returns the name of the library. `owner` is set for a user who is
+/// restricted to some namespaces.
 async fn load(
     node: &Node,
     args: Args<'_>,
@@ -106,6 +108,7 @@ pub(crate) fn list(node: &Node, args: Args<'_>) -> Result<Reply, ErrorReply> {
     }))
 }
 
+/// Describes one library of functions for the reply to `FUNCTION LIST`.
 fn library(name: &str, row: &LibraryRow, with_code: bool) -> Reply {
     let functions = row.functions.iter().map(|function| {
         let description = function.description.as_ref().map_or(Reply::Nil, Reply::bulk);

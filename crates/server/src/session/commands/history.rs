@@ -98,7 +98,9 @@ fn list(page: &ChangePage, cursor: impl Fn(Position) -> String, options: ChangeO
 }
 
 impl Session {
-    /// `ASOF [time | CURSOR cursor | NOW]`. After an error, the connection reads what it read before.
+    /// Executes `ASOF [time | CURSOR cursor | NOW]`, which makes the connection read a past state, or the present
+    /// again. Without arguments it returns the moment that is being read, or nil for the present. After an error, the
+    /// connection reads what it read before.
     pub(crate) async fn as_of(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let node = &self.shared.node;
         let point = match args.from(1) {
@@ -141,7 +143,7 @@ impl Session {
         }
     }
 
-    /// `HISTORY key [COUNT n] [BEFORE cursor] [WITHVALUES] …`.
+    /// Executes `HISTORY key [COUNT n] [BEFORE cursor] [WITHVALUES] …`, which lists the recorded changes of one key.
     pub(crate) async fn history(&self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let node = &self.shared.node;
         let options = Options::parse(args.from(2), KEY_COUNTS)?;
@@ -157,8 +159,9 @@ impl Session {
         Ok(list(&page, node.cursors_of(self.namespace), options.changes))
     }
 
-    /// `CHANGES <$ | 0 | cursor | SINCE time> [PREFIX prefix] [COUNT n] [BLOCK milliseconds] [WITHVALUES] …`. `gone`
-    /// resolves when the client has disconnected.
+    /// Executes `CHANGES <$ | 0 | cursor | SINCE time> [PREFIX prefix] [COUNT n] [BLOCK milliseconds] [WITHVALUES] …`.
+    /// The reply is the cursor to continue from, and a page of the selected namespace's changes. With `BLOCK` it waits
+    /// for a change. `gone` resolves when the client has disconnected.
     pub(crate) async fn changes(
         &mut self,
         args: Args<'_>,
@@ -198,7 +201,7 @@ impl Session {
             None => feed.read(&self.shared).await,
         };
 
-        // The following commands of the same input get the permissions from after the wait.
+        // Reload the permissions, so that the following commands of the same input get those from after the wait.
         self.settings();
         let page = page?;
         let cursor = self.shared.node.cursors_of(namespace);

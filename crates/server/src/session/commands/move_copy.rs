@@ -65,7 +65,10 @@ struct Transfer<'s> {
 }
 
 impl Transfer<'_> {
+    /// Prepares the `MOVE` or `COPY` in `args`. It runs in a node session of its own, with the consistency options of
+    /// `session`.
     fn new<'s>(session: &'s Session, request_id: Option<Bytes>, args: Args<'_>) -> Transfer<'s> {
+        // The description identifies the command to a retry with the same idempotency key.
         let words = format!("{} {:?}", args.name().to_ascii_lowercase().escape_ascii(), args.from(1));
         let description = [kvorum_node::COMPOSITE_PREFIX, words.as_bytes()].concat();
 
@@ -81,6 +84,8 @@ impl Transfer<'_> {
         }
     }
 
+    /// Copies or moves a value with its expiry time in one transaction. Replies 1 if it did, and 0 if the source is
+    /// missing, or if the target exists and may not be replaced.
     async fn run(
         mut self,
         from: DatabaseKey<'_>,
@@ -115,6 +120,7 @@ impl Transfer<'_> {
             (from.0, if mode.moves { delete } else { nothing }),
         ];
 
+        // The node replaces the reply to `EXISTS` with `OK` if it has run `RESTORE`.
         if self.transaction(&commands).await?.first() != Some(&Reply::Ok) {
             return Ok(Reply::Integer(0));
         }
@@ -146,9 +152,12 @@ impl Transfer<'_> {
         }
     }
 
-    /// Runs a transaction and waits until it is durable.
+    /// Runs `commands` as a transaction under the client's idempotency key, waits until it is durable, and publishes
+    /// its messages except the events of the internal commands. Returns a reply for each command, or the first error
+    /// among them.
     async fn transaction(&mut self, commands: &[(NamespaceId, &[&[u8]])]) -> Result<Vec<Reply>, ErrorReply> {
         let mut requests = Vec::with_capacity(commands.len());
+        // A leading `ECHO` makes the transaction all or nothing, and identifies it to a retry. Its reply is dropped.
         let echo: &[&[u8]] = &[b"ECHO", &self.description];
         self.execution.session.request_id = self.request_id.take();
         for (namespace, words) in

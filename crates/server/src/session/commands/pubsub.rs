@@ -88,8 +88,8 @@ impl Subscriptions {
         self.names.iter().all(BTreeSet::is_empty)
     }
 
-    /// Subscribes or unsubscribes. Returns a confirmation for each name, and the error that ended
-    /// the command, if any.
+    /// Subscribes or unsubscribes. Returns a confirmation for each name, and the error that ended the command, if any.
+    /// Without `names`, it unsubscribes from all names of the command's kind.
     pub(crate) fn change(
         &mut self,
         command: SessionCommand,
@@ -142,6 +142,8 @@ impl Subscriptions {
         }
     }
 
+    /// Subscribes to a channel or pattern, unless the connection already has. Fails if the name is invalid, or if all
+    /// names together would exceed their size limit.
     fn add(&mut self, topic: Topic, name: &Bytes) -> Result<(), ErrorReply> {
         check_channel(name)?;
         if self.names(topic).contains(name) {

@@ -77,7 +77,7 @@ impl Session {
             () = self.shared.shutdown.stopping() => node.held_now(&self.node).await,
         };
 
-        // The following commands of the same input get the permissions from after the wait.
+        // Reload the permissions, so that the following commands of the same input get those from after the wait.
         self.settings();
         reply(command, held)
     }

@@ -22,6 +22,7 @@ impl Session {
         Ok(Reply::Ok)
     }
 
+    /// Executes `SCRIPT KILL` or `FUNCTION KILL` on this node and, if that finds nothing to stop, on the other nodes.
     pub(crate) async fn kill_script_anywhere(&mut self, is_function: bool) -> Reply {
         match self.kill_script(is_function) {
             // A Redis Cluster client asks every node itself.
@@ -30,6 +31,7 @@ impl Session {
         }
     }
 
+    /// Executes `SCRIPT KILL`, or `FUNCTION KILL` if `is_function` is set, on this node only.
     pub(crate) fn kill_script(&self, is_function: bool) -> Result<Reply, ErrorReply> {
         Err(ErrorReply::new(match self.shared.node.kill_script(is_function) {
             Ok(()) => return Ok(Reply::Ok),

@@ -32,7 +32,7 @@ impl Session {
             () = abandoned => Err(ErrorReply::new("ERR the search was abandoned, because its client has left")),
         };
 
-        // The following commands of the same input get the permissions from after the wait.
+        // Reload the permissions, so that the following commands of the same input get those from after the wait.
         self.settings();
         result.unwrap_or_else(Reply::Error)
     }
@@ -155,6 +155,7 @@ impl Session {
         Ok(Reply::Ok)
     }
 
+    /// Executes `FT._LIST`. It leaves out the indexes that cover keys which the user may not read.
     async fn list_indexes(&self, spec: &'static CommandSpec) -> Result<Reply, ErrorReply> {
         let namespaces = self.shared.node.namespaces();
         namespaces.refresh().await?;
@@ -168,6 +169,7 @@ impl Session {
         Ok(Reply::Set(names))
     }
 
+    /// Executes `FT.DROPINDEX name [DD]`. With `DD` the documents of the index are deleted too.
     async fn drop_index(
         &self,
         args: Args<'_>,

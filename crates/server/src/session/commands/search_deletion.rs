@@ -12,6 +12,8 @@ use kvorum_search::{Schema, Search};
 const PAGE_KEYS: &[u8] = b"500";
 
 impl Session {
+    /// Deletes the keys that are documents of an index, for `FT.DROPINDEX … DD`. It scans each prefix of the index page
+    /// by page, so the deletion is not atomic.
     pub(super) async fn delete_documents(
         &self,
         definition: &IndexDefinition,
@@ -52,6 +54,7 @@ impl Session {
         }
 
         let count = keys.len().to_string();
+        // Search for all documents among exactly these keys, without their contents.
         let options: [&[u8]; 7] =
             [b"*", b"NOCONTENT", b"LIMIT", b"0", count.as_bytes(), b"INKEYS", count.as_bytes()];
         let words = [&options, keys].concat();

@@ -24,8 +24,10 @@ enum Action<'a> {
 }
 
 impl<'a> Action<'a> {
+    /// Parses a subcommand of `STANDBY` with its arguments. Returns `None` for a syntax error.
     fn parse(words: &[&'a [u8]]) -> Option<Action<'a>> {
         let (name, rest) = words.split_first()?;
+        // The outer `None` means that the argument is not UTF-8, and the inner one that there is no argument.
         let address = rest.first().map(|word| std::str::from_utf8(word)).transpose().ok();
         let is_last = |word: &str| rest.last().is_some_and(|last| last.eq_ignore_ascii_case(word.as_bytes()));
 
@@ -106,11 +108,13 @@ impl Session {
             b"cluster" => Box::pin(self.act_on_cluster(&site, args)).await,
             _ => Box::pin(self.act_on_namespace(&site, args)).await,
         };
-        // The following commands of the same input get the permissions from after the wait.
+        // Reload the permissions, so that the following commands of the same input get those from after the wait.
         self.settings();
         reply
     }
 
+    /// Executes a `STANDBY` subcommand on the link of the selected namespace. Except for `STATUS`, it is refused if it
+    /// can only have been meant for the link of the whole cluster.
     async fn act_on_namespace(&mut self, site: &Site, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let action = Action::parse(args.from(1)).ok_or_else(ErrorReply::syntax)?;
         if matches!(action, Action::Verify { .. }) {
@@ -122,6 +126,8 @@ impl Session {
         self.act(site, self.namespace, action, args).await
     }
 
+    /// Executes `STANDBY CLUSTER …` on the link of the whole cluster, which a namespace of its own holds. `ADD` and
+    /// `FOLLOW` create that namespace if necessary, and drop it again if they have definitely failed.
     async fn act_on_cluster(&mut self, site: &Site, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let action = Action::parse(args.from(2)).ok_or_else(ErrorReply::syntax)?;
         if let Some(holder) = site.cluster_holder().await? {
@@ -147,6 +153,8 @@ impl Session {
         reply
     }
 
+    /// Executes a `STANDBY` subcommand on the link that the namespace `holder` stores. A change is audited if it has
+    /// succeeded or its outcome is unknown.
     async fn act(
         &self,
         site: &Site,
@@ -186,6 +194,9 @@ impl Session {
         done.map(|()| Reply::Ok)
     }
 
+    /// Executes `STANDBY WAIT timeout [TERM term]`. Replies 1 once the standby has all writes that were acknowledged
+    /// before. Replies 0 if the link has ended or has another term, at the timeout (0 means none), or when the client
+    /// leaves or the server stops.
     async fn wait_for_standby(
         &self,
         site: &Site,
@@ -212,6 +223,8 @@ impl Session {
         Ok(Reply::Integer(has_all.into()))
     }
 
+    /// Executes `STANDBY READ`, with which a standby fetches data from this source. The user must be allowed to read
+    /// all keys, both before and after the read.
     async fn read_for_standby(&mut self, site: &Site, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let request = ReadRequest::parse(args.at(2));
         let is_for_cluster = request.as_ref().is_ok_and(|request| request.is_for_cluster);
@@ -220,7 +233,7 @@ impl Session {
         let mut memory = Reservation::new(&self.shared.memory, self.client.account());
         let reply = site.read(self.namespace, request?, &mut self.standby_reads, &mut memory).await?;
 
-        // The reply may have changes that were made after a permission was revoked.
+        // Reload the permissions: the reply may have changes that were made after one was revoked.
         self.settings();
         self.check_reads_all_keys(args, is_for_cluster).map(|()| Reply::Bulk(reply))
     }
@@ -230,6 +243,8 @@ impl Session {
         site.users().await.map(Reply::Bulk)
     }
 
+    /// Fails with `NOPERM` unless the user may read, with the command in `args`, all keys of the selected namespace
+    /// and, if `in_all_namespaces` is set, of all others.
     fn check_reads_all_keys(&self, args: Args<'_>, in_all_namespaces: bool) -> Result<(), ErrorReply> {
         let spec = resolve(args)?;
         if in_all_namespaces && !self.login.rights.may_read_everything(spec) {

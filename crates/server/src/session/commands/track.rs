@@ -118,7 +118,8 @@ impl Session {
         Ok(Reply::Ok)
     }
 
-    /// `CLIENT GETREDIR`.
+    /// Returns the reply to `CLIENT GETREDIR`: the id of the connection that gets this one's invalidations, 0 if they
+    /// are not redirected, or -1 if tracking is off.
     pub(crate) fn redirect(&self) -> i64 {
         let Some(tracking) = &self.tracking else { return -1 };
         tracking.redirect.as_ref().map_or(0, |to| i64::try_from(to.id).unwrap_or(i64::MAX))

@@ -68,6 +68,8 @@ where
         session.note_abandoned(queue, &reply);
     }
 
+    // In these cases the replies may lack the invalidations of some written keys, so all client-side caches are
+    // invalidated.
     let is_incomplete = session.node.lost_answer() || has_client_id || reply.is_error() || queue.flushes();
     let invalidation =
         (is_incomplete && shared.node.pubsub().publishes_writes()).then(Publication::any_written);
@@ -144,6 +146,9 @@ impl Session {
         Ok(queue)
     }
 
+    /// Returns the error for `EXEC` if the transaction must not run: its `WATCH` was refused, a command was refused
+    /// while it was queued, it was meant for another context, or a queued `SELECT` or `PUBLISH` would fail. Commands
+    /// that the user may no longer run are only marked as denied.
     fn check_executable(&mut self, queue: &mut Queue) -> Result<(), ErrorReply> {
         if let Some(refusal) = self.watched.refusal.take() {
             self.node.request_id = None;
@@ -157,6 +162,7 @@ impl Session {
             return Err(refusal);
         }
 
+        // Reload the permissions, which may have changed since the commands were queued.
         self.settings();
         if !self.login.is_unrestricted {
             self.check_queue(queue);

@@ -115,6 +115,7 @@ pub(super) fn write(from: &Sources<'_>, text: &mut Text) {
     }
 }
 
+/// Returns the deprecated names and the values of the gauges about clients, the process and the cluster.
 fn gauges(from: &Sources<'_>) -> Vec<(&'static str, u64)> {
     let keys = from.node.namespaces.iter();
     let keys = keys.map(|namespace| namespace.census.map_or(namespace.keys_estimate, |census| census.keys));

@@ -83,6 +83,8 @@ impl Text {
         }
     }
 
+    /// Writes the cumulative buckets, the sum and the count of a histogram, in seconds. Bucket `n` of `times` ends at
+    /// 2^n microseconds; only those within `BOUNDS` get a line.
     fn histogram(&mut self, name: &str, labels: &[(&str, &str)], times: &Durations) {
         let mut sum = 0;
         for (bucket, count) in times.counts.iter().enumerate() {
