@@ -31,7 +31,8 @@ impl UserCache {
         }
     }
 
-    /// Returns the newest version of the user accounts that this node knows. `agreed` are those of the cluster map.
+    /// Returns the newest version of the user accounts that this node knows. `agreed` are those of the cluster map. If
+    /// they are newer than the cached ones, they replace them.
     pub fn newest(&self, agreed: Option<&Users>) -> Arc<Users> {
         let known = Arc::clone(&self.known.read());
         let Some(agreed) = agreed else { return known };
@@ -50,7 +51,7 @@ impl UserCache {
 }
 
 impl LocalStore {
-    /// Changes the users of a node without a cluster. Blocks.
+    /// Changes the users of a node without a cluster, and returns whether anything has changed. Blocks.
     pub fn change_users(&self, change: &UsersChange) -> Result<bool> {
         let _one = self.users.changing.lock();
         let mut users = Users::clone(&self.users.known.read());

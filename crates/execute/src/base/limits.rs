@@ -94,6 +94,7 @@ pub struct Limits {
 }
 
 impl Limits {
+    /// Derives the limits from a node's settings. In a cluster, they are lowered to what fits in a peer message.
     pub(crate) fn of(settings: &NodeSettings) -> Limits {
         let eighth = settings.memory_bytes / 8;
         let quarter = (settings.memory_bytes / 4).max(REPLY_BYTES_MIN);

@@ -47,6 +47,7 @@ impl MutatedPath {
     }
 }
 
+/// Makes a reply wrong on purpose, for the test that compares the execution paths.
 fn falsified(reply: Reply) -> Reply {
     match reply {
         Reply::Integer(number) => Reply::Integer(number.wrapping_add(1)),

@@ -45,6 +45,7 @@ impl Default for Thresholds {
 }
 
 impl Thresholds {
+    /// Returns random thresholds for a test. Each is tiny, small or the default, so that small inputs cross it.
     pub(crate) fn draw(rng: &mut Rng) -> Thresholds {
         let usual = Thresholds::default();
         Thresholds {

@@ -76,10 +76,12 @@ pub fn encode_watches(keys: &[(NamespaceId, Bytes, Watch)]) -> Vec<(Bytes, u64)>
     keys.iter().flat_map(|(_, key, watch)| watch.numbers().map(|number| (key.clone(), number))).collect()
 }
 
-/// Converts the concatenated wire forms of distinct `keys` to the output of [`encode_watches`].
+/// Converts the concatenated wire forms of distinct `keys` to the output of [`encode_watches`]. Returns `None` if there
+/// are too few numbers.
 pub fn decode_versions(keys: Vec<Bytes>, mut numbers: &[u64]) -> Option<Vec<(Bytes, u64)>> {
     let mut pairs = Vec::with_capacity(numbers.len());
     for key in keys {
+        // An absent key has two numbers: 0, and the next op id of its shard when it was watched.
         let count = if numbers.first() == Some(&0) { 2 } else { 1 };
         let key_numbers = numbers.split_off(..count)?;
         pairs.extend(key_numbers.iter().map(|number| (key.clone(), *number)));

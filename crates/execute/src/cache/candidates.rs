@@ -50,6 +50,8 @@ impl Pool {
 }
 
 impl Candidates {
+    /// Takes the next member that was read ahead for a random pop from `set`, or returns how many to read if none is
+    /// left. Without a recent pop from the set, it only creates an empty pool, so that a pop soon afterwards reads ahead.
     pub(crate) fn next(&self, set: Set<'_>, now_ms: u64) -> Next {
         let mut pools = self.0.lock();
         pools.retain(|pool| now_ms.abs_diff(pool.read_ms) <= FRESH_MS);

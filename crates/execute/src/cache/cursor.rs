@@ -89,7 +89,8 @@ impl Cursor {
         self.number <= FIRST_SHARD || self.number % self.layout.stride == self.layout.start()
     }
 
-    /// Returns where the scan continues, given the key of the cursor if it was found.
+    /// Returns where the scan continues, given the key of the cursor if it was found. Without the key, the scan goes back
+    /// to the start of a shard, so it may repeat keys but omits none.
     pub fn position(self, key: Option<Bytes>) -> ScanPosition {
         let shard = if key.is_some() || self.is_at_start() {
             self.shard()
@@ -163,7 +164,8 @@ impl Cursors {
         }
     }
 
-    /// Reads a cursor that a client sent.
+    /// Decodes a `SCAN` cursor that a client sent. A cursor that lies beyond the last shard restarts the scan if another
+    /// layout may have issued it, and otherwise points past the last shard, which ends the scan.
     pub fn read(&self, namespace: NamespaceId, number: u64) -> Result<Cursor, ErrorReply> {
         if number >> CURSOR_BITS > 0 {
             return Err(ErrorReply::new("ERR invalid cursor"));

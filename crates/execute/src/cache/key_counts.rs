@@ -249,6 +249,8 @@ impl TreeCount {
         }
     }
 
+    /// Counts a key with this expiry time, unless it has expired before the period that the count covers. If there are
+    /// then too many distinct expiry times, the period is shortened to end at the latest of them.
     fn add(&mut self, expires_at: Option<u64>) {
         if let Some(expired) = expired_since(expires_at, self.from_ms) {
             self.expired = self.expired.max(Some(expired));
@@ -268,6 +270,8 @@ impl TreeCount {
         }
     }
 
+    /// Removes a key with this expiry time from the count. A key that has expired before the period that the count covers
+    /// is not part of it.
     fn remove(&mut self, expires_at: Option<u64>) {
         let Some(time) = expires_at.filter(|time| *time < self.until_ms) else {
             debug_assert!(self.lasting > 0, "the key was counted");

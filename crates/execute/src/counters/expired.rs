@@ -47,7 +47,7 @@ impl ExpiredKeys {
         let _ = self.namespaces.set(Arc::downgrade(namespaces));
     }
 
-    /// Records that a read found this entry of a user key expired.
+    /// Counts a user key that a read has found expired, unless this version of it is remembered as counted.
     pub fn found(&self, shard: ShardId, key: &[u8], version: Version) {
         let table = self.remembered.get_or_init(|| (0..REMEMBERED).map(|_| AtomicU64::new(0)).collect());
         let digest = digest(shard, key, version);
@@ -109,6 +109,8 @@ fn places(table: &[AtomicU64], digest: u64) -> &[AtomicU64] {
 }
 
 impl ExpiryListener for ExpiredKeys {
+    /// Counts the user keys among the expired `entries` that the storage engine has removed. Their number is estimated
+    /// from `sample`, without the keys that a read has already counted and those that have been overwritten.
     fn expired(&self, tree: &str, entries: u64, sample: &[(Bytes, Version)]) {
         let Some(shard) = shard_of_tree(tree) else { return };
         let is_new = |(key, version): &&(Bytes, Version)| match key.split_first() {

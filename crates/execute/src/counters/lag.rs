@@ -38,7 +38,8 @@ impl Lags {
         self.0.lock().worst.clone()
     }
 
-    /// Records a sample of the replicas of the shards that this node leads.
+    /// Records a sample of the replicas of the shards that this node leads. It replaces the previous sample, but a
+    /// replica that is still behind keeps the time at which it fell behind.
     pub fn look(&self, now: Duration, members: &[LagSample]) {
         let mut state = self.0.lock();
         let before = std::mem::take(&mut *state);

@@ -44,6 +44,7 @@ struct MeasuredFile {
 }
 
 impl MeasuredFs {
+    /// Wraps a file so that its syncs are timed, if it is in the directory of the write-ahead log.
     fn measured(&self, path: &Path, below: Arc<dyn File>) -> Arc<dyn File> {
         if path.parent() != Some(&self.log_dir) {
             return below;

@@ -107,6 +107,9 @@ impl Traffic {
         }
     }
 
+    /// Adds sampled requests to the totals for the planner: the shard of each command's first key, and the shard
+    /// boundaries that they cross. A transaction or an ordered pipeline crosses boundaries as a whole, and other commands
+    /// do so individually, except scripts, which are counted where they run.
     #[cold]
     fn record(&self, namespace: NamespaceId, requests: &[Request<'_>], unit: Unit<'_>, is_unordered: bool) {
         let range_of = |key: &[u8]| ShardRange::from(shard_of(namespace, key));

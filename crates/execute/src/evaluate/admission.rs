@@ -64,7 +64,8 @@ impl Admission {
         Ok(())
     }
 
-    /// Checks a command that has `effects`, and accounts for them.
+    /// Fails if a command adds data to a full namespace. Otherwise records in `effects` by how much they may grow it, and
+    /// charges that to its `max-size`, unless the command is part of a script, which is charged as a whole.
     pub(super) fn admit(
         self,
         namespace: &Namespace,

@@ -78,7 +78,8 @@ impl<'n> AtomicUnit<'n> {
         self.catchable.take_if(|refusal| refusal.cause() == Cause::NamespaceFull);
     }
 
-    /// Takes the effects of a command.
+    /// Records that a command of the transaction or script has these effects: what it was charged under `max-size` is
+    /// released if the unit does not commit, and a script's first write exempts the rest of the script from that limit.
     pub(super) fn add_effects(&mut self, namespace: NamespaceId, spec: &CommandSpec, effects: &Effects<'_>) {
         self.has_changes |= !effects.is_empty();
 
@@ -94,7 +95,8 @@ impl<'n> AtomicUnit<'n> {
         }
     }
 
-    /// Takes the reply to a command.
+    /// Accounts for the reply to a command of the transaction or script. Fails if the reply is an error that aborts the
+    /// whole unit, or if a transaction's replies exceed their size limit.
     pub(super) fn add_reply(&mut self, spec: &CommandSpec, reply: &Reply) -> Result<(), ErrorReply> {
         if let Some(error) = reply.error() {
             self.add_error(spec, error)?;
@@ -112,6 +114,8 @@ impl<'n> AtomicUnit<'n> {
         if self.reply_bytes > limit { Err(ErrorReply::long_reply(limit)) } else { Ok(()) }
     }
 
+    /// Fails if the error of a command aborts its whole transaction or script at once. Any other refusal by the server is
+    /// recorded, because it may still abort the unit at its end.
     fn add_error(&mut self, spec: &CommandSpec, error: &ErrorReply) -> Result<(), ErrorReply> {
         let aborts = match self.kind {
             Kind::Transaction => spec.is_write() && error.is_from_server(),
@@ -180,7 +184,8 @@ impl<'n> AtomicUnit<'n> {
         }
     }
 
-    /// Like [`AtomicUnit::finish`], for a script that has ended with `reply`.
+    /// Like [`AtomicUnit::finish`], for a script that has ended with `reply`. If the script has failed because the server
+    /// refused one of its commands, it returns that refusal with the script's wording.
     pub(super) fn finish_script(&self, reply: &Reply) -> Result<(), ErrorReply> {
         let Reply::Error(error) = reply else { return self.finish() };
         if error.is_from_server() {

@@ -45,6 +45,8 @@ struct Steps<'s, 'r> {
 impl<'r> CommandSteps<'r> for Steps<'_, 'r> {
     type Stop = Stop;
 
+    /// Evaluates one command of a block on top of the writes of those before it, and adds its own. An error of the
+    /// command becomes its reply.
     fn execute(
         &mut self,
         index: usize,

@@ -107,6 +107,8 @@ impl CommandEnv<'_> {
         Ok(())
     }
 
+    /// Runs a command with as much work as `pacing` allows, or without a limit if there is no `pacing`. A script has
+    /// limits of its own, and its commands are paced individually.
     #[inline]
     fn evaluate_short_or_long<'r>(
         &self,

@@ -160,7 +160,8 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         }
     }
 
-    /// Evaluates a data command. The caller stores its effects.
+    /// Evaluates a data command, unless its idempotency record has the reply already or it has run on the slow path,
+    /// whose result is then adopted. The caller stores its effects.
     fn evaluate_data(
         &mut self,
         run: DataFn,

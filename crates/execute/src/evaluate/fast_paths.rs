@@ -94,6 +94,8 @@ impl LocalStore {
         writes(commands, now_ms).filter_map(|(key, write)| self.limits.string_bytes(key, write.value)).sum()
     }
 
+    /// Passes executed commands to the sampler of hot keys. `lengths` holds the size of the value in each reply, and is
+    /// empty for writes.
     fn count_accesses<'r>(
         &self,
         id: NamespaceId,

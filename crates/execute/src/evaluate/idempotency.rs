@@ -71,7 +71,8 @@ pub fn recorded_reply(record: &Bytes, requests: &[Request<'_>]) -> Option<Reply>
 
 impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     /// Returns the reply of an earlier execution of these requests, or `None` if there was none or they have
-    /// no idempotency key.
+    /// no idempotency key. Fails if the key was used for other commands, and stops the evaluation if its record must be
+    /// read from disk.
     pub(super) fn remembered(
         &mut self,
         requests: &[Request<'_>],

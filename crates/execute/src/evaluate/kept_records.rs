@@ -74,7 +74,8 @@ impl RecordKeeper {
         RecordKeeper { now_ms, left_bytes, is_incomplete: false }
     }
 
-    /// Returns the records of a tree that a retry may still need, as far as they fit.
+    /// Returns the records of a tree that a retry may still need, as far as they fit. If some do not fit or cannot be
+    /// read, and the tree may have records of calls, the result includes the marker under `incomplete_key`.
     pub(crate) fn records_of(&mut self, tree: &Tree) -> Vec<IdempotencyRecord> {
         let mut records = Vec::new();
         let is_complete = !has_records(tree) || self.read(tree, &mut records).unwrap_or(false);
@@ -97,7 +98,8 @@ impl RecordKeeper {
         records
     }
 
-    /// Adds to `records`, and returns whether all have fitted.
+    /// Adds the idempotency records of `tree` that a retry may still need to `records`, and returns whether all have
+    /// fitted into the remaining size.
     fn read(&mut self, tree: &Tree, records: &mut Vec<IdempotencyRecord>) -> kvorum_engine::Result<bool> {
         for entry in tree.prefix(&[KeyKind::Request as u8], &View::newest(), Direction::Forward)? {
             let (key, found) = entry?;

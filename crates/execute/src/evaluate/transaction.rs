@@ -179,6 +179,8 @@ impl<'r, S: CommitSite<'r>> TransactionSteps<'r> for Steps<'_, '_, 'r, S> {
         })
     }
 
+    /// Returns the replies or the error of the transaction's run on the slow path, and takes over its writes. Returns
+    /// `None` if it has not taken that path.
     fn adopt(&mut self) -> Result<Option<Result<Vec<Reply>, ErrorReply>>, TransactionResult> {
         if !self.evaluation.view.is_long() {
             return Ok(None);
@@ -193,6 +195,8 @@ impl<'r, S: CommitSite<'r>> TransactionSteps<'r> for Steps<'_, '_, 'r, S> {
         }
     }
 
+    /// Stores the transaction's writes. With an idempotency key, its record is stored too if something was written, or if
+    /// the transaction cancels a request, whose record is kept for longer.
     fn keep(&mut self, replies: &[Reply]) -> Result<(), TransactionResult> {
         let evaluation = &mut *self.evaluation;
         let is_cancel = self.mode == TransactionMode::Cancel;

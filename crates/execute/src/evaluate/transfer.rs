@@ -23,7 +23,9 @@ pub(super) enum Execution {
     Skipped,
 }
 
-/// Returns how the next command of any transaction is executed, after those that have given `replies`.
+/// Returns how the next command of any transaction is executed, after those that have given `replies`. Only the
+/// transaction for `MOVE` and `COPY … DB` deviates: its `RESTORE` gets the payload and the expiry time from those
+/// replies, and the rest is skipped after an error, without a source, or if the target must not be replaced.
 pub(super) fn next_execution(
     mode: TransactionMode,
     requests: &[Request<'_>],
@@ -47,6 +49,7 @@ pub(super) fn next_execution(
         return Execution::Skipped;
     }
 
+    // The sixth word of `RESTORE` is `REPLACE`.
     let replaces = restore.args.len() > 5;
     if replies[EXISTS_AT] != Reply::Integer(0) && !replaces {
         return Execution::Skipped;
@@ -63,6 +66,7 @@ pub(super) fn next_execution(
 
     let mut words: Vec<Bytes> =
         restore.args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect();
+    // These are the expiry time, where 0 means none, and the payload.
     words.splice(2..4, [expires_at.max(&0).to_string().into(), payload]);
     replies[EXISTS_AT] = Reply::Ok;
     Execution::With(words)

@@ -126,7 +126,8 @@ impl Entry for FoundVersion {
 }
 
 impl<S: Site> BufferView<'_, '_, S> {
-    /// The newest entry of a key in its tree, which may be a tombstone.
+    /// Returns the newest entry of a key in its tree, which may be a tombstone or expired, and makes the reply depend on
+    /// it. Stops the evaluation if it must be read from disk, or has expired while a long request holds the key.
     fn newest<E: Entry>(&self, key: &[u8]) -> Result<Option<E>, Stop> {
         if let Some(contacts) = self.site.lock_contacts() {
             contacts.use_key(Some(key));
@@ -162,6 +163,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     fn live_entry<E: Entry>(&self, key: &[u8]) -> Result<Option<(E, Meta)>, Stop> {
         let found = match self.newest::<E>(key) {
             Err(Stop::WouldRead) if E::WITH_VALUE && self.is_known_to_be_gone(key) => {
+                // The failed lookup has asked for the key from disk, which is no longer needed.
                 self.lacks.borrow_mut().keys.pop();
                 None
             }
@@ -418,6 +420,7 @@ impl<S: Site> View for BufferView<'_, '_, S> {
     }
 
     fn note_expired(&self, last_ms: u64) {
+        // This records that the reply depends on the expiry.
         self.is_expired(Some(last_ms));
     }
 
@@ -464,6 +467,8 @@ impl<S: Site> View for BufferView<'_, '_, S> {
         Ok(self.local.accesses.of(self.now_ms, self.namespace, key))
     }
 
+    /// Runs a script under the latches. Fails with `Stop::TooLong` if it exceeds the budget for that, and must take the
+    /// slow path.
     fn run_script(
         &self,
         script: &ScriptCall<'_>,
@@ -491,6 +496,8 @@ impl<S: Site> View for BufferView<'_, '_, S> {
         Ok(reply)
     }
 
+    /// Returns the record of a key that is stored but has expired, unless an earlier command has changed the key. Only a
+    /// hash comes with its value.
     fn expired(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         if !matches!(self.overlay.get(self.namespace, key), OverlayLookup::Nothing) {
             return Ok(None);

@@ -33,6 +33,8 @@ pub struct LibrarySnapshot {
 }
 
 impl LibrarySnapshot {
+    /// Indexes the functions of `libraries` by their lowercase names. A library that can no longer be loaded is logged,
+    /// and its functions are left out.
     fn of(libraries: Libraries) -> LibrarySnapshot {
         let mut functions = HashMap::new();
         for (name, row) in &libraries.rows {

@@ -60,6 +60,8 @@ impl ClosedShards {
         .await
     }
 
+    /// Answers a request, or fails if the oldest stamp that it needs is before the horizon, either before or after the
+    /// read.
     fn read_within_history(&self, local: &LocalStore, request: &HistoryRequest) -> Result<HistoryReply> {
         let oldest = match &request.work {
             HistoryWork::Feed { after, .. } => after.completed(),
@@ -81,6 +83,8 @@ impl ClosedShards {
         if oldest < horizon { Err(gone(horizon)) } else { Ok(()) }
     }
 
+    /// Reads what a request asks of the history, at its stamp or at the closed stamp if that is earlier. Fails for a kind
+    /// of request that does not read the trees, and if a shard's history has been discarded.
     fn read(&self, local: &LocalStore, request: &HistoryRequest) -> Result<HistoryReply> {
         let stamp = request.stamp.min(self.closed);
         let mut shards = Vec::with_capacity(self.trees.len());

@@ -33,6 +33,8 @@ impl PastMoment {
 }
 
 impl PastMoment {
+    /// Fails if a request cannot run in this past state, because it is a write other than a script, or uses another
+    /// namespace.
     pub fn check(self, request: &Request<'_>) -> Result<(), ErrorReply> {
         if request.spec.is_write() && !request.spec.runs_scripts() {
             return Err(PastMoment::read_only());

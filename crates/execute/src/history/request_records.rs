@@ -19,7 +19,8 @@ fn is_portable(key: &[u8]) -> bool {
     key.get(1..).is_some_and(|id| !id.starts_with(OWN_KEYS) && !id.starts_with(CLAIM_PREFIX))
 }
 
-/// Reads the records of `trees`, each of which comes with its shard's index. Blocks.
+/// Reads a page of about `bytes_max` of the idempotency records that a retry in another cluster may need. Each tree comes
+/// with its shard's index, and the first is read from the key `from`. Blocks.
 pub(super) fn read<'t>(
     trees: impl Iterator<Item = (u16, &'t Tree)>,
     view: &View<'_>,

@@ -116,7 +116,8 @@ fn latch_all(local: &LocalStore, namespace: NamespaceId) -> Latches<'_> {
     Latches::take(&local.namespaces, &shards)
 }
 
-/// Returns the extent of the history, and the sequence of its last commit.
+/// Returns the extent of the history, and the sequence of its last commit. Returns `None` if a shard has no history, or
+/// the namespace is not served in standalone mode.
 fn extent(local: &LocalStore, namespace: &Namespace) -> Option<(Extent, Sequence)> {
     let _guard = local.standalone().filter(|guard| guard.covers(namespace))?;
     let mut latches = latch_all(local, namespace.id());
@@ -162,6 +163,9 @@ pub fn adjust_windows(local: &LocalStore, namespace: &Namespace, passed: Trusted
     })
 }
 
+/// Durably applies the change that `choose` picks, if any, to the history windows of all shards of a namespace. The
+/// stamps of an existing history advance at least to `least` and to `now_ms`. Does nothing unless the namespace has trees
+/// and is served in standalone mode. Blocks.
 fn change_windows(
     local: &LocalStore,
     namespace: &Namespace,

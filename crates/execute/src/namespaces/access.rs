@@ -17,6 +17,7 @@ pub(super) struct AccessState {
 }
 
 impl AccessState {
+    /// Returns what the newest known link of the namespace or cluster allows clients to do.
     #[inline]
     pub(super) fn get(&self) -> Access {
         match self.newest.load(SeqCst) & ((1 << ACCESS_BITS) - 1) {

@@ -70,7 +70,8 @@ impl Table {
         }
     }
 
-    /// Records that keys are written at `now_ms`. Each comes with its new expiry time.
+    /// Records that keys are written at `now_ms`. Each comes with its new expiry time. A key that expires gives
+    /// `volatile-lru` something to evict again.
     #[inline]
     pub fn note_writes<'k>(
         &self,

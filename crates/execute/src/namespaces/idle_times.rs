@@ -39,7 +39,8 @@ impl LocalStore {
         Observation { since_ms: self.time.boot_ms(), leaderships: Mutex::default() }
     }
 
-    /// Records that this node evaluates commands as the leader of `shards`.
+    /// Records that this node evaluates commands as the leader of `shards`. In a new epoch or with other shards, the time
+    /// for which it has seen the uses of their keys starts anew, which limits `OBJECT IDLETIME`.
     #[inline]
     pub(crate) fn note_leadership(&self, id: NamespaceId, shards: ShardRange, next: OpId) {
         let Some(namespace) = self.namespaces.recording_uses(id) else { return };

@@ -89,6 +89,8 @@ impl LocalStore {
         self.replace(before.id().id(), id, name, settings).map(info)
     }
 
+    /// Atomically applies `changes` to the settings of a namespace. Fails if `expected_id` is given and the name now
+    /// belongs to another namespace.
     pub fn change_namespace(
         &self,
         name: &str,

@@ -31,6 +31,7 @@ impl Namespace {
         !self.cluster_access.get().allows_writes()
     }
 
+    /// Returns the `READONLY` error for a write that the role of the namespace or of its cluster does not allow.
     #[cold]
     fn refusal(&self) -> ErrorReply {
         let settings = self.settings();
@@ -65,7 +66,9 @@ impl Table {
         self.named(CLUSTER_LINK_NAME.as_bytes()).filter(|known| known.settings().link().covers_cluster)
     }
 
-    /// Gives namespace `id` the access of `link`, unless this node has seen a later link.
+    /// Gives namespace `id` the access of `link`, unless this node has seen a later link. A link that covers the cluster
+    /// applies to all namespaces, and makes its own read-only. If the link is new and delays writes, they wait for up to
+    /// `DELAY_MICROS_MAX`.
     pub fn set_access(&self, id: u16, link: &Link) {
         let known = self.get(id);
         let is_new = if link.covers_cluster {

@@ -258,6 +258,8 @@ impl Namespace {
         }
     }
 
+    /// Applies a new name and new settings, including the copies of settings that commands read without a lock, the
+    /// remaining space under `max-size`, and the state of eviction.
     pub fn describe(&self, name: &str, settings: &NamespaceSettings) {
         let minimum = settings.durability.map_or(NODE_DEFAULT, |durability| durability as u8);
         self.durability.store(minimum, Relaxed);

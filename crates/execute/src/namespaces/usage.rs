@@ -89,7 +89,8 @@ pub(super) struct UsageMeter {
 }
 
 impl UsageMeter {
-    /// Measures `namespace`. Takes no latch, because a writer that holds one may be waiting for the result.
+    /// Measures `namespace`. Takes no latch, because a writer that holds one may be waiting for the result. Near
+    /// `bytes_max`, it also counts the size without garbage, unless such a count has recently been given up.
     pub(super) fn measure(&mut self, namespace: &Namespace, bytes_max: u64) -> Usage {
         let local =
             namespace.shards().filter(|(id, _)| self.share.absent_shards.binary_search(&id.index).is_err());
@@ -157,7 +158,8 @@ struct DeadElements {
     bytes: u64,
 }
 
-/// Returns `None` if `budget` does not suffice.
+/// Counts the stored elements of collections that were deleted, replaced or trimmed, and their size. Returns `None` if
+/// `budget` does not suffice.
 fn dead_elements(tree: &Tree, budget: CountBudget) -> Result<Option<DeadElements>> {
     let view = View::newest();
     let limit = ScanLimit { entries: budget.entries, bytes: u64::MAX };

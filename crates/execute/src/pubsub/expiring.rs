@@ -31,7 +31,8 @@ impl LocalStore {
         Ok(expired.into_iter().filter_map(with_namespace_id).collect())
     }
 
-    /// Scans the keys again if the queue is incomplete. Returns `false` if no namespace needs tracking.
+    /// Scans the keys again if the queue of keys that expire soon is incomplete. Returns `false`, and clears that queue,
+    /// if no namespace needs its expired keys reported.
     fn refresh_expiring(&self, led: LedShards<'_>, now_ms: u64) -> Result<bool> {
         let pubsub = &self.pubsub;
         let is_tracked = |id: &NamespaceId| {

@@ -60,6 +60,8 @@ struct QueueState {
 }
 
 impl ExpiryQueue {
+    /// Tracks a key that expires at `expires_at`, unless that is beyond the period that the queue covers. If the queue
+    /// gets too large, the keys that expire last are dropped, and the period ends before them.
     pub(super) fn add(&self, database: &Arc<str>, key: &[u8], expires_at: u64) {
         let mut state = self.0.lock();
         if expires_at >= state.until && state.read_at > 0 {

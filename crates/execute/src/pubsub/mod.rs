@@ -208,7 +208,8 @@ impl PubSub {
         self.subscriptions.read().deliver(publication);
     }
 
-    /// Sends a message to all nodes with subscribers, other than `except`.
+    /// Sends a message to all nodes with subscribers, other than `except`. It may wait until a node knows this node's
+    /// subscriptions. An invalidation of client caches does not, and a node that misses one is remembered.
     pub fn publish<E: Display>(
         &self,
         publication: &Publication,

@@ -40,6 +40,8 @@ struct Index {
     shards: BTreeMap<u16, ShardIndexer>,
     /// The monotonic times before which the shards that have failed are left alone.
     retry_at: BTreeMap<u16, Duration>,
+    /// The monotonic time before which an index that has failed as a whole is not built again. Its tree is dropped
+    /// meanwhile.
     rebuild_at: Duration,
     /// The time before which an index whose keys have not changed is left alone.
     rests_until: Duration,
@@ -83,6 +85,8 @@ impl Indexer {
         activity
     }
 
+    /// Adds an empty state for each new index definition of a namespace, and withdraws from searches the indexes whose
+    /// definitions are gone.
     fn follow_definitions(&mut self, local: &LocalStore) {
         let mut wanted = BTreeMap::new();
         for namespace in local.namespaces.all() {
@@ -112,6 +116,7 @@ impl Indexer {
         }
     }
 
+    /// Drops the trees of the indexes that are no longer defined, and of those that wait to be rebuilt after a failure.
     fn drop_unused_trees(&self, local: &LocalStore) -> Result<()> {
         let now = local.clock.monotonic();
         let running = self.indexes.values().filter(|index| index.rebuild_at <= now);
@@ -180,6 +185,8 @@ impl Index {
         Ok(activity)
     }
 
+    /// Advances the index of one shard, in `tree`, towards the current state of the shard's tree `data`, and publishes it
+    /// for searches if it is complete. Does nothing if it is up to date.
     fn step_shard(
         &mut self,
         local: &LocalStore,

@@ -139,6 +139,8 @@ impl SearchJob {
         SearchResult { reply, expired: expired.get() }
     }
 
+    /// Parses and runs the search. Returns `None` if it has exceeded the time of a first attempt, and must be repeated as
+    /// a long one.
     fn try_run(
         &self,
         local: &LocalStore,
@@ -173,6 +175,8 @@ impl SearchJob {
 }
 
 impl Run<'_> {
+    /// Runs the search with `indexes`, and again as a scan if the tree of one of them turns out to be dropped or damaged.
+    /// With debug assertions, a search over few keys is also compared with a scan.
     fn with_any_index(&self, indexes: &Shards) -> Result<Reply, ErrorReply> {
         let result = self.with(indexes);
         let is_usable = |tree: &Tree| tree.check_not_dropped().is_ok() && tree.damage().is_none();
@@ -194,6 +198,8 @@ impl Run<'_> {
         result
     }
 
+    /// Runs the requested step of the search: a count, the statistics or the results. Shards without an entry in
+    /// `indexes` are scanned.
     fn with(&self, indexes: &Shards) -> Result<Reply, ErrorReply> {
         let sources = self.sources(indexes)?;
         let Some(search) = self.search else { return self.count(&sources) };
@@ -209,6 +215,8 @@ impl Run<'_> {
         Ok(kvorum_search::find(search, &sources, shared.as_ref(), self.meter, bytes_max)?.into_reply())
     }
 
+    /// Returns the source of documents for each shard. It uses the shard's index if there is one, as long as the keys
+    /// that must be read from the data instead stay within `UNINDEXED_KEYS_MAX` for all shards together.
     fn sources<'s>(&'s self, indexes: &'s Shards) -> Result<Vec<ShardSource<'s>>, ErrorReply> {
         let mut sources = Vec::with_capacity(self.shards.trees.len());
         let mut keys_left = UNINDEXED_KEYS_MAX;

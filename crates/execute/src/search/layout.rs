@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! section        rest of the key   value
-//! Header         key               version, expiry, first unindexed time, documents, words, failures (u64 each)
+//! Header         key               version, expiry, unindexed from, valid from, documents, words, failures (u64 each)
 //! Document       key               the stored form of the document
 //! Term           term  key
 //! Expiry         time (u64)  key   the key expires after this time

@@ -61,7 +61,9 @@ impl ShardIndexer {
         }
     }
 
-    /// Moves the baseline to the snapshot of `stored`. Without a `former` state, nothing in `tree` is trusted.
+    /// Moves the index of a shard, in `tree`, to the snapshot of `stored`: updates the keys that have changed, and then
+    /// removes some expired keys or, while the index is incomplete, compares some more keys with the data. Without a
+    /// `former` state, or if its changed keys are unknown, nothing in `tree` is trusted, and that comparison starts anew.
     pub(super) fn step(
         former: Option<ShardIndexer>,
         stored: &StoredDocuments<'_>,
@@ -154,7 +156,7 @@ impl ShardIndexer {
         }
     }
 
-    /// Removes keys and fields that have expired. Returns whether there are more.
+    /// Removes some keys and fields that have expired from the index. Returns whether there may be more.
     fn sweep(&mut self, stored: &StoredDocuments<'_>, writer: &mut IndexWriter<'_>) -> Result<bool> {
         let now_ms = stored.now_ms;
         let due = writer.entries.due(Section::Expiry, self.swept_before, now_ms)?;
@@ -178,7 +180,8 @@ impl ShardIndexer {
         Ok(due.len() == STEP_KEYS || hashes.len() == STEP_KEYS)
     }
 
-    /// Extends the covered keys. Returns whether there are more.
+    /// Compares the versions of the next keys in the index with those in the data, and updates the keys that differ. This
+    /// extends the range in which the index is known to be correct. Returns whether keys remain to be compared.
     fn compare(&mut self, stored: &StoredDocuments<'_>, writer: &mut IndexWriter<'_>) -> Result<bool> {
         let after = if let Covered::UpTo(last) = &self.covered { Some(&last[..]) } else { None };
         let (versions, last_stored) = stored_versions(stored, after)?;
@@ -205,6 +208,8 @@ impl ShardIndexer {
 /// The next keys with something about each, and the last key that was examined if others may follow.
 type Page<T> = (BTreeMap<Bytes, T>, Option<Bytes>);
 
+/// Returns the versions of the documents among the next `STEP_KEYS` or so keys of the data after `after`, and the last
+/// key examined if more may follow.
 fn stored_versions(stored: &StoredDocuments<'_>, after: Option<&[u8]>) -> Result<Page<u64>> {
     let mut versions = BTreeMap::new();
     for (examined, entry) in stored.entries(after).enumerate() {
@@ -220,6 +225,8 @@ fn stored_versions(stored: &StoredDocuments<'_>, after: Option<&[u8]>) -> Result
     Ok((versions, None))
 }
 
+/// Returns the headers of the next `STEP_KEYS` or so keys of the index after `after`, and the last of those keys if more
+/// may follow.
 fn indexed_headers(entries: Entries<'_>, after: Option<&[u8]>) -> Result<Page<Header>> {
     let first = after.map(|after| [after, &[0]].concat()).unwrap_or_default();
     let mut headers = BTreeMap::new();

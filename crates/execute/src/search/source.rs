@@ -47,7 +47,9 @@ impl<'s> ShardSource<'s> {
         ShardSource { stored, meter, index: None }
     }
 
-    /// Uses an index, unless more than `keys_left` keys would have to be read from the data anyway.
+    /// Makes the search use an index, and deducts from `keys_left` the keys that it must still read from the data,
+    /// because they have changed, have expired or are not indexed. The index stays unused if those are too many or
+    /// unknown, or if it lacks keys that have not expired at the search's time.
     pub(super) fn use_index(
         &mut self,
         state: &'s ShardIndex,
@@ -87,6 +89,8 @@ impl<'s> ShardSource<'s> {
         self.index.is_some()
     }
 
+    /// Reads the document of a key from the data and passes it to `each`, as `None` if its values do not fit the schema.
+    /// A key that is no live document is skipped.
     fn visit_stored(&self, key: &[u8], each: VisitDocument<'_>) -> Result<(), ErrorReply> {
         let Some(found) = self.stored.entry(key)? else { return Ok(()) };
         self.meter.check()?;
@@ -123,7 +127,9 @@ impl<'s> ShardSource<'s> {
         }
     }
 
-    /// Returns the keys of a plan and perhaps others, or `None` if that exceeds the limit.
+    /// Returns the keys of a plan and perhaps others, or `None` if that exceeds the limit. The parts of an intersection
+    /// that exceed it are ignored. A part that narrows it to at most one key is moved to the front of the plan, so that
+    /// it is tried first next time.
     fn collect(
         &self,
         entries: Entries<'_>,
@@ -149,7 +155,8 @@ impl<'s> ShardSource<'s> {
         Ok(self.add_keys(entries, plan, &mut keys, &mut left)?.then_some(keys))
     }
 
-    /// Returns `false` if the keys of the plan are more than `left`.
+    /// Adds the indexed keys of a plan to `keys`, and deducts them from `left`. Returns `false` if they use that up, or
+    /// if the plan matches all keys.
     fn add_keys(
         &self,
         entries: Entries<'_>,
@@ -209,6 +216,8 @@ impl UsedIndex<'_> {
 }
 
 impl Source for ShardSource<'_> {
+    /// Visits the documents that must be read from the data: those for which the index is out of date or, without an
+    /// index, the keys that the plan names, or else all.
     fn visit_unindexed(&self, plan: &Plan, each: VisitDocument<'_>) -> Result<(), ErrorReply> {
         if let Some(index) = &self.index {
             return index.unindexed.iter().try_for_each(|key| self.visit_stored(key, each));
@@ -232,6 +241,8 @@ impl Source for ShardSource<'_> {
         Ok(())
     }
 
+    /// Visits the up-to-date documents of the index that may match the plan, or all of them if the candidates are too
+    /// many.
     fn visit_indexed(&self, plan: &mut Plan, each: VisitDocument<'_>) -> Result<(), ErrorReply> {
         let Some(index) = &self.index else { return Ok(()) };
         if let Some(keys) = self.candidates(index, plan)? {
@@ -253,6 +264,7 @@ impl Source for ShardSource<'_> {
         Ok(())
     }
 
+    /// Returns how many documents of the index have each stem, without those for which the index is out of date.
     fn count_indexed(&self, stems: &[Vec<u8>]) -> Result<Vec<u64>, ErrorReply> {
         let Some(index) = &self.index else { return Ok(vec![0; stems.len()]) };
         self.meter.spend(stems.len() * ENTRY_STEPS)?;

@@ -104,6 +104,8 @@ impl StoredDocuments<'_> {
         parse_within_limit(self.local, extract, |error| matches!(error, Error::TooLarge(_)))
     }
 
+    /// Reads the schema's fields of a key into a document, and fails if that needs more than `bytes_max` of memory.
+    /// Returns `None` if all fields of its hash have expired, and `Some(None)` if the values do not fit the schema.
     fn extract(&self, key: &[u8], found: &Found, bytes_max: u64) -> Result<Option<Option<Document>>> {
         let too_large = || {
             let key = key[..key.len().min(128)].escape_ascii();
@@ -150,7 +152,8 @@ impl StoredDocuments<'_> {
         if self.schema.key_type() == KeyType::Hash { earliest_field_expiry(&found.value) } else { None }
     }
 
-    /// Returns the value of an entry. Of a hash, only `fields` are read if they are given.
+    /// Returns the value of an entry. Of a hash, only `fields` are read if they are given, and `None` means that all
+    /// its fields have expired.
     ///
     /// # Errors
     /// [`Error::TooLarge`] if those have more than `bytes_max`.

@@ -76,6 +76,8 @@ impl<'w> IndexWriter<'w> {
         self.replace(key, row.as_ref())
     }
 
+    /// Replaces what the index has for `key` with `new`, or removes it for `None`, and adjusts the totals. Writes the
+    /// batch once it is full.
     fn replace(&mut self, key: &[u8], new: Option<&Row>) -> Result<()> {
         let old = self.indexed_row(key)?;
         if old.is_none() && new.is_none() {
@@ -127,6 +129,9 @@ impl<'w> IndexWriter<'w> {
         Ok(Some(Row { header, document, terms }))
     }
 
+    /// Builds the index's entries for a key from the data, or returns `None` if it is no live document. A document that
+    /// is too large, or whose next field expiry has already passed, gets only a header that makes searches read it from
+    /// the data.
     fn stored_row(&self, stored: &StoredDocuments<'_>, key: &[u8]) -> Result<Option<Row>> {
         let Some(found) = stored.entry(key)? else { return Ok(None) };
         let schema = self.schema;
@@ -170,6 +175,8 @@ impl<'w> IndexWriter<'w> {
         Ok(Some(unindexed))
     }
 
+    /// Adds to the batch the differences between the `old` and the `new` entries of a key in each section of the index.
+    /// `None` means that the key is not in the index.
     fn write_changes(&mut self, key: &[u8], old: Option<&Row>, new: Option<&Row>) {
         self.set(Section::Header, &[key], new.map(|row| row.header.encode()).as_deref());
 

@@ -71,7 +71,8 @@ fn number_in<T: PartialEq>(all: &[T], value: &T) -> u8 {
     all.iter().position(|listed| listed == value).expect("every variant has a number") as u8
 }
 
-/// A new cause also needs its place at the end of [`CAUSES`].
+/// Returns the number of trailing newlines that stand for `cause` in the untyped format. A new cause also needs its place
+/// at the end of [`CAUSES`].
 fn newlines_for(cause: Cause) -> usize {
     match cause {
         Cause::TooLarge => 1,
@@ -113,6 +114,7 @@ fn decode_typed(bytes: &[u8]) -> Result<ErrorReply> {
     Ok(error.because_of(*cause).with_origin(*origin).with_outcome(*outcome))
 }
 
+/// Decodes an error in the format before cluster version 6, in which the number of trailing newlines gives the cause.
 fn decode_untyped(bytes: &[u8]) -> Result<ErrorReply> {
     let text = decode_text(bytes)?.trim_end_matches('\n');
     let error = ErrorReply::new(text.to_owned());

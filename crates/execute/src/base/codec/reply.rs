@@ -168,6 +168,7 @@ pub fn get(from: &mut Reader) -> Result<Reply> {
     get_nested(from, 0)
 }
 
+/// Decodes a reply that lies within `depth` enclosing replies.
 fn get_nested(from: &mut Reader, depth: u32) -> Result<Reply> {
     if depth > DEPTH_MAX {
         return Err(DecodeError("replies nested at most 136 deep"));
@@ -192,6 +193,7 @@ fn get_nested(from: &mut Reader, depth: u32) -> Result<Reply> {
         VERBATIM => Reply::Verbatim(from.text()?),
         PUBLISHING => {
             let reply = get_nested(from, depth + 1)?;
+            // A message has at least 9 bytes: its audience and two lengths.
             let messages = (0..from.count(9)?).map(|_| get_message(from)).collect::<Result<_>>()?;
             reply.publishing(messages)
         }

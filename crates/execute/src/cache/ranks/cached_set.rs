@@ -162,7 +162,7 @@ impl CachedSet {
     }
 
     /// Adds the result of a scan at `version` and replays the changes since. Returns `false` if the cached
-    /// data turns out to be inconsistent.
+    /// data turns out to be inconsistent. A scan whose later changes were not all logged is ignored.
     #[must_use]
     pub(super) fn learn(&mut self, version: Version, scanned: Scanned) -> bool {
         // A scan that began before this log misses changes. The log stays for the scan that has requested it.

@@ -28,7 +28,8 @@ struct SetChange {
     members: SmallVec<[(TreeKey, bool); 2]>,
 }
 
-/// Returns the version of a key in a tree, if the entry is in memory and is not a tombstone.
+/// Returns the version of a key in a tree, if the entry is in memory and is not a tombstone. `is_write` means that the
+/// key is about to be written.
 pub(crate) fn version_in(tree: &Tree, key: &[u8], is_write: bool) -> Option<Version> {
     let found = with_user_key(key, |key| {
         if is_write { tree.version_to_write(key) } else { tree.version_of_cached(key, &View::newest()) }

@@ -131,11 +131,13 @@ impl Chunk {
         self.members.push(member);
     }
 
+    /// Removes the member at `index` in ascending order, and frees the spare capacity if there is much of it.
     pub(super) fn remove(&mut self, index: usize) {
         self.scores.remove(index);
         let freed = self.places.remove(index);
         self.members.swap_remove(freed.into());
 
+        // `swap_remove` has moved the member in the last place to the freed one.
         let moved = self.len() as u8;
         for place in &mut self.places {
             *place = if *place == moved { freed } else { *place };

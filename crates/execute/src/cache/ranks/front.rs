@@ -119,7 +119,8 @@ impl Front {
         }
     }
 
-    /// Applies the addition or removal of a member.
+    /// Applies the addition or removal of a sorted set's member, if its key is within the cached range. Unless the whole
+    /// set is cached, a member beyond `MEMBERS_MAX` is dropped, and the range then ends before it.
     pub(super) fn change(&mut self, key: &[u8], is_added: bool) {
         let member = rest_of(key);
         if *key >= *self.end {

@@ -123,6 +123,9 @@ impl AccessSampler {
         });
     }
 
+    /// Counts the keys of a command, weighted by the number of commands that the sample represents, and draws the
+    /// distance to the next sample. If the sample is not due yet and only a new second has begun, the distance is drawn
+    /// again for the current rate, and the command counts only if that distance is 1.
     #[cold]
     fn sample(&self, sampler: &Sampler, now_ms: u64, command: Command<'_>, value_bytes: u64) {
         let (namespace, spec, args) = command;

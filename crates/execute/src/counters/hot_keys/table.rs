@@ -101,6 +101,8 @@ impl Table {
         (commands / super::SAMPLES_PER_SECOND).clamp(1, super::GAP_MAX)
     }
 
+    /// Counts a sampled access to a key. If the table is full, a new key replaces the one with the lowest upper bound of
+    /// accesses, and inherits that bound as its error.
     pub(super) fn add(&mut self, access: &Access<'_>) {
         let Access { namespace, key, is_write, weight, bytes } = *access;
         let (reads, writes) = if is_write { (0, weight) } else { (weight, 0) };

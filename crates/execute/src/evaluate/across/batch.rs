@@ -97,6 +97,8 @@ pub fn evaluate_batch(
     }
 }
 
+/// Evaluates the tasks of a batch in order, and defers those that no longer fit or that need further locks. Fails with
+/// the index of a group whose lock may have been lost.
 fn evaluate_tasks(
     groups: &Groups<'_>,
     tasks: &[Arc<Task>],
@@ -147,7 +149,8 @@ impl Evaluation<'_> {
             || now().micros_since(self.begun) >= BATCH_MICROS
     }
 
-    /// Executes commands individually, until one must be deferred.
+    /// Executes the commands of a pipeline individually, and returns the replies so far when one must be deferred, a
+    /// write fails for a temporary reason, or the batch is full. Fails only if the first command must be deferred.
     fn pipeline(&mut self, task: &Task, requests: &[Request<'_>]) -> Result<TaskResult, Stop> {
         let mut replies = Vec::with_capacity(requests.len());
         for (index, request) in requests.iter().enumerate() {
@@ -192,6 +195,7 @@ impl Evaluation<'_> {
         Ok(reply)
     }
 
+    /// Evaluates a task as one transaction of the batch. It has no effect if one of the `watched` keys has changed.
     fn transaction(
         &mut self,
         task: &Task,
@@ -264,6 +268,8 @@ impl Evaluation<'_> {
         Ok((reply, bytes))
     }
 
+    /// Records in `own_writes` that `FLUSHDB` or `FLUSHALL` clears `namespaces`, or defers the task unless all their keys
+    /// are locked. Returns the reply, and 0 as the size of the writes.
     fn flush(
         &self,
         request: &Request<'_>,
@@ -354,6 +360,8 @@ impl Evaluation<'_> {
         Ok(())
     }
 
+    /// Ends the evaluation of a batch: divides its used keys, writes and idempotency records by shard, and lists the
+    /// shards under their locked groups.
     fn finish(self, results: Vec<TaskResult>) -> EvaluatedTasks {
         let used = self.groups.used.take().into_iter();
         let mut shards: BTreeMap<_, _> =

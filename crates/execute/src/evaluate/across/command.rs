@@ -52,6 +52,9 @@ impl CommandState<'_> {
         Ok(groups.local.mutation.apply(ExecutionPath::AcrossGroups, reply))
     }
 
+    /// Runs a script within a batch across groups. It first gets a small budget. If it exceeds that, it runs again to its
+    /// end, or is deferred if other tasks wait for it. An abort during a dry run (a run that has used keys without a
+    /// lock) is recorded, so that the script is not repeated forever.
     fn run_script(
         &self,
         view: &dyn View,
@@ -144,6 +147,8 @@ impl CommandState<'_> {
 }
 
 impl Pacing for CommandState<'_> {
+    /// Evaluates a command as a short one. If it is too long for that, it runs again as a long command, or is deferred if
+    /// other tasks of the batch wait for it.
     fn evaluate<'r>(&self, call: &Call<'_, 'r>, effects: &mut Effects<'r>) -> Result<Reply, Stop> {
         let groups = self.stored.groups;
         if call.view.settings().is_script && (call.spec.uses_version)(call.args) {

@@ -190,7 +190,8 @@ impl<'g> Groups<'g> {
         result
     }
 
-    /// Sends a query about keys that the batch has used.
+    /// Sends a query about keys that the batch has used. If the group's lock may have been lost, it records that in
+    /// `lost` and stops the evaluation with `Stop::WouldRead`.
     pub(super) fn query(&self, shard: ShardId, query: Query) -> Result<QueryResult, Stop> {
         let (index, group) = self.of(shard).ok_or_else(unexpected)?;
         if self.lost.get().is_some() {
@@ -229,7 +230,8 @@ impl<'g> Groups<'g> {
         }
     }
 
-    /// Returns the entry of a user key, which is only a guess unless the key is locked.
+    /// Returns the entry of a user key, which is only a guess unless the key is locked. After many cache misses, it also
+    /// asks the leader for the following keys, and caches them.
     pub(super) fn user_entry(&self, place: (ShardId, Bytes), with_value: bool) -> Result<StoredEntry, Stop> {
         if let Some(entry) = self.cached(&place, with_value) {
             self.read_ahead.borrow_mut().note_hit(lock_of(&place.1));

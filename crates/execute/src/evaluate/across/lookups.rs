@@ -32,7 +32,8 @@ struct Page {
 }
 
 impl Lookups {
-    /// Returns the value of the element with this tree key.
+    /// Returns the value of the element with this tree key. After the first few lookups, it fetches a page of the
+    /// following elements from the leader, which answers later lookups too.
     pub(super) fn get(
         &mut self,
         groups: &Groups<'_>,

@@ -25,6 +25,7 @@ pub fn read_members(
     }
 }
 
+/// Reads a range of a collection as `read` asks: its size, an indexed member near a rank, or a page of its elements.
 fn answer(view: &dyn View, range: ElementRange<'_>, read: MemberRead) -> Result<QueryResult, Stop> {
     Ok(match read {
         MemberRead::Count => QueryResult::Number { number: view.count(&range)? },

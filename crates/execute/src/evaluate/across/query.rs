@@ -201,6 +201,8 @@ impl LockedTree<'_> {
         Ok(self.describe(found.as_ref().map(version_of), found.map(|found| found.value)))
     }
 
+    /// Reads the user key `key`, and reads ahead the keys after it, including deleted ones. Their values are included
+    /// only if they are in memory and fit into `FOLLOWING_BYTES_MAX` together.
     fn entries(&self, key: &[u8], with_value: bool) -> Result<QueryResult> {
         let bounds = (Bound::Excluded(key), Bound::Excluded(USER_KEYS_END));
         let mut following = Vec::new();
@@ -221,6 +223,8 @@ impl LockedTree<'_> {
         Ok(QueryResult::Entries { entry: self.entry(key, with_value)?, following })
     }
 
+    /// Converts the result of a lookup to a `StoredEntry`. An absent key gets the highest version at which it may have
+    /// been deleted, because its tombstone may be gone.
     fn describe(&self, found: Option<FoundVersion>, value: Option<Bytes>) -> StoredEntry {
         if let Some(FoundVersion { kind: FoundKind::Value, version, expires_at, tag, .. }) = found {
             let value_type = ValueType::from_tag(tag);
@@ -232,6 +236,7 @@ impl LockedTree<'_> {
         StoredEntry { version: found.map_or(0, |found| found.version).max(unknown), ..StoredEntry::default() }
     }
 
+    /// Reads a page of the tree keys in `low..high`, which ends at `limit` entries or at `PAGE_BYTES`.
     fn elements(&self, low: &[u8], high: &[u8], is_backward: bool, limit: u64) -> Result<QueryResult> {
         let mut entries = Vec::new();
         let mut bytes = 0;

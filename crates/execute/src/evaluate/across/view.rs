@@ -87,6 +87,8 @@ impl<'v> GroupsView<'v> {
         self.groups.has_all_queries() && !self.groups.has_staged.get()
     }
 
+    /// Asks the leader of a collection for a read of `range`, through its indexes if they apply. Without them there is no
+    /// anchor (an indexed member near a rank), so that read is answered without a query.
     fn read_range(&self, range: &ElementRange<'_>, read: MemberRead) -> Result<QueryResult, Stop> {
         let shard = self.locked_shard(range.owner())?;
         let (low, high) = bounds(range);
@@ -114,6 +116,8 @@ impl<'v> GroupsView<'v> {
         entry.exists && (self.ignores_expiry || !self.groups.is_expired_in(self.namespace, entry.expires_at))
     }
 
+    /// Has the leader store a piece of a new large collection under the user key `owner`, and returns the version of that
+    /// write. A piece without elements begins the collection.
     fn stage(&self, owner: &[u8], elements: Vec<ElementWrite>) -> Result<u64, Stop> {
         self.groups.end_dry_run()?;
         self.groups.has_staged.set(true);
@@ -126,6 +130,8 @@ impl<'v> GroupsView<'v> {
         number(&self.groups.query(shard, query)?)
     }
 
+    /// Passes the elements of `range` to `visit` until it breaks, and fetches them from the leader in pages of growing
+    /// size.
     fn visit(&self, range: &ElementRange<'_>, visit: Visit<'_>) -> Result<(), Stop> {
         let (mut low, mut high) = bounds(range);
         let is_backward = range.is_backward();
@@ -215,6 +221,7 @@ impl View for GroupsView<'_> {
     }
 
     fn note_expired(&self, last_ms: u64) {
+        // This records that the batch relies on the expiry.
         self.groups.is_expired(Some(last_ms));
     }
 

@@ -18,7 +18,9 @@ use std::ops::ControlFlow;
 const WINDOWS_MAX: usize = 6;
 
 impl<S: Site> BufferView<'_, '_, S> {
-    /// Returns the next random candidate for a pop from a large set. See [`kvorum_model::Hints::candidate`].
+    /// Returns the next random candidate for a pop from a large set. See [`kvorum_model::Hints::candidate`]. If the
+    /// members that were read ahead are used up, it scans a random range of the set, which `window` chooses. `None` means
+    /// that the pop must search for a member itself.
     pub(crate) fn next_candidate(
         &self,
         all: &ElementRange<'_>,

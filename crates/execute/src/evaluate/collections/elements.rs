@@ -71,6 +71,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         found.mark.is_some_and(|mark| pending_reads.is_newest(&wanted.owner, mark)).then_some(found)
     }
 
+    /// Returns the state of a read of the whole range `all` from disk: `None` if no request is reading its collection,
+    /// `Done` if this request has current prefetched elements for it, and otherwise `Awaited`.
     pub(crate) fn fetched_whole(&self, all: &ElementRange<'_>) -> WholeRead {
         let pending_reads = self.site.pending_reads(self.namespace, all.owner());
         let is_wanted = pending_reads.is_some_and(|pending_reads| pending_reads.is_wanted(all.owner()));
@@ -82,6 +84,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         if fetched.is_some() { WholeRead::Done } else { WholeRead::Awaited }
     }
 
+    /// Returns one element of a large collection without blocking, from the writes of earlier commands, the tree's caches
+    /// or the request's prefetch. Stops the evaluation if it needs a disk read or the latch.
     pub(crate) fn stored_element(&self, key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
         let changes = self.overlay.elements(self.namespace);
         if let Some(changes) = changes
@@ -119,6 +123,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         })
     }
 
+    /// Visits the elements that the tree has in `range`, without the unstored writes of earlier commands. Stops the
+    /// evaluation if they need a disk read or more work than is allowed under the latch.
     pub(crate) fn visit_tree(&self, range: &ElementRange<'_>, visit: Visit<'_>) -> Result<(), Stop> {
         self.check_latched(range.owner())?;
         let Some(tree) = self.site.tree(self.namespace, range.owner()) else { return Ok(()) };

@@ -37,7 +37,8 @@ impl<S: Site> BufferView<'_, '_, S> {
     }
 
     /// Extends the cached first members of a sorted set with members that are in memory, if the range starts
-    /// among them. Only a write, such as a pop, starts caching a set's first members.
+    /// among them. Only a write, such as a pop, starts caching a set's first members. Returns whether the cache may have
+    /// grown, so that the read is worth another try.
     fn extend_front(
         &self,
         tree: &Tree,

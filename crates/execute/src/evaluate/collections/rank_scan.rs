@@ -123,6 +123,8 @@ impl RankScan {
         Ok(Some(Found::Whole { members, low: self.low.clone(), high: self.high.clone(), has_long_names }))
     }
 
+    /// Scans the members to build the buckets of a rank index. `from` and `to` only tell the cache which part of the
+    /// index the result replaces.
     fn count(&self, local: &LocalStore, view: &View<'_>, from: Key, to: Option<Key>) -> Result<Found> {
         let every = BUCKET_MEMBERS_MIN.min(local.ranks.every().unwrap_or(1));
         let limit = ScanLimit { entries: every * ENTRIES_FOR_MEMBER, ..ScanLimit::NONE };
@@ -153,6 +155,9 @@ impl Counter {
         self.buckets.iter().map(|bucket| bucket.from.len() + size_of::<Bucket>()).sum()
     }
 
+    /// Counts the scanned members into buckets of up to `every` members, and merges the buckets in pairs whenever they
+    /// exceed half the memory limit. `limit` is the number of entries, tombstones included, after which a bucket may end
+    /// early.
     fn count(&mut self, mut scan: Scan, limit: ScanLimit) -> Result<()> {
         let mut is_full = true;
         let mut bytes = 0;

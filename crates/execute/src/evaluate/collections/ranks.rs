@@ -43,7 +43,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         })
     }
 
-    /// Requests a scan of a range of a set.
+    /// Returns the `Stop` that makes the request wait for a scan of a range of a sorted set, which fills the set's
+    /// caches. The set's changes are recorded from now on, to be applied to the scan's result.
     fn needs_scan(
         &self,
         (tree, set): (&Tree, VersionedSet<'_>),
@@ -156,6 +157,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         Ok(changes.map_or(before, |all| all.count_after(self.shard(range.owner()), range, before)))
     }
 
+    /// Counts the elements that the tree has in `range`, from the cached members or the rank index of a sorted set if
+    /// possible. If a set has neither and the range has many members, stops the evaluation for a scan that builds them.
     fn count_in_tree(&self, range: &ElementRange<'_>) -> Result<u64, Stop> {
         let (low, high) = range.bounds();
         if low >= high {
@@ -287,6 +290,9 @@ impl<S: Site> BufferView<'_, '_, S> {
         changes.anchor_after(self.shard(range.owner()), range, rank, |rank| self.anchor_in_tree(range, rank))
     }
 
+    /// Returns a position in a stored sorted set at or before `rank`, with its own rank, from the cached members or the
+    /// rank index. If the set has neither, stops the evaluation for a scan that builds them. `None` means that no such
+    /// position is available.
     fn anchor_in_tree(&self, range: &ElementRange<'_>, rank: u64) -> Result<Option<Anchor>, Stop> {
         self.check_latched(range.owner())?;
         let Some(tree) = self.site.tree(self.namespace, range.owner()) else { return Ok(None) };

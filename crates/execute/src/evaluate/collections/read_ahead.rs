@@ -167,7 +167,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         Ok(())
     }
 
-    /// Returns the part of `range` from which an earlier command has cached elements.
+    /// Returns the bounds of the range from which an earlier command of the pipeline has cached elements, if that lies
+    /// within `range` and in the same tree.
     pub(crate) fn kept_part(&self, range: &ElementRange<'_>) -> Option<(TreeKey, TreeKey)> {
         let cached = self.read_ahead.take();
         let (low, high) = range.bounds();

@@ -98,7 +98,8 @@ impl Needs {
         matches!(self, Needs::Keys { .. } | Needs::Elements(_) | Needs::Ranks(_) | Needs::Window(_))
     }
 
-    /// Returns the work that must be done first. `rest` is the blocked request and those after it.
+    /// Returns the work that must be done first. `rest` is the blocked request and those after it. `source` returns the
+    /// tree and the write detection for each key that is read from disk.
     pub fn into_work(self, rest: &[Request<'_>], source: &mut dyn FnMut(ShardId, &[u8]) -> Source) -> Work {
         match self {
             Needs::Keys { keys, with_values } => {

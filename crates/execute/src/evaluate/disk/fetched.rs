@@ -333,7 +333,8 @@ impl Fetched {
         self.keys.binary_search_by(|found| (found.namespace, found.key.as_slice()).cmp(&(namespace, key)))
     }
 
-    /// Reads the keys of the blocked request, and those of later requests up to a limit. Blocks.
+    /// Reads the keys of the blocked request, and those of later requests up to a limit. Blocks. If the values exceed the
+    /// reply size limit, the request takes the slow path in a strong namespace, and fails in an available one.
     pub(super) fn read_all(
         &mut self,
         local: &Arc<LocalStore>,
@@ -382,6 +383,7 @@ impl Fetched {
     }
 }
 
+/// Reads one key for a blocked request: its version, and its value if that is wanted. Blocks.
 fn read(local: &LocalStore, wanted: WantedKey) -> Result<FetchedKey> {
     let WantedKey { namespace, shard, key, with_value, tree, pending_read, .. } = wanted;
     let mut record = None;

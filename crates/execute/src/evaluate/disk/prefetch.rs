@@ -78,7 +78,9 @@ pub enum Work {
 }
 
 impl Prefetch {
-    /// Creates a prefetch. `fetched` is data fetched earlier that the same request still needs.
+    /// Creates a prefetch. `fetched` is data fetched earlier that the same request still needs. It also counts the
+    /// request's next attempt, unless the work is only a wait, and queues a unit of the slow path again whose run was not
+    /// adopted.
     pub fn new(local: &Arc<LocalStore>, work: Work, mut fetched: Fetched) -> Prefetch {
         match &work {
             Work::Keys(_) | Work::Elements(_) | Work::Ranks(_) | Work::Window(_) => {

@@ -212,6 +212,7 @@ impl FolderEntry {
         }
     }
 
+    /// Encodes the entry for another node: a folder as its name, and a key as an array with its metadata.
     fn into_reply(self) -> Reply {
         let number = |number: u64| Reply::bulk(number.to_string());
         match self {
@@ -226,6 +227,7 @@ impl FolderEntry {
         }
     }
 
+    /// Decodes an entry of another node's listing, or returns `None` if it is malformed.
     fn of_reply(reply: Reply) -> Option<FolderEntry> {
         let parts = match reply {
             Reply::Bulk(name) => return Some(FolderEntry::Folder(name)),
@@ -261,6 +263,7 @@ impl ShardListing {
         Reply::Array(head.into_iter().chain(self.entries.into_iter().map(FolderEntry::into_reply)).collect())
     }
 
+    /// Decodes a shard's listing that another node has sent, or returns `None` if it is malformed.
     pub fn of_reply(reply: Reply) -> Option<ShardListing> {
         let Reply::Array(items) = reply else { return None };
         let mut items = items.into_iter();

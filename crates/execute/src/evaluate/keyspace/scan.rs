@@ -50,7 +50,8 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         Ok(scanned.answer.clone().into_reply())
     }
 
-    /// Empties namespaces, in constant time.
+    /// Empties namespaces, in constant time. Stops the evaluation first if a long request holds all keys of one, or if
+    /// the idempotency records, which survive a flush, have yet to be loaded.
     fn flush(&mut self, request: &Request<'r>, namespaces: &[NamespaceId]) -> Result<Reply, Stop> {
         check_flush(request.args)?;
         for namespace in namespaces {

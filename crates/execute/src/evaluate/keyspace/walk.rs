@@ -204,7 +204,8 @@ impl<'w> Walk<'w> {
         Ok(())
     }
 
-    /// Returns a random key.
+    /// Returns a random key, or `None` if the trees have none. It starts with a tree that is drawn by its estimated
+    /// number of keys, and tries the others in turn.
     pub fn random(&mut self, trees: &[&Tree], seed: u64) -> Result<Option<Bytes>> {
         let mut dice = fastrand::Rng::with_seed(seed);
         let weights: Vec<u64> = trees.iter().map(|tree| keys_estimate(tree)).collect();

@@ -98,8 +98,8 @@ impl<'c> WithChanges<'c> {
         self.stored.map_or(Ok(self.command.empty()), |stored| (stored.read)(hidden))
     }
 
-    /// The first page has all new keys. If each page looked at all changes, a script that deletes what it scans would
-    /// take quadratic time.
+    /// Returns a page of `SCAN`: the stored keys that the unstored writes have not removed. The first page also has all
+    /// new keys. If each page looked at all changes, a script that deletes what it scans would take quadratic time.
     fn page(&self, is_first: bool) -> Result<Answer, Stop> {
         let mut answer = self.read_stored(BTreeSet::new())?;
         let Answer::Page(_, keys) = &mut answer else { return Ok(answer) };
@@ -144,7 +144,8 @@ impl<'c> WithChanges<'c> {
         usize::try_from(trees.map(keys_estimate).sum::<u64>()).unwrap_or(usize::MAX)
     }
 
-    /// Reads the stored keys without the changed ones, and adds those.
+    /// Answers the command from the stored keys without those that have unstored writes, and adds the written keys that
+    /// exist and match.
     fn all(&self, dice: &mut fastrand::Rng) -> Result<Answer, Stop> {
         let changes = self.changes();
         let mut answer = self.read_stored(changes.keys().map(|key| key.to_vec()).collect())?;

@@ -227,6 +227,8 @@ impl<'g> EvalContext<'g> {
         if self.shards.count == 1 { self.shards.first } else { shard_of(self.namespace, key) }
     }
 
+    /// Starts an evaluation on the group's leader, and records that this node leads the group. `idempotency_key` has the
+    /// index of the request with such a key, and the tree key of its record.
     pub(super) fn evaluation<'r>(
         &'g self,
         isolation: Isolation,
@@ -263,7 +265,8 @@ impl<'g> EvalContext<'g> {
 }
 
 /// Evaluates commands individually. A command that has an idempotency key comes with the key of the record
-/// that stores its outcome for retries.
+/// that stores its outcome for retries. Stops early, with the reason in `stopped`, if a command lacks data, a limit of
+/// the batch is reached, or a write fails for a temporary reason.
 pub fn commands<'r, 'k>(
     context: &EvalContext<'_>,
     list: impl Iterator<Item = (Command<'r>, Option<&'k [u8]>)>,

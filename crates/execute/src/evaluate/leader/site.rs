@@ -134,7 +134,8 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
         }
     }
 
-    /// Fails if the effects cannot be stored.
+    /// Fails if a full disk refuses the effects, or if they are too large for a log entry together with an idempotency
+    /// record of `record_bytes`.
     fn check_storable(
         &self,
         effects: &[Effect<'_>],
@@ -257,6 +258,8 @@ impl Site for LeaderSite<'_, '_> {
         self.contacts.as_ref()
     }
 
+    /// Records which uncommitted log entries, or which expiry time, a read relies on, so that the command's reply or its
+    /// own log entry waits for them.
     fn depend_on(&self, read: Read) {
         let unconfirmed = &self.read;
         let leader = self.context.leader;
@@ -348,6 +351,9 @@ impl<'r> CommitSite<'r> for LeaderSite<'_, 'r> {
         self.context.now_ms
     }
 
+    /// Adds a command's effects to a log entry or, if it has none, its reads to what the reply waits for. Effects that
+    /// cannot be stored turn the reply into an error. Fails with `Needs::ResponseFull`, and takes nothing, if the reply
+    /// does not fit after the earlier ones.
     fn finish(
         evaluation: &mut Evaluation<'_, 'r, Self>,
         ended: &Ended<'_, 'r>,
@@ -393,6 +399,8 @@ impl<'r> CommitSite<'r> for LeaderSite<'_, 'r> {
         }
     }
 
+    /// Turns a transaction's changes in the overlay and its idempotency record into one log entry, unless it has neither.
+    /// Fails if the disk is full or the entry would be too large.
     fn store(
         evaluation: &mut Evaluation<'_, 'r, Self>,
         record: Option<(ShardId, IdempotencyRecord)>,

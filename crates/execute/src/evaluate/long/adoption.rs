@@ -36,7 +36,8 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
         self.own_fetched().prefetches < self.local.limits.thresholds.prefetches
     }
 
-    /// Returns what a unit needs before it is evaluated again.
+    /// Returns what a blocked command, script or transaction needs before it is evaluated again. That is a run on the
+    /// slow path if it needs too much work, or has used up its disk reads or its waits for held keys.
     pub(crate) fn resolve(
         &self,
         obstacle: Obstacle,
@@ -75,6 +76,8 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
         if flushes_all { self.local.namespaces.databases().all().collect() } else { Vec::new() }
     }
 
+    /// Copies the requests into a unit that can run on the slow path, without latches. `may_be_brief` means that it goes
+    /// there for disk reads or held keys, not for the amount of its work.
     fn copy(
         &self,
         requests: &[Request<'_>],
@@ -138,7 +141,9 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
         Ok((replies, writes))
     }
 
-    /// Returns whether the output of a run can be stored now, or stops for what that needs.
+    /// Returns whether the output of a run on the slow path can be adopted now, or `false` if the unit must run again,
+    /// for example because a key that it has used was written or is held by another unit. A run without writes has taken
+    /// effect at its snapshot. Stops the evaluation if it first needs latches, an unlock or capacity.
     fn validate(&mut self, progress: &UnitProgress, run: &FinishedRun) -> Result<bool, Stop> {
         let footprint = &run.footprint;
         let is_latched = footprint.shards.iter().all(|shard| self.site.pending_reads_in(*shard).is_some());

@@ -26,6 +26,8 @@ pub(super) struct GroupState {
 }
 
 impl Basis {
+    /// Takes the snapshot and the time for a run on the slow path, with the versions, write counts and locks of each
+    /// latched group.
     pub(super) fn take(local: &LocalStore, latches: &mut Latches<'_>) -> Basis {
         let mut now_ms = local.time.now();
         let mut groups = Vec::new();

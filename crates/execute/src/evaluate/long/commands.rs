@@ -28,7 +28,8 @@ const ARGUMENT_BYTES: u64 = 192;
 const ARGUMENT_COPIES: u64 = 6;
 
 impl UnitRun<'_> {
-    /// Returns no output if the run was interrupted.
+    /// Evaluates the requests on the run's snapshot, and returns what they have used, with their replies and writes.
+    /// Returns no output if the run was interrupted, or has both used a locked key and seen something expire.
     pub(super) fn evaluate(self, requests: &[Request<'_>]) -> (Footprint, Option<Output>) {
         let words = requests.iter().flat_map(|request| request.args.words());
         self.memory.grow(words.map(|word| ARGUMENT_COPIES * word.len() as u64 + ARGUMENT_BYTES).sum());
@@ -62,6 +63,8 @@ struct Steps<'s> {
 }
 
 impl Steps<'_> {
+    /// Evaluates the unit's single command or its transaction, and prepares for storing the writes. Returns a reply for
+    /// each command.
     fn run_all(&mut self, requests: &[Request<'_>]) -> Result<Vec<Reply>, Stop> {
         let Some(mode) = self.run.unit.transaction else {
             let reply = self.command(0, &requests[0], None)?;
@@ -76,6 +79,8 @@ impl Steps<'_> {
         Ok(replies)
     }
 
+    /// Evaluates one command of a run on the slow path, on top of the writes of those before it, and adds its own. `unit`
+    /// is its transaction, if any.
     fn command(
         &mut self,
         index: usize,
@@ -169,6 +174,8 @@ struct Command<'c> {
 }
 
 impl Command<'_> {
+    /// Runs a script on the slow path, with the limits for long scripts. Each key that it uses is recorded for the
+    /// validation of the run.
     fn run_script(
         &self,
         view: &dyn View,
@@ -225,6 +232,8 @@ impl Command<'_> {
 }
 
 impl Pacing for Command<'_> {
+    /// Evaluates a command as a short one first. If it is too long for that, it runs again and stores large results in
+    /// pieces, or keeps them in memory if the run cannot store pieces.
     fn evaluate<'r>(&self, call: &Call<'_, 'r>, effects: &mut Effects<'r>) -> Result<Reply, Stop> {
         let UnitView { run, namespace, .. } = self.stored;
         run.footprint.borrow_mut().reveals_versions |= call.reveals_new_version(self.earlier);

@@ -100,6 +100,8 @@ impl Entry {
         matches!(self.phase, Phase::Queued | Phase::Holding) && !self.claim.is_read_only && !self.has_lapsed()
     }
 
+    /// Returns whether this unit or lock keeps the unit `queued` from starting. Their claims must exclude each other, and
+    /// this one must hold its keys, be ahead of a writer in the queue, or still have waiting requests.
     fn precedes(&self, queued: &Entry) -> bool {
         let is_first = match self.phase {
             Phase::Queued | Phase::Locking => self.order() < queued.order() && !queued.claim.is_read_only,
@@ -336,7 +338,8 @@ impl Hold {
         self.holds.wait_until(|all| self.is_next(all)).await;
     }
 
-    /// Starts the unit at `time_ms`, unless another one comes first. The caller holds the latches of its shards.
+    /// Starts the unit at `time_ms`, unless another one comes first. The caller holds the latches of its shards. Returns
+    /// whether it did. The other units whose keys it may use are marked as exposed, because it may see those keys expire.
     pub(crate) fn start(&self, time_ms: u64, may_use_any_key: bool) -> bool {
         let mut all = self.holds.all.lock();
         if !self.is_next(&all) {

@@ -66,6 +66,7 @@ impl LongJob {
         }
     }
 
+    /// Queues the unit, and waits until no other unit comes first for its keys and a slot for running it is free.
     pub(crate) async fn wait_for_turn(&mut self, local: &LocalStore, state: &mut LongState) {
         offload::begin().await;
         let progress = state.queue(local, &self.unit);
@@ -77,7 +78,8 @@ impl LongJob {
         self.slot = local.long_commands.slots.acquire(self.unit.script_hash(), may_be_brief).await;
     }
 
-    /// Runs the unit, unless another one has come first. Blocks.
+    /// Runs the unit, unless another one has come first. Blocks. The outcome is left in `state`. A run that has overrun
+    /// its brief slot is queued again for a lasting one.
     pub(crate) fn run(self, local: &Arc<LocalStore>, state: &mut LongState) {
         let progress = state.queue(local, &self.unit);
         let hold = progress.hold.as_ref().expect("the unit is queued");
@@ -98,6 +100,9 @@ impl LongJob {
         }
     }
 
+    /// Takes a snapshot and the hold on the unit's keys under the latches, and then evaluates the unit without them.
+    /// Returns `None` if another unit comes first. A unit that holds all keys does not run while a transaction across
+    /// groups has any lock. Blocks.
     fn start(
         self,
         local: &Arc<LocalStore>,

@@ -61,6 +61,8 @@ pub trait PieceWriter: Send {
 pub(crate) struct StandaloneWriter(pub(crate) Arc<LocalStore>);
 
 impl PieceWriter for StandaloneWriter {
+    /// Stores a piece at a version of its own under the shard's latch, and waits until it is in the log file. Fails with
+    /// `Interrupted` if the node no longer serves the shard as a standalone node.
     fn write(&mut self, shard: ShardId, piece: Piece<'_>) -> Result<u64, PieceError> {
         let local = &*self.0;
         let namespace = local.namespaces.get(shard.namespace);

@@ -21,7 +21,8 @@ impl UnitView<'_> {
         Some(SetId { tree: tree.id(), incarnation: incarnation_of(low)? })
     }
 
-    /// Reads the node's caches, if they describe the set as it is in the snapshot.
+    /// Calls `read` on the node's caches of a sorted set, under the latch. Returns `None` unless they describe the set as
+    /// it is in the snapshot.
     fn cached<T>(
         &self,
         range: &ElementRange<'_>,
@@ -72,7 +73,8 @@ impl UnitView<'_> {
         Ok(count)
     }
 
-    /// Passes the members of `range`, the first of which has `rank`. Returns the rank after the last.
+    /// Steps through the members of `range`, the first of which has `rank`, and remembers some with their ranks as
+    /// starting points for later lookups. Returns the rank after the last.
     fn pass(&self, set: SetId, range: &ElementRange<'_>, mut rank: u64) -> Result<u64, Stop> {
         let every = self.run.local.ranks.every().unwrap_or(u64::MAX);
         self.visit(range, &mut |rest, _| {
@@ -95,6 +97,8 @@ impl UnitView<'_> {
 }
 
 impl Hints for UnitView<'_> {
+    /// Counts the elements of a range. For many members of a sorted set it subtracts two ranks, or uses the node's cache,
+    /// instead of reading them all.
     fn quick_count(&self, range: &ElementRange<'_>) -> Result<Option<u64>, Stop> {
         let set = self.set_id(range).filter(|_| range.is_by_score());
         let Some((set, few)) = set.zip(self.anchored_every()) else {
@@ -117,6 +121,9 @@ impl Hints for UnitView<'_> {
         Ok(Some(self.rank_of(set, &whole, high)? - self.rank_of(set, &whole, low)?))
     }
 
+    /// Returns a position in a sorted set at or before `rank`, with its own rank. It comes from the node's caches, or
+    /// else from the members that this run remembers after stepping up to that rank. Returns `None` for a staged
+    /// collection.
     fn anchor(&self, range: &ElementRange<'_>, rank: u64) -> Result<Option<Anchor>, Stop> {
         let Some(set) = self.set_id(range) else { return Ok(None) };
         let shared = self.cached(range, |ranks, set| {

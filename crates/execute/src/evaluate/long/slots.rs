@@ -48,7 +48,8 @@ impl Default for Slots {
 }
 
 impl Slots {
-    /// Waits until a unit may run. `script_hash` identifies its first script, if it has one.
+    /// Waits until a unit may run. `script_hash` identifies its first script, if it has one. If no lasting slot is free,
+    /// a unit that `may_be_brief` also takes one of the slots for brief runs.
     pub(super) async fn acquire(&self, script_hash: Option<u64>, may_be_brief: bool) -> Slot {
         tokio::select! {
             biased;
@@ -59,6 +60,8 @@ impl Slots {
         }
     }
 
+    /// Waits for the permits of a run without a deadline: one for commands, or one for this script and one for scripts in
+    /// general.
     async fn acquire_lasting(&self, script_hash: Option<u64>) -> Vec<OwnedSemaphorePermit> {
         let limits = match script_hash {
             Some(hash) => vec![&self.by_script[(hash % SCRIPT_CLASSES) as usize], &self.scripts],

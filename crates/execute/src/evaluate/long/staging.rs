@@ -31,6 +31,8 @@ impl Staging for CommandStaging<'_> {
         self.run.local.limits.short_elements_max
     }
 
+    /// Begins a new large collection that is stored in pieces: holds the key `owner`, and writes the owner record, whose
+    /// version gives the incarnation.
     fn begin(&self, owner: &[u8]) -> Result<Incarnation, Stop> {
         self.run.enable_elements()?;
         // The orphan sweep spares the pieces of held keys.
@@ -46,6 +48,8 @@ impl Staging for CommandStaging<'_> {
         Ok(incarnation)
     }
 
+    /// Stores a piece of the collection that is staged under `owner`, and charges it to the namespace's `max-size` if the
+    /// command needs space.
     fn write(&self, owner: &[u8], piece: &ElementChanges<'_>) -> Result<(), Stop> {
         let CommandStaging { run, namespace, spec, admission } = *self;
         // One element can make a piece larger than any batch may be.
@@ -105,7 +109,8 @@ impl UnitRun<'_> {
         Ok(())
     }
 
-    /// Repeats a step of the writer until there is capacity for it.
+    /// Repeats a step of the writer until there is capacity for it. Fails after `BUSY_MAX` of waiting, and with
+    /// `Stop::WouldRead` if the run is abandoned or interrupted.
     fn retry<T>(&self, step: impl Fn(&mut dyn PieceWriter) -> Result<T, PieceError>) -> Result<T, Stop> {
         let mut waited = Duration::ZERO;
         while !self.is_abandoned() {

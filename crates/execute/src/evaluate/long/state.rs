@@ -97,7 +97,8 @@ impl LongState {
         self.waiters.push(waiter);
     }
 
-    /// Makes sure that `unit` is queued for its next run.
+    /// Makes sure that `unit` is queued for its next run. If it has the result of a run that was not adopted, that is
+    /// discarded, and the next run holds more keys.
     pub(super) fn queue(&mut self, local: &LocalStore, unit: &Arc<LongUnit>) -> &mut UnitProgress {
         self.waiters.clear();
         self.progress.take_if(|progress| !Arc::ptr_eq(&progress.unit, unit));
@@ -129,6 +130,8 @@ fn declared_keys(requests: &[Request<'_>]) -> BTreeSet<(NamespaceId, Vec<u8>)> {
 }
 
 impl RunPlan {
+    /// Plans the next run after `lost` could not be adopted. It also holds the keys that `lost` has used. It holds all
+    /// keys after `NAMED_RUNS_MAX` runs, or if `lost` has used all keys or shown a script the version of its own write.
     fn learn_from(&mut self, lost: &FinishedRun) {
         let footprint = &lost.footprint;
         self.earlier_runs += 1;

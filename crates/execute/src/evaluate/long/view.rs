@@ -39,7 +39,9 @@ impl<'v> UnitView<'v> {
         UnitView { run, namespace, expiry_ms, settings }
     }
 
-    /// Records the use of a key, and holds it from now on.
+    /// Records the use of a key, and holds it from now on. If the run may write, later writes of the key are detected,
+    /// and one since the snapshot outdates the run. Stops the run if the key is in another group or a transaction across
+    /// groups is writing it.
     pub(super) fn use_key(&self, key: &[u8]) -> Result<(), Stop> {
         let UnitRun { local, footprint, .. } = self.run;
         let shard = shard_of(self.namespace, key);
@@ -114,7 +116,9 @@ impl<'v> UnitView<'v> {
         footprint.expired_ms = footprint.expired_ms.max(expired_ms);
     }
 
-    /// Returns whether a value that expires at `expires_at` exists. `first_ms` includes the expiry of its fields.
+    /// Returns whether a value that expires at `expires_at` exists. `first_ms` includes the expiry of its fields. It
+    /// records the expiry that the run relies on, or else the earliest time at which something that it has seen alive
+    /// expires.
     fn is_live(&self, expires_at: Option<u64>, first_ms: Option<u64>) -> bool {
         let expired_ms = expired_since(expires_at, self.expiry_ms);
         self.rely_on(expired_ms);
@@ -152,6 +156,8 @@ impl<'v> UnitView<'v> {
         Ok(live.map(|found| found.version))
     }
 
+    /// Reads the value under `tree_key` from the tree of the user key `owner`, even if it has expired. A small value is
+    /// copied, so that it does not pin its block, and a large one counts towards the run's memory.
     fn value(&self, owner: &[u8], tree_key: &[u8], view: &TreeView<'_>) -> Result<Option<Found>, Stop> {
         let Some(tree) = self.tree(owner) else { return Ok(None) };
         let mut found = tree.get(tree_key, view).map_err(failed)?.filter(Found::is_value);
@@ -221,6 +227,8 @@ impl View for UnitView<'_> {
         }))
     }
 
+    /// Returns the record of a key that is stored but has expired, and counts the expiry. Only a hash comes with its
+    /// value.
     fn expired(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         self.use_key(key)?;
         let value = self.entry(key, &self.snapshot())?.filter(|found| found.kind == FoundKind::Value);

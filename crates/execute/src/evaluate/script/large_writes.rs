@@ -33,7 +33,8 @@ impl Running<'_, '_, '_> {
         self.bytes + self.effects.elements().batch_bytes()
     }
 
-    /// Stages collections if the effects have become too large. The total is limited, because the script may be endless.
+    /// If a script's effects have become too large for one batch, stores the changes of its largest collections ahead of
+    /// its end, in copies that no other request can reach. The total is limited, because the script may be endless.
     #[inline]
     pub(super) fn stage_large_writes(&mut self) -> Result<(), Stop> {
         let limits = &self.env.local.limits;
@@ -82,6 +83,8 @@ impl Running<'_, '_, '_> {
         large.into_iter().map(|(key, _)| Bytes::copy_from_slice(key)).collect()
     }
 
+    /// Stages a copy of the collection under `key` that includes the script's changes, so that they leave the script's
+    /// effects. The copy is remembered, so that later changes can be written straight into it.
     fn copy(&mut self, key: &[u8]) -> Result<(), Stop> {
         let words = [b"COPY", key, key];
         let args = Args::new(&words);

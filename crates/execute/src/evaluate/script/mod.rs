@@ -211,7 +211,8 @@ impl<'s, 'e, 'r> Running<'s, 'e, 'r> {
 }
 
 impl Running<'_, '_, '_> {
-    /// Executes any command of the script.
+    /// Executes any command of the script, if the caller's ACL rules allow it. Keys that the caller may not see are
+    /// removed from the reply to a command over all keys.
     fn command(&mut self, command: &'static CommandSpec, words: Args<'_>) -> Result<Reply, Stop> {
         if let Some(guard) = &self.guard {
             guard.check(command, words)?;
@@ -233,6 +234,8 @@ impl Running<'_, '_, '_> {
         }
     }
 
+    /// Evaluates a data command of the script on top of the script's earlier writes, and adds its effects to them. Stops
+    /// if one of its keys is out of the script's reach.
     fn data_command(
         &mut self,
         run: DataFn,
@@ -336,6 +339,9 @@ impl Host for Running<'_, '_, '_> {
         }
     }
 
+    /// Executes a command that the script calls. An ordinary error becomes its reply, whereas `Err` ends the script. A
+    /// long script first waits for the right to use much memory if the command has stopped for that, and then repeats the
+    /// command.
     fn call(&mut self, command: &'static CommandSpec, words: Args<'_>) -> Result<Reply, Ended> {
         self.calls += 1;
         let mut outcome = self.command(command, words);
@@ -370,6 +376,8 @@ impl Host for Running<'_, '_, '_> {
         Ok(reply)
     }
 
+    /// Returns why the script must end now, if it must: it has used up its CPU budget under the latches, or as a long
+    /// script was killed, abandoned or is over a limit.
     fn interrupted(&self) -> Option<Ended> {
         match &self.long {
             Some(long) => {

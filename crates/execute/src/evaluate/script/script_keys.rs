@@ -11,7 +11,9 @@ pub(crate) type ReadAll<'s> =
     &'s dyn Fn(Keyspace, &'static CommandSpec, Args<'_>, &Effects<'_>) -> Result<Reply, Stop>;
 
 impl Running<'_, '_, '_> {
-    /// Executes a keyspace command.
+    /// Executes a script's command over all keys. `FLUSHDB` becomes part of its effects, `FLUSHALL` is refused, and a
+    /// repeated `DBSIZE` only looks at the keys written since. A read fails with `Stop::TooLong` under the latches, which
+    /// sends the script to the slow path.
     pub(crate) fn keyspace(
         &mut self,
         kind: Keyspace,

@@ -103,7 +103,8 @@ impl<'t> TimeLimit<'t> {
         timer.exceeds(cpu.saturating_add(self.paused_cpu.get()))
     }
 
-    /// Fails if the script must end. `data_bytes` is the size of its writes, and of its Lua memory if that is large.
+    /// Fails if the script must end. `data_bytes` is the size of its writes, and of its Lua memory if that is large. A
+    /// script that may be endless goes on, but releases its keys, so that their writers need not wait.
     pub(super) fn check(&self, timer: &CpuTimer, data_bytes: u64) -> Result<(), Ended> {
         if self.listed.is_killed() {
             return Err(Ended::Interrupted(ErrorReply::new(KILLED).because_of(Cause::ScriptKilled)));
@@ -139,6 +140,8 @@ impl<'t> TimeLimit<'t> {
         self.env.remote_reads.map_or(0, RemoteReads::micros)
     }
 
+    /// Records the script's progress, and returns the time since its data last reached a new maximum or it last sent a
+    /// new read to another group.
     fn idle_micros(&self, data_bytes: u64) -> u64 {
         let [most_bytes, _] = self.progress.get();
         let reads = self.env.remote_reads.map_or(0, RemoteReads::distinct);
@@ -149,6 +152,9 @@ impl<'t> TimeLimit<'t> {
         now().micros_since(self.progressed.get())
     }
 
+    /// Returns why a long script must be aborted, or `None` if it may go on. The limits on its CPU time and on its reads
+    /// from other groups always apply. Unless `max_script_time` is set, it is also aborted after `GUARANTEED` if it is in
+    /// the way of others or wastes disk space.
     fn reason_to_abort(&self, timer: &CpuTimer, idle_micros: u64) -> Option<String> {
         let setting = self.env.local.settings.max_script_time_ms;
         let limit_ms = setting.unwrap_or(SCRIPT_TIME_DEFAULT_MS);

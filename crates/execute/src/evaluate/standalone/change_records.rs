@@ -95,7 +95,8 @@ impl ChangeRecords {
 }
 
 impl Stamps {
-    /// Reports that the store has accepted the records.
+    /// Reports that the store has accepted the change records: notes each stamp in its shard's history window, and wakes
+    /// the requests that wait for changes in those namespaces.
     pub(super) fn recorded(&self, local: &LocalStore, latches: &mut Latches<'_>) {
         for of_namespace in self.0.chunk_by(|one, other| one.0.namespace == other.0.namespace) {
             for (shard, stamp) in of_namespace {

@@ -42,6 +42,7 @@ impl Merged {
         }
     }
 
+    /// Merges the reply to one chunk into that of the whole command. Fails if it is an error or of another kind.
     pub(crate) fn add(&mut self, reply: Reply) -> Result<(), ErrorReply> {
         match (self, reply) {
             (Merged::Ok, Reply::Ok) => Ok(()),

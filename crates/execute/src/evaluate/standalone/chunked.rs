@@ -52,7 +52,8 @@ fn chunk_end(words: &[&[u8]], from: usize, step: usize, bytes_max: u64) -> usize
 }
 
 /// Executes the next chunk of a request. After the last chunk the request counts as executed and its reply is
-/// appended. Until then the caller is blocked only to yield to other connections.
+/// appended. Until then the caller is blocked only to yield to other connections. Returns the log sequence and the
+/// durability that the reply must wait for, or sequence 0 while there is no reply.
 pub(crate) fn execute_chunk(
     local: &Arc<LocalStore>,
     session: &mut Session,

@@ -27,8 +27,9 @@ const WRITES_MAX: usize = 512;
 /// because a separate write batch costs as much as evaluating several commands.
 const WRITES_MIN: usize = 4;
 
-/// Executes as many leading writes as possible. Returns their number, the sequence that the replies depend
-/// on, and the durability that it must reach.
+/// Executes as many leading writes as possible in one batch, without evaluating them, if they store strings regardless of
+/// the former values. Returns their number, the sequence that the replies depend on, and the durability that it must
+/// reach. With 0, nothing was written, and the caller must use the general path.
 pub(crate) fn write(
     local: &LocalStore,
     session: &Session,

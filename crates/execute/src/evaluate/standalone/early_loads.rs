@@ -72,7 +72,7 @@ pub fn load_while_latched(
     }
 }
 
-/// Prefetches the keys of the requests that a plan is for.
+/// Prefetches the keys of the requests that a plan is for into the CPU caches, unless they are too few for that to pay.
 pub(crate) fn load_planned(local: &LocalStore, requests: &[Request<'_>], plan: &Plan) {
     let word_count: usize = requests.iter().take(KEYS_MIN).map(|request| request.args.len() - 1).sum();
     if requests.len() < KEYS_MIN && word_count < 2 * KEYS_MIN {

@@ -107,8 +107,8 @@ pub(crate) struct LocalSite<'n> {
 pub(crate) type LocalEvaluation<'f, 'r> = Evaluation<'f, 'r, LocalSite<'f>>;
 
 impl<'f> LocalEvaluation<'f, '_> {
-    /// Acquires the latches. `fetched` is the data read from disk for the first request. Dropping it takes
-    /// latches, so it must outlive the evaluation.
+    /// Starts an evaluation on this node's own trees, and acquires the latches of `plan`. `fetched` is the data read from
+    /// disk for the first request. Dropping it takes latches, so it must outlive the evaluation.
     pub(crate) fn local(
         local: &'f Arc<LocalStore>,
         plan: &'f Plan,
@@ -342,6 +342,7 @@ impl LocalSite<'_> {
         }
     }
 
+    /// Adds the put or delete of a user key to the batch, at `version`.
     fn put(&mut self, tree: &Tree, version: u64, namespace: NamespaceId, effect: &Effect<'_>) {
         let LocalSite { local, batch, .. } = self;
         let stored_tag = |tag| match namespace.mode() {
@@ -365,7 +366,7 @@ impl LocalSite<'_> {
         }
     }
 
-    /// Writes the idempotency records of the shards that the batch clears again.
+    /// Adds the idempotency records of the shards that the batch clears to the batch, so that they survive the flush.
     #[inline]
     fn keep_records(&mut self) {
         if self.cleared.is_empty() {
@@ -382,7 +383,8 @@ impl LocalSite<'_> {
         keeper.finish();
     }
 
-    /// Writes the batch, if there is anything in it.
+    /// Writes the batch, if there is anything in it, together with its change records and, if needed, the current time.
+    /// Then tells the latched writers and the caches of sorted sets whether the store has accepted it.
     fn write_batch(&mut self) -> Result<(), Error> {
         let persists_time = self.dependencies.take_on_time()
             || (!self.batch.is_empty() && self.local.time.is_stale(self.now_ms));
@@ -431,6 +433,8 @@ impl LocalSite<'_> {
 }
 
 impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
+    /// Resets the state of the previous command, and returns the time against which this one checks expiry. In an
+    /// available namespace that comes from the hybrid clock.
     fn begin(&mut self, request: &Request<'r>, index: usize) -> u64 {
         self.known = KnownShard::of(request, self.shards.get(index).copied().flatten());
         self.stamp.set(None);
@@ -444,6 +448,8 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
         now_ms
     }
 
+    /// Adds a command's effects to the batch, after writing the earlier ones if they would not fit together. Returns its
+    /// reply, or the error that replaces it if the disk is full or the refusal of the earlier batch concerns it too.
     fn finish(
         evaluation: &mut Evaluation<'_, 'r, Self>,
         ended: &Ended<'_, 'r>,
@@ -501,6 +507,7 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
         Ok(())
     }
 
+    /// Adds an idempotency record to the batch, or to the shard's future log entry if the writes go through replicas.
     fn remember(&mut self, shard: ShardId, record: IdempotencyRecord) {
         let IdempotencyRecord { key, value, expires_at } = record;
         let attributes = Attributes { expires_at: Some(expires_at), tag: 0 };
@@ -515,6 +522,8 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
         }
     }
 
+    /// Stores a transaction atomically: the clears, keys and elements in the overlay, and its idempotency record. They
+    /// form one batch on a standalone node, and otherwise one log entry for each replica group.
     fn store(
         evaluation: &mut Evaluation<'_, 'r, Self>,
         record: Option<(ShardId, IdempotencyRecord)>,

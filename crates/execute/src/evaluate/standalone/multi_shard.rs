@@ -77,6 +77,9 @@ impl LocalEvaluation<'_, '_> {
 }
 
 impl LocalSite<'_> {
+    /// Prepares to write through the replicas of the latched shards, and adopts their time and log positions. Fails
+    /// unless each is the only voter and the leader of its group, is not sealed, has no locks, and uses the shards'
+    /// current trees.
     fn replicate(&mut self) -> Result<(), NotSoleReplica> {
         let mut earliest_time_ms = u64::MAX;
         let mut durable_at: Sequence = 0;
@@ -147,6 +150,8 @@ impl LocalSite<'_> {
         self.store_drafts(drafts)
     }
 
+    /// Proposes the writes of each group to its replica, stores all resulting log entries in one batch, and tells each
+    /// replica whether that has succeeded. Their output is kept until the latches are released.
     fn store_drafts(&mut self, drafts: BTreeMap<ShardId, WriteSet>) -> Result<(), Error> {
         let replicated = self.replicated.as_mut().expect("only replicas take proposals");
         let mut batch = Batch::new();

@@ -22,7 +22,7 @@ const WIDE_ROUNDS: u16 = 64;
 /// The number of reads after the last write from which a round of their own costs less than their latches.
 const TRAILING_READS_MIN: usize = 4;
 
-/// Returns the leading requests that may share a round.
+/// Returns the leading requests that may share a round, that is, one acquisition of the latches and one write batch.
 pub(super) fn next<'q, 'r>(
     local: &LocalStore,
     session: &Session,
@@ -83,7 +83,8 @@ fn shards_of(request: &Request<'_>) -> impl Iterator<Item = ShardId> {
 }
 
 /// Returns whether a round takes all latches of its namespaces. `is_required` means that its first request has asked
-/// for that.
+/// for that. If that is a script, the session's next `WIDE_ROUNDS` rounds with scripts do so as well, and each call
+/// counts one off.
 pub(super) fn latches_all(session: &mut Session, requests: &[Request<'_>], is_required: bool) -> bool {
     let is_script = |request: &Request<'_>| request.spec.runs_scripts();
     if is_required && requests.first().is_some_and(is_script) {

@@ -23,6 +23,8 @@ pub(super) trait StringSink {
 }
 
 impl StringSink for Vec<Reply> {
+    /// Looks up a key without blocking, and appends its value as a reply if it has one. The caller checks type and
+    /// expiry.
     fn take(&mut self, tree: &Tree, key: &[u8]) -> Result<Cached<Option<FoundVersion>>> {
         let Cached::Ready(found) = tree.get_cached(key, &View::newest())? else {
             return Ok(Cached::WouldRead);
@@ -92,6 +94,8 @@ impl<'b> BufferSink<'b> {
 }
 
 impl StringSink for BufferSink<'_> {
+    /// Looks up a key without blocking, and encodes its value straight into the output buffer if it has one. The caller
+    /// checks type and expiry.
     fn take(&mut self, tree: &Tree, key: &[u8]) -> Result<Cached<Option<FoundVersion>>> {
         let start = self.buffer.len();
         let length = std::cell::Cell::new(0);

@@ -26,6 +26,8 @@ impl Site for LocalSite<'_> {
         Some(&self.latches.get(self.known.shard_of(namespace, key))?.pending_reads)
     }
 
+    /// Records what must be durable before the reply to a read is sent: the log sequence of the data, the batch with an
+    /// earlier write of the same input buffer, or a persisted time at which a key had expired.
     fn depend_on(&self, read: Read) {
         match read {
             Read::Entry { sequence, .. } | Read::Record { sequence, .. } | Read::Snapshot(sequence) => {
