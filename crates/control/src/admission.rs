@@ -134,6 +134,8 @@ impl Admission<'_> {
         all.filter(|address| address != self.peer).collect()
     }
 
+    /// Asks the nodes at `addresses`, all at once, whether this node's store is in use elsewhere. Returns the
+    /// replies that arrive in time.
     async fn round(&self, addresses: &BTreeSet<String>) -> Vec<StoreUsage> {
         let question = Question::InUse {
             store: self.me,
@@ -187,9 +189,10 @@ impl Admission<'_> {
         }
     }
 
-    /// Decides whether a copied directory may start. The original could be restarted while it reaches no node
-    /// that would report the store as in use. The copy therefore needs confirmations that the original is
-    /// unused, from at least one node of every majority that the original could form.
+    /// Decides whether a copied directory may start. The original could be restarted while it reaches no node that
+    /// would report the store as in use. The copy therefore needs confirmations that the original is unused, from
+    /// at least one node of every majority that the original could form. After `COPY_AFTER_MICROS` of waiting it
+    /// starts even without them.
     fn check_copy(&self, answers: &[StoreUsage], waited: u64) -> Verdict {
         let time_limit = match (self.replaces, self.lives.is_whole) {
             (true, _) => REPLACED_AFTER_MICROS,

@@ -92,6 +92,8 @@ impl Map {
         }
     }
 
+    /// Builds the first map of a cluster from its founding nodes and namespaces, at the highest cluster version
+    /// that all founders support. The map stays unchanged if this fails, or if the cluster is already founded.
     fn found(
         &mut self,
         cluster: ClusterId,
@@ -134,6 +136,8 @@ impl Map {
         Ok(Applied::Done)
     }
 
+    /// Adds the node with this store to the map, or updates its row. If another store has the same name, it must be
+    /// the one that `replaces` names, and is marked as having left.
     fn join(&mut self, store: StoreId, info: &NodeInfo, replaces: Option<StoreId>) -> Answer {
         if let Some(row) = self.nodes.get(&store) {
             if row.state == NodeState::Left {
@@ -242,6 +246,8 @@ impl Map {
         Ok(())
     }
 
+    /// Changes the state of a node from `from` to `to`. Returns `Outdated` if the node is not in the state `from`,
+    /// or if the two states are the same.
     fn set_node(&mut self, store: StoreId, from: NodeState, to: NodeState) -> Answer {
         let Some(row) = self.nodes.get(&store) else {
             return refuse(format!("there is no node with the store {store}"));
@@ -287,7 +293,8 @@ impl Map {
         self.add_namespace(name, settings)
     }
 
-    /// Replaces the numbered database `name` with a new, empty namespace.
+    /// Replaces the numbered database `name` with a new, empty namespace. Only with `also_used` may the database
+    /// have been used before.
     fn new_database(&mut self, name: &str, settings: &NamespaceSettings, also_used: bool) -> Answer {
         let old_id = if database_number(name).is_some() { self.namespace(name) } else { None };
         let Some((old_id, row)) = old_id.and_then(|id| Some((id, self.namespaces.get(&id)?))) else {
@@ -360,6 +367,8 @@ impl Map {
         Ok(Applied::Done)
     }
 
+    /// Drops the namespace `id`, and gives its name to the namespace `by`, with these settings. Returns `Outdated`
+    /// unless `by` is the newer one, and the standby links of the two still have these `revisions`.
     fn replace_namespace(
         &mut self,
         id: u16,
@@ -406,6 +415,7 @@ impl Map {
         placement::even_groups(id, settings.shards, groups)
     }
 
+    /// Marks a namespace as used. A strong namespace gets its first replica groups and their members at this point.
     fn activate(&mut self, id: u16) -> Answer {
         let row = self.living_mut(id)?;
         if row.active {
@@ -426,6 +436,8 @@ impl Map {
         Ok(Applied::Done)
     }
 
+    /// Nominates `manager` to lead the group that begins at `shard`, with these `members`, in a new epoch higher
+    /// than `above`. Returns `Outdated` if the group is gone, or if `last` is no longer its latest epoch.
     pub(crate) fn nominate(
         &mut self,
         shard: ShardId,
@@ -464,7 +476,8 @@ impl Map {
         Ok(Applied::Nominated(epoch))
     }
 
-    /// Records that the nominated replica has become the leader in `epoch`.
+    /// Records that the nominated replica has become the leader in `epoch`. Learners that have become members are
+    /// removed from the list of learners.
     fn led(&mut self, shard: ShardId, epoch: Epoch) -> Applied {
         let Some(row) = self.groups.get_mut(&shard) else { return Applied::Outdated };
         if row.is_led() || !row.register.led(epoch) {
@@ -482,6 +495,9 @@ impl Map {
         Applied::Done
     }
 
+    /// Replaces a group's learners: the replicas that are catching up to become members. Returns `Outdated` if
+    /// `last` is no longer the group's latest epoch, if the group is sealed for a split or merge, or if nothing
+    /// would change.
     fn set_learners(&mut self, shard: ShardId, last: Epoch, learners: &Members) -> Answer {
         let is_in_cluster =
             |store: &StoreId| self.nodes.get(store).is_some_and(|row| row.state != NodeState::Left);

@@ -194,7 +194,8 @@ impl<'a> AvailableReplicas<'a> {
         self.map.eligible().filter_map(of_node).collect()
     }
 
-    /// Returns whether `store` has fetched all entries that it can get from the nodes that are not dead.
+    /// Returns whether `store` has fetched all entries of available namespaces that it can get from the nodes that
+    /// are not dead. A node that has sent no report about them counts as complete.
     pub(crate) fn has_fetched(&self, store: StoreId) -> bool {
         let Some(report) = self.view.available.get(&store) else { return true };
         if report.placement != self.placement {

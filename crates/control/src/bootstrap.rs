@@ -158,7 +158,9 @@ impl Inner {
         }
     }
 
-    /// Joins the cluster that has claimed this empty node, unless the former store is needed.
+    /// Joins the cluster that has claimed this empty node, which means that it expects a node of this name at this
+    /// address. If the node's former store had the only copy of some keys, it waits for ever instead, unless an
+    /// operator has declared that store gone.
     async fn follow_claim(&self, claim: &Claim) {
         let Claim { caller, name, .. } = claim;
         let why = format!(
@@ -193,7 +195,8 @@ impl Inner {
         }
     }
 
-    /// Polls all peers until this node belongs to a cluster.
+    /// Polls all `peers` until this node belongs to a cluster: it joins theirs if they have one, and otherwise
+    /// founds one with them. Returns only if that can never succeed.
     async fn meet(self: &Arc<Inner>, peers: &[(String, String)]) {
         let is_this_node =
             |(name, address): &&(String, String)| *name == self.info.name || *address == self.info.peer;

@@ -200,8 +200,8 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// Applies a proposal, unless it was applied already. The result depends only on the state and the
-    /// proposal.
+    /// Applies a proposal to the map, and returns one result for each of its changes. A retry of a recent proposal
+    /// only gets the earlier results. The outcome depends only on the state and the proposal.
     pub(crate) fn apply(&mut self, proposal: &Proposal) -> Answers {
         if let Some((_, answers)) = self.answered.iter().rev().find(|(id, _)| *id == proposal.id) {
             return answers.clone();

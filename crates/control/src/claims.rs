@@ -58,7 +58,9 @@ impl Control {
         (is_new && self.is_displaced() && self.map().nodes.len() == 1).then_some(claim)
     }
 
-    /// Claims the nodes without a session in turn, until the node shuts down.
+    /// Calls the addresses of the nodes without a session in turn, and tells any process there that this cluster
+    /// expects that node at that address. Such a *claim* keeps a node that has lost its disk from running a second
+    /// cluster. Runs until the node shuts down.
     pub(super) async fn claim_absent_nodes(self) {
         let inner: &Arc<Inner> = &self.0;
         // Nodes begin at different places, so that together they soon cover many absent nodes.
@@ -107,7 +109,9 @@ fn other_addresses(map: &Map, peer: &str) -> Vec<String> {
 }
 
 impl Inner {
-    /// Records a claim, unless it concerns another node or comes from this node's own cluster.
+    /// Records a claim (another cluster's statement that it has a node with this name and address), unless it
+    /// concerns another node or comes from this node's own cluster. If the caller has a majority, or this node is
+    /// alone in its cluster, this node is displaced and serves nothing any more.
     pub(super) fn receive_claim(&self, claim: Claim) {
         let map = self.map();
         let is_addressed = claim.name == self.info.name && claim.peer == self.info.peer;

@@ -145,7 +145,8 @@ impl Clocks {
         }
     }
 
-    /// Compares the clocks of the `alive` nodes with this node's. `nodes` is the size of the cluster.
+    /// Compares the clocks of the `alive` nodes with this node's. `nodes` is the size of the cluster. A clock
+    /// differs if it is further from the median than `skew_ms` plus the uncertainty of the measurement.
     pub(crate) fn compare(
         &self,
         own: LocalClock,

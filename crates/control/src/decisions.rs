@@ -219,6 +219,8 @@ impl Decisions {
                 None => self.holds.push(HoldState { hold: *hold, is_active: true, repeats: 0 }),
             },
             Step::Release(hold) => {
+                // An active hold becomes inactive but stays, so that its repeats are counted. An inactive one is
+                // removed.
                 self.holds.retain_mut(|state| state.hold != *hold || std::mem::take(&mut state.is_active));
             }
             Step::BeginTrial(trial) if self.is_on_trial(trial.shards()) => return false,
@@ -234,6 +236,8 @@ impl Decisions {
         self.trials.iter().any(|trial| trial.shards().overlaps(shards))
     }
 
+    /// Moves the running decision that begins at the shard `first` to the history, and counts it if it was
+    /// completed (`is_done`). Returns `false` if no such decision is running.
     fn end(&mut self, first: ShardId, is_done: bool) -> bool {
         let Some(index) = self.running.iter().position(|decision| decision.first == first) else {
             return false;

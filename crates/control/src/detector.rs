@@ -229,7 +229,9 @@ impl View {
 }
 
 impl Detector {
-    /// Records a heartbeat. Returns whether its reports about groups differ from those of the previous one.
+    /// Records a heartbeat, unless it has arrived out of order. Returns whether it has news for the planner: its
+    /// reports about groups, or about the data that a leaving node still holds, differ from those of the previous
+    /// one.
     pub(crate) fn heartbeat(&mut self, from: StoreId, heartbeat: Heartbeat, now: u64) -> bool {
         let before = self.nodes.get(&from);
         if before.is_some_and(|heard| heard.boot == heartbeat.boot && heard.number >= heartbeat.number) {
@@ -278,8 +280,8 @@ impl Detector {
     }
 
     /// Detects whether this node was itself paused (stopped, suspended, starved) since the last call. It then
-    /// received no heartbeats, and must not count the other nodes as dead because of that. Call this before
-    /// any query of the detector.
+    /// received no heartbeats, and must not count the other nodes as dead because of that. Call this before any
+    /// query of the detector. It also updates which nodes are awaited, and which links are silent.
     pub(crate) fn check_clock(&mut self, map: &Map, now: u64) {
         if self.has_stalled(now) {
             let pause = now.saturating_sub(self.last_check);
@@ -462,6 +464,8 @@ impl View {
         self.replicas.get(&store).is_some_and(ReplicaReport::has_full_disk)
     }
 
+    /// Adds a report of the node `from` about one of its groups. Other reports are ignored, because they arrive as
+    /// separate fields of the heartbeat.
     fn add_report(&mut self, from: StoreId, report: &Report) {
         match *report {
             Report::Led { shard, epoch } => {

@@ -63,8 +63,9 @@ impl Inner {
         config.heartbeat(takes_part);
     }
 
-    /// Refuses a call of a leader whose log contradicts an entry that is committed here. Raft
-    /// assumes that this cannot happen, and would overwrite the entry.
+    /// Refuses a call of a leader whose log contradicts an entry that is committed here. Raft assumes that this
+    /// cannot happen, and would overwrite the entry. This node then counts as diverged, and refuses all calls
+    /// except those of a disaster recovery.
     pub(super) fn check_history(&self, call: &Call) -> Result<(), String> {
         let is_contradicted = match call {
             Call::Append(request) => request

@@ -60,6 +60,8 @@ struct LoadedState {
     diverged: bool,
 }
 
+/// Loads the control plane's log, its state machine and this node's records about itself from the store. May block
+/// on disk I/O.
 fn open(
     store: &kvorum_engine::Store,
     me: StoreId,
@@ -80,8 +82,9 @@ fn open(
 }
 
 impl LoadedState {
-    /// Waits until no other process or copied data directory is known to be using this store's id, then
-    /// records this run of the process in the data directory.
+    /// Waits until no other process or copied data directory is known to be using this store's id, then records
+    /// this run of the process in the data directory. Fails if the store is in use elsewhere, superseded, rolled
+    /// back or removed from its cluster.
     async fn enter(&mut self, parts: &ControlParts, given: &[String]) -> io::Result<()> {
         let name = &parts.info.name;
         let map = &self.map;

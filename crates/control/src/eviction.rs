@@ -126,7 +126,8 @@ impl Inner {
         }
     }
 
-    /// Asks the silent nodes in turn whether this node was removed, for as long as any are silent.
+    /// Asks the silent nodes in turn whether this node was removed from the cluster, or superseded by a copy of its
+    /// data directory. Returns only after one has confirmed that, and it has been recorded.
     pub(super) async fn ask_unresponsive(self: Arc<Inner>) {
         for round in 0_usize.. {
             tokio::time::sleep(ASK_EVERY).await;
@@ -155,7 +156,9 @@ impl Inner {
         }
     }
 
-    /// Returns what this node knows about whether the store of a starting node is in use.
+    /// Returns what this node knows about whether the store of a starting node is in use. `lives` are the ids of
+    /// the process runs that its directory has recorded, and `committed` is the index of its last committed entry
+    /// in the control plane's log.
     pub(super) fn usage(
         &self,
         store: StoreId,

@@ -166,7 +166,8 @@ impl Control {
         Some(safety::missing_replicas(&map, &view, self.0.me))
     }
 
-    /// Whether this node has brought data into a cluster of several peers, of which no other has received it yet.
+    /// Returns whether this node has brought its own data into a new cluster of several peers, and no other live
+    /// node has caught up with that data yet.
     pub fn holds_only_copy(&self) -> bool {
         let has_brought_data = {
             let arrival = self.0.arrival.lock();

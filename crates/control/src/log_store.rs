@@ -162,6 +162,8 @@ impl RaftLogReader<Types> for LogStore {
         Ok(from.take_while(|(index, _)| range.contains(*index)).map(|(_, entry)| entry.clone()).collect())
     }
 
+    /// Returns the first entries of `start..end`, as many as the limits on their number and size allow. The entry
+    /// at `start` is returned whatever its size.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
         let end = end.clamp(start, start.saturating_add(READ_ENTRIES_MAX));
         let log = self.log.lock();
@@ -216,6 +218,7 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(self.log.lock().committed)
     }
 
+    /// Writes the entries and returns without waiting for the sync. `callback` is called once they are durable.
     async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<(), StorageError>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
@@ -241,6 +244,7 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
+    /// Durably deletes the entry `log_id` and all later ones.
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
         let failed = failed(ErrorSubject::Log(log_id), ErrorVerb::Delete);
         let mut batch = Batch::new();
@@ -256,6 +260,7 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
+    /// Deletes the entry `log_id` and all earlier ones, once a stored snapshot covers them.
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
         let failed = failed(ErrorSubject::Log(log_id), ErrorVerb::Delete);
         // openraft purges the log while another task still installs the leader's snapshot. A crash between the two

@@ -46,7 +46,8 @@ impl Inner {
         }
     }
 
-    /// Probes the addresses that this node was started with, whenever a node is silent.
+    /// Probes the addresses that this node was started with, whenever a node is silent. The silent node may have
+    /// moved to one of them. If this node has moved too, it announces its own address to the nodes that reply.
     pub(super) async fn probe_moved_nodes(self: Arc<Inner>, given: Vec<String>) {
         let given: Vec<String> = given.into_iter().filter(|address| *address != self.info.peer).collect();
         if given.is_empty() {

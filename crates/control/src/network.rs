@@ -100,6 +100,8 @@ impl RaftNetworkFactory<Types> for Network {
 type CallError<E> = RPCError<u64, NodeInfo, RaftError<u64, E>>;
 
 impl Connection {
+    /// Sends a Raft call and decodes the reply, with `deadline` extended for slow disks and links. Every failure is
+    /// reported as an unreachable node, so that openraft backs off and retries.
     async fn call<T: DeserializeOwned, E: std::error::Error>(
         &self,
         mut call: Call,

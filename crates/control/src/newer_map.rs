@@ -36,6 +36,8 @@ impl Inner {
         }
     }
 
+    /// Whenever a heartbeat announces a newer cluster map that the Raft log does not deliver soon, fetches that map
+    /// from the announcing node. This keeps a node up to date that the Raft leader cannot reach.
     pub(super) async fn fetch_newer_maps(self: Arc<Inner>) {
         let mut ahead = self.ahead.subscribe();
         while ahead.changed().await.is_ok() {

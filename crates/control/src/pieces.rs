@@ -28,7 +28,8 @@ impl Pieces {
         self.text.is_empty()
     }
 
-    /// Buffers the piece at byte offset `at` of the large change with the id `of`.
+    /// Buffers the piece at byte offset `at` of the large change with the id `of`. Offset 0 discards any change
+    /// that was buffered before. Returns `Outdated` on success, because the map has not changed.
     pub(crate) fn add(&mut self, of: u64, at: usize, piece: &str) -> Result<Applied, Refused> {
         if at == 0 {
             *self = Pieces { of, text: String::new() };

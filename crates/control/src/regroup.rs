@@ -43,6 +43,9 @@ impl Map {
         rows.iter().map(|row| row.register.epoch()).chain(of_stores).max().unwrap_or_default()
     }
 
+    /// Seals neighbouring groups for a split or merge, so that they accept no more commands. Their leaders are
+    /// nominated again, all in the same new epoch. Returns `Outdated` if the groups have changed since the
+    /// proposal.
     pub(crate) fn seal(&mut self, groups: &[(ShardId, Epoch)]) -> Answer {
         let Some(rows) = self.steady_rows(groups) else { return Ok(Applied::Outdated) };
         let above = self.highest_epoch(&rows);
@@ -67,6 +70,9 @@ impl Map {
         if was_sealed { Applied::Done } else { Applied::Outdated }
     }
 
+    /// Completes a split or merge: replaces `groups` by new groups with the same shards and members. `into` has the
+    /// number of shards and the first leader of each. Returns `Outdated` if the groups have changed since the
+    /// proposal, or if they are not sealed together, which only a standalone node may omit.
     pub(crate) fn regroup(&mut self, groups: &[(ShardId, Epoch)], into: &[(u16, StoreId)]) -> Answer {
         let Some(rows) = self.steady_rows(groups) else { return Ok(Applied::Outdated) };
         let (Some(first), Some(&(mut next, _))) = (rows.first(), groups.first()) else {

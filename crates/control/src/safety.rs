@@ -38,6 +38,9 @@ pub(crate) fn obstacles_to_replacing(map: &Map, view: &View, store: StoreId) -> 
     obstacles(map, view, store, Need::Copy)
 }
 
+/// Describes what would lack a majority of running, up-to-date replicas without `store`: the control plane, groups,
+/// or slots of available namespaces, of which `need` must remain. The states of other nodes that contribute to this
+/// follow. Empty if the cluster can do without `store`.
 fn obstacles(map: &Map, view: &View, store: StoreId, need: Need) -> Vec<String> {
     let name = name_of(map, store);
     let runs = |other: StoreId| {

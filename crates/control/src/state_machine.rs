@@ -40,6 +40,7 @@ impl StoredSnapshot {
         Snapshot { meta: self.meta, snapshot: Box::new(Cursor::new(self.state)) }
     }
 
+    /// Writes this snapshot durably, unless a newer one is already stored.
     async fn store(&self, log_tree: &LogTree, stored: &Stored) -> io::Result<()> {
         let stored = stored.lock().await;
         if *stored.borrow() > self.meta.last_log_id {

@@ -33,7 +33,8 @@ pub(crate) struct PermitTimer {
 }
 
 impl PermitTimer {
-    /// Returns the change that ends the permission, if its holder has come back, has been removed, or has let it expire.
+    /// Returns the change that ends a node's permission to stop, if the node has restarted and caught up, has been
+    /// removed, or has let the permission expire.
     pub(crate) fn check(&mut self, map: &Map, view: &View) -> Option<Change> {
         let StopPermit { serial, holder, boot } = map.stop_permit;
         let holder = holder?;

@@ -56,6 +56,9 @@ impl Map {
         self.finalized.max(OLDEST)
     }
 
+    /// Begins to raise the cluster version to `to`, which every node must then record in its store. Returns
+    /// `Outdated` if that has begun already, or if the cluster has a node that is not among the `nodes` that were
+    /// found to support it.
     pub(crate) fn finalize(&mut self, to: u16, nodes: &[StoreId]) -> Applied {
         let were_all_checked = self.addresses().iter().all(|(store, _)| nodes.contains(store));
         if to <= self.finalizing.max(OLDEST) || !were_all_checked {

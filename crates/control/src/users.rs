@@ -12,8 +12,7 @@ impl Control {
     /// `change` is based on.
     ///
     /// # Errors
-    /// As [`Control::change`]. Also fails while a live node runs a release without users, because that node
-    /// could no longer apply the log.
+    /// As [`Control::change`].
     pub fn change_users(&self, change: UsersChange) -> Boxed<'_, Result<Option<u64>, ControlError>> {
         Box::pin(async move { self.0.change_users(change).await })
     }

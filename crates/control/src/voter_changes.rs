@@ -41,6 +41,8 @@ impl Inner {
         voters::next_step(&map, &view, self.me, &nodes, &voters, &departed.over(&map, now))
     }
 
+    /// Carries out one change to the control plane's Raft membership. A failure is only logged, because a later
+    /// planning round chooses the next step again.
     pub(super) async fn change_voters(self: Arc<Inner>, step: VoterStep) {
         let description = step.describe(&self.map());
         tracing::info!(event = "voters_changing", "the control plane: {description}");

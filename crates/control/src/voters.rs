@@ -56,8 +56,9 @@ impl VoterStep {
     }
 }
 
-/// Returns the next membership change for the Raft leader `me`. `nodes` receive the log, `voters` are those
-/// of them that vote, and `parted` are the removed nodes whose grace period has ended.
+/// Returns the next membership change for the Raft leader `me`. `nodes` receive the log, `voters` are those of them
+/// that vote, and `parted` are the removed nodes whose grace period has ended. New nodes become learners first. The
+/// voters change only if both the old and the new set have a live majority. Removed nodes are forgotten last.
 pub(crate) fn next_step(
     map: &Map,
     view: &View,
@@ -89,7 +90,9 @@ pub(crate) fn next_step(
     gone.copied().map(VoterStep::Forget)
 }
 
-/// Returns the nodes that should be the voters.
+/// Returns the nodes that should be the control plane's voters: an odd number of at most `VOTERS_MAX`, spread over
+/// the zones. The order of preference is the Raft leader `me`, present voters, other live nodes, draining nodes
+/// that lead no group, and last voters that have long been silent.
 fn choose(
     map: &Map,
     view: &View,

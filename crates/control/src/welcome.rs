@@ -30,7 +30,9 @@ fn name_reuse_delay(before: &NodeRow, new: &NodeInfo, replaces: bool) -> u64 {
 }
 
 impl Inner {
-    /// Admits a node, or returns the reason why not.
+    /// Handles a request to join the cluster: adds the node to the map, or returns the reason why not. A node with
+    /// the name of an existing one replaces it, but only after that one has been silent for long enough, which is
+    /// sooner if an operator has declared it gone (`replaces`).
     pub(super) async fn welcome(
         &self,
         store: StoreId,

@@ -38,6 +38,8 @@ impl ShardReplica {
         self.notify_watchers(now, out);
     }
 
+    /// Completes the waits for acknowledgements whose item is stored by enough replicas, or whose deadline has
+    /// passed. If this replica no longer leads, all of them end with `Done::Again`.
     pub(super) fn notify_watchers(&mut self, now: Moment, out: &mut Outbox) {
         if self.watchers.is_empty() {
             return;

@@ -9,6 +9,8 @@ use kvorum_catalog::is_mutated;
 use kvorum_sync::{After, Effect, Epoch, Input, Lane, Message, Moment, OpId, Outcome, StoreId, Token};
 
 impl ShardReplica {
+    /// Carries out one effect of the replication state machine, or adds it to `out` for the caller. `attached` has
+    /// the values that came with the input that caused the effect.
     pub(super) fn execute_effects(
         &mut self,
         now: Moment,
@@ -66,6 +68,8 @@ impl ShardReplica {
         out.reports.push(ControlReport::Led { epoch });
     }
 
+    /// Drops the state that only a leader has. Callers that wait for its items keep waiting, until a later epoch
+    /// decides the outcomes.
     fn stop_leading(&mut self, out: &mut Outbox) {
         self.recent.clear();
         self.transactions = None;
@@ -103,6 +107,8 @@ impl ShardReplica {
         self.settle_transactions(out);
     }
 
+    /// Reports the outcome of an item that was pending when this leader was deposed to the caller that waits for
+    /// it, if any.
     fn settled(&mut self, op: OpId, outcome: Outcome, out: &mut Outbox) {
         self.clears.remove(&op);
         let Some(token) = self.clients.remove(&op) else { return };
@@ -115,7 +121,9 @@ impl ShardReplica {
         out.done.push((token, done));
     }
 
-    /// Adds the payload to `message`, and sends it now or once the record that `after` names is durable.
+    /// Adds the payload to `message`, and sends it now or once the record that `after` names is durable. A `Write`
+    /// whose values are not in memory is queued for a disk job that reads them, and a large one is skipped while an
+    /// earlier copy may still be in flight.
     fn send(
         &mut self,
         now: Moment,

@@ -111,8 +111,9 @@ impl ShardReplica {
         }
     }
 
-    /// Adds the entries of the history to the item `op`. Returns the plan that [`ShardReplica::recorded`] needs once
-    /// the item has been accepted.
+    /// Adds the history's entries, such as change records, to the writes of `draft`, which will become the item
+    /// `op`. Returns the plan that [`ShardReplica::recorded`] needs once the item has been accepted, or `None` if
+    /// no history is kept or being changed.
     pub(super) fn record(&mut self, draft: &mut Draft, op: OpId) -> Option<Plan> {
         let history = self.history.as_ref()?;
 

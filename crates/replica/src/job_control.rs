@@ -26,6 +26,8 @@ impl ShardReplica {
         self.start_serving(out);
         self.start_receiving(out);
 
+        // While a job is reading writes for resending, drop further ones. The replication state machine requests
+        // them again.
         if self.repeating {
             self.repeats.clear();
         } else if !self.repeats.is_empty() {
@@ -36,6 +38,8 @@ impl ShardReplica {
         }
     }
 
+    /// Processes the result of a finished disk job: a piece read for an outgoing transfer, values read for
+    /// resending, or received data that was stored.
     pub(super) fn job_done(&mut self, now: Moment, done: JobDone, out: &mut Outbox) {
         match done.result {
             JobResult::Read { transfer, source, piece } => {

@@ -129,7 +129,9 @@ pub(super) fn of_items(tree: &Tree, ops: &[OpId]) -> kvorum_engine::Result<BTree
 }
 
 impl LogEntry {
-    /// Adds operations to `batch` that remove (retract) this log entry and the values that it wrote.
+    /// Adds operations to `batch` that undo this item: they remove the values, deletes and clears that it wrote at
+    /// its version, and its stored log entry, which the engine calls a note. A replica does this when it enters a
+    /// new epoch, for each of its unapplied items that is not known to be in that epoch's log.
     pub(super) fn retract(&self, batch: &mut Batch, trees: &Trees) {
         let version = self.item.op.version();
         for tree in self.cleared.iter().filter_map(|shard| trees.get(*shard)) {

@@ -14,8 +14,8 @@ use kvorum_engine::{Batch, Durability as Class};
 use kvorum_sync::{Adoption, Durability, Item, Moment, OpId, Record, RecordId};
 
 impl ShardReplica {
-    /// Writes a change to the replica's durable state (a record of the replication core) to the store, after
-    /// all earlier ones.
+    /// Writes a change to the replica's durable state (a record of the replication core) to the store, after all
+    /// earlier ones. During a rebuild, records are queued until the empty trees exist.
     pub(super) fn persist(
         &mut self,
         now: Moment,

@@ -211,8 +211,9 @@ fn name_tree(store: &Store, shard: ShardId, tree_id: TreeId, others: &[Arc<str>]
 
 type Tail = BTreeMap<OpId, Bytes>;
 
-/// Returns the durable state of the replication state machine, and the encoded log entries of the items above
-/// the applied index.
+/// Returns the durable state of the replication state machine, and the encoded log entries of the items above the
+/// applied index. The entries are stored as notes of `tree`. Those that came with a catch-up transfer are not part
+/// of the replica's own log, and are left out.
 fn recovered(tree: &Tree, row: &HardState) -> Result<(Durable, Tail)> {
     let mut durable = row.durable();
     let mut tail = Tail::new();

@@ -18,7 +18,8 @@ const EXPIRY_DELAY_MS: u64 = 10_000;
 const DISCARDED_BYTES_MIN: u64 = 16 << 20;
 
 impl ShardReplica {
-    /// Raises the GC watermarks. Call this about once a second.
+    /// Raises the GC watermarks, so that compaction may purge overwritten versions, tombstones and expired entries.
+    /// Call this about once a second.
     ///
     /// `history_micros` is how long other replicas can catch up from overwritten values. `passed` is needed
     /// because the time of an item comes from a single clock.
@@ -128,6 +129,8 @@ impl ShardReplica {
         Ok(history)
     }
 
+    /// Releases the stored log entries up to the history watermark, and reports both GC watermarks to the
+    /// replication state machine, so that it offers other replicas nothing that may be purged.
     fn announce_watermarks(&mut self, now: Moment, out: &mut Outbox) {
         let GcWatermarks { history, tombstones, .. } = self.floors;
 

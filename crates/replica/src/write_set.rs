@@ -166,6 +166,7 @@ impl WriteSet {
         self.key_bytes += tree_key.len();
     }
 
+    /// Completes the encoding by adding the cleared shards to its head, and returns it as an item's payload.
     pub(super) fn finish(mut self) -> Payload {
         match self.cleared.as_slice() {
             [] => {}

@@ -105,6 +105,8 @@ impl AdoptionProgress {
         true
     }
 
+    /// Records that piece `number` of one of this adoption's transfers is stored. After the last piece, notes what
+    /// the transfer has brought: items that the new epoch starts with, or the committed data below them.
     pub(crate) fn ingested(
         &mut self,
         core: &mut Core,
@@ -185,7 +187,8 @@ impl AdoptionProgress {
         }
     }
 
-    /// Enters the epoch with one atomic record.
+    /// Enters the new epoch with one atomic record, which retracts this replica's unapplied items that are not
+    /// known to be in the epoch's log, and adds the items that it lacks.
     ///
     /// `held` lists the items whose clients are waiting for an outcome. Outcomes up to S, the applied index
     /// that the epoch starts from, are reported now. Those above S are reported once the epoch is known to
@@ -243,7 +246,9 @@ impl AdoptionProgress {
         self.enter(core, adoption, items, out);
     }
 
-    /// Returns the outcome of a deposed leader's item, assuming that this epoch gets a leader.
+    /// Returns the outcome of an item that was pending when this replica was deposed, assuming that the new epoch
+    /// gets a leader. The item is kept if the epoch starts with it (`in_basis`) or it is known to be committed, and
+    /// cancelled if it is known to be absent from the epoch's log.
     fn outcome(&self, core: &Core, op: OpId, in_basis: bool) -> Outcome {
         let target = self.adopt.applied.op;
         let is_kept_by_position = self.by_position(core) && core.log.has_in_tail(op);
@@ -259,6 +264,8 @@ impl AdoptionProgress {
         }
     }
 
+    /// Submits the record that enters the new epoch, and switches the in-memory state to that epoch without waiting
+    /// for the disk. `items` are the items above the applied index that the epoch starts with.
     fn enter(&self, core: &mut Core, adoption: Adoption, items: Vec<Item>, out: &mut Effects) {
         let Adoption { promise, applied, basis_end, replica_state, .. } = adoption;
         let pending = Pending::Adoption(applied.op);

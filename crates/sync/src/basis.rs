@@ -24,7 +24,9 @@ pub(crate) struct Basis {
 }
 
 impl Basis {
-    /// Computes a new epoch's initial log from the log tails in `answers`, which must come from a majority.
+    /// Computes a new epoch's initial log from the log tails in `answers`, which must come from a majority. It
+    /// starts at their highest applied index, and continues with every later item that a replica in the highest
+    /// epoch has, unless the item depends on a missing one.
     pub(crate) fn of(answers: &BTreeMap<StoreId, Promised>, config: &Config) -> Basis {
         let epoch = answers.values().map(|answer| answer.epoch).max().unwrap_or_default();
         let contributes = |answer: &&Promised| answer.epoch == epoch || !config.holds(Rule::HighestEpochOnly);

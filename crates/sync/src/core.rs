@@ -213,6 +213,7 @@ impl Core {
         }
     }
 
+    /// Announces an advanced applied index to the driver, and ends a rebuild that has reached its target.
     fn applied_moved(&mut self, out: &mut Effects) {
         let applied = self.log.applied;
         self.compared_at.retain(|(commit_index, _)| *commit_index > applied.op);

@@ -47,8 +47,10 @@ impl Digests {
         self.announced.iter().find(|vote| vote.commit_index == commit_index).map(|vote| vote.own)
     }
 
-    /// Records a member's digest at `commit_index` and compares it with the others. `voters` is the number of
-    /// voting members, and `need` is the size of a majority.
+    /// Records the digest of the member at `position` for `commit_index`, and compares it with the other members'
+    /// digests. Reports a member that differs from a majority, which is `need` members, or reports once that all
+    /// `voters` have replied and no majority agrees. `needs_majority` is false only in tests that disable that
+    /// rule.
     pub(crate) fn vote(
         &mut self,
         commit_index: OpId,

@@ -90,6 +90,8 @@ impl Durable {
         }
     }
 
+    /// Enters a new epoch: takes over its promise and applied index, removes the items that it retracts, and adds
+    /// the ones that it brings.
     fn adopt(&mut self, adoption: &Adoption) {
         self.promise = adoption.promise;
         self.epoch = adoption.promise.epoch;

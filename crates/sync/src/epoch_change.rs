@@ -14,7 +14,9 @@ use crate::transfer::Incoming;
 use crate::types::{Applied, Epoch, Moment, OpId, Promise, ReplicaState, StoreId, TransferId};
 
 impl Replica {
-    /// Handles the control plane's nomination of this store as the manager (leader-elect) of `epoch`.
+    /// Handles the control plane's nomination of this store as the manager (leader-elect) of `epoch`. The replica
+    /// starts to collect the members' promises. If it has already promised this epoch or a higher one, or is
+    /// rebuilding or not a member, it asks for another nomination instead.
     pub(crate) fn nominate(&mut self, now: Moment, epoch: Epoch, membership: Membership, out: &mut Effects) {
         let promise = self.own_promise(epoch);
         let is_acting = match &self.role {
@@ -77,6 +79,8 @@ impl Replica {
         }
     }
 
+    /// Handles a leader-elect's request to promise its epoch. Unless a conflicting promise forces a refusal, the
+    /// reply has this member's log tail, or says that it has already adopted the epoch.
     pub(crate) fn gather(&mut self, from: StoreId, gather: &Gather, out: &mut Effects) {
         match self.core.asked_promise(gather.promise) {
             PromiseVerdict::Refuse => {
@@ -118,6 +122,9 @@ impl Replica {
         self.adopt(now, from, adopt, out);
     }
 
+    /// Handles a request to enter a new epoch with the log that it starts with. Refuses it if it conflicts with
+    /// this member's promise, and only confirms it if the epoch has been entered already. Otherwise fetches the
+    /// missing data, and enters the epoch once that is complete.
     pub(crate) fn adopt(&mut self, now: Moment, from: StoreId, adopt: Adopt, out: &mut Effects) {
         match self.core.asked_promise(adopt.promise) {
             PromiseVerdict::Refuse => {
@@ -171,6 +178,8 @@ impl Replica {
         }
     }
 
+    /// Handles a member's report that it has entered `epoch`. A leader-elect becomes the leader once a majority
+    /// has, and an established leader starts to bring the member up to date.
     pub(crate) fn peer_adopted(
         &mut self,
         now: Moment,
@@ -262,6 +271,8 @@ impl Replica {
         self.filling = Some(Box::new((incoming, upto)));
     }
 
+    /// Passes a received piece (chunk of data) to the transfer that it may belong to: one that fetches data for a
+    /// new epoch, or else the catch-up transfer within the current epoch.
     pub(crate) fn piece(&mut self, now: Moment, piece: &Piece, out: &mut Effects) {
         if let Some(adopting) = &mut self.adopting
             && adopting.piece(&self.core, now, piece, out)
@@ -296,6 +307,8 @@ impl Replica {
         }
     }
 
+    /// Handles a source's reply that it cannot serve an incoming transfer, by switching that transfer to its next
+    /// source.
     pub(crate) fn cannot_serve(&mut self, now: Moment, transfer: TransferId, out: &mut Effects) {
         if let Some(adopting) = &mut self.adopting {
             adopting.cannot_serve(&mut self.core, now, transfer, out);
@@ -307,6 +320,9 @@ impl Replica {
         }
     }
 
+    /// Handles the driver's report that piece `number` of an incoming transfer is stored. If that completes the
+    /// data for a new epoch, the replica enters it. If it completes a catch-up transfer, the replica advances its
+    /// applied index to the transfer's target, and reports its state to the leader.
     pub(crate) fn ingested(&mut self, now: Moment, transfer: TransferId, number: u64, out: &mut Effects) {
         if let Some(adopting) = &mut self.adopting {
             adopting.ingested(&mut self.core, now, transfer, number, out);

@@ -52,6 +52,9 @@ impl FollowerReads {
         self.waiting.drain(..).map(|read| read.token).collect()
     }
 
+    /// Starts a follower read: asks the leader for the last writes of its keys, and queues the read until the reply
+    /// arrives. Refuses the read if too many are waiting. A `labelled` read (`GETV`) also reports a write in
+    /// flight.
     pub(crate) fn ask(
         &mut self,
         core: &Core,
@@ -99,7 +102,8 @@ impl FollowerReads {
         }
     }
 
-    /// Releases the waiting reads that can now be served locally.
+    /// Releases the waiting follower reads that can now be served locally: the leader has reported the last
+    /// committed writes of their keys, and this replica stores those.
     pub(crate) fn look(&mut self, core: &Core, out: &mut Effects) {
         self.freshen(core);
         if !core.has_history() {

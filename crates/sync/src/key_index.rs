@@ -76,6 +76,8 @@ impl KeyIndex {
         }
     }
 
+    /// Records the new item `op` as the pending writer of `keys`. The index of single keys is dropped instead once
+    /// `UNUSED_WRITES_MAX` keys have been written without a follower read.
     pub(crate) fn wrote(&mut self, keys: &Keys, op: OpId) {
         match keys {
             Keys::All => self.all.pending = op,
@@ -113,6 +115,8 @@ impl KeyIndex {
         }
     }
 
+    /// Records that the item `op`, which writes `keys`, is committed. A key keeps its pending writer if that is a
+    /// later item.
     pub(crate) fn committed(&mut self, keys: &Keys, op: OpId) {
         let commit = |writers: &mut Writers| {
             writers.committed = writers.committed.max(op);

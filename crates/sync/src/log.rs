@@ -53,6 +53,8 @@ pub(crate) struct Log {
 }
 
 impl Log {
+    /// Rebuilds the in-memory log from the durable state. Items of the adopted epoch go into the ring and count as
+    /// durable, and those inherited from earlier epochs go into `older`.
     pub(crate) fn recover(durable: &Durable) -> Log {
         let mut log = Log {
             applied: durable.applied,
@@ -234,8 +236,8 @@ impl Log {
         self.older.iter().fold(self.applied.digest, |digest, item| digest.with(item.digest))
     }
 
-    /// Advances the applied index to the last item at or below `target`, calling `passed` for each item. The
-    /// caller guarantees that all these items are committed.
+    /// Advances the applied index to the last item at or below `target`, calling `passed` for each item. The caller
+    /// guarantees that all these items are committed. Returns whether the applied index has moved.
     pub(crate) fn advance(&mut self, target: OpId, mut passed: impl FnMut(Applied)) -> bool {
         let before = self.applied.op;
         while let Some(item) = self.older.front() {

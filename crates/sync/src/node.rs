@@ -191,6 +191,8 @@ impl Replica {
         }
     }
 
+    /// Handles a promise that has become durable. A leader-elect now counts its own promise and log tail like a
+    /// member's reply, which may complete the majority that it needs.
     fn promise_durable(&mut self, now: Moment, out: &mut Effects) {
         let Role::Manager(manager) = &mut self.role else { return };
         if manager.promise != self.core.promise || !self.core.is_durable(self.core.promise_record) {
@@ -203,6 +205,8 @@ impl Replica {
         }
     }
 
+    /// Handles the record that enters an epoch, once the latest such record is durable. A leader-elect now counts
+    /// itself as having adopted the epoch, and becomes the leader if that completes a majority.
     fn adoption_durable(&mut self, now: Moment, out: &mut Effects) {
         if !self.core.is_durable(self.core.adopted_record) {
             return;
@@ -217,6 +221,8 @@ impl Replica {
         }
     }
 
+    /// Dispatches a message from another replica. Writes, acknowledgements, epoch changes and transfers are handled
+    /// here, and all other messages by `epoch_message`.
     fn message(&mut self, now: Moment, from: StoreId, message: Message, out: &mut Effects) {
         match message {
             Message::Write { epoch, item, commit_index } => {
@@ -338,6 +344,9 @@ impl Replica {
         self.after_applied(out);
     }
 
+    /// Confirms to the leader of `epoch` that this member still follows it, which the leader needs for linearizable
+    /// reads. A member that has promised a higher epoch refuses, and one that is rebuilding or has not adopted the
+    /// epoch stays silent.
     fn ping(&mut self, from: StoreId, epoch: Epoch, round: u64, out: &mut Effects) {
         if !self.core.in_epoch(epoch) {
             if self.core.promise.epoch > epoch {
@@ -372,6 +381,8 @@ impl Replica {
         }
     }
 
+    /// Starts a linearizable read at a follower by asking the leader about its keys. If this replica is not a
+    /// readable follower, the read is forwarded to the leader instead.
     fn follower_read(
         &mut self,
         now: Moment,
@@ -389,6 +400,8 @@ impl Replica {
         }
     }
 
+    /// Makes a leader stop accepting proposals and ask the control plane for a successor. For a drain, it asks only
+    /// once all its pending items are committed.
     fn step_down(&mut self, now: Moment, why: StepDown, out: &mut Effects) {
         if let Role::Leader(leader) = &mut self.role {
             leader.draining = Some(why);
@@ -425,6 +438,9 @@ impl Replica {
         }
     }
 
+    /// Runs a follower's timers: forwards reads that have waited too long, and asks the leader for committed items
+    /// that have been missing for `resend_micros`. A replica that is its epoch's nominated leader but no longer
+    /// acts as one asks for a new epoch.
     fn tick_follower(&mut self, now: Moment, out: &mut Effects) {
         if self.has_no_leader() {
             let epoch = self.core.promise.epoch;
@@ -449,6 +465,9 @@ impl Replica {
         };
     }
 
+    /// Handles a connection to `store` that was established or lost. A leader resets what it knows of that member.
+    /// A follower reports its state when its leader is reachable again, and notifies the control plane when it is
+    /// not.
     fn peer(&mut self, now: Moment, store: StoreId, reachable: bool, out: &mut Effects) {
         if !reachable {
             // A lost connection explains why the source of a data transfer was silent, so reset the timeouts

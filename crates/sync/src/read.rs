@@ -201,6 +201,8 @@ impl Leader {
             && self.first_unmet(&core.log, depends_on).is_none()
     }
 
+    /// Starts the next quorum round, in which a majority confirms for the waiting reads that this replica still
+    /// leads.
     fn start_round(&mut self, core: &Core, now: Moment, out: &mut Effects) {
         self.reads.started += 1;
         self.reads.answered = if core.counts() { 1 << self.me } else { 0 };
@@ -240,6 +242,9 @@ impl Leader {
         }
     }
 
+    /// Counts the reply of the member at `position` in the running round that confirms the leadership. Once a
+    /// majority has replied, the reads of that round continue, and the next round starts if later reads are
+    /// waiting.
     pub(crate) fn pong(
         &mut self,
         core: &mut Core,
@@ -325,6 +330,8 @@ impl Leader {
         }
     }
 
+    /// Replies to a follower that wants to serve a read: sends the last committed and pending writes of each key,
+    /// and the applied index that the follower must reach first if it reads a range or is far behind.
     fn answer(&mut self, core: &Core, to: StoreId, ask: &AskRead, out: &mut Effects) {
         let highest = self.highest_committed(&core.log);
 

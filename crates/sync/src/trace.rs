@@ -140,6 +140,8 @@ impl Display for Message {
     }
 }
 
+/// Formats the messages that `Display for Message` does not format itself: all but epoch changes, writes and
+/// acknowledgements.
 fn in_epoch(message: &Message, f: &mut Formatter<'_>) -> fmt::Result {
     match message {
         Message::CommitIndex { epoch, commit_index, digest, head } => {

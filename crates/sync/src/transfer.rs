@@ -137,7 +137,9 @@ impl Incoming {
         }
     }
 
-    /// Accepts `piece` if it is the next one expected. Late and duplicate pieces are ignored.
+    /// Accepts `piece` (a chunk of this transfer's data) if it is the next one expected, and asks the driver to
+    /// store it. Late and duplicate pieces are dropped, but a duplicate piece of a file shows that the source is
+    /// only slow, and lengthens the pause between requests.
     pub(crate) fn piece(&mut self, core: &Core, now: Moment, piece: &Piece, out: &mut Effects) {
         let is_this_transfer = piece.transfer == self.id && piece.epoch == core.promise.epoch;
         let (serving, cursor) = ServingId::split(&piece.cursor);
@@ -182,7 +184,8 @@ impl Incoming {
         });
     }
 
-    /// Records that a piece is durable locally. Returns true if it was the last piece.
+    /// Records that a piece of this transfer is stored locally, and lets the source send a further one. Returns
+    /// true if it was the last piece.
     pub(crate) fn ingested(&mut self, core: &Core, now: Moment, number: u64, out: &mut Effects) -> bool {
         if number != self.ingested {
             return false;
@@ -305,7 +308,9 @@ impl Servings {
         self.list.is_empty()
     }
 
-    /// Returns the kind of transfer with which this replica can serve `want`, or `None` if it cannot.
+    /// Returns the kind of transfer with which this replica can serve `want`, or `None` if it cannot. It prefers
+    /// single items for a small gap, then a delta of changed keys, and sends files only if the tombstones that a
+    /// delta needs have been purged.
     fn transfer_kind(core: &Core, want: &Want) -> Option<TransferKind> {
         if !core.counts() {
             return None;
@@ -331,6 +336,8 @@ impl Servings {
         }
     }
 
+    /// Handles a receiver's request for pieces of a transfer. Continues a known transfer, resending pieces if the
+    /// receiver has made no progress. Otherwise starts to serve it, or replies that this replica cannot.
     pub(crate) fn fetch(&mut self, core: &Core, now: Moment, from: StoreId, fetch: Fetch, out: &mut Effects) {
         if let Some(serving) = self.list.iter_mut().find(|serving| serving.id == fetch.transfer) {
             serving.last_heard = now;

@@ -14,7 +14,9 @@ pub(super) const EVERY_MICROS: u64 = 1_000_000;
 const LEADERS_MOVED_MAX: usize = 256;
 
 impl Round<'_> {
-    /// Returns the changes of the next balancing step.
+    /// Returns the changes of the next balancing step: moves of leaders, or else of replicas, or else a chain of
+    /// leader moves. There are none unless all nodes have been alive for a while, and only groups that have kept
+    /// their leader for as long are moved.
     pub(super) fn next_balance(
         &mut self,
         shards: &BTreeMap<ShardId, ShardProgress>,
@@ -58,8 +60,8 @@ impl Round<'_> {
         self.map.state(store) == NodeState::Up && !self.unfit.contains_key(&store)
     }
 
-    /// A node that is still receiving data could lead only once it has all of it, and the group would be
-    /// unavailable until then.
+    /// Returns whether `store` can become the group's leader at once. A node that is still receiving data could
+    /// lead only once it has all of it, and the group would be unavailable until then.
     pub(super) fn can_take_over(&self, shard: ShardId, store: StoreId) -> bool {
         self.is_up(store) && !self.view.behind.contains(&store) && self.view.is_sound(shard, store)
     }
@@ -122,6 +124,7 @@ impl Round<'_> {
             let others = self.other_leaders(shard, row, policy, &headroom);
             let Some(least_loaded) = others.into_iter().min_by_key(|store| load(*store)) else { continue };
             let (in_namespace, in_total) = load(least_loaded);
+            // `usize::MAX` makes a tie within the namespace count as no improvement.
             let total_after_move = if evens_totals { in_total + 1 } else { usize::MAX };
             if (in_namespace + 1, total_after_move) >= load(manager) {
                 continue;
@@ -146,8 +149,9 @@ impl Round<'_> {
         changes
     }
 
-    /// Moves the replicas that have a better place. Comparing every group with every node would take too long in a
-    /// large cluster, so a group is skipped unless the emptiest node would be an improvement.
+    /// Adds learners to those `settled` groups in which a follower's replica would be better placed on another
+    /// node. Comparing every group with every node would take too long in a large cluster, so a group is skipped
+    /// unless the emptiest node would be an improvement.
     fn move_members(&mut self, settled: &[(&ShardId, &GroupRow)]) -> Vec<Change> {
         let up: Vec<StoreId> = self.map.nodes.keys().copied().filter(|store| self.is_up(*store)).collect();
         let mut changes = Vec::new();

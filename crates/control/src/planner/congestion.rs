@@ -18,7 +18,9 @@ pub(super) struct Congestion {
 }
 
 impl Congestion {
-    /// Updates the suspects. The nodes in `slow` have slow disks, which explains why they read their data late.
+    /// Updates the suspects: the nodes that are blamed for a congested link, and should therefore not lead. Of the
+    /// two ends of a link, that is the one with more congested links, or both if neither has had another. Links of
+    /// the nodes in `slow` are ignored, because their slow disks explain why they read their data late.
     pub(super) fn observe(&mut self, view: &View, slow: &BTreeSet<StoreId>) {
         let links = view.congested.iter().filter(|(one, other)| !slow.contains(one) && !slow.contains(other));
         let ends = links.flat_map(|&(one, other)| [(one, other), (other, one)]);

@@ -19,7 +19,9 @@ struct Move {
 }
 
 impl Round<'_> {
-    /// Returns the nominations for one chain, in the first namespace that needs one.
+    /// Returns the nominations for one chain of leader moves, in the first namespace that needs one. A chain takes
+    /// a leadership from the node with the most to one with at least two fewer, through nodes that each gain one
+    /// and lose one.
     pub(super) fn move_leader_chain(
         &mut self,
         settled: &[(&ShardId, &GroupRow)],
@@ -35,6 +37,8 @@ impl Round<'_> {
         changes
     }
 
+    /// Returns the shortest chain of leader moves among the `settled` groups that makes a namespace's leaders more
+    /// evenly spread over the nodes, for the first namespace that has such a chain.
     fn find_chain(&self, settled: &[(&ShardId, &GroupRow)], policy: &Policy) -> Option<Vec<Move>> {
         let headroom = std::cell::LazyCell::new(|| policy.headroom(self.map));
         let namespaces = settled.chunk_by(|one, other| one.0.namespace == other.0.namespace);

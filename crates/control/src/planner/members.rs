@@ -110,8 +110,9 @@ impl Round<'_> {
         }
     }
 
-    /// Returns the store to remove if `stores` has too many replicas: first one that is due to be replaced,
-    /// then an unreachable one, then one with a full disk, then the one that is worst for an even spread of replicas.
+    /// Returns the store to remove if `stores` has too many replicas: first one that is due to be replaced, then an
+    /// unreachable one, then one with a full disk, then the one that is worst for an even spread of replicas.
+    /// Members that a split, a merge or a move of the leader needs are kept.
     fn member_to_remove(&self, shard: ShardId, stores: &[StoreId], manager: StoreId) -> Option<StoreId> {
         // The leader is never removed here. If it is the surplus member, it transfers its leadership first.
         if stores.len() - usize::from(self.needs_replacement(manager)) <= self.map.wanted(shard.namespace) {
@@ -149,8 +150,9 @@ impl Round<'_> {
         self.has_majority(&rest).then_some(rest)
     }
 
-    /// Returns a changed list of learners: without those that can no longer become members, or with a new
-    /// one.
+    /// Returns a changed list of learners, or `None` to keep the list. Learners that can no longer become members
+    /// are dropped. A group without learners gets one if a merge or a move of its leader needs another member, if
+    /// it lacks a replica, or if a member's disk is full.
     fn learners(&mut self, shard: ShardId, row: &GroupRow) -> Option<Members> {
         let members = row.members();
         let learners = &row.learners;
@@ -194,8 +196,9 @@ impl Round<'_> {
         Some(Members::of(&[next]))
     }
 
-    /// The best node for a new replica. One that is draining or short of space is chosen only if there is no other, and one
-    /// that cannot hold the replica never.
+    /// Chooses the best node for a new replica, and counts it as a learner for the rest of this round. A node that
+    /// is draining or short of space is chosen only if there is no other, and one that cannot hold the replica
+    /// never.
     fn spare(&mut self, shard: ShardId, row: &GroupRow) -> Option<StoreId> {
         // While a node is being replaced, most groups end here in each round.
         self.free_nodes(shard, row).next()?;

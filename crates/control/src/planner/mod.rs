@@ -126,7 +126,9 @@ impl Planner {
         Planner { config, ..Planner::default() }
     }
 
-    /// Returns the changes to propose now.
+    /// Runs one planning round, and returns the changes to propose now: node states, splits and merges, at most one
+    /// change of leader or members for each group, and decisions about load. Leaders and replicas are balanced only
+    /// if no group needs anything else.
     pub(crate) fn plan(&mut self, map: &Map, view: &View) -> Vec<Change> {
         self.observe(map, view);
         let spread = spread::Spread::of(map, view);
@@ -209,6 +211,8 @@ impl Planner {
         self.observe_nodes(map, view);
     }
 
+    /// Updates the planner's timers for each group (when its epoch began, got a leader, was sealed or was
+    /// unsealed), and its count of nominations since the last successful epoch.
     fn observe_groups(&mut self, map: &Map, now: u64) {
         self.shards.retain(|shard, _| map.groups.contains_key(shard));
 
@@ -245,6 +249,9 @@ impl Planner {
         }
     }
 
+    /// Updates which nodes are unfit to lead: those that asked to give up a group without being drained, and those
+    /// with a halted store, a wrong clock, a slow disk or a bad link. A node stays unfit for `UNFIT_MICROS` after
+    /// the last such sign.
     fn observe_nodes(&mut self, map: &Map, view: &View) {
         let now = view.now;
 
@@ -292,6 +299,8 @@ impl Round<'_> {
         self.view.is_alive(store) && self.map.state(store) != NodeState::Left
     }
 
+    /// Returns the change that nominates `manager` to lead the group, and updates this round's count of the groups
+    /// that each node leads.
     fn nominate(
         &mut self,
         shard: ShardId,

@@ -23,6 +23,8 @@ pub(super) struct Places {
 }
 
 impl Places {
+    /// Finds the nodes in each namespace's preferred leader zone, and the distant nodes: those that need more than
+    /// twice as long as the best node, plus a margin, to reach a majority.
     pub(super) fn of(map: &Map, view: &View) -> Places {
         let preferred = map.namespaces.iter().filter_map(|(id, row)| {
             let wanted = row.settings.leader_zone.as_ref()?.as_str();

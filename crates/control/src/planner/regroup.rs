@@ -32,7 +32,9 @@ impl Regrouping<'_> {
 }
 
 impl<'a> Round<'a> {
-    /// Plans the next step of every split and merge, and notes the members that each of their groups needs.
+    /// Plans the next step of every split and merge, and notes the members that each of their groups needs. The
+    /// groups are first sealed, so that they accept no commands, and are replaced once all members have applied
+    /// their whole logs. Groups that take too long for that, or lose a member, are unsealed again.
     pub(super) fn plan_regroupings(
         &mut self,
         decisions: &[&Decision],
@@ -168,6 +170,9 @@ impl<'a> Round<'a> {
         self.is_complete(shard, row) || is_steady && self.needs_split_for_repair(shard, row)
     }
 
+    /// Returns whether the groups of a split or merge may stop accepting commands for it now: all have the members
+    /// that it needs, those are ready and have no broken link, and no group has just changed its leader or had such
+    /// an attempt abandoned.
     fn may_seal(&self, regrouping: &Regrouping<'_>, progress: &BTreeMap<ShardId, ShardProgress>) -> bool {
         let age = |time: u64| self.view.now.saturating_sub(time);
         let is_calm = |group: &ShardProgress| {

@@ -6,7 +6,9 @@ use crate::map::{GroupRow, Map};
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{ShardId, ShardRange, is_mutated};
 
-/// Returns the parts into which a group must be split before it can be repaired, if any.
+/// Returns the parts into which a group must be split before it can be repaired. That is needed only if all its
+/// replicas are damaged, but in different shards: each part then has at most one damaged shard, and is repaired
+/// separately.
 pub(super) fn parts_for_repair(
     map: &Map,
     view: &View,

@@ -35,7 +35,8 @@ impl<'a> Round<'a> {
         running
     }
 
-    /// Returns `Some(true)` if a decision is complete, and `Some(false)` if it has become impossible.
+    /// Returns `Some(true)` if a decision is complete, `Some(false)` if it has become impossible, and `None` while
+    /// it is still running.
     fn outcome(&self, decision: &Decision) -> Option<bool> {
         let groups = self.map.groups_in(decision.shards());
         let covered = groups.clone().map(|(shards, _)| shards).reduce(ShardRange::join);

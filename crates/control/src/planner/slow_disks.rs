@@ -45,8 +45,9 @@ pub(super) fn is_stalled(view: &View, store: StoreId) -> bool {
     view.sync_micros.get(&store).is_some_and(|micros| *micros >= STALLED_MICROS)
 }
 
-/// Compares a disk with the median of the others that have synced recently. With two others the slower one
-/// counts, and the disk of a single node is never slow.
+/// Returns whether a node's disk is much slower than the median of the others that have synced recently. With two
+/// others the slower one counts. If none has synced, only a stalled disk is slow, and the disk of a single node
+/// never is.
 pub(crate) fn is_slow(view: &View, store: StoreId) -> bool {
     let latency = view.sync_micros.get(&store).copied().unwrap_or_default();
     if latency < SLOW_MICROS_MIN {

@@ -52,6 +52,7 @@ impl Totals {
 }
 
 impl<'a> Spread<'a> {
+    /// Collects the shard sizes that the nodes have reported, taking the largest where their reports differ.
     pub(super) fn of(map: &'a Map, view: &'a View) -> Spread<'a> {
         let mut shard_bytes = BTreeMap::new();
         for (namespace, bytes) in view.replicas.values().flat_map(|report| &report.shard_bytes) {
@@ -68,6 +69,8 @@ impl<'a> Spread<'a> {
         Spread { map, view, shard_bytes, shard_mib, totals: OnceCell::new() }
     }
 
+    /// Returns each node's number of replicas per namespace, and the total weight (approximate size) of its
+    /// replicas. They are computed on first use, from the members and learners of all groups, and then cached.
     fn totals(&self) -> &Totals {
         self.totals.get_or_init(|| {
             let mut totals = Totals::default();
@@ -82,10 +85,13 @@ impl<'a> Spread<'a> {
     }
 
     fn totals_mut(&mut self) -> &mut Totals {
+        // Fill the cache, if this is its first use.
         self.totals();
         self.totals.get_mut().expect("the totals have just been computed")
     }
 
+    /// Returns the approximate size of a replica of the group, in multiples of `SMALL_SHARD_BYTES`. A group of
+    /// small shards weighs 1.
     fn weight_of(&self, shard: ShardId) -> u64 {
         let shards = self.map.groups.get(&shard).map_or(1, |row| u64::from(row.shards));
         // Round the shard size to a power of two, so that replicas do not move whenever a compaction changes their
@@ -107,6 +113,8 @@ impl<'a> Spread<'a> {
         self.totals_mut().add(shard.namespace, store, weight);
     }
 
+    /// Takes the group's replica on `store` out of the totals, so that further moves are planned as if it were
+    /// gone.
     pub(super) fn remove(&mut self, shard: ShardId, store: StoreId) {
         let weight = self.weight_of(shard);
         let totals = self.totals_mut();

@@ -90,14 +90,16 @@ impl Control {
         Ok(survivors)
     }
 
-    /// Returns the next changes of a recovery. The lost nodes are removed first, so that they cannot return
-    /// to a cluster that has gone on without their data.
+    /// Returns the next changes of a disaster recovery; none once it is complete. The `lost` nodes are removed
+    /// first, so that they cannot return to a cluster that has gone on without their data. After that, only the
+    /// groups that have lost their majority get new members, which are chosen from the survivors.
     fn next_recovery_changes(&self, survivors: &BTreeSet<StoreId>, lost: &[StoreId]) -> Vec<Change> {
         reach!("recover/changes-planned");
         let map = self.map();
         let view = self.view();
 
-        // The map refuses to remove its last staying node. Release 0.3.0 does not know the return of a leaving node.
+        // Cancel the decommissioning of survivors. Release 0.3.0 does not know that change, so an older cluster gets it
+        // only if all survivors are leaving: the map refuses to remove its last staying node.
         let leaving = survivors.iter().copied().filter(|store| map.is_leaving(*store));
         let is_needed = Feature::CancelledRemovals.is_in(map.cluster_version())
             || leaving.clone().count() == survivors.len();

@@ -34,6 +34,9 @@ pub struct Recovery {
 }
 
 impl Recovery {
+    /// Describes a recovery in which only `survivors` remain: the nodes that it removes, the shards that have lost
+    /// their majority, and the data that may be lost. `control_plane` is whether the control plane has lost its
+    /// majority too.
     pub(super) fn of(map: &Map, view: &View, survivors: &BTreeSet<StoreId>, control_plane: bool) -> Recovery {
         let gone = map.addresses().into_iter().filter(|(store, _)| !survivors.contains(store));
         let mut removed: Vec<String> = gone.map(|(store, _)| name_of(map, store)).collect();
@@ -117,7 +120,9 @@ fn counts_in(view: &View, survivors: &BTreeSet<StoreId>, shard: ShardId, store: 
     survivors.contains(&store) && !view.is_rebuilding(shard, store)
 }
 
-/// The new members of a group, complete replicas first; `None` if it has kept its majority.
+/// Returns the new members of a group that has lost its majority, or `None` if the group needs no recovery. They
+/// are its surviving replicas that are not being rebuilt, members before learners. If there is none, one survivor
+/// takes over the group without its data.
 pub(super) fn surviving_members(
     view: &View,
     survivors: &BTreeSet<StoreId>,

@@ -116,6 +116,7 @@ pub(super) struct ReceivedItem {
     pub(super) payload: Payload,
 }
 
+/// Decodes a piece of a transfer of log items. Each has its op id, its encoded log entry (`note`) and its writes.
 pub(super) fn items(piece: &Bytes) -> Result<Vec<ReceivedItem>, Expected> {
     let mut reader = begin(piece)?;
     let mut items = Vec::new();
@@ -181,6 +182,7 @@ pub(super) struct ListedFile {
     pub(super) bytes: u64,
 }
 
+/// Decodes a piece of a file transfer: the list of all files if the piece has it, and then chunks of those files.
 pub(super) fn files(piece: &Bytes) -> Result<FilesPiece, Expected> {
     let mut reader = begin(piece)?;
     let has_list = piece.first().is_some_and(|flags| flags & LISTS != 0);

@@ -71,7 +71,8 @@ impl IncomingFiles {
         })
     }
 
-    /// Writes the file chunks in one message of the transfer to their files. Blocks.
+    /// Writes the file chunks in one message of the transfer to their files. The first message lists all files, for
+    /// which disk space is claimed then. Blocks.
     pub(super) fn take(&mut self, store: &Store, piece: FilesPiece) -> Result<()> {
         let FilesPiece { list, chunks } = piece;
         if self.files.is_empty()
@@ -129,7 +130,9 @@ impl IncomingFiles {
         remove_folders(&*self.fs, &self.dir, self.trees.as_slice().len())
     }
 
-    /// Copies the items in `tail` from `current_trees` into the new trees. Blocks.
+    /// Copies the values and log entries (notes) of the items in `tail` from `current_trees` into the new trees.
+    /// These are the replica's own items above the transfer's target, which the received files do not provide.
+    /// Blocks.
     fn copy_tail(&self, store: &Store, current_trees: &Trees, tail: &[OpId]) -> Result<()> {
         let snapshot = store.snapshot();
         let mut batch = Batch::new();

@@ -79,6 +79,8 @@ impl ShardReplica {
         }
     }
 
+    /// Turns queued work of an incoming transfer or a rebuild into a disk job, adding the replica's state that the
+    /// job needs. Returns `None` for a piece of a file transfer that has been cancelled.
     fn receive_job(&mut self, work: Work) -> Option<ReceiveJob> {
         let shards = self.group.shards;
         let mut next_suffix = || {

@@ -207,7 +207,8 @@ fn take_data(
     }
 }
 
-/// Builds a batch from the data in `pieces` that is above `floor` and at or below `ceiling`.
+/// Builds a batch from the data in `pieces` that is above `floor` and at or below `ceiling`. Whole items that the
+/// replica already has in its own log (`tail`) are skipped.
 fn data_batch(
     trees: &Trees,
     transfer_kind: TransferKind,

@@ -80,6 +80,7 @@ impl OutgoingTransfers {
         self.serving.values().map(|serving| serving.needs).min().unwrap_or(OpId::MAX)
     }
 
+    /// Ends an outgoing transfer: cancels its queued read, and has the hard links that it created removed.
     pub(crate) fn end(&mut self, transfer: TransferId) {
         let Some(serving) = self.serving.get_mut(&transfer) else { return };
         serving.ended = true;

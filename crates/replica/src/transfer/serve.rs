@@ -14,8 +14,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 impl ShardReplica {
-    /// Handles a receiver's request for piece `number` of a transfer, either from the cache or by queueing a
-    /// disk read.
+    /// Handles a receiver's request for piece `number` of a transfer, either from the cache or by queueing a disk
+    /// read. The request for the first piece pins the snapshot that the transfer reads.
     pub(crate) fn read_piece(
         &mut self,
         now: Moment,

@@ -13,6 +13,7 @@ type Read<T> = Result<T, Expected>;
 /// The minimum encoded size of an item.
 const ITEM_BYTES_MIN: usize = 19;
 
+/// Decodes a message's kind and fields. The kinds that `large_message` handles are passed on to it.
 pub(super) fn message(reader: &mut Reader<'_>) -> Read<Message> {
     let kind = reader.u8("a kind of message")?;
     match kind {
@@ -58,6 +59,8 @@ pub(super) fn message(reader: &mut Reader<'_>) -> Read<Message> {
     }
 }
 
+/// Decodes the fields of a message whose `kind` has been read, for the kinds that `message` does not decode itself.
+/// Fails for an unknown kind.
 fn large_message(kind: u8, reader: &mut Reader<'_>) -> Read<Message> {
     match kind {
         kind::GATHER => {

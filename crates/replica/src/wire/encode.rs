@@ -8,6 +8,7 @@ use kvorum_sync::{
     Want,
 };
 
+/// Appends a message's kind and fields, without its payload. The remaining kinds are passed on to `rare_message`.
 pub(super) fn message(out: &mut Vec<u8>, message: &Message) {
     match message {
         Message::Gather(gather) => put_gather(out, gather),
@@ -53,6 +54,7 @@ pub(super) fn message(out: &mut Vec<u8>, message: &Message) {
     }
 }
 
+/// Appends the kind and fields of a message that `message` does not encode itself.
 fn rare_message(out: &mut Vec<u8>, message: &Message) {
     match message {
         Message::Announce { promise } => {

@@ -55,6 +55,7 @@ impl Core {
         }
     }
 
+    /// Sends this member's promise and log tail to the leader-elect `from`, once the promise is durable.
     pub(crate) fn answer_gather(&self, from: StoreId, gather: &Gather, out: &mut Effects) {
         let mut answer = self.promised(gather.promise);
         if !self.config.holds(Rule::PromiseAfterWrites) {
@@ -71,7 +72,9 @@ impl Core {
         self.send_when_durable(from, Message::Promised(Box::new(answer)), self.promise_record, out);
     }
 
-    /// Stores an item received from the leader.
+    /// Stores an item received from the leader of the adopted epoch, and accepts the commit index that came with
+    /// it. The item is acknowledged later, when it is durable, or at once if it already is. An item that is too far
+    /// ahead is dropped, which bounds the log's memory.
     pub(crate) fn write(
         &mut self,
         from: StoreId,

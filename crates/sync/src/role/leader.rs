@@ -68,6 +68,8 @@ pub(crate) struct Leader {
 }
 
 impl Leader {
+    /// Creates the state of a leader at the start of its epoch. The members in `adopted` have entered the epoch and
+    /// receive items at once; the state of the others is unknown.
     pub(crate) fn new(core: &Core, now: Moment, membership: &Membership, adopted: &[StoreId]) -> Leader {
         let mut leader = Leader {
             promise: core.promise,
@@ -113,6 +115,8 @@ impl Leader {
         self.peers.iter().position(|peer| peer.id == store)
     }
 
+    /// Sets the learners: the replicas that receive items without counting in majorities. Former learners are
+    /// marked as dropped.
     pub(crate) fn set_learners(&mut self, learners: &Members, now: Moment) {
         let voters = &self.membership.new;
         // A removed learner keeps its bit in the acknowledgement masks for the rest of the epoch, so that its
@@ -251,6 +255,8 @@ impl Leader {
             || log.slot(op.serial()).is_some_and(|slot| slot.is(COMMITTED))
     }
 
+    /// Returns whether the leader, and how many other voters, are known to store the item `op` durably. Rebuilding
+    /// members do not count.
     pub(crate) fn holders(&self, core: &Core, op: OpId) -> Holders {
         let epoch = self.promise.epoch;
         let acks =
@@ -378,6 +384,8 @@ impl Leader {
         }
     }
 
+    /// Advances the commit index over the committed items that follow it without a gap, and then the leader's
+    /// applied index.
     fn advance_commit_index(&mut self, core: &mut Core, now: Moment, out: &mut Effects) {
         let before = self.committed;
         while let Some(slot) = core.log.slot(self.committed + 1).filter(|slot| slot.is(COMMITTED)) {

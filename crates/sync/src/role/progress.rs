@@ -100,6 +100,8 @@ impl Leader {
         if self.next > 1 { OpId::new(self.promise.epoch, self.next - 1) } else { core.log.basis_end }
     }
 
+    /// Handles the report of the member at `position` that it has entered this leader's epoch. Starts to catch it
+    /// up from its applied index, unless that has begun already.
     pub(crate) fn adopted(
         &mut self,
         core: &mut Core,
@@ -120,7 +122,10 @@ impl Leader {
         }
     }
 
-    /// Handles a `Hello`. The member's report of what it stores replaces the leader's record.
+    /// Handles a `Hello`, in which the member at `position` reports what it stores. A member in an earlier epoch is
+    /// asked to adopt this one, and a promise to a higher epoch makes the leader ask for a new one. Otherwise the
+    /// report replaces the leader's record of the member's acknowledgements, and the member is caught up from
+    /// there.
     pub(crate) fn hello(
         &mut self,
         core: &mut Core,
@@ -238,6 +243,8 @@ impl Leader {
         }
     }
 
+    /// Handles a streaming follower's report that it lacks the serials in `range`. Resends those items if they are
+    /// still available, and otherwise has the follower catch up with a transfer.
     pub(crate) fn report_missing(
         &mut self,
         core: &mut Core,
@@ -317,6 +324,9 @@ impl Leader {
         }
     }
 
+    /// Repeats the message that the member at `position` needs in its state, if it is overdue: a request to report
+    /// its state or to adopt the epoch, or the items that it has not acknowledged. With `should_announce`, a
+    /// streaming member gets the commit index in any case.
     fn tick_progress(
         &mut self,
         core: &mut Core,
@@ -374,6 +384,8 @@ impl Leader {
         self.peers[position].resent = now;
     }
 
+    /// Records that the connection to a member was established or lost. Messages may be lost in both cases, so the
+    /// member's state is unknown until it reports it, which a reachable one is asked to do.
     pub(crate) fn peer_reachable(&mut self, now: Moment, store: StoreId, reachable: bool, out: &mut Effects) {
         let Some(position) = self.position(store).filter(|position| *position != self.me) else { return };
         let peer = &mut self.peers[position];

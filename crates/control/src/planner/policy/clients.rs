@@ -55,6 +55,8 @@ impl Pass<'_> {
             if rate >= RATE_MIN
                 && rate > total / 3 * 2
                 && self.streaks.has_lasted(Condition::Gateway(first, to), STEADY_MICROS)
+                // The node must not end up leading more than about twice the mean traffic, unless it leads almost
+                // none.
                 && (*led < RATE_MIN || (*led + total) / 2 <= mean)
                 && self.can_attract(group, to)
             {
@@ -68,6 +70,8 @@ impl Pass<'_> {
         gateways
     }
 
+    /// Returns whether the leader of `group` may move to `to`, the node that most of its clients use: `to` must be
+    /// a member that is ready, placed no worse than the leader, and able to take the load.
     fn can_attract(&self, group: &Group<'_>, to: StoreId) -> bool {
         // A node that leads almost nothing is no worse for a very busy group than its present leader.
         let is_free = self.headroom.load(to) < SPLIT_OFF_MIN && !self.headroom.is_held(Hold::Node(to));

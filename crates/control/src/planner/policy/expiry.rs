@@ -7,6 +7,8 @@ use super::streaks::Condition;
 use crate::decisions::{Decision, HoldState, Reason, Step};
 
 impl Pass<'_> {
+    /// Releases each hold (a temporary ban on undoing a decision) that has lasted its time, which doubles with each
+    /// repeat. A released hold is forgotten after the longest such time.
     pub(super) fn release_holds(&mut self) {
         let doublings_max = self.limits.doublings_max;
         for &HoldState { hold, is_active, repeats } in &self.map.decisions.holds {
@@ -30,7 +32,9 @@ impl Pass<'_> {
         }
     }
 
-    /// A merge may have to copy data for a long time, during which the load can change completely.
+    /// Returns whether a running merge has lost its reason: the groups are now overloaded instead of idle, or few
+    /// commands still cross their boundaries. A merge may have to copy data for a long time, during which the load
+    /// can change completely.
     fn is_needless(&self, decision: &Decision) -> bool {
         let usages = self.map.groups_in(decision.shards()).map(|(shards, _)| self.usages.sum(shards));
         let mut pairs = usages.clone().zip(usages.skip(1));

@@ -19,6 +19,8 @@ pub(crate) struct Headroom {
 }
 
 impl Headroom {
+    /// Computes the load of each group and node, as it will be once the running moves of leaders and merges are
+    /// complete.
     pub(super) fn of(map: &Map, usages: &Usages) -> Headroom {
         let holds = map.decisions.holds.iter().filter(|state| state.is_active).map(|state| state.hold);
         let mut headroom = Headroom { holds: holds.collect(), ..Headroom::default() };

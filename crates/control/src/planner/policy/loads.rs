@@ -140,7 +140,8 @@ pub(super) struct Loads {
 }
 
 impl Loads {
-    /// Adds the latest reports to the averages.
+    /// Adds the latest reports to the moving averages of each shard. A group's load and latch time are divided
+    /// among its shards by their rates, and keep their previous values while the leader has no valid report.
     pub(super) fn sample(&mut self, map: &Map, view: &View, limits: &Limits) {
         let mut latest = Usages::reported(map, view);
         let costs = self.costs(map, view, &latest, limits);
@@ -152,6 +153,8 @@ impl Loads {
             let before = self.usages.each(shards);
             let load = limits.full_rate.map(|full| group.rate / full).or_else(|| {
                 let cost = costs.get(&row.manager()?.1)?;
+                // Cap the load, because a group with few commands and little latch time cannot be what keeps its
+                // node busy.
                 Some((group.work() * cost).min((group.rate / FULL_RATE_MIN).max(2.0 * group.latch)))
             });
 

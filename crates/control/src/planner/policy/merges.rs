@@ -22,8 +22,9 @@ impl Pass<'_> {
         first.row.members().as_slice().iter().all(|store| self.has_space(shards, *store))
     }
 
-    /// Merges groups that an upgrade or a former setting has left behind. They undo no decision of the planner,
-    /// so the merge need not wait.
+    /// Merges groups that an upgrade or a former setting has left behind. They undo no decision of the planner, so
+    /// the merge need not wait. If one group would be overloaded or too large, the planner adopts the groups as its
+    /// own choice instead.
     fn merge_inherited(&mut self, groups: &[Group<'_>]) {
         let [first, .., last] = groups else { return };
         let shards = first.shards.join(last.shards);
@@ -70,6 +71,8 @@ impl Pass<'_> {
         }
     }
 
+    /// Merges two neighbouring groups that have long been idle and small even when taken together, if the leader
+    /// and the members of `left` can take on `right`.
     fn merge_idle(&mut self, left: &Group<'_>, right: &Group<'_>) {
         let usage = left.usage.join(right.usage);
         let shards = left.shards.join(right.shards);

@@ -46,7 +46,8 @@ impl Policy {
         now >= self.due && Feature::ReplicaGroups.is_in(map.cluster_version()) && !map.is_standalone()
     }
 
-    /// Takes in the latest reports, and applies all rules.
+    /// Takes in the latest load reports, and applies all rules about load and size. Returns the steps to record in
+    /// the map, such as the beginning of a split, a merge or a move of a leader.
     pub(super) fn decide(
         &mut self,
         map: &Map,

@@ -36,7 +36,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Tells a hot shard from one that has no more than its share of an even load.
+    /// Returns why an overloaded group is not split if no boundary divides its load: one shard is hot, or the load
+    /// is even and the namespace has too few shards, or no node has room.
     fn obstacle_without_cuts(&self, group: &Group<'_>) -> Obstacle {
         let mut other_shards = 0;
         let mut other_rate = 0.0;
@@ -58,7 +59,8 @@ impl Pass<'_> {
         if is_overloaded_alone || has_room { Obstacle::FewShards } else { Obstacle::NoRoom }
     }
 
-    /// Applies the conditions of a split one after the other, and returns the one that leaves no boundary.
+    /// Returns why an overloaded group is not split, or `None` if nothing prevents a split. Applies the conditions
+    /// of a split one after the other, and reports the one that leaves no boundary to split at.
     fn obstacle(&self, group: &Group<'_>) -> Option<Obstacle> {
         let usage = group.usage;
         let mut cuts = self.cuts(group);

@@ -28,9 +28,12 @@ impl Pass<'_> {
         }
     }
 
-    /// Tries the cheapest remedy first: a new leader among the members, then one that needs a copy of the data,
-    /// and then a split, after which one part can move. Returns whether a decision was made.
+    /// Tries to take load off the node `store`, which leads `groups`, once its overload has lasted. Tries the
+    /// cheapest remedy first: a new leader among the members, then one that needs a copy of the data, and then a
+    /// split, after which one part can move. Returns whether a decision was made.
     fn relieve(&mut self, store: StoreId, groups: &[Group<'_>]) -> bool {
+        // Call this before the overload has lasted, because it also times how long each boundary has rarely been
+        // crossed.
         let split = self.best_split(groups);
         if !self.streaks.has_lasted(Condition::Overloaded(store), self.limits.overloaded_for) {
             return false;
@@ -88,6 +91,7 @@ impl Pass<'_> {
         nodes.into_iter().map(|(_, store)| store).collect()
     }
 
+    /// Returns whether moving `load` to the node `to` leaves that node clearly less busy than `from` is now.
     fn improves(&self, from: StoreId, to: StoreId, load: f64) -> bool {
         let present = self.headroom.load(to);
         // The load that a group will cause elsewhere is only an estimate. A node that has been overloaded
@@ -97,7 +101,8 @@ impl Pass<'_> {
         present < OVERLOADED && present + load <= fraction * self.headroom.load(from)
     }
 
-    /// Returns the group and the new leader that leave the lowest load on the busier of the two nodes.
+    /// Returns the group and the new leader that leave the lowest load on the busier of the two nodes. With
+    /// `only_members`, the new leader must already have a replica.
     fn best_move<'g>(&self, groups: &[Group<'g>], only_members: bool) -> Option<(Group<'g>, StoreId)> {
         let nodes = self.targets();
         let target = |group: &Group<'g>| {

@@ -36,6 +36,7 @@ pub(super) fn most_even(cuts: &[Cut], measure: fn(Usage) -> f64) -> Option<(Cut,
 }
 
 impl Pass<'_> {
+    /// Returns every boundary between two shards of the group, each with the usage on its two sides.
     pub(super) fn cuts(&self, group: &Group<'_>) -> Vec<Cut> {
         let total = group.usage;
         let mut cuts = Vec::new();
@@ -57,8 +58,9 @@ impl Pass<'_> {
         cuts
     }
 
-    /// Returns the cuts that few commands have crossed for a while. An unused group has none, because nothing
-    /// shows which keys its clients combine.
+    /// Returns the boundaries inside the group that few commands have crossed for a while. An unused group has
+    /// none, because nothing shows which keys its clients combine. Neither has a group whose namespace has a fixed
+    /// number of groups, or a hold on splits.
     pub(super) fn cheap_cuts(&mut self, group: &Group<'_>) -> Vec<Cut> {
         let first = group.shards.first;
         let usage = group.usage;
@@ -88,6 +90,8 @@ impl Pass<'_> {
         cuts
     }
 
+    /// Decides to split the group at `cut`, and returns whether the decision was made. A split for load goes on
+    /// trial, so that it is undone if it does not help.
     pub(super) fn split(&mut self, group: &Group<'_>, cut: Cut, reason: Reason, cause: &str) -> bool {
         let share = percent((cut.right.crossing / group.usage.rate.max(1.0)).min(1.0));
         let detail =

@@ -26,6 +26,8 @@ impl Pass<'_> {
         }
     }
 
+    /// Checks each completed split that is on trial, which means that it is undone unless it has helped. Ends the
+    /// trials whose two groups no longer exist.
     pub(super) fn check_trials(&mut self, groups: &[Group<'_>]) {
         for trial in &self.map.decisions.trials {
             let shards = trial.shards();
@@ -42,6 +44,9 @@ impl Pass<'_> {
         }
     }
 
+    /// Compares the two groups of a split with the measurements from before it, once they have run undisturbed for
+    /// long enough. Merges them again if the split has not helped and the members have space, and otherwise ends
+    /// the trial.
     fn check(&mut self, trial: &Trial, left: &Group<'_>, right: &Group<'_>) {
         let is_due = self.is_ready(left)
             && self.is_ready(right)

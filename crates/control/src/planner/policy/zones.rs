@@ -6,6 +6,7 @@ use crate::decisions::{Action, Reason};
 use kvorum_sync::StoreId;
 
 impl Pass<'_> {
+    /// Moves leaders into the zone that their namespace prefers, and away from nodes that are far from the others.
     pub(super) fn place_leaders(&mut self, groups: &[Group<'_>]) {
         for group in groups {
             let Some((to, reason)) = self.better_place(group) else { continue };
@@ -33,7 +34,9 @@ impl Pass<'_> {
         }
     }
 
-    /// Only an operator's choice of a zone is worth a copy of the data, or a busy node.
+    /// Returns a better node for a leader that is outside its namespace's preferred zone or far from the other
+    /// nodes, and which of the two is the reason. Only an operator's choice of a zone is worth a copy of the data,
+    /// or a busy node.
     fn better_place(&self, group: &Group<'_>) -> Option<(StoreId, Reason)> {
         let first = group.shards.first;
         let members = group.row.members();
