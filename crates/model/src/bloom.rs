@@ -129,7 +129,8 @@ impl BloomFilter {
         BloomFilter::of_parts(options, growth, vec![Layer::new(capacity, first_rate)])
     }
 
-    /// Checks parameters that may have come from a client.
+    /// Creates a Bloom filter from parameters that may have come from a client. Fails if they are inconsistent, too
+    /// large, or ask for hashes of 32 bits.
     pub(crate) fn of_parts(options: u32, growth: u32, layers: Vec<Layer>) -> Result<BloomFilter, ErrorReply> {
         if options & WIDE_HASHES == 0 {
             return Err(ErrorReply::unsupported(
@@ -192,6 +193,7 @@ impl BloomFilter {
         if filter.items() == items { Ok(filter) } else { Err(bad_data()) }
     }
 
+    /// Encodes the parameters of the Bloom filter and its layers, as they are stored and as `BF.SCANDUMP` returns them.
     pub(crate) fn header(&self) -> Vec<u8> {
         let mut header = Vec::with_capacity(HEADER_BYTES + self.layers.len() * LAYER_BYTES);
         header.put_u64_le(self.items());

@@ -49,6 +49,8 @@ fn typed(name: &'static str, fields: &[(&'static str, Reply)]) -> Reply {
     Reply::Map(vec![field("type", Reply::text(name)), field("spec", Reply::Map(fields))])
 }
 
+/// Returns the key specifications of a command for `COMMAND INFO`. If it declares none, one is derived from its first
+/// key, last key and key step, unless it has no keys.
 fn key_specifications(spec: &CommandSpec) -> Vec<Reply> {
     if !spec.key_specs.is_empty() {
         return spec.key_specs.iter().map(key_specification).collect();
@@ -64,6 +66,8 @@ fn key_specifications(spec: &CommandSpec) -> Vec<Reply> {
     )]
 }
 
+/// Describes one group of a command's keys for `COMMAND INFO`: where to begin the search, and how to find the keys from
+/// there.
 fn key_specification(spec: &KeySpec) -> Reply {
     let keyword = |word: &'static str, from: usize| {
         typed("keyword", &[("keyword", Reply::text(word)), ("startfrom", Reply::count(from))])
@@ -129,6 +133,7 @@ pub(crate) fn docs(spec: &CommandSpec) -> Reply {
     Reply::Map(fields)
 }
 
+/// Describes an argument of a command, including nested ones, for `COMMAND DOCS`.
 fn argument(argument: &Argument) -> Reply {
     let mut fields = vec![
         (Reply::text("name"), Reply::text(argument.name)),

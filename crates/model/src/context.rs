@@ -85,6 +85,8 @@ pub fn evaluate_at<'r>(
     }
 }
 
+/// Runs a data command in a new context, and stores the last of the elements that it has staged. Discards its effects
+/// if it fails or replies with an error, except that a script keeps them after an error reply.
 #[inline]
 fn run_command<'r>(
     pace: Pace<'_>,
@@ -168,7 +170,8 @@ impl<'r> Context<'_, 'r> {
         time.is_some_and(|at| at <= self.expiry_ms)
     }
 
-    /// The key's record of any type; expired ones count as absent.
+    /// Returns the key's record of any type; an expired one counts as absent. An expanded collection is remembered, so
+    /// that its elements are purged if this command overwrites or deletes the key.
     pub(crate) fn record(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         let found = self.view.get(key)?;
         let found = found.filter(|record| expired_since(record.expires_at, self.expiry_ms).is_none());
@@ -346,7 +349,8 @@ impl<'r> Context<'_, 'r> {
         self.put_value(key, Value::Owned(value), expires_at, ValueType::String);
     }
 
-    /// Sets `key` to a value of any type.
+    /// Sets `key` to a value of any type. An expiry in the past deletes the key instead. If the command has read an
+    /// expanded collection under `key` to which `value` no longer refers, its elements are purged.
     pub(crate) fn put_value(
         &mut self,
         key: &'r [u8],

@@ -70,6 +70,7 @@ impl NumberText<'_> {
 /// The bound to which exponents are clamped. Larger ones are out of range for any digits.
 const POWER_MAX: i64 = 1 << 40;
 
+/// Parses the exponent of a number: an optional sign and decimal digits. Its magnitude is clamped to `POWER_MAX`.
 fn power(text: &[u8]) -> Option<i64> {
     let (is_negative, digits) = match text {
         [b'-', rest @ ..] => (true, rest),
@@ -126,6 +127,8 @@ pub(crate) fn parse_rounded(text: &[u8]) -> Option<f64> {
     nearest(text).map(|(number, _)| number)
 }
 
+/// Parses a decimal, hexadecimal or infinite number, and returns the nearest double with the parsed text. Numbers out
+/// of range become infinite or 0.
 fn nearest(text: &[u8]) -> Option<(f64, NumberText<'_>)> {
     let (is_negative, spelled) = NumberText::read(text)?;
     let size = match spelled {

@@ -131,7 +131,8 @@ fn round_off(value: u128, bits: u32, has_more: bool) -> u128 {
     retained + u128::from(is_up)
 }
 
-/// `value` × 2^`exponent`, rounded to 64 bits.
+/// Returns `value` × 2^`exponent`, rounded to a mantissa of 64 bits, or infinity if that is too large. `has_more` says
+/// that the exact value is slightly greater than `value`.
 fn rounded(is_negative: bool, value: u128, exponent: i32, has_more: bool) -> LongDouble {
     let spare = (u128::BITS - value.leading_zeros()).saturating_sub(u64::BITS);
     let too_small = u32::try_from(EXPONENT_MIN.saturating_sub(exponent)).unwrap_or(0);
@@ -219,6 +220,7 @@ impl Large {
         u32::try_from(self.0.len()).unwrap_or(u32::MAX).saturating_mul(u32::BITS) - spare
     }
 
+    /// Replaces this integer with `self * factor + number`.
     fn multiply_add(&mut self, factor: u32, number: u32) {
         let mut carry = u64::from(number);
         for place in &mut self.0 {
@@ -260,6 +262,7 @@ impl Large {
         (top, u32::try_from(below).unwrap_or(0) * u32::BITS, low.iter().any(|place| *place != 0))
     }
 
+    /// Formats the integer in decimal.
     fn text(mut self) -> String {
         let mut parts = Vec::new();
         while !self.0.is_empty() {

@@ -68,6 +68,9 @@ impl NotificationSettings<'_> {
         Ok(reply.publishing(messages?))
     }
 
+    /// Returns the messages that a command causes: keyspace notifications for missed and changed keys, and notices of
+    /// written keys for caching or blocked clients. Also schedules the notifications for the expiry of those keys.
+    /// `view` is the state before the command.
     fn messages(
         &self,
         spec: &'static CommandSpec,
@@ -144,6 +147,8 @@ impl NotificationSettings<'_> {
         messages
     }
 
+    /// Adds an event's messages for the keyspace and keyevent channels, if its class and the kind of channel are
+    /// enabled, and the channel has subscribers.
     fn add_messages(&self, (class, event): Event, key: &[u8], messages: &mut Vec<Publication>) {
         if !self.classes.has(class) {
             return;

@@ -251,6 +251,8 @@ fn first_element(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(length)
 }
 
+/// Decodes the varint length at the start of `bytes`, and returns it with the remaining bytes. Returns `None` if it is
+/// truncated or too long.
 #[cold]
 fn long_length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let mut length = 0u64;

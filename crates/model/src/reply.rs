@@ -256,6 +256,8 @@ impl StringArray {
         StringArray::Copied(Packer::new(count.saturating_mul(32).min(COPIED_ARRAY_BYTES_MAX)))
     }
 
+    /// Adds a string. Short ones are copied into one buffer; from the first long one on, or once that buffer is full,
+    /// each string is a reply of its own.
     pub(crate) fn push(&mut self, string: &ElementValue<'_>) {
         match self {
             StringArray::Copied(all)

@@ -34,6 +34,7 @@ impl ReplyBudget {
         self.add(bytes)
     }
 
+    /// Charges `bytes` to the reply, and fails if the total exceeds the limit.
     fn add(&mut self, bytes: u64) -> Result<(), ErrorReply> {
         self.used = self.used.saturating_add(bytes);
         if self.used <= self.bytes_max {

@@ -12,6 +12,7 @@ const STRIDE: usize = 8;
 /// `CRC16[k][byte]` is the checksum of `byte` followed by `k` zero bytes.
 static CRC16: [[u16; 256]; STRIDE] = crc16_tables();
 
+/// Computes the tables for `crc16`: `tables[k][byte]` is the checksum of `byte` followed by `k` zero bytes.
 const fn crc16_tables() -> [[u16; 256]; STRIDE] {
     let mut tables = [[0u16; 256]; STRIDE];
     let mut byte = 0;
@@ -49,7 +50,8 @@ fn crc16(bytes: &[u8]) -> u16 {
     rest.iter().fold(crc, |crc, byte| (crc << 8) ^ one[usize::from((crc >> 8) as u8 ^ byte)])
 }
 
-/// Looks at eight bytes at a time, which the standard library does only for slices that are longer than most keys.
+/// Returns whether `key` contains a `{`. Looks at eight bytes at a time, which the standard library does only for
+/// slices that are longer than most keys.
 #[inline]
 fn has_brace(key: &[u8]) -> bool {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
@@ -60,6 +62,7 @@ fn has_brace(key: &[u8]) -> bool {
     };
 
     match key.last_chunk() {
+        // The last eight bytes cover the remainder that `as_chunks` leaves out.
         Some(last) => has_brace(last) || key.as_chunks().0.iter().any(has_brace),
         None => key.contains(&b'{'),
     }

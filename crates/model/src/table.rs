@@ -66,6 +66,7 @@ const fn count() -> usize {
     sum
 }
 
+/// Concatenates the commands of all groups into one array, at compile time.
 const fn flatten() -> [CommandSpec; count()] {
     let mut all = [GROUPS[0][0]; count()];
     let mut group = 0;
@@ -135,6 +136,7 @@ const fn first_slot(ending: u64) -> usize {
     (ending.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - INDEX_SLOTS.ilog2())) as usize
 }
 
+/// Builds the hash table from command names to their indexes in the command table, with linear probing.
 const fn index() -> [u16; INDEX_SLOTS] {
     let table = flatten();
     let mut index = [EMPTY; INDEX_SLOTS];
@@ -176,6 +178,7 @@ pub fn place(name: &[u8]) -> Option<usize> {
         let place = usize::from(*INDEX.get(slot)?);
         if *ENDINGS.get(place)? == ending {
             let candidate = TABLE[place].name.as_bytes();
+            // Equal endings mean that the last eight bytes match, so only those before them are compared.
             let start = ..name.len().saturating_sub(size_of::<u64>());
             if candidate.len() == name.len() && candidate[start].eq_ignore_ascii_case(&name[start]) {
                 return Some(place);

@@ -182,6 +182,7 @@ const DEBUG: &[CommandSpec] = &[
     help("debug|help", debug_help).docs("1.0.0", "Lists the subcommands of DEBUG."),
 ];
 
+/// Implements `MEMORY USAGE`. The size of an expanded collection is extrapolated from its first `SAMPLES` elements.
 fn usage<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let samples = match args.from(3) {
         [] => SAMPLES_DEFAULT,
@@ -201,6 +202,7 @@ fn usage<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
     Ok(Reply::count(entry_bytes.saturating_add(element_bytes)))
 }
 
+/// Implements `DEBUG OBJECT`.
 fn describe<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let Some(record) = context.record(args.at(2))? else {
         return Err(ErrorReply::new("ERR no such key").into());

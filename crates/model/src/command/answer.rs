@@ -58,7 +58,8 @@ pub(super) fn command_list(args: Args<'_>) -> Result<Reply, ErrorReply> {
     Ok(Reply::Array(all.filter(|spec| wanted(spec)).map(|spec| Reply::text(spec.name)).collect()))
 }
 
-/// Resolves the command that begins at word 2, and returns its specification and its words.
+/// Resolves the command that `COMMAND GETKEYS` or `GETKEYSANDFLAGS` asks about, which begins at word 2, and returns its
+/// specification and its words. Fails if it is unknown or malformed, or takes no keys.
 fn called<'r>(args: Args<'r>) -> Result<(&'static CommandSpec, Args<'r>), ErrorReply> {
     let words = Args::new(args.from(2));
     let is_known = lookup(words.name()).is_some_and(|spec| {

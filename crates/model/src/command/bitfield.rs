@@ -155,6 +155,7 @@ impl Operation {
         if matches!(self.change, Change::None) { 0 } else { self.at + u64::from(self.encoding.bits) }
     }
 
+    /// Returns the integer at this operation's bit offset in `value`. Bits beyond the end of `value` are zeros.
     fn read(&self, value: &[u8]) -> i64 {
         let bytes = value.get(byte_of(self.at)..).unwrap_or_default().iter().copied();
         let window = bytes.chain(std::iter::repeat(0)).take(WINDOW_BYTES);
@@ -162,6 +163,7 @@ impl Operation {
         self.encoding.decode((window >> self.below()) as u64)
     }
 
+    /// Overwrites the bits of this operation's integer in `value`, and leaves the bits around it unchanged.
     fn write(&self, value: &mut [u8], integer: i64) {
         let mask = u128::from(u64::MAX >> (64 - self.encoding.bits));
         let bits = (u128::from(integer.cast_unsigned()) & mask) << self.below();
@@ -204,6 +206,7 @@ impl Operation {
 /// The maximum number of bytes that a 64-bit integer can span.
 const WINDOW_BYTES: usize = 9;
 
+/// Parses the operations of `BITFIELD`. An `OVERFLOW` applies to the writes that follow it.
 fn parse(args: Args<'_>) -> Result<Vec<Operation>, ErrorReply> {
     let mut operations = Vec::new();
     let mut overflow = Overflow::Wrap;
@@ -300,6 +303,7 @@ fn bitfield_ro<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Repl
     read(context, args.at(1), &operations)
 }
 
+/// Executes `BITFIELD` operations that only read, each on just the bytes that hold its integer.
 fn read(context: &Context<'_, '_>, key: &[u8], operations: &[Operation]) -> Result<Reply, Stop> {
     let text = context.text(key)?;
     let read = |operation: &Operation| {

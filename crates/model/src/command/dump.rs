@@ -115,6 +115,7 @@ fn check_number(word: &[u8], most: i64, error: &'static str) -> Result<(), Error
     if (0..=most).contains(&integer(word)?) { Ok(()) } else { Err(ErrorReply::new(error)) }
 }
 
+/// Parses the options of `RESTORE`. `IDLETIME` and `FREQ` exclude each other, and are validated but have no effect.
 fn options(mut words: &[&[u8]]) -> Result<Options, ErrorReply> {
     let mut options = Options::default();
     let mut has_idle_time = false;
@@ -145,7 +146,8 @@ fn options(mut words: &[&[u8]]) -> Result<Options, ErrorReply> {
     Ok(options)
 }
 
-/// Decodes the payload of `RESTORE`.
+/// Decodes the payload of `RESTORE` within the command's limits. If it is too large for a short evaluation, the command
+/// stops so that it is evaluated again as a long one.
 fn load(context: &Context<'_, '_>, payload: &[u8]) -> Result<Loaded, Stop> {
     if !is_string(payload) {
         context.expect_work(payload.len() / PAYLOAD_BYTES_PER_ELEMENT)?;

@@ -46,7 +46,8 @@ fn of_collection(all: &Packed, value_type: ValueType) -> &'static str {
     }
 }
 
-/// The name of a value's encoding.
+/// Returns the encoding that Redis would use for the value in `record`, for `OBJECT ENCODING`. It does not describe how
+/// Kvorum stores the value.
 pub(super) fn name_of(context: &Context<'_, '_>, key: &[u8], record: Record) -> Result<&'static str, Stop> {
     match record.value_type {
         ValueType::String => Ok(of_string(&record.value)),

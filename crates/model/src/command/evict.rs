@@ -48,6 +48,8 @@ fn evict_volatile<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<R
     evict(context, args, true)
 }
 
+/// Deletes each key of the pairs `key version …` if it still has that version and, with `needs_expiry`, a time to live.
+/// Replies with 1 for each deleted key, and 0 for each other.
 fn evict<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, needs_expiry: bool) -> Result<Reply, Stop> {
     let (pairs, []) = args.from(1).as_chunks::<2>() else { return Err(ErrorReply::syntax().into()) };
 

@@ -260,6 +260,8 @@ impl Conditions {
     }
 }
 
+/// Implements `EXPIRE` and its variants. The time is in `unit`, and relative to `since_ms`, or absolute if that is
+/// `None`. A time in the past deletes the key. `name` is the command name for error messages.
 fn expire_at<'r>(
     context: &mut Context<'_, 'r>,
     args: Args<'r>,
@@ -279,6 +281,7 @@ fn expire_at<'r>(
 
     let expires_at = u64::try_from(wanted).unwrap_or(0);
     if context.is_past(Some(expires_at)) {
+        // Reading the key makes the deletion purge the elements of an expanded collection too.
         context.replace(key)?;
         context.delete(key);
     } else {

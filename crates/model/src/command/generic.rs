@@ -91,6 +91,8 @@ fn del<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop>
     Ok(Reply::Integer(deleted))
 }
 
+/// Implements `REAP`: deletes those of the keys that have expired but are still stored, and removes some expired fields
+/// from each other hash. Replies with the number of keys and fields removed.
 fn reap<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let mut freed = 0;
     for key in args.from(1) {

@@ -138,6 +138,8 @@ struct Table {
 }
 
 impl Table {
+    /// Computes the length of the longest common subsequence by dynamic programming, and records for each pair of bytes
+    /// in which direction backtracking continues.
     fn new(left: &[u8], right: &[u8]) -> Table {
         let words_each = right.len().div_ceil(WORD_BITS);
         let mut rows = Vec::with_capacity(left.len() * words_each);

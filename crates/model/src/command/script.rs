@@ -215,6 +215,8 @@ pub(super) fn run(
     run_with(context, args, name, read_only, None)
 }
 
+/// Runs the script `name` with the keys and arguments in `args`, whose word 2 is the number of keys. `rules` are the
+/// caller's access rules, or `None` if it has all permissions.
 fn run_with(
     context: &mut Context<'_, '_>,
     args: Args<'_>,

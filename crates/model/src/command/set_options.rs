@@ -77,8 +77,9 @@ impl<'r> SetOptions<'r> {
         args.from(3).iter().any(|word| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes())))
     }
 
-    /// Adds a condition. The same one may be repeated, also with another value: the last one
-    /// counts.
+    /// Sets the condition of a `SET`, or returns a syntax error if it has a different one already. A comparison such as
+    /// `IFEQ` may be repeated with another value, and the last one counts. `IFVERSION` may be repeated only with the
+    /// same version.
     fn require(&mut self, condition: Condition<'r>) -> Result<(), ErrorReply> {
         let is_compatible = match (self.condition, condition) {
             (Condition::IfValue(former, _), Condition::IfValue(next, _)) => former == next,

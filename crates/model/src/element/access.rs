@@ -42,8 +42,9 @@ impl<'r> Context<'_, 'r> {
         self.view().element(key)
     }
 
-    /// Requests a new id (incarnation) for a collection under `key`, and writes the record that maps the id
-    /// back to `key`.
+    /// Requests a new id (incarnation) for a collection under `key`, and writes the record that maps the id back to
+    /// `key`. A long command that stages its elements uses the id under which they are staged; any other gets a
+    /// placeholder.
     pub(crate) fn new_incarnation(&mut self, key: &'r [u8]) -> Result<Incarnation, Stop> {
         let incarnation = match self.begin_staging(key)? {
             Some(staged) => staged,
@@ -129,6 +130,8 @@ impl<'r> Context<'_, 'r> {
         self.mark(key, &marker, count, &[incarnation.as_bytes(), &[last], rest]);
     }
 
+    /// Writes a purge marker (range deletion) under the tree key `marker`. Its value is the number of covered entries
+    /// and then the parts of `end`, which are absent if it covers the whole collection.
     fn mark(&mut self, key: &'r [u8], marker: &[u8], count: u64, end: &[&[u8]]) {
         let mut value = Vec::with_capacity(INCARNATION_BYTES);
         put_varint(&mut value, count);
@@ -139,6 +142,8 @@ impl<'r> Context<'_, 'r> {
         self.change(key, marker, Some(Value::Owned(value.into())));
     }
 
+    /// Records the put, or for `None` the deletion, of one storage entry of the collection under `owner`. A long
+    /// command may store its pending changes at this point.
     fn change(&mut self, owner: &'r [u8], tree_key: &[u8], value: Option<Value<'r>>) {
         let was_there = value.is_none();
         let shard = self.view().shard(owner);

@@ -88,7 +88,8 @@ impl<'r> StoredFilter<'r> {
         ElementKey::new(self.key, self.incarnation, Space::PAGES, &[&page.to_be_bytes()])
     }
 
-    /// Returns a page as it was before this command.
+    /// Returns a page of the Bloom filter as it was before this command, or `None` if it is not stored and thus all
+    /// zeros.
     fn stored_page(&mut self, context: &Context<'_, '_>, page: u32) -> Result<Option<&Bytes>, Stop> {
         if self.is_new {
             return Ok(None);
@@ -108,6 +109,8 @@ impl<'r> StoredFilter<'r> {
         Ok(found.as_ref())
     }
 
+    /// Returns this command's writable copy of a page of the Bloom filter. The first call for a page checks the limits
+    /// on work and writes, and copies the stored page or begins with zeros.
     fn page_mut(&mut self, context: &Context<'_, '_>, page: u32) -> Result<&mut Page, Stop> {
         if !self.changed.contains_key(&page) {
             context.count_work(0)?;
@@ -140,7 +143,7 @@ impl<'r> StoredFilter<'r> {
         Ok(())
     }
 
-    /// Returns a range of the bytes, as they were before this command.
+    /// Returns a range of the Bloom filter's bytes, as they were before this command. Missing pages read as zeros.
     pub(crate) fn read_bytes(&self, context: &Context<'_, '_>, range: Range<u64>) -> Result<Vec<u8>, Stop> {
         let first_page = page_of_byte(range.start);
         let end_page = page_of_byte(range.end + PAGE_BYTES as u64 - 1);
@@ -175,7 +178,7 @@ impl<'r> StoredFilter<'r> {
         Ok(bytes)
     }
 
-    /// Overwrites the bytes from `start` on.
+    /// Overwrites the Bloom filter's bytes from `start` on. A missing page is not created if it would get only zeros.
     pub(crate) fn write_bytes(
         &mut self,
         context: &Context<'_, '_>,

@@ -38,7 +38,8 @@ impl<'r> Builder<'r> {
         Builder { key, shape, buffered: Vec::new(), buffered_bytes: 0, members: None, count: 0 }
     }
 
-    /// Adds an element, whose name must differ from all earlier ones.
+    /// Adds an element to the new collection; its name must differ from all earlier ones. Elements are buffered while
+    /// the collection may still fit into a single value, and are written as separate entries after that.
     pub(crate) fn add(&mut self, context: &mut Context<'_, 'r>, element: Member) -> Result<(), Stop> {
         self.count += 1;
         self.buffered_bytes += element.0.len() + element.1.len();

@@ -44,7 +44,8 @@ impl Context<'_, '_> {
         }
     }
 
-    /// Returns `None` if the command has to work on a part of the collection.
+    /// Opens a hash, set or sorted set for access by name. Returns `None` if the command has to read a part of it
+    /// instead: the collection is expanded, and either its fields have expiry times or the command is long.
     fn open_whole<'k>(&self, key: &'k [u8], value_type: ValueType) -> Result<Option<ByName<'k>>, Stop> {
         let found = self.record(key)?;
         let record = found.as_ref().filter(|record| record.value_type == value_type);

@@ -238,6 +238,8 @@ impl<'r> ElementChanges<'r> {
         before.saturating_add_signed(self.totals_in(shard, range).growth)
     }
 
+    /// Returns the number of pending changes in `range`, and the net number of entries that they add. Beyond
+    /// `BUCKET_CHANGES` changes, it uses cached sums instead of visiting each one.
     fn totals_in(&self, shard: u16, range: &ElementRange<'_>) -> Totals {
         let (low, high) = range.bounds();
         if self.is_empty() || low >= high {

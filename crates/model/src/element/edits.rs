@@ -47,7 +47,6 @@ impl Difference {
     }
 }
 
-/// Returns the names and values of a packed hash, set or sorted set.
 /// Returns whether the changes of a value of this type can be described element by element.
 fn has_edits(value_type: ValueType) -> bool {
     match value_type {
@@ -60,6 +59,7 @@ fn has_edits(value_type: ValueType) -> bool {
     }
 }
 
+/// Returns the names and values of a packed hash, set or sorted set.
 fn members_of(value_type: ValueType, all: &Packed) -> Vec<(&[u8], &[u8])> {
     match value_type {
         ValueType::Hash => all.pairs().collect(),
@@ -90,6 +90,7 @@ impl Edits {
         self.0.push([Bytes::from_static(name.as_bytes())].into_iter().chain(arguments).collect());
     }
 
+    /// Adds the command that sets one field or member, or that removes it if `value` is `None`.
     fn member(&mut self, value_type: ValueType, name: &[u8], value: Option<&[u8]>) {
         match (value_type, value) {
             (ValueType::Hash, Some(value)) => self.add("HSET", &[name, value]),
@@ -101,6 +102,7 @@ impl Edits {
         }
     }
 
+    /// Adds the commands that turn the packed hash, set or sorted set `old` into `new`.
     fn packed_members(&mut self, value_type: ValueType, old: &Packed, new: &Packed) {
         let mut removed: BTreeMap<_, _> = members_of(value_type, old).into_iter().collect();
         for (name, value) in members_of(value_type, new) {
@@ -114,6 +116,8 @@ impl Edits {
         }
     }
 
+    /// Adds a command for each changed field, member and field expiry time of an expanded hash, set or sorted set.
+    /// Returns `None` if an entry cannot be decoded.
     fn members(&mut self, difference: &Difference, value_type: ValueType) -> Option<()> {
         let space = if value_type == ValueType::Hash { Space::FIELDS } else { Space::MEMBERS };
         for entry in difference.entries_in(space) {
@@ -142,7 +146,8 @@ impl Edits {
         Some(())
     }
 
-    /// Aligns the lists at the shift that needs the fewest edits.
+    /// Adds the commands that turn the packed list `old` into `new`. Of a few likely alignments of the two lists (at
+    /// either end, or after pops or pushes on the left), it takes the one that writes the fewest elements.
     fn packed_list(&mut self, old: &Packed, new: &Packed) {
         let [old, new] = [old, new].map(|list| list.iter().collect::<Vec<_>>());
 
@@ -166,6 +171,8 @@ impl Edits {
         self.moved_list(range(new.len(), old.len()), range(first, new.len()), &written);
     }
 
+    /// Adds the commands that repeat the changes of an expanded list. Returns `None` if the list has gaps before or
+    /// after them, because positions then do not give indexes.
     fn list(&mut self, difference: &Difference, new: &Record) -> Option<()> {
         fn written(entry: &EntryChange) -> Option<(u64, &[u8])> {
             Some((number(entry.name.get(1..)?)?, entry.value.as_deref()?))
@@ -183,7 +190,8 @@ impl Edits {
         Some(())
     }
 
-    /// Describes a list whose elements were at the positions `old`, and are now at `new`.
+    /// Adds the commands for a list whose elements were at the positions `old`, and are now at `new`: a trim to the
+    /// overlap, and then a push or `LSET` for each element in `written`, which is ordered by position.
     fn moved_list(&mut self, old: Range<u64>, new: Range<u64>, written: &[(u64, &[u8])]) {
         let mut retained = old.start.max(new.start)..old.end.min(new.end);
         if retained.is_empty() {
@@ -211,6 +219,8 @@ impl Edits {
         }
     }
 
+    /// Adds `XADD` or `XDEL` for each changed entry of a stream, and `XTRIM` if a range was purged. Changes of consumer
+    /// groups are left out. Returns `None` if an id or the stream's state cannot be decoded.
     fn stream(&mut self, difference: &Difference, new: &Record) -> Option<()> {
         for entry in difference.entries_in(Space::STREAM) {
             let id = stream_id(entry.name.get(1..)?)?;

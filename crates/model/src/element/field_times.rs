@@ -310,8 +310,9 @@ impl<'r> Context<'_, 'r> {
         Ok(Some(meta.expires_at))
     }
 
-    /// Sets `key` to a hash, or stores the changes to the part of it that the command has read. A hash
-    /// without fields is deleted.
+    /// Sets `key` to a hash, or stores the changes to the part of it that the command has read. A hash without fields
+    /// is deleted. `due` says how the expiry times of the stored fields change; a hash with such times is always
+    /// expanded.
     pub(crate) fn put_hash(
         &mut self,
         key: &'r [u8],

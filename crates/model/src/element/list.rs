@@ -356,6 +356,7 @@ impl<'r> LongList<'r> {
         self.cut(context, end, 1)?;
 
         if let (Layout::Dense(first), Some(last)) = (&self.layout, self.all.count.checked_sub(1)) {
+            // Tell the view which element the next pop at this end will delete.
             let next = first.wrapping_add(if end == End::Left { 0 } else { last });
             context.view().expect_write(&self.entries().at(next));
         }
@@ -382,7 +383,7 @@ impl<'r> LongList<'r> {
         Ok(taken)
     }
 
-    /// Moves an element from one end to the other, and returns it.
+    /// Moves the list element at the end `off` to the other end, and returns it.
     pub(crate) fn rotate(mut self, context: &mut Context<'_, 'r>, off: End) -> Result<Bytes, Stop> {
         let (rank, onto) = match off {
             End::Left => (0, End::Right),

@@ -244,6 +244,8 @@ impl LongReply {
         Ok((found, bytes))
     }
 
+    /// Converts the storage entries of one page (key suffix and value) into the reply items that `self.items` asks for,
+    /// without expired hash fields.
     fn page(&self, view: &dyn View, now_ms: u64, found: Vec<(Bytes, Bytes)>) -> Result<Reply, Stop> {
         let wrong = || damaged(&self.key, "is damaged");
         Ok(match self.items {
@@ -292,7 +294,9 @@ impl LongReply {
         Ok(())
     }
 
-    /// Replaces the adjacent entries `found` with those of the members that have their ranks.
+    /// Corrects a page of a sorted set that begins or ends among tied members: those with the same score and long names
+    /// that begin alike, whose keys are not in the order of their names. Returns the entries of the members that really
+    /// have the ranks of the adjacent entries `found`.
     fn resolve_ties(
         &self,
         view: &dyn View,
@@ -314,6 +318,8 @@ impl LongReply {
         Ok(found)
     }
 
+    /// Converts by-score entries of a sorted set into a reply with the members, and with their scores if `has_scores`.
+    /// Returns `None` if an entry is damaged.
     fn sorted(&self, found: &[(Bytes, Bytes)], has_scores: bool) -> Option<Reply> {
         let named = |(rest, stored): &(Bytes, Bytes)| {
             let place = rest.first_chunk::<SCORE_BYTES>().copied()?;

@@ -141,6 +141,8 @@ struct Visitor<'v> {
 }
 
 impl Visitor<'_> {
+    /// Passes an element to the visitor unless the visit has ended. Breaks once the visitor does, or the limit is
+    /// reached.
     fn give(&mut self, rest: &[u8], value: &ElementValue<'_>) -> ControlFlow<()> {
         if self.left > 0 && (self.each)(rest, value).is_break() {
             self.left = 0;

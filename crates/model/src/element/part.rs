@@ -137,7 +137,9 @@ impl<'r> Context<'_, 'r> {
         Ok(SortedPart::Selected(members))
     }
 
-    /// `found` is the record of `key`.
+    /// Reads the elements in `part` of the collection under `key`, whose record is `found`, without expired hash
+    /// fields. Returns the whole collection instead if it is packed or absent, or for a range of names among members
+    /// whose scores differ.
     fn read_part(
         &self,
         key: &[u8],
@@ -238,6 +240,8 @@ impl<'r> Context<'_, 'r> {
         Ok(Some((shape.pack(found).into_packed(all.expires_at)?, next.into())))
     }
 
+    /// Returns whether an expanded collection of `count` elements has so few and such short ones that Redis would
+    /// return them all in one call of `SSCAN`, `HSCAN` or `ZSCAN`.
     fn is_scanned_whole(&self, members: &Members<'_>, count: u64) -> Result<bool, Stop> {
         if count > SCANNED_WHOLE_MAX {
             return Ok(false);
@@ -276,6 +280,7 @@ impl<'r> Context<'_, 'r> {
         Ok((self.collection_of(key, found, value_type)?.len() / width, false))
     }
 
+    /// Looks up `names` in an expanded collection, and returns those that exist with their values, each once.
     fn named(&self, members: &Members<'_>, names: &[&[u8]]) -> Result<Vec<Member>, Stop> {
         let mut found = Vec::new();
         let mut is_cold = false;

@@ -103,8 +103,9 @@ impl<'p> Patch<'p> {
         Patch { expires_at: Some(expires_at), ..self }
     }
 
-    /// Returns a digest of a patch that was read from a key's stored form, which is the same in every cluster. With `end`,
-    /// it covers only the elements before that name. The digests of the parts of a collection add up to that of the whole.
+    /// Returns a digest of a patch that was read from a key's stored form, which is the same in every cluster. With
+    /// `end`, it covers only the elements before that name. The digests of the parts of a collection add up to that of
+    /// the whole. Returns `None` if the patch is malformed, or does anything but write elements.
     pub fn digest(self, end: Option<&[u8]>) -> Option<u64> {
         let mut digest = if self.kind == PatchKind::Replace { self.digest_of_head() } else { 0 };
 
@@ -121,6 +122,7 @@ impl<'p> Patch<'p> {
         Some(digest)
     }
 
+    /// Returns a digest of the key's type, expiry time and value, without the elements that are stored separately.
     fn digest_of_head(self) -> u64 {
         // Each cluster chooses its own incarnations.
         let value = match incarnation_of_value(self.value_type, self.value) {
@@ -234,6 +236,8 @@ impl<'r> Context<'_, 'r> {
         Ok(incarnation)
     }
 
+    /// Applies the first of a patch's encoded `entries` (a put, a deletion or a range deletion) to the collection
+    /// `incarnation`, and advances past it. Returns `None` if it is malformed.
     fn apply_entry(&mut self, key: &'r [u8], incarnation: Incarnation, entries: &mut &'r [u8]) -> Option<()> {
         let kind = *entries.split_off_first()?;
         let (space, rest) = take_counted(entries)?.split_first().filter(|(space, _)| **space < u8::MAX)?;

@@ -134,7 +134,8 @@ impl Context<'_, '_> {
         if is_cold { Err(Stop::WouldRead) } else { Ok(found) }
     }
 
-    /// Returns the selected members of `range` in a set of `all` members.
+    /// Returns up to `count` members of the by-score `range` after its first `skip`, in a sorted set of `all` members.
+    /// A large offset is converted to ranks, so that the skipped members need not be read.
     pub(super) fn selected(
         &self,
         members: &Members<'_>,
@@ -162,7 +163,8 @@ impl Context<'_, '_> {
         self.ranked(members, &ranks, size(all))
     }
 
-    /// Returns the members at `ranks` in a set of `all` members.
+    /// Returns the members at `ranks` in a sorted set of `all` members, in no particular order. The scan starts at the
+    /// nearer end, or at an anchor from the rank index if both ends are far.
     pub(super) fn ranked(
         &self,
         members: &Members<'_>,

@@ -74,7 +74,8 @@ impl Context<'_, '_> {
         self.draw_from_all(members, count, all, random)
     }
 
-    /// Returns `None` once a scan would have been cheaper, which happens if the hashes are very uneven.
+    /// Draws `count` distinct random elements of the `all` that are stored, each from a random range (window) of name
+    /// hashes. Returns `None` once a scan would have been cheaper, which happens if the hashes are very uneven.
     fn draw_from_windows(
         &self,
         members: &Members<'_>,
@@ -111,7 +112,9 @@ impl Context<'_, '_> {
         if cold_windows > 0 { Err(Stop::WouldRead) } else { Ok((drawn.len() == count).then_some(drawn)) }
     }
 
-    /// Returns the element in a random slot of a random window of `width` hashes.
+    /// Makes one attempt to draw an element: picks a random range of `width` name hashes, and a random one of `SLOTS`
+    /// places in it. Returns `None` if the range has too few elements to fill that place. Among more than `SLOTS`
+    /// elements, it chooses uniformly.
     fn draw_from_window(
         &self,
         members: &Members<'_>,
@@ -147,7 +150,8 @@ impl Context<'_, '_> {
         chosen.map(|member| member.ok_or_else(|| damaged(members.key, "is damaged"))).transpose()
     }
 
-    /// Scans the whole collection, and keeps only the chosen elements in memory.
+    /// Draws `count` distinct random elements of the `all` that are stored, by scanning the whole collection. Only the
+    /// chosen ones are kept in memory.
     fn draw_from_all(
         &self,
         members: &Members<'_>,

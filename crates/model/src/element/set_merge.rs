@@ -67,7 +67,8 @@ impl<'k> SetMerge<'k> {
         Ok(merge)
     }
 
-    /// Returns the next member of the result.
+    /// Returns the next member of the union, intersection or difference. For the latter two, it takes the members of
+    /// the input that contains the whole result, and keeps those that all other inputs have, or lack, respectively.
     pub(crate) fn next(&mut self, context: &Context<'_, '_>) -> Result<Option<MergedMember>, Stop> {
         if self.bound == ResultBound::None {
             return self.next_of_union(context);
@@ -102,6 +103,8 @@ impl<'k> SetMerge<'k> {
         Ok(count)
     }
 
+    /// Returns the member with the lowest key among the heads of all inputs, with its score in each input that has it,
+    /// and advances those inputs.
     fn next_of_union(&mut self, context: &Context<'_, '_>) -> Result<Option<MergedMember>, Stop> {
         let Some(Reverse((lowest, _))) = self.heads.peek().cloned() else { return Ok(None) };
 

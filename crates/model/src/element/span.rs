@@ -79,6 +79,7 @@ impl<'r> Span<'r> {
     /// Removes the members by building the set anew without them, and returns their number. Returns `None` if
     /// they are few enough to be deleted one by one.
     pub(crate) fn remove(&self, context: &mut Context<'_, 'r>) -> Result<Option<usize>, Stop> {
+        // Each member has two entries: one by name and one by score.
         let written = 2 * self.bytes + self.count * SORTED_MEMBER_BYTES;
         if !context.should_rebuild(self.count, self.all.count, written) {
             return Ok(None);

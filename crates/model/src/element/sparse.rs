@@ -203,7 +203,8 @@ impl Sparse {
         (self.leaves.len(), rank)
     }
 
-    /// Modifies the runs (ranges of consecutive list positions) stored in a leaf.
+    /// Modifies the runs (ranges of consecutive list positions) stored in a leaf. `change` also receives the counter
+    /// from which new areas (blocks of positions) are numbered.
     fn change<T>(
         &mut self,
         context: &Context<'_, '_>,
@@ -379,6 +380,9 @@ impl Sparse {
         Ok(())
     }
 
+    /// Merges two neighbouring runs (ranges of consecutive list positions) by moving elements, and returns the result.
+    /// If they are in different areas (blocks of positions), `next` moves behind `one`, which first moves to a new area
+    /// if it has no room.
     fn join_two<'r>(
         &mut self,
         context: &mut Context<'_, 'r>,

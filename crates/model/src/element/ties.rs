@@ -128,7 +128,9 @@ impl Context<'_, '_> {
         Ok(self.check_read(bytes)?)
     }
 
-    /// Replaces members that were read from adjacent keys with the members that have those ranks, unsorted.
+    /// Corrects members of a sorted set that were read from adjacent keys, if they begin or end among tied members:
+    /// those with the same score and long names that begin alike, whose keys are not in the order of their names.
+    /// Returns the members that really have those ranks, unsorted.
     pub(super) fn resolve_ties(
         &self,
         members: &Members<'_>,
@@ -191,7 +193,8 @@ impl Context<'_, '_> {
         Ok(rest)
     }
 
-    /// Locates an existing key suffix in its run. Returns `None` if it has no ties.
+    /// Returns the position of an existing key suffix in its run: the members of a sorted set with the same score and
+    /// long names that begin alike. Returns `None` if its name is short, or it is alone in the run.
     fn tie<'k>(&self, set: &ElementRange<'k>, rest: &[u8]) -> Result<Option<Tie<'k>>, Stop> {
         let Some(prefix) = tied_prefix(rest) else { return Ok(None) };
         let mut tie = Tie { run: run_of(set, prefix), rank: 0, count: 0 };
@@ -203,7 +206,8 @@ impl Context<'_, '_> {
         Ok((tie.count > 1).then_some(tie))
     }
 
-    /// Returns the member of a run that has `rank` lower names, with memory for one page.
+    /// Returns the member that has `rank` lower names in a run (members with the same score and long names that begin
+    /// alike, stored in the order of their digests). Needs memory for only one page.
     ///
     /// This is a quickselect with many pivots. Digests shuffle a run, so its first page is a random sample.
     fn nth_by_name(&self, run: &ElementRange<'_>, mut rank: usize) -> Result<SortKey, Stop> {
@@ -251,6 +255,8 @@ impl Context<'_, '_> {
         }
     }
 
+    /// Calls `each` with the decoded by-score entries of a sorted set in `range`, until it breaks. Fails at a damaged
+    /// entry.
     fn visit_by_score(
         &self,
         range: &ElementRange<'_>,

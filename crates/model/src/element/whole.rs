@@ -42,6 +42,8 @@ impl<'r> Context<'_, 'r> {
         self.gather_members(&Members { key, shape, incarnation: all.incarnation }, &all)
     }
 
+    /// Reads all elements of an expanded hash, set or sorted set into one buffer, without expired hash fields. Fails if
+    /// their number differs from the count in the metadata `all`.
     fn gather_members(&self, members: &Members<'_>, all: &Expanded) -> Result<Packed, Stop> {
         let expired = self.expired_field_names(members, all, None)?;
         let range = members.in_order();
@@ -70,6 +72,8 @@ impl<'r> Context<'_, 'r> {
         Ok(Shape::Sorted.pack(owned.collect()).into_packed(all.expires_at)?)
     }
 
+    /// Reads all elements of an expanded list into one buffer. Fails if they exceed the limit on reads, or if their
+    /// number differs from the count in the metadata `all`.
     fn gather_list(&self, key: &[u8], all: &Expanded) -> Result<Packed, Stop> {
         let list = LongList::new(key, all.clone()).ok_or_else(|| damaged(key, "is damaged"))?;
         let mut packer = Packer::unlimited(0);
@@ -91,8 +95,9 @@ impl<'r> Context<'_, 'r> {
         Ok(packer.into_packed(all.expires_at)?)
     }
 
-    /// Sets `key` to a collection of this type. Depending on its size, it is stored as a single
-    /// value or with one entry per element. An empty collection deletes the key.
+    /// Sets `key` to a collection of this type. Depending on its size, it is stored as a single value or with one entry
+    /// per element. An empty collection deletes the key. If the command has read only a part of an expanded collection,
+    /// `elements` replaces only that part.
     pub(crate) fn put_collection(
         &mut self,
         key: &'r [u8],

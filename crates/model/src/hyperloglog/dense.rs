@@ -13,6 +13,7 @@ const MASK: u16 = (1 << BITS) - 1;
 /// The total size of the registers in bytes.
 pub(super) const BYTES: usize = REGISTERS * BITS / 8;
 
+/// Unpacks the dense encoding, in which three bytes hold four registers of 6 bits, into one byte per register.
 pub(super) fn registers(body: &[u8]) -> Registers {
     let mut all = [0; REGISTERS];
     let (groups, _) = body.as_chunks::<3>();

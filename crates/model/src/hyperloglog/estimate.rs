@@ -22,6 +22,7 @@ pub(super) fn histogram(registers: &Registers) -> Histogram {
     std::array::from_fn(|rank| counters[rank].iter().sum())
 }
 
+/// Estimates the number of distinct elements from the number of registers with each rank (Ertl's algorithm 6).
 pub(super) fn count(with_rank: &Histogram) -> u64 {
     let [zeros, others @ .., highest] = with_rank;
     let m = REGISTERS as f64;

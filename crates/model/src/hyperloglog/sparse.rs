@@ -108,7 +108,8 @@ pub(super) enum Raised {
     NoRoom,
 }
 
-/// Raises a register to `rank`. Returns `None` if no run contains the register.
+/// Raises a register of a sparse HyperLogLog to `rank`, unless that encoding cannot hold the rank or would grow beyond
+/// `bytes_max`. Returns `None` if no run contains the register, which means that the runs are damaged.
 pub(super) fn raise(runs: &mut Vec<u8>, register: usize, rank: u8, bytes_max: usize) -> Option<Raised> {
     if rank > RANK_MAX {
         return Some(Raised::NoRoom);

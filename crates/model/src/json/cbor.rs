@@ -61,6 +61,7 @@ impl<'t> Reader<'t, '_> {
         Ok(Vec::with_capacity(count))
     }
 
+    /// Reads the next CBOR item as a JSON value. `depth` is the number of arrays and objects around it.
     fn value(&mut self, depth: usize) -> Result<Json<'t>, Stop> {
         Ok(match self.header()? {
             Header::Simple(simple::NULL) => Json::Null,
@@ -91,6 +92,7 @@ impl<'t> Reader<'t, '_> {
         })
     }
 
+    /// Reads an array of little-endian numbers whose type is given by its CBOR `tag` (RFC 8746).
     fn typed_array(&mut self, tag: u64) -> Result<Json<'t>, Stop> {
         match tag {
             64 => self.numbers(|bytes| integer(u8::from_le_bytes(bytes))),
@@ -109,6 +111,7 @@ impl<'t> Reader<'t, '_> {
         }
     }
 
+    /// Reads a CBOR byte string as an array of numbers of `WIDTH` bytes each.
     fn numbers<const WIDTH: usize>(
         &mut self,
         decode: fn([u8; WIDTH]) -> Json<'static>,

@@ -21,7 +21,8 @@ pub(crate) fn parse_stored<'t>(text: &'t [u8], budget: &Budget) -> Result<Json<'
     Builder { budget, may_repeat_names: false, stop: Cell::new(None) }.parse(text)
 }
 
-/// Keeps the place of the first member with each name, and the value of the last.
+/// Removes repeated names from the members of an object. Each name keeps the position of its first member, and the
+/// value of its last.
 pub(super) fn without_repeated_names(members: Vec<Member<'_>>) -> Vec<Member<'_>> {
     let is_repeated = |index: usize| members[..index].iter().any(|earlier| earlier.0 == members[index].0);
     if members.len() <= FEW_MEMBERS && !(1..members.len()).any(is_repeated) {

@@ -78,6 +78,8 @@ impl<'w> Writer<'w> {
         })
     }
 
+    /// Writes an array or object: `items` between `brackets`, separated by commas and the layout's line breaks. Fails
+    /// if it would be nested too deeply.
     fn container<T>(
         &mut self,
         brackets: [u8; 2],
@@ -108,6 +110,8 @@ impl<'w> Writer<'w> {
         Ok(())
     }
 
+    /// Writes the layout's line break and indentation, if it has any. Also charges the text to the budget once it has
+    /// grown by more than `UNCHECKED_BYTES`.
     #[inline]
     fn begin_line(&mut self) -> Result<(), Stop> {
         if self.text.len() - self.counted_bytes > UNCHECKED_BYTES {

@@ -76,6 +76,8 @@ fn line(page: &mut String, text: std::fmt::Arguments<'_>) {
     let _ = writeln!(page, "{text}");
 }
 
+/// Appends a command's row to the table of the command reference: its syntax, its summary, and whether available
+/// (leaderless) namespaces support it.
 fn row(page: &mut String, spec: &CommandSpec) {
     let name = spec.name.to_ascii_uppercase().replace('|', " ");
     let words = spec.arguments.iter().map(Argument::syntax);

@@ -106,6 +106,8 @@ pub fn read_value(
     if has_name { Err(Unreadable::Damaged) } else { Ok(Decoded::Plain(value_type)) }
 }
 
+/// Reads a value of a Redis module, and passes it to `each`: a JSON document as its text, and a Bloom filter as its
+/// header and then chunks of its bits. Other types are skipped.
 fn read_module_value(from: &mut Reader<'_>, each: &mut dyn FnMut(Element<'_>) -> Read<()>) -> Read<Decoded> {
     match modules::read(from, TOOL_BYTES_MAX)? {
         ModuleValue::Json(text) => each(Element::Item(&text)).map(|()| Decoded::Plain(ValueType::Json)),

@@ -37,6 +37,8 @@ pub fn skip_key_metadata(from: &mut Reader<'_>) -> Read<()> {
     Ok(())
 }
 
+/// Skips the items of a module's value, up to the end marker 0. Each begins with its type: 1 or 2 for an integer, 3 for
+/// a float, 4 for a double, 5 for a string.
 pub(super) fn skip_module_items(from: &mut Reader<'_>) -> Read<()> {
     loop {
         match from.length()? {

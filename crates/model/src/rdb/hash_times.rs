@@ -60,7 +60,8 @@ pub(super) fn has_times(kind: u8, version: u16) -> bool {
 /// A callback that receives a field, its value and its expiry time.
 type EachField<'e> = &'e mut dyn FnMut(&[u8], &[u8], Option<u64>) -> Read<()>;
 
-/// Reads the fields of a hash.
+/// Reads a hash with field expiry times in any format of Redis or Valkey. Passes each field to `each`, with its value
+/// and its expiry in Unix milliseconds, if it has one.
 pub(super) fn with_times(kind: u8, version: u16, from: &mut Reader<'_>, each: EachField<'_>) -> Read<()> {
     if is_of_valkey(version) {
         for _ in 0..from.length()? {

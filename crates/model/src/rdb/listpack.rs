@@ -61,6 +61,7 @@ impl Listpack {
         self.count += 1;
     }
 
+    /// Appends an integer in the shortest encoding that a listpack has for it, without the length that follows.
     fn number(&mut self, number: i64) {
         let bytes = number.to_le_bytes();
         let [low, high, ..] = bytes;
@@ -77,6 +78,7 @@ impl Listpack {
         self.bytes.extend(bytes.iter().take(width));
     }
 
+    /// Appends a string after the listpack header for its length, without the length that follows.
     fn text(&mut self, text: &[u8]) {
         let length = text.len();
         let [low, high, ..] = length.to_le_bytes();

@@ -63,6 +63,8 @@ fn unsupported(name: &str) -> Unreadable {
     Unreadable::Refused(ErrorReply::unsupported(format!("ERR the payload has an unsupported type: {name}")))
 }
 
+/// Decodes and validates the body of a `DUMP` payload: a type byte and one value, with nothing after it. Hashes, lists,
+/// sets and sorted sets are returned in the packed encoding.
 fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits) -> Read<Loaded> {
     let (kind, rest) = body.split_first().ok_or(Unreadable::Damaged)?;
     if *kind == kind::STRING {
@@ -139,6 +141,7 @@ fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits)
     if is_valid { Ok(Loaded { times, ..Loaded::new(value, value_type) }) } else { Err(Unreadable::Damaged) }
 }
 
+/// Decodes a JSON document or a Bloom filter that fills `body`. The value of any other Redis module is refused.
 fn module_value(body: &[u8], bytes_max: usize) -> Read<Loaded> {
     let mut reader = Reader::new(body, bytes_max);
     let value = modules::read(&mut reader, bytes_max as u64)?;

@@ -39,7 +39,8 @@ pub(super) enum ModuleValue<'p> {
     Unsupported(String),
 }
 
-/// Reads a value. A document may take `bytes_max` of memory while it is parsed.
+/// Reads the value of a Redis module: a JSON document or a Bloom filter. Any other type or encoding is skipped, and
+/// returned as unsupported. A document may take `bytes_max` of memory while it is parsed.
 pub(super) fn read<'p>(from: &mut Reader<'p>, bytes_max: u64) -> Read<ModuleValue<'p>> {
     let id = from.length()?;
     let name = foreign::module_name(id);
@@ -85,6 +86,7 @@ fn double_item(from: &mut Reader<'_>) -> Read<f64> {
     from.fixed().map(f64::from_le_bytes)
 }
 
+/// Reads and validates a Bloom filter as Redis saves it: its parameters, and then each layer with its bits.
 fn read_filter<'p>(from: &mut Reader<'p>) -> Read<ModuleValue<'p>> {
     let items: u64 = unsigned_item(from)?;
     let count: u16 = unsigned_item(from)?;
@@ -177,7 +179,8 @@ impl BloomWriter {
         BloomWriter { layers: filter.layers.into_iter(), current: None }
     }
 
-    /// Appends the next bits.
+    /// Appends the next bits of the Bloom filter. Where a layer begins or ends, its parameters or its number of items
+    /// are written too.
     ///
     /// # Errors
     /// If the filter has fewer bits.
@@ -199,6 +202,8 @@ impl BloomWriter {
         Ok(())
     }
 
+    /// Appends what precedes the bits of the next layer, and returns that layer with its size in bytes. Fails if there
+    /// is none.
     fn begin_layer(&mut self, body: &mut Vec<u8>) -> Result<(Layer, u64), ErrorReply> {
         let layer = self.layers.next().ok_or_else(bad_data)?;
         write_unsigned(body, layer.capacity);

@@ -74,6 +74,8 @@ impl<'p> Reader<'p> {
         Ok(*first)
     }
 
+    /// Reads `length` raw bytes: borrowed from a payload, or copied from a file. For a file, the buffer grows only as
+    /// bytes arrive, so that a damaged length causes no large allocation.
     fn bytes(&mut self, length: u64) -> Read<Cow<'p, [u8]>> {
         let length = usize::try_from(length).map_err(|_| Unreadable::Damaged)?;
         if let Some(input) = &mut self.input {
@@ -97,6 +99,8 @@ impl<'p> Reader<'p> {
         Ok(Cow::Borrowed(first))
     }
 
+    /// Reads an RDB length, or the marker of a special string encoding in its place. The top two bits of the first byte
+    /// tell which.
     fn either_length(&mut self) -> Read<Length> {
         let first = self.byte()?;
         let low = first & 0x3f;
@@ -153,6 +157,8 @@ impl<'p> Reader<'p> {
         Ok(Cow::Owned(number.to_string().into_bytes()))
     }
 
+    /// Reads `compressed` bytes of LZF and expands them to `length` bytes. The strings of a payload share the limit on
+    /// that size; in a file it applies to each string.
     fn compressed(&mut self, compressed: u64, length: u64) -> Read<Vec<u8>> {
         let input = self.bytes(compressed)?;
         let length = usize::try_from(length).unwrap_or(usize::MAX);

@@ -61,6 +61,7 @@ pub(super) fn is_small_hash(all: &Packed) -> bool {
     is_small(all, FIELDS_MAX)
 }
 
+/// Appends a length or a count in the RDB encoding of 1, 2, 5 or 9 bytes.
 pub(super) fn length(body: &mut Vec<u8>, length: usize) {
     match length {
         0..0x40 => body.push(length as u8),
@@ -82,6 +83,8 @@ pub(super) fn write_number(body: &mut Vec<u8>, number: u64) {
     length(body, usize::try_from(number).unwrap_or(usize::MAX));
 }
 
+/// Appends a string in the RDB encoding: as an integer if it is the canonical text of one that fits into 32 bits, and
+/// otherwise with its length.
 pub(super) fn string(body: &mut Vec<u8>, value: &[u8]) {
     let number = if value.len() <= NUMBER_BYTES_MAX { parse_i64(value) } else { None };
     let Some(number) = number.and_then(|number| i32::try_from(number).ok()) else {
@@ -98,6 +101,7 @@ pub(super) fn string(body: &mut Vec<u8>, value: &[u8]) {
     body.extend(number.to_le_bytes().iter().take(width));
 }
 
+/// Appends a hash with its type byte: as one listpack if it is small, and otherwise as separate strings.
 fn hash(body: &mut Vec<u8>, all: &Packed) {
     if is_small_hash(all) {
         body.push(kind::HASH_LISTPACK);
@@ -119,6 +123,7 @@ fn one_piece<'e>(body: &mut Vec<u8>, elements: impl Iterator<Item = &'e [u8]>) {
     string(body, &piece.finish());
 }
 
+/// Appends a list with its type byte, as listpacks of about `PIECE_BYTES_MAX` each.
 fn list(body: &mut Vec<u8>, all: &Packed) {
     let mut pieces = Vec::new();
     let mut piece = Listpack::new();
@@ -138,6 +143,8 @@ fn list(body: &mut Vec<u8>, all: &Packed) {
     }
 }
 
+/// Appends a set with its type byte: as an intset if it has only integers and few of them, and otherwise as separate
+/// strings.
 fn set(body: &mut Vec<u8>, all: &Packed) {
     let integers: Option<Vec<i64>> =
         if all.len() <= INTEGERS_MAX { all.iter().map(parse_i64).collect() } else { None };
@@ -153,6 +160,7 @@ fn set(body: &mut Vec<u8>, all: &Packed) {
     }
 }
 
+/// Encodes Redis' intset: the width, the count, and the sorted integers in the smallest width that holds them all.
 fn intset(mut integers: Vec<i64>) -> Vec<u8> {
     integers.sort_unstable();
     let fits = |least: i64, most: i64| integers.iter().all(|integer| (least..=most).contains(integer));
@@ -172,6 +180,8 @@ fn intset(mut integers: Vec<i64>) -> Vec<u8> {
     blob
 }
 
+/// Appends a sorted set with its type byte: as one listpack if it is small, and otherwise as members with binary
+/// scores.
 fn sorted_set(body: &mut Vec<u8>, all: &Packed) {
     // Only the members can fail the check on element size, because each score is stored in eight bytes.
     if is_small(all, MEMBERS_MAX) {

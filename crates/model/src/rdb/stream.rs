@@ -154,6 +154,7 @@ fn string_of_id(body: &mut Vec<u8>, id: EntryId) {
     body.extend(id.to_be_bytes());
 }
 
+/// Appends a consumer group with its pending entries and consumers, in the RDB format.
 fn group(body: &mut Vec<u8>, group: &DumpedGroup) {
     string(body, &group.name);
     id(body, group.last_id);
@@ -205,6 +206,8 @@ pub(super) fn pieces(entries: &[StreamEntry]) -> Vec<(EntryId, Vec<u8>)> {
     pieces
 }
 
+/// Encodes stream entries as one listpack in Redis' layout. Ids are relative to that of the first entry, and an entry
+/// with the same field names as the first one stores only its values.
 fn piece(entries: &[StreamEntry]) -> Vec<u8> {
     let mut piece = Listpack::new();
     let Some((first, words)) = entries.first() else { return piece.finish() };
@@ -323,8 +326,9 @@ pub(super) fn read(kind: u8, from: &mut Reader<'_>, each: EachEntry<'_>) -> Read
     })
 }
 
-/// Gives released entries to a consumer with an empty name, which is how Redis shows them. The memory of idempotent
-/// producers has been skipped.
+/// Converts a stream that uses features which Kvorum lacks. Entries that `XNACK` has released have no consumer
+/// (`usize::MAX`), and go to one with an empty name, which is how Redis shows them. The state of idempotent producers
+/// has already been skipped.
 pub(super) fn without_unsupported(mut stream: DumpedStream) -> DumpedStream {
     for group in &mut stream.groups {
         let place = group
@@ -364,6 +368,8 @@ fn read_id(from: &mut Reader<'_>) -> Read<EntryId> {
     Ok(from_halves([from.length()?, from.length()?]))
 }
 
+/// Reads a consumer group of a stream whose RDB type is `kind`. Sets `unsupported` if it has entries that `XNACK` has
+/// released, which are the only pending entries that may lack a consumer.
 fn read_group(kind: u8, from: &mut Reader<'_>, unsupported: &mut Option<&'static str>) -> Read<DumpedGroup> {
     let name = from.string()?.into_owned();
     let last_id = read_id(from)?;
@@ -441,6 +447,8 @@ impl Elements {
     }
 }
 
+/// Decodes one listpack of a stream, whose ids are relative to `first`, and passes the entries that are not marked as
+/// deleted to `each`.
 fn read_piece(first: EntryId, piece: &[u8], each: EachEntry<'_>) -> Read<()> {
     let mut all = Vec::new();
     listpack(piece, &mut |element| {

@@ -30,7 +30,8 @@ impl Templates {
         matches!(kind, kind::TEMPLATE_LISTPACK | kind::TEMPLATE_ARRAY) && !is_of_valkey(version)
     }
 
-    /// Reads a template.
+    /// Reads and remembers a template: an id, and the field names that the hashes with that id share. Fails if it is
+    /// empty or repeats an id, or if all templates exceed their size limit.
     pub fn define(&mut self, from: &mut Reader<'_>) -> Read<()> {
         let id = from.length()?;
         let mut fields = Vec::new();

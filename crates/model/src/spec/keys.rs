@@ -175,6 +175,8 @@ impl<'r> Keys<'r> {
         Keys { fixed, step, movable: None, rest: specs, args }
     }
 
+    /// Returns the next of the command's keys that are not at fixed indexes, going through its key specifications in
+    /// order.
     fn next_movable(&mut self) -> Option<&'r [u8]> {
         loop {
             if let Some(key) = self.movable.as_mut().and_then(Iterator::next) {

@@ -50,6 +50,7 @@ fn only(mut replies: Vec<Reply>) -> Reply {
     replies.swap_remove(0)
 }
 
+/// Returns for each item whether the Bloom filter under `key` may contain it.
 fn look_up_all(context: &Context<'_, '_>, key: &[u8], items: &[&[u8]]) -> Result<Vec<Reply>, Stop> {
     context.room().take_items(items.len())?;
     // As in Redis, a key of another type has no items.
@@ -67,7 +68,8 @@ fn look_up_all(context: &Context<'_, '_>, key: &[u8], items: &[&[u8]]) -> Result
     Ok(replies)
 }
 
-/// Adds items until the filter is full. Without `parameters`, the filter must exist.
+/// Adds items to the Bloom filter under `key`, and returns for each whether it was new. If the filter is full, the
+/// replies end with that error. A missing filter is created from `parameters`; without them it must exist.
 fn add_all<'r>(
     context: &mut Context<'_, 'r>,
     key: &'r [u8],
@@ -96,6 +98,8 @@ fn add_all<'r>(
     Ok(replies)
 }
 
+/// Adds an item to a Bloom filter. The reply is false if the filter may contain it already, and an error if the filter
+/// is full.
 fn add_one(context: &Context<'_, '_>, stored: &mut StoredFilter<'_>, hash: ItemHash) -> Result<Reply, Stop> {
     if contains(context, stored, hash)? {
         return Ok(Reply::Boolean(false));
@@ -120,6 +124,8 @@ fn bits_by_layer(
     stored.filter.newest_first().map(|(layer, bytes)| layer.bits_of(hash, bytes.start)).collect()
 }
 
+/// Returns whether a Bloom filter may contain an item, that is, whether any of its layers has all of the item's bits
+/// set.
 fn contains(context: &Context<'_, '_>, stored: &mut StoredFilter<'_>, hash: ItemHash) -> Result<bool, Stop> {
     'layers: for bits in bits_by_layer(stored, hash) {
         context.count_work(0)?;
@@ -134,6 +140,7 @@ fn contains(context: &Context<'_, '_>, stored: &mut StoredFilter<'_>, hash: Item
 }
 
 /// After a cache miss, asks for the other pages that the remaining items may need, so that they are fetched together.
+/// Returns `stop` unchanged.
 fn request_rest(
     context: &Context<'_, '_>,
     stored: &mut StoredFilter<'_>,

@@ -51,6 +51,7 @@ impl Parameters {
     pub(super) const DEFAULT: Parameters =
         Parameters { capacity: 100, error_rate: 0.01, expansion: 2, is_nonscaling: false };
 
+    /// Parses the arguments of `BF.RESERVE key error_rate capacity [EXPANSION expansion] [NONSCALING]`.
     pub(super) fn of_reserve(args: Args<'_>) -> Result<Parameters, ErrorReply> {
         let mut parameters = Parameters {
             error_rate: error_rate(args.at(2))?,

@@ -15,7 +15,9 @@ const MARGIN_DEGREES: f64 = 1e-5;
 /// all geohash cells.
 const EDGES: Range<u64> = 1 << (2 * STEPS_MAX)..1 << (2 * STEPS_MAX + 2);
 
-/// Returns sorted, disjoint score ranges that contain all members in the area.
+/// Returns sorted, disjoint score ranges that contain all members in the area: those of the cells that cover it, in the
+/// finest grid in which at most `FIELDS_MAX` columns and rows do. The scores of the map's eastern and northern edges
+/// are always included.
 pub(super) fn scores(area: &Area) -> Vec<Range<u64>> {
     let (east, north) = area.degrees_max();
     let lines = |steps: u32| {

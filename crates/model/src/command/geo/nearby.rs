@@ -22,6 +22,7 @@ impl CoveringCells {
         if steps > 1 && !cells.reach_over(area) { CoveringCells::with(area, steps - 1) } else { cells }
     }
 
+    /// Returns the cell of the area's centre and its eight neighbours, in the grid that halves the map `steps` times.
     fn with(area: &Area, steps: u32) -> CoveringCells {
         let middle = Cell::of(area.centre, steps, LATITUDE_MAX);
         let last = (1 << steps) - 1;

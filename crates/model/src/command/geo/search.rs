@@ -159,6 +159,8 @@ struct Found<'v> {
     distance: f64,
 }
 
+/// Implements all forms of `GEOSEARCH` and `GEORADIUS`: returns the members in the area, or stores them if the command
+/// has a destination. Of an expanded set, it reads only the centre member and the score ranges that cover the area.
 fn run<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, form: Form) -> Result<Reply, Stop> {
     let source = if form == Form::SearchStore { args.at(2) } else { args.at(1) };
     let named = context.part(source, ValueType::SortedSet, &Part::Named(&centres(args, form)))?;
@@ -187,6 +189,8 @@ fn run<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, form: Form) -> Result<
     store(context, destination.key, &entries)
 }
 
+/// Returns the members of `set` that are inside the requested area, sorted and limited as the request says. Without an
+/// order, they come cell by cell, as in Redis.
 fn search<'v>(set: &'v Packed, request: &Request<'_>) -> Vec<Found<'v>> {
     let Some(area) = request.area().filter(|_| !set.is_empty()) else { return Vec::new() };
     let inside = |entry: Entry<'v>| {

@@ -82,6 +82,8 @@ pub(super) fn fields_of<'r>(pairs: &[&'r [u8]]) -> Vec<&'r [u8]> {
     pairs.iter().step_by(2).copied().collect()
 }
 
+/// Sets the fields of an `HSET` or `HMSET`, removes their expiry times, and returns the number of new fields. `name` is
+/// the command name for error messages.
 fn set_all<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, name: &str) -> Result<usize, Stop> {
     let pairs = args.from(2);
     if !pairs.len().is_multiple_of(2) {

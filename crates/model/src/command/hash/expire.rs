@@ -50,6 +50,8 @@ impl Condition {
     }
 }
 
+/// Implements `HEXPIRE` and its variants, and replies with a status for each field. The time is in `unit`, and relative
+/// to `since_ms`, or absolute if that is `None`. A time in the past deletes the fields.
 fn expire_at<'r>(
     context: &mut Context<'_, 'r>,
     args: Args<'r>,

@@ -27,8 +27,8 @@ enum Lifetime {
     Until(u64),
 }
 
-/// Parses `EX`, `PX`, `EXAT`, `PXAT`, or the option `other`, which takes no time and stands for
-/// `other_lifetime`. Returns `false` if the word is none of these.
+/// Parses an expiry option of `HGETEX` or `HSETEX` into `lifetime`: `EX`, `PX`, `EXAT`, `PXAT`, or the option `other`,
+/// which takes no time and stands for `other_lifetime`. Returns `false` if the word is none of these.
 fn take<'r>(
     lifetime: &mut Option<Lifetime>,
     word: &[u8],

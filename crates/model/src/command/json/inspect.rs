@@ -23,8 +23,8 @@ enum Found {
     Reply(Reply),
 }
 
-/// Applies `property` to the values that the path after the word `key_index` selects. It returns `None` for a value of
-/// another type.
+/// Applies `property` to the values that the path after the word `key_index` selects, or only to the first for a legacy
+/// path (one without `$`). `property` returns `None` for a value of the wrong type, which is nil in an array reply.
 fn inspect(
     context: &Context<'_, '_>,
     args: Args<'_>,
@@ -120,6 +120,7 @@ pub(super) fn resp<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     }
 }
 
+/// Implements `JSON.DEBUG MEMORY`, which reports the length of each selected value's compact text.
 pub(super) fn memory<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let budget = &context.json_budget();
     let size = |value: &Json<'_>| Ok(Some(Reply::count(compact_text(value, 0, budget)?.len())));

@@ -26,6 +26,7 @@ impl Format {
         }
     }
 
+    /// Converts a JSON value to a reply in this format: as JSON text, or with the types of the protocol.
     pub(super) fn reply(self, value: &Json<'_>, layout: Layout<'_>, budget: &Budget) -> Result<Reply, Stop> {
         budget.copy(size_of::<Reply>(), 1)?;
         let is_scalar = matches!(value, Json::Null | Json::Boolean(_) | Json::Number(_));

@@ -32,6 +32,8 @@ fn check_format(name: &[u8]) -> Result<(), ErrorReply> {
     }
 }
 
+/// Parses the options of `JSON.SET`. Returns its condition (`NX` or `XX`), and the format to which `FPHA` rounds arrays
+/// of numbers.
 fn set_options(args: Args<'_>) -> Result<(Condition, Option<FloatFormat>), ErrorReply> {
     let mut condition = Condition::None;
     let mut floats = None;
@@ -268,6 +270,8 @@ fn merge_at<'t>(
     Ok(())
 }
 
+/// Returns the value that `route` leads to in a document that has changed since the route was recorded, or `None` if it
+/// is gone. A member that is no longer at its old index is found by its name.
 fn follow<'d, 't>(
     root: &'d mut Json<'t>,
     route: &[NamedStep<'t>],

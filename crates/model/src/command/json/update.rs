@@ -50,7 +50,9 @@ struct Update<'u, 'r> {
 }
 
 impl<'u, 'r> Update<'u, 'r> {
-    /// Applies `change` to each selected value, and stores the document. It returns `None` for a value of another type.
+    /// Applies `change` to each value that the path selects. `change` returns `None` for a value of the wrong type, and
+    /// the document is stored unless it does so for all. `reported` chooses the one result that a legacy path replies
+    /// with.
     fn apply<T>(
         &self,
         context: &mut Context<'_, 'r>,
@@ -116,6 +118,8 @@ pub(super) fn numpowby<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Res
     calculate(context, args, Arithmetic::Power)
 }
 
+/// Implements `JSON.NUMINCRBY`, `JSON.NUMMULTBY` and `JSON.NUMPOWBY`. The reply has the new numbers, as JSON text in
+/// RESP2 and as an array in RESP3.
 fn calculate<'r>(
     context: &mut Context<'_, 'r>,
     args: Args<'r>,
@@ -190,7 +194,8 @@ pub(super) fn arrinsert<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Re
     insert(context, args, Some(integer(args.at(3))?), args.from(4))
 }
 
-/// Inserts the values in `texts` before the element at `index`, or after the last one.
+/// Implements `JSON.ARRINSERT` and `JSON.ARRAPPEND`: inserts the values in `texts` into each selected array, before the
+/// element at `index`, or after the last one if that is `None`.
 fn insert<'r>(
     context: &mut Context<'_, 'r>,
     args: Args<'r>,

@@ -127,6 +127,8 @@ fn brpop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
     pop_one(context, args, End::Right)
 }
 
+/// Makes one attempt of `BLPOP` or `BRPOP`: pops from the first list that has an element, or returns nil without
+/// waiting.
 fn pop_one<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, end: End) -> Result<Reply, Stop> {
     let keys = parse_pop(args)?.keys;
     let Some((key, taken)) = first_of(context, keys, end, 1)? else { return Ok(Reply::NilArray) };
@@ -143,6 +145,7 @@ fn blmpop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
 
 fn blmove<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let ends = parse_ends(args)?;
+    // The timeout is only validated here, because the server does the waiting.
     timeout(args.at(5))?;
     move_between(context, args, ends)
 }

@@ -31,6 +31,8 @@ impl End {
     }
 }
 
+/// Implements `LPUSH` and `RPUSH`, or with `only_present` `LPUSHX` and `RPUSHX`, which do not create a list. Returns
+/// the new length.
 fn push<'r>(
     context: &mut Context<'_, 'r>,
     args: Args<'r>,
@@ -103,7 +105,8 @@ fn split(list: &Packed, end: End, count: usize) -> (Take<Elements<'_>>, Run<'_>)
     }
 }
 
-/// Removes up to `count` elements, and returns them as a client would have popped them one by one.
+/// Removes up to `count` elements at one end of the list under `key`, and returns them in the order in which a client
+/// would have popped them one by one.
 fn take<'r>(
     context: &mut Context<'_, 'r>,
     key: &'r [u8],
@@ -131,6 +134,8 @@ fn take<'r>(
     Ok(replies)
 }
 
+/// Implements `LPOP` and `RPOP`: one element without a count, and otherwise an array. `name` is the command name for
+/// error messages.
 fn pop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, end: End, name: &str) -> Result<Reply, Stop> {
     let key = args.at(1);
     let count = match args.from(2) {
@@ -190,7 +195,8 @@ pub(super) fn lmpop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result
     Ok(Reply::Array(vec![Reply::bulk(key), Reply::Array(taken)]))
 }
 
-/// Moves one element between two lists, or within one list.
+/// Moves one element between two lists, or within one list, and returns it, or nil if the source is absent. `ends` are
+/// the end of the source and the end of the destination.
 pub(super) fn move_between<'r>(
     context: &mut Context<'_, 'r>,
     args: Args<'r>,
@@ -292,6 +298,8 @@ pub(super) fn rpoplpush_events(change: &KeyChange<'_>) -> Vec<Event> {
     move_events(change, End::Right, End::Left)
 }
 
+/// Returns the keyspace events of a move between lists for one changed key: the pop for the source, the push for the
+/// destination, or the push and then the pop if they are the same key.
 fn move_events(change: &KeyChange<'_>, from: End, to: End) -> Vec<Event> {
     let source = change.args.at(1);
     let destination = change.args.at(2);

@@ -117,6 +117,8 @@ impl Search {
         }
     }
 
+    /// Returns the indexes of up to `count` elements of a packed list that equal `wanted`, after the first `skipped`
+    /// matches. Only `examined` elements are searched, from the end if the rank is negative.
     fn packed_places(
         &self,
         list: &Packed,
@@ -137,6 +139,7 @@ impl Search {
     }
 }
 
+/// Parses the argument of `RANK` in `LPOS`. Rejects 0, and `i64::MIN`, which cannot be negated.
 fn rank(text: &[u8]) -> Result<i64, ErrorReply> {
     match number::integer(text)? {
         0 => Err(ErrorReply::new(

@@ -25,6 +25,7 @@ fn add<'r>(
         if members.left() == 0 {
             break;
         }
+        // Marks the member as found, which excludes it from `missing`.
         members.find(member);
     }
 

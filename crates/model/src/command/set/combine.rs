@@ -38,6 +38,7 @@ fn sets(context: &Context<'_, '_>, keys: &[&[u8]], within: ResultBound) -> Resul
     Ok(all.into_iter().map(|set| set.elements).collect())
 }
 
+/// Returns the members that are in all of `sets`, each with the smallest set, whose buffer holds it.
 fn intersection(sets: &[Packed]) -> Vec<Found<'_>> {
     let Some(smallest) = sets.iter().min_by_key(|set| set.len()) else { return Vec::new() };
     let candidates = Distinct::of(smallest.iter());
@@ -63,11 +64,13 @@ fn intersection(sets: &[Packed]) -> Vec<Found<'_>> {
     all.map(|(member, _)| (smallest, member)).collect()
 }
 
+/// Returns each distinct member of `sets` once, with the first set that contains it.
 fn union(sets: &[Packed]) -> Vec<Found<'_>> {
     let mut members = Distinct::default();
     let mut all = Vec::new();
     for set in sets {
         for member in set.iter() {
+            // A new member gets the next index, and a known one its earlier index.
             if members.insert(member) == all.len() {
                 all.push((set, member));
             }
@@ -76,6 +79,7 @@ fn union(sets: &[Packed]) -> Vec<Found<'_>> {
     all
 }
 
+/// Returns the members of the first set that are in none of the others, each with that set.
 fn difference(sets: &[Packed]) -> Vec<Found<'_>> {
     let Some((first, others)) = sets.split_first() else { return Vec::new() };
     let mut members = Distinct::of(first.iter());
@@ -83,11 +87,14 @@ fn difference(sets: &[Packed]) -> Vec<Found<'_>> {
         if members.left() == 0 {
             break;
         }
+        // Marks the member as found, which excludes it from `missing`.
         members.find(member);
     }
     members.missing().map(|(_, member)| (first, member)).collect()
 }
 
+/// Implements `SINTER`, `SUNION` and `SDIFF`. A long command merges the sets page by page instead of reading them
+/// whole.
 fn reply(context: &Context<'_, '_>, args: Args<'_>, (combine, within): Combine) -> Result<Reply, Stop> {
     if context.is_long() {
         let mut merge = SetMerge::new(context, args.from(1), &[ValueType::Set], within)?;
@@ -108,6 +115,8 @@ fn reply(context: &Context<'_, '_>, args: Args<'_>, (combine, within): Combine) 
     Ok(Reply::Set(members.into_iter().map(|(set, member)| Reply::Bulk(set.share(member))).collect()))
 }
 
+/// Implements `SINTERSTORE`, `SUNIONSTORE` and `SDIFFSTORE`, and returns the size of the result. An empty result
+/// deletes the destination. A long command merges the sets page by page instead of reading them whole.
 fn store<'r>(
     context: &mut Context<'_, 'r>,
     args: Args<'r>,

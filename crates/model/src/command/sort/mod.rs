@@ -89,6 +89,9 @@ fn source(context: &Context<'_, '_>, key: &[u8]) -> Result<(Packed, ValueType), 
     }
 }
 
+/// Executes a parsed `SORT` or `SORT_RO`: orders the elements under `key`, applies `LIMIT`, looks up the `GET`
+/// patterns, and returns or stores the values. Patterns that may reach other slots are refused unless the view has all
+/// slots.
 fn answer<'r>(context: &mut Context<'_, 'r>, key: &'r [u8], options: &Options<'r>) -> Result<Reply, Stop> {
     if let Some(option) = options.spreading(key)
         && !context.has_all_slots()?
@@ -138,6 +141,8 @@ fn reply(context: &Context<'_, '_>, values: impl Iterator<Item = Option<Bytes>>)
     Ok(Reply::Array(replies))
 }
 
+/// Replaces `key` with a list of `values`, in which missing ones are empty strings, and returns its length. Without
+/// values, the key is deleted.
 fn store<'r>(
     context: &mut Context<'_, 'r>,
     key: &'r [u8],

@@ -89,6 +89,8 @@ impl AddOptions {
         args.from(2).iter().take_while(|word| self.take(word)).count()
     }
 
+    /// Fails if the options of `ZADD` contradict each other, or if `INCR` comes with more than one of the `pairs` of
+    /// score and member.
     fn check(&self, pairs: usize) -> Result<(), ErrorReply> {
         let text = if self.only_new && self.only_present {
             "ERR XX and NX options at the same time are not compatible"
@@ -137,6 +139,7 @@ fn zadd_events(change: &KeyChange<'_>) -> Vec<Event> {
     change.written(EventClasses::SORTED_SET, if options.increments { "zincr" } else { "zadd" })
 }
 
+/// Parses and executes `ZADD` or `ZINCRBY`. `options` are those that the command's name implies.
 fn add_words<'r>(
     context: &mut Context<'_, 'r>,
     args: Args<'r>,

@@ -99,6 +99,8 @@ impl<'r> Bounds<'r> {
     }
 }
 
+/// Returns the indexes of the consecutive `names` between `min` and `max`, for a lexicographical range. `names` are the
+/// members of a sorted set in their order, and `is_reversed` searches from the last one.
 fn by_name(names: &[&[u8]], min: NameEnd<'_>, max: NameEnd<'_>, is_reversed: bool) -> Range<usize> {
     let is_low_enough = |name: &&[u8]| max.is_above(name);
     let is_high_enough = |name: &&[u8]| min.is_below(name);

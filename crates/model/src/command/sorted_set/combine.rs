@@ -186,6 +186,8 @@ impl<'r> Request<'r> {
         Ok(request)
     }
 
+    /// Parses the options after the input keys: `WEIGHTS` and `AGGREGATE` if `has_weights`, and `WITHSCORES` unless the
+    /// result is stored.
     fn take_options(
         &mut self,
         mut options: &[&[u8]],
@@ -312,6 +314,8 @@ fn input_keys<'r>(args: Args<'r>, numkeys_index: usize) -> Result<&'r [&'r [u8]]
         .ok_or_else(ErrorReply::syntax)
 }
 
+/// Reads the members of the input sets that can affect the result, and fails if they exceed the limit for a reply. A
+/// long command reads only their types and sizes here, and merges the members later.
 fn read_inputs<'r>(
     context: &Context<'_, '_>,
     keys: &[&'r [u8]],
@@ -335,6 +339,8 @@ fn read_inputs<'r>(
     Ok(keys.iter().zip(all).map(|(key, operand)| Input::of(key, operand)).collect())
 }
 
+/// Implements `ZUNION`, `ZINTER` and `ZDIFF`. A long command merges the sets page by page instead of reading them
+/// whole.
 fn answer<'r>(context: &Context<'_, 'r>, args: Args<'r>, operation: Operation) -> Result<Reply, Stop> {
     let mut request = Request::read(context, args, 1, operation, Outcome::Members)?;
     let has_scores = request.has_scores;
@@ -357,12 +363,19 @@ fn answer<'r>(context: &Context<'_, 'r>, args: Args<'r>, operation: Operation) -
     Ok(reply(sorted.into_iter().map(|entry| (&result, entry)), has_scores))
 }
 
-fn keep<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, operation: Operation) -> Result<Reply, Stop> {
+/// Implements `ZUNIONSTORE`, `ZINTERSTORE` and `ZDIFFSTORE`, and returns the size of the result. A long command merges
+/// the sets page by page instead of reading them whole.
+fn store_result<'r>(
+    context: &mut Context<'_, 'r>,
+    args: Args<'r>,
+    operation: Operation,
+) -> Result<Reply, Stop> {
     let mut request = Request::read(context, args, 2, operation, Outcome::Stored)?;
     if context.is_long() {
         let mut merge = request.merge(context, operation)?;
         let mut result = Builder::sorted_set(args.at(1));
         while let Some(member) = merge.next(context)? {
+            // Adding 0 turns −0 into 0.
             let score = float::score_bytes(request.score_of(&member, operation) + 0.0);
             result.add(context, (member.name, score.to_vec()))?;
         }
@@ -408,13 +421,13 @@ fn zintercard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply
 }
 
 fn zunionstore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    keep(context, args, Operation::Union)
+    store_result(context, args, Operation::Union)
 }
 
 fn zinterstore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    keep(context, args, Operation::Inter)
+    store_result(context, args, Operation::Inter)
 }
 
 fn zdiffstore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    keep(context, args, Operation::Diff)
+    store_result(context, args, Operation::Diff)
 }

@@ -64,6 +64,7 @@ fn places(context: &Context<'_, '_>, key: &[u8], set: &Packed, bounds: Bounds<'_
     if context.is_part(key) { 0..entry::count(set) } else { bounds.places(set, false) }
 }
 
+/// Implements `ZCOUNT` and `ZLEXCOUNT`.
 fn count<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, bounds: Bounds<'r>) -> Result<Reply, Stop> {
     let part = bounds.part(false, ALL);
     if let Some(count) = context.counted(args.at(1), &part)? {
@@ -86,6 +87,8 @@ fn zremrangebylex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<R
     remove(context, args, Bounds::names(args.at(2), args.at(3))?)
 }
 
+/// Implements `ZREMRANGEBYRANK`, `ZREMRANGEBYSCORE` and `ZREMRANGEBYLEX`. A long command that removes many members
+/// builds the set anew without them.
 fn remove<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, bounds: Bounds<'r>) -> Result<Reply, Stop> {
     let part = bounds.part(false, ALL);
     if let Some(span) = context.span(args.at(1), &part)?

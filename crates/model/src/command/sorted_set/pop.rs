@@ -113,6 +113,7 @@ fn zpopmax<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
     pop_one_key(context, args, End::Highest)
 }
 
+/// Implements `ZPOPMIN` and `ZPOPMAX`.
 fn pop_one_key<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, end: End) -> Result<Reply, Stop> {
     let wanted = match args.from(2) {
         [] => None,
@@ -197,6 +198,8 @@ fn bzmpop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
     pop_several(context, several)
 }
 
+/// Implements `ZMPOP` and one attempt of `BZMPOP`: pops up to `wanted` members from the first sorted set that has any,
+/// or returns nil.
 fn pop_several<'r>(
     context: &mut Context<'_, 'r>,
     (keys, end, wanted): (&'r [&'r [u8]], End, usize),
@@ -217,14 +220,16 @@ fn pop_several<'r>(
 }
 
 fn bzpopmin<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    wait_for_one(context, args, End::Lowest)
+    pop_first_available(context, args, End::Lowest)
 }
 
 fn bzpopmax<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    wait_for_one(context, args, End::Highest)
+    pop_first_available(context, args, End::Highest)
 }
 
-fn wait_for_one<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, end: End) -> Result<Reply, Stop> {
+/// Makes one attempt of `BZPOPMIN` or `BZPOPMAX`: pops from the first sorted set that has a member, or returns nil
+/// without waiting.
+fn pop_first_available<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, end: End) -> Result<Reply, Stop> {
     for key in parse_bzpop(args)?.keys {
         let set = context.part(key, ValueType::SortedSet, &end.part(1))?;
         if let Some(entry) = take(context, key, &set, end, 1)?.first() {

@@ -198,6 +198,8 @@ impl<'r> Query<'r> {
     }
 }
 
+/// Implements `ZRANGE` and its variants that return members. `by` and `is_reversed` are set if the command's name
+/// implies them, and otherwise come from its options.
 fn answer<'r>(
     context: &mut Context<'_, 'r>,
     args: Args<'r>,

@@ -96,6 +96,7 @@ struct Given {
     max_deleted_id: StreamId,
 }
 
+/// Parses the options `ENTRIESADDED` and `MAXDELETEDID` of `XSETID`. The latter must not exceed the new `last_id`.
 fn given(last_id: StreamId, mut words: &[&[u8]]) -> Result<Given, ErrorReply> {
     let mut given = Given::default();
     while let [option, value, rest @ ..] = words {
@@ -140,6 +141,7 @@ pub(super) fn xsetid<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
             );
         }
     } else if last_id < state.last_id {
+        // Trimmed entries may still be stored, and would reappear among new entries with lower ids.
         stream.delete_remains_after(context, last_id)?;
     }
 

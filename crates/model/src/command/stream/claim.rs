@@ -76,6 +76,9 @@ impl<'r> Claim<'r> {
         })
     }
 
+    /// Gives the stream entry `id` to the claiming consumer if it has been pending and idle for long enough, or if it
+    /// is not pending and `FORCE` was given. If the entry has been deleted from the stream, it stops being pending
+    /// instead.
     fn take(&mut self, context: &mut Context<'_, 'r>, id: StreamId) -> Result<Claimed, Stop> {
         let former = self.stream.pending(context, &self.group, id)?;
         let Some(fields) = self.stream.entry(context, id)? else {
@@ -107,6 +110,7 @@ impl<'r> Claim<'r> {
         Ok(Claimed::Yes(self.stream.reply(&mut self.room, id, &ElementValue::from(&fields))?))
     }
 
+    /// Finishes a claim: saves the group and the stream, and creates the claiming consumer if it is new.
     fn end(mut self, context: &mut Context<'_, 'r>) -> Result<(), Stop> {
         self.group.see(self.consumer);
         if self.stream.save_group(context, self.group)? > 0 {

@@ -19,7 +19,8 @@ enum Outcome {
     StillReferenced = 2,
 }
 
-/// Parses a policy and `IDS count id …`, in either order. Returns the ids unparsed.
+/// Parses the options of `XDELEX` and `XACKDEL`: a policy (`KEEPREF` by default) and `IDS count id …`, in either order.
+/// Returns the ids unparsed.
 fn options<'r>(mut words: &'r [&'r [u8]]) -> Result<(Policy, &'r [&'r [u8]]), ErrorReply> {
     let mut policy = None;
     let mut ids = None;
@@ -64,6 +65,7 @@ pub(super) fn xackdel<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resu
     let Some(mut group) = stream.group(context, args.at(2))? else { return Ok(none_found(words.len())) };
 
     let mut deletion = Deletion::new(context, stream, policy)?;
+    // The command acknowledges in its own copy of the group, which is added back before the groups are saved.
     deletion.groups.retain(|other| other.name != group.name);
 
     let mut replies = Vec::with_capacity(words.len());
@@ -107,6 +109,8 @@ impl<'r> Deletion<'r> {
         Ok(Deletion { stream, policy, groups, read_by_all, lowest_deleted: None })
     }
 
+    /// Deletes the stream entry `id`. With `ACKED`, it stays if some group has not yet read or acknowledged it. With
+    /// `DELREF`, it is also removed from the pending entries of the groups, even if the stream no longer has it.
     fn delete(&mut self, context: &mut Context<'_, 'r>, id: StreamId) -> Result<Outcome, Stop> {
         if self.policy == Policy::Acked && id > self.read_by_all {
             return Ok(Outcome::StillReferenced);
@@ -127,6 +131,8 @@ impl<'r> Deletion<'r> {
         Ok(Outcome::Deleted)
     }
 
+    /// Saves the groups and the stream after the deletions, and updates the stream's first id if that entry was
+    /// deleted.
     fn save(mut self, context: &mut Context<'_, 'r>) -> Result<(), Stop> {
         for group in self.groups {
             self.stream.save_group(context, group)?;

@@ -20,7 +20,7 @@ pub(crate) fn dumped<'r>(context: &Context<'_, 'r>, key: &'r [u8]) -> Result<Opt
         let mut reader = Reader::new(fields);
         let mut words = Vec::new();
         while !reader.is_empty() {
-            words.push(reader.words().ok_or_else(|| stream.damaged())?.to_vec());
+            words.push(reader.byte_string().ok_or_else(|| stream.damaged())?.to_vec());
         }
         entries.push((id.number(), words));
         Ok(ControlFlow::Continue(()))
@@ -42,6 +42,7 @@ pub(crate) fn dumped<'r>(context: &Context<'_, 'r>, key: &'r [u8]) -> Result<Opt
     }))
 }
 
+/// Returns a consumer group with all its consumers and pending entries, in the form that `DUMP` serializes.
 fn dumped_group<'r>(
     context: &Context<'_, 'r>,
     stream: &Stream<'r>,

@@ -10,7 +10,7 @@
 //! ```
 
 use super::id::{ID_BYTES, StreamId};
-use super::record::{Reader, put_words};
+use super::record::{Reader, put_byte_string};
 use super::state::State;
 use super::trim::REMOVED_AT_ONCE;
 use crate::context::{Context, damaged};
@@ -288,7 +288,7 @@ impl<'r> Stream<'r> {
         let bytes = words.iter().fold(0usize, |sum, word| sum.saturating_add(word.len() + 2));
         let mut fields = Vec::with_capacity(bytes);
         for word in words {
-            put_words(&mut fields, word);
+            put_byte_string(&mut fields, word);
         }
         self.set(context, ENTRIES, &[&id.to_bytes()], fields);
 
@@ -301,8 +301,8 @@ impl<'r> Stream<'r> {
         state.entries_added = state.entries_added.saturating_add(1);
     }
 
-    /// Deletes the entry with this id, if it exists. The caller must call [`find_first`](Stream::find_first)
-    /// afterwards.
+    /// Deletes the stream entry with this id, and returns whether it existed. The caller must call
+    /// [`find_first`](Stream::find_first) afterwards.
     pub(super) fn delete(&mut self, context: &mut Context<'_, 'r>, id: StreamId) -> Result<bool, Stop> {
         if self.entry(context, id)?.is_none() {
             return Ok(false);
@@ -315,14 +315,15 @@ impl<'r> Stream<'r> {
         Ok(true)
     }
 
-    /// Finds the first entry after entries were deleted.
+    /// Updates the id of the stream's first entry after entries were deleted. It is 0-0 if none remain.
     pub(super) fn find_first(&mut self, context: &Context<'_, 'r>) -> Result<(), Stop> {
         let first = self.ids(context, EntrySelection::from(StreamId::ZERO).limit(1))?;
         self.state_mut().first_id = first.first().copied().unwrap_or(StreamId::ZERO);
         Ok(())
     }
 
-    /// Removes the first `count` entries. The stream must have at least that many.
+    /// Removes the first `count` entries of the stream, which must have at least that many. From `PURGED_MIN` entries
+    /// on, one range deletion replaces their tombstones.
     pub(super) fn remove_first(&mut self, context: &mut Context<'_, 'r>, count: u64) -> Result<(), Stop> {
         let remaining = self.state.length.saturating_sub(count);
         let number = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
@@ -382,7 +383,7 @@ fn words(fields: &ElementValue<'_>) -> Option<Vec<Reply>> {
     let mut reader = Reader::new(fields);
     let mut words = Vec::new();
     while !reader.is_empty() {
-        words.push(Reply::Bulk(fields.share(reader.words()?)));
+        words.push(Reply::Bulk(fields.share(reader.byte_string()?)));
     }
     Some(words)
 }

@@ -3,7 +3,7 @@
 
 use super::entries::Stream;
 use super::id::{ID_BYTES, StreamId};
-use super::record::{Reader, put_id, put_optional, put_words};
+use super::record::{Reader, put_byte_string, put_id, put_optional_number};
 use crate::context::Context;
 use crate::element::Space;
 use crate::element::put_varint;
@@ -34,7 +34,8 @@ const DIGEST_BYTES: usize = 16;
 /// update is a write.
 const SEEN_EVERY_MS: u64 = 10_000;
 
-/// Encodes the name of a group or consumer for a key, prefixed with its length.
+/// Encodes the name of a group or consumer for a key, prefixed with its length. A name longer than `NAME_BYTES_MAX` is
+/// cut there, and followed by a digest of the whole name.
 fn in_key(name: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(2 + name.len().min(NAME_BYTES_MAX + DIGEST_BYTES));
     let mut put = |parts: [&[u8]; 2]| {
@@ -69,7 +70,7 @@ pub(super) struct Group {
     pub(super) consumers: u64,
     /// An upper bound for the ids that have ever been pending in this group. Higher ids need no lookup in its
     /// pending entries.
-    pending_max: StreamId,
+    highest_ever_pending: StreamId,
     key: Vec<u8>,
     /// The group's encoded state as currently stored, kept to detect changes.
     stored: Bytes,
@@ -112,20 +113,21 @@ impl Group {
             entries_read,
             pending: 0,
             consumers: 0,
-            pending_max: StreamId::ZERO,
+            highest_ever_pending: StreamId::ZERO,
             key: in_key(name),
             stored: Bytes::new(),
             changes: BTreeMap::new(),
         }
     }
 
+    /// Decodes the stored state of a consumer group. Returns `None` if it is damaged.
     fn read(value: &Bytes) -> Option<Group> {
         let mut reader = Reader::new(value);
-        let name = reader.words()?;
+        let name = reader.byte_string()?;
         Some(Group {
             last_id: reader.id()?,
-            pending_max: reader.id()?,
-            entries_read: reader.maybe()?,
+            highest_ever_pending: reader.id()?,
+            entries_read: reader.optional_number()?,
             pending: reader.number()?,
             consumers: reader.number()?,
             stored: value.clone(),
@@ -133,12 +135,13 @@ impl Group {
         })
     }
 
+    /// Encodes the state of a consumer group for storage. Its consumers and pending entries are stored separately.
     fn to_bytes(&self) -> Vec<u8> {
         let mut value = Vec::with_capacity(self.name.len() + 50);
-        put_words(&mut value, &self.name);
+        put_byte_string(&mut value, &self.name);
         put_id(&mut value, self.last_id);
-        put_id(&mut value, self.pending_max);
-        put_optional(&mut value, self.entries_read);
+        put_id(&mut value, self.highest_ever_pending);
+        put_optional_number(&mut value, self.entries_read);
         put_varint(&mut value, self.pending);
         put_varint(&mut value, self.consumers);
         value
@@ -163,31 +166,33 @@ impl Group {
 }
 
 impl Consumer {
+    /// Decodes the stored state of a consumer. Returns `None` if it is damaged.
     fn read(value: &[u8]) -> Option<Consumer> {
         let mut reader = Reader::new(value);
         Some(Consumer {
-            name: reader.words()?.to_vec(),
+            name: reader.byte_string()?.to_vec(),
             seen_at: reader.number()?,
-            active_at: reader.maybe()?,
+            active_at: reader.optional_number()?,
             pending: reader.number()?,
         })
     }
 
     fn to_bytes(&self) -> Vec<u8> {
         let mut value = Vec::with_capacity(self.name.len() + 20);
-        put_words(&mut value, &self.name);
+        put_byte_string(&mut value, &self.name);
         put_varint(&mut value, self.seen_at);
-        put_optional(&mut value, self.active_at);
+        put_optional_number(&mut value, self.active_at);
         put_varint(&mut value, self.pending);
         value
     }
 }
 
 impl Pending {
+    /// Decodes the stored state of a pending entry. Returns `None` if it is damaged.
     fn read(value: &[u8]) -> Option<Pending> {
         let mut reader = Reader::new(value);
         Some(Pending {
-            consumer: reader.words()?.to_vec(),
+            consumer: reader.byte_string()?.to_vec(),
             delivered_at: reader.number()?,
             deliveries: reader.number()?,
         })
@@ -195,7 +200,7 @@ impl Pending {
 
     fn to_bytes(&self) -> Vec<u8> {
         let mut value = Vec::with_capacity(self.consumer.len() + 10);
-        put_words(&mut value, &self.consumer);
+        put_byte_string(&mut value, &self.consumer);
         put_varint(&mut value, self.delivered_at);
         put_varint(&mut value, self.deliveries);
         value
@@ -233,7 +238,8 @@ impl<'r> Stream<'r> {
         Ok(groups)
     }
 
-    /// Writes a group and the changes to its consumers. Returns the number of new consumers.
+    /// Writes a consumer group and this command's changes to its consumers, where they differ from what is stored.
+    /// Returns the number of new consumers.
     pub(super) fn save_group(
         &mut self,
         context: &mut Context<'_, 'r>,
@@ -256,6 +262,7 @@ impl<'r> Stream<'r> {
             if change.is_active {
                 consumer.active_at = Some(now_ms);
             }
+            // A consumer that only polls updates its seen time rarely, because each update is a write.
             let is_due = now_ms.abs_diff(consumer.seen_at) >= SEEN_EVERY_MS;
             if change.is_served || (change.is_seen && is_due) {
                 consumer.seen_at = now_ms;
@@ -296,7 +303,7 @@ impl<'r> Stream<'r> {
 
         group.consumers = consumers.len() as u64;
         group.pending = pending.len() as u64;
-        group.pending_max = pending.last().map_or(StreamId::ZERO, |(id, _)| *id);
+        group.highest_ever_pending = pending.last().map_or(StreamId::ZERO, |(id, _)| *id);
         self.set(context, GROUPS, &[&group.key], group.to_bytes());
     }
 
@@ -326,13 +333,14 @@ impl<'r> Stream<'r> {
         Ok(consumers)
     }
 
+    /// Returns the consumer and the delivery state of the stream entry `id`, or `None` if it is not pending in `group`.
     pub(super) fn pending(
         &self,
         context: &Context<'_, 'r>,
         group: &Group,
         id: StreamId,
     ) -> Result<Option<Pending>, Stop> {
-        if group.pending == 0 || id > group.pending_max {
+        if group.pending == 0 || id > group.highest_ever_pending {
             return Ok(None);
         }
         let value = self.element(context, PENDING, &[&group.key, &id.to_bytes()])?;
@@ -434,10 +442,11 @@ impl<'r> Stream<'r> {
             self.set(context, PENDING_BY_CONSUMER, &key, Vec::new());
         }
 
-        group.pending_max = group.pending_max.max(id);
+        group.highest_ever_pending = group.highest_ever_pending.max(id);
         self.set(context, PENDING, &[&group.key, &id_bytes], updated.to_bytes());
     }
 
+    /// Removes `id` from the pending entries of one consumer, but not from those of its group.
     fn take_from(&mut self, context: &mut Context<'_, 'r>, group: &mut Group, id: StreamId, consumer: &[u8]) {
         group.change(consumer).pending -= 1;
         let key: [&[u8]; 3] = [&group.key, &in_key(consumer), &id.to_bytes()];
@@ -530,7 +539,7 @@ mod tests {
     fn the_encoding_is_stable() {
         let id = StreamId::new(1, 2);
         let mut group = Group::new(b"g", id, Some(4));
-        (group.pending, group.consumers, group.pending_max) = (300, 1, id);
+        (group.pending, group.consumers, group.highest_ever_pending) = (300, 1, id);
         let id_bytes = [&1u64.to_be_bytes()[..], &2u64.to_be_bytes()].concat();
         let golden = [&b"\x01g"[..], &id_bytes, &id_bytes, b"\x05\xac\x02\x01"].concat();
         assert_eq!(group.to_bytes(), golden);

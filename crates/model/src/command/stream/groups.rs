@@ -31,6 +31,8 @@ struct Options {
     entries_read: Option<u64>,
 }
 
+/// Parses the options of `XGROUP CREATE` or `XGROUP SETID`. `MKSTREAM` is accepted only if `may_make` is set.
+/// `ENTRIESREAD -1` stands for an unknown count.
 fn options(args: Args<'_>, may_make: bool) -> Result<Options, ErrorReply> {
     let mut options = Options::default();
     let mut words = args.from(5);

@@ -26,7 +26,7 @@ fn number(number: u64) -> Reply {
     Reply::Integer(number.cast_signed())
 }
 
-fn maybe(number: Option<i64>) -> Reply {
+fn integer_or_nil(number: Option<i64>) -> Reply {
     number.map_or(Reply::Nil, Reply::Integer)
 }
 
@@ -34,6 +34,7 @@ fn opened<'r>(context: &Context<'_, 'r>, key: &'r [u8]) -> Result<Stream<'r>, St
     Stream::open(context, key)?.ok_or_else(|| ErrorReply::new("ERR no such key").into())
 }
 
+/// Implements `XINFO STREAM key [FULL [COUNT count]]`.
 pub(super) fn stream<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let stream = opened(context, args.at(2))?;
     let limit = match args.from(3) {
@@ -87,6 +88,8 @@ pub(super) fn stream<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     Ok(Reply::Map(fields))
 }
 
+/// Describes a consumer group and its consumers for `XINFO STREAM … FULL`, with at most `limit` pending entries in each
+/// list.
 fn whole_group<'r>(
     context: &Context<'_, 'r>,
     room: &mut ReplyBudget,
@@ -109,14 +112,15 @@ fn whole_group<'r>(
     Ok(Reply::Map(vec![
         field("name", Reply::bulk(&group.name)),
         field("last-delivered-id", group.last_id.reply()),
-        field("entries-read", maybe(group.entries_read.map(u64::cast_signed))),
-        field("lag", maybe(stream.state.lag(group.last_id, group.entries_read))),
+        field("entries-read", integer_or_nil(group.entries_read.map(u64::cast_signed))),
+        field("lag", integer_or_nil(stream.state.lag(group.last_id, group.entries_read))),
         field("pel-count", number(group.pending)),
         field("pending", Reply::Array(pending.into_iter().map(entry).collect())),
         field("consumers", Reply::Array(consumers)),
     ]))
 }
 
+/// Describes a consumer and at most `limit` of its pending entries for `XINFO STREAM … FULL`.
 fn whole_consumer<'r>(
     context: &Context<'_, 'r>,
     room: &mut ReplyBudget,
@@ -141,6 +145,7 @@ fn whole_consumer<'r>(
     ]))
 }
 
+/// Implements `XINFO GROUPS`.
 pub(super) fn groups<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let stream = opened(context, args.at(2))?;
     let group = |group: Group| -> Fields {
@@ -149,14 +154,15 @@ pub(super) fn groups<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
             field("consumers", number(group.consumers)),
             field("pending", number(group.pending)),
             field("last-delivered-id", group.last_id.reply()),
-            field("entries-read", maybe(group.entries_read.map(u64::cast_signed))),
-            field("lag", maybe(stream.state.lag(group.last_id, group.entries_read))),
+            field("entries-read", integer_or_nil(group.entries_read.map(u64::cast_signed))),
+            field("lag", integer_or_nil(stream.state.lag(group.last_id, group.entries_read))),
         ]
     };
     let groups = stream.groups(context)?.into_iter().map(group).map(Reply::Map);
     Ok(Reply::Array(groups.collect()))
 }
 
+/// Implements `XINFO CONSUMERS`.
 pub(super) fn consumers<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(2);
     let name = args.at(3);

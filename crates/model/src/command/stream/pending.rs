@@ -74,6 +74,8 @@ pub(super) fn xpending<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Res
     }
 }
 
+/// Returns the reply of `XPENDING` without a range: the number of pending entries, their lowest and highest id, and the
+/// number for each consumer that has any.
 fn summary<'r>(context: &Context<'_, 'r>, stream: &Stream<'r>, group: &Group) -> Result<Reply, Stop> {
     let none = || Reply::Array(vec![Reply::Integer(0), Reply::Nil, Reply::Nil, Reply::NilArray]);
     if group.pending == 0 {
@@ -94,6 +96,8 @@ fn summary<'r>(context: &Context<'_, 'r>, stream: &Stream<'r>, group: &Group) ->
     Ok(Reply::Array(vec![pending, first.reply(), last.reply(), Reply::Array(consumers.collect())]))
 }
 
+/// Returns the reply of `XPENDING` with a range: the id, consumer, idle time and delivery count of each pending entry
+/// that passes `filter`.
 fn list<'r>(
     context: &Context<'_, 'r>,
     stream: &Stream<'r>,

@@ -71,6 +71,7 @@ fn wanted(
     Ok(EntrySelection { first, last, is_backward, limit })
 }
 
+/// Implements `XRANGE` and `XREVRANGE`. `ends` are the arguments with the lower and the upper bound.
 fn range<'r>(
     context: &Context<'_, 'r>,
     args: Args<'r>,

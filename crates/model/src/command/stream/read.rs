@@ -146,7 +146,8 @@ pub(super) fn xreadgroup<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
     Ok(if replies.is_empty() { Reply::NilArray } else { Reply::ByKey(replies) })
 }
 
-/// Delivers new entries to a consumer.
+/// Delivers to a consumer the stream entries that its group has not read yet, and advances the group's last id. They
+/// become pending unless `NOACK` was given.
 fn new_entries<'r>(
     context: &mut Context<'_, 'r>,
     room: &mut ReplyBudget,
@@ -190,7 +191,8 @@ fn new_entries<'r>(
     Ok(replies)
 }
 
-/// Redelivers a consumer's own pending entries.
+/// Redelivers a consumer's own pending entries with ids above `after`. One that has been deleted from the stream is
+/// returned with nil for its fields.
 fn history<'r>(
     context: &mut Context<'_, 'r>,
     room: &mut ReplyBudget,

@@ -1,9 +1,9 @@
 //! The encoding of the values within a stream's elements.
 //!
 //! ```text
-//! id      16 bytes
-//! number  7 bits a byte, the lowest first; all bytes but the last have the highest bit set
-//! words   length, a number · that many bytes
+//! id           16 bytes
+//! number       7 bits a byte, the lowest first; all bytes but the last have the highest bit set
+//! byte string  length, a number · that many bytes
 //! ```
 
 use super::id::StreamId;
@@ -13,13 +13,14 @@ pub(super) fn put_id(to: &mut Vec<u8>, id: StreamId) {
     to.extend_from_slice(&id.to_bytes());
 }
 
-pub(super) fn put_words(to: &mut Vec<u8>, words: &[u8]) {
-    put_varint(to, words.len() as u64);
-    to.extend_from_slice(words);
+/// Appends `bytes`, preceded by their length.
+pub(super) fn put_byte_string(to: &mut Vec<u8>, bytes: &[u8]) {
+    put_varint(to, bytes.len() as u64);
+    to.extend_from_slice(bytes);
 }
 
-/// Appends an optional number.
-pub(super) fn put_optional(to: &mut Vec<u8>, number: Option<u64>) {
+/// Appends 0 for `None`, and otherwise the number plus one.
+pub(super) fn put_optional_number(to: &mut Vec<u8>, number: Option<u64>) {
     put_varint(to, number.map_or(0, |number| number.saturating_add(1)));
 }
 
@@ -48,14 +49,16 @@ impl<'v> Reader<'v> {
         Some(number)
     }
 
-    pub(super) fn maybe(&mut self) -> Option<Option<u64>> {
+    /// Reads what `put_optional_number` has written. The outer `None` means that the input is invalid.
+    pub(super) fn optional_number(&mut self) -> Option<Option<u64>> {
         Some(self.number()?.checked_sub(1))
     }
 
-    pub(super) fn words(&mut self) -> Option<&'v [u8]> {
+    /// Reads a length, and returns that many of the following bytes.
+    pub(super) fn byte_string(&mut self) -> Option<&'v [u8]> {
         let length = usize::try_from(self.number()?).ok()?;
-        let (words, rest) = self.0.split_at_checked(length)?;
+        let (bytes, rest) = self.0.split_at_checked(length)?;
         self.0 = rest;
-        Some(words)
+        Some(bytes)
     }
 }

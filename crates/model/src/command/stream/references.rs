@@ -73,6 +73,7 @@ impl<'r> Stream<'r> {
         let groups = self.groups(context)?;
         let last = last.min(read_by_all(&groups));
 
+        // The entries before the first pending one are removed as a range, and the `later` ones one by one.
         let mut leading = 0;
         let mut later = Vec::new();
         let mut skipped = 0;

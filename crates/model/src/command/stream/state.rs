@@ -26,6 +26,7 @@ pub(super) struct State {
 }
 
 impl State {
+    /// Decodes the state of a stream that has `length` entries. Returns `None` if it is damaged.
     pub(super) fn read(length: u64, bytes: &[u8]) -> Option<State> {
         let mut reader = Reader::new(bytes);
         Some(State {

@@ -116,6 +116,8 @@ fn at_least_zero(word: &[u8], error: &'static str) -> Result<u64, ErrorReply> {
     u64::try_from(integer(word)?).map_err(|_| ErrorReply::new(error))
 }
 
+/// Checks that `XTRIM` has a trimming strategy and that `LIMIT` comes only with `~`, and stores the limit in `options`.
+/// `is_add` is set for `XADD`.
 fn check_limit(options: &mut Options, limit: Option<u64>, is_add: bool) -> Result<(), ErrorReply> {
     let error = match (&mut options.trim, limit) {
         (None, Some(1..)) => "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
@@ -168,6 +170,8 @@ impl Trim {
         if self.limit == 0 { excess } else { excess.min(self.limit) }
     }
 
+    /// Counts the stream entries with ids below `first`, for `MINID`. A scan stops at the limit of the trim, if it has
+    /// one.
     fn count_below<'r>(
         self,
         context: &Context<'_, 'r>,

@@ -121,6 +121,8 @@ impl<'r> TimedHash<'r> {
         )
     }
 
+    /// Changes the expiry time of the hash field `name` from `before` to `after` (`None`: no expiry). Updates both of
+    /// its entries, by name and by time, and the hash's summary of the times.
     fn set_time(
         &mut self,
         context: &mut Context<'_, 'r>,
@@ -174,7 +176,8 @@ impl<'r> TimedHash<'r> {
         found.ok_or_else(|| damaged(key, "is damaged"))
     }
 
-    /// Writes the hash's metadata under its key, or deletes the key if no fields remain.
+    /// Writes the hash's metadata under its key, or deletes the key if no fields remain. If every field has an expiry
+    /// time, the metadata expires no later than the last of them.
     pub(super) fn save(mut self, context: &mut Context<'_, 'r>) -> Result<(), Stop> {
         let Members { key, incarnation, .. } = self.members;
         if self.count == 0 {

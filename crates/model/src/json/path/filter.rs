@@ -53,6 +53,8 @@ pub(super) struct Pattern {
 }
 
 impl Pattern {
+    /// Compiles the regular expression of `=~`, and charges its size to `budget`. The small size limit is tried first,
+    /// because the limit that suffices serves as the estimate of the size.
     pub(super) fn compile(text: &str, budget: &Budget) -> Result<Pattern, Stop> {
         let build =
             |bytes| RegexBuilder::new(text).size_limit(bytes).build().map(|regex| Pattern { regex, bytes });
@@ -79,6 +81,7 @@ impl Pattern {
 }
 
 impl Relation {
+    /// Returns whether two JSON values have this relation. An order holds only between scalars of the same type.
     fn holds(self, one: &Json<'_>, other: &Json<'_>) -> bool {
         let Relation::Ordered(is_wanted) = self else {
             return one.equals(other, |one, other| one.compare(other).is_eq());
@@ -92,6 +95,7 @@ impl Relation {
         }
     }
 
+    /// Returns whether any value of `left` has this relation to any value of `right`.
     fn holds_for_any(self, left: &[&Json<'_>], right: &[&Json<'_>], budget: &Budget) -> Result<bool, Stop> {
         for other in right {
             // A comparison takes at most as long as reading one of its values.
@@ -109,6 +113,8 @@ impl Relation {
 }
 
 impl Term<'_> {
+    /// Returns the values of one operand of a filter: a literal, or what its path selects from `current` (`@`) or from
+    /// the root (`$`).
     fn values<'d>(
         &'d self,
         current: &'d Json<'d>,
@@ -130,6 +136,7 @@ impl Term<'_> {
 }
 
 impl Filter<'_> {
+    /// Returns whether the value `current`, which `@` refers to, satisfies this condition of a path's filter.
     pub(super) fn accepts<'d>(
         &'d self,
         current: &'d Json<'d>,
@@ -172,6 +179,7 @@ fn any_gives<'d>(
     Ok(false)
 }
 
+/// Returns whether any string in `values` matches any string in `patterns`, which are compiled as regular expressions.
 fn matches_selected(values: &[&Json<'_>], patterns: &[&Json<'_>], budget: &Budget) -> Result<bool, Stop> {
     for pattern in patterns {
         if let Json::String(text) = pattern

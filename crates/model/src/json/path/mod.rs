@@ -94,6 +94,7 @@ impl<'p> Path<'p> {
     }
 }
 
+/// Returns the place (the child indexes from the root) of each value that `segments` select.
 fn places(segments: &[Segment<'_>], root: &Json<'_>, budget: &Budget) -> Result<Vec<Place>, Stop> {
     let mut places = Vec::new();
     Selection { root, budget }.visit(segments, root, &mut Place::new(), &mut |_, place| {

@@ -24,7 +24,8 @@ fn position(index: i64, length: usize) -> usize {
 }
 
 impl<'d> Selection<'d, '_> {
-    /// Applies `segments` to `value`, which is at `place`.
+    /// Applies the remaining `segments` of a path to `value`, and calls `found` with each selected value and its place.
+    /// `place` holds the child indexes that lead from the root to `value`.
     pub(super) fn visit(
         self,
         segments: &[Segment<'_>],
@@ -73,6 +74,7 @@ impl<'d> Selection<'d, '_> {
         }
     }
 
+    /// Applies `segments` to the children of `parent` at `indexes`. Indexes without a child are skipped.
     fn visit_children(
         self,
         segments: &[Segment<'_>],

@@ -31,6 +31,7 @@ const QUOTED_CHARS_MAX: usize = 24;
 const ORDERS: [(&str, IsWanted); 4] =
     [(">=", Ordering::is_ge), (">", Ordering::is_gt), ("<=", Ordering::is_le), ("<", Ordering::is_lt)];
 
+/// Parses a path into a JSON document. It is a legacy path unless it is `$`, or begins with `$.` or `$[`.
 pub(super) fn parse_path<'p>(text: &'p [u8], budget: &Budget) -> Result<Path<'p>, Stop> {
     if text.len() > PATH_BYTES_MAX {
         return Err(ErrorReply::new(format!("ERR a path has at most {PATH_BYTES_MAX} bytes")).into());
@@ -99,6 +100,7 @@ impl<'p> Parser<'p, '_> {
         taken
     }
 
+    /// Parses consecutive segments of a path, such as `.a[0]..b`, and stops at the first text that begins none.
     fn segments(&mut self) -> Result<Vec<Segment<'p>>, Stop> {
         let mut segments = Vec::from_iter(self.selector()?);
         loop {
@@ -129,7 +131,7 @@ impl<'p> Parser<'p, '_> {
         Ok((!name.is_empty()).then(|| Segment::Names(vec![name.into()])))
     }
 
-    /// Parses the rest of a bracket.
+    /// Parses a segment after its `[`, including the `]`: `*`, a filter, quoted names, indexes or a slice.
     fn bracket(&mut self) -> Result<Segment<'p>, Stop> {
         let segment = if self.accept("*") {
             Segment::Children
@@ -149,6 +151,7 @@ impl<'p> Parser<'p, '_> {
         Ok(segment)
     }
 
+    /// Parses `index, …` or `start:end:step` inside a bracket. Each part of a slice may be omitted.
     fn indexes_or_slice(&mut self) -> Result<Segment<'p>, Stop> {
         let first = self.integer();
         if self.accept(":") {
@@ -202,6 +205,7 @@ impl<'p> Parser<'p, '_> {
         }
     }
 
+    /// Parses the condition after `[?`. Fails if filters are nested too deeply.
     fn filter(&mut self) -> Result<Filter<'p>, Stop> {
         if self.filters == FILTERS_MAX {
             return Err(ErrorReply::new(format!("ERR a path can nest at most {FILTERS_MAX} filters")).into());
@@ -235,6 +239,8 @@ impl<'p> Parser<'p, '_> {
         Ok(join(operands))
     }
 
+    /// Parses one operand of `&&` in a filter: a condition in parentheses, a comparison, or a single term, which tests
+    /// for existence.
     fn test(&mut self) -> Result<Filter<'p>, Stop> {
         self.budget.allocate(2 * size_of::<Filter<'_>>())?;
         if self.accept("(") {
@@ -263,6 +269,7 @@ impl<'p> Parser<'p, '_> {
         }
     }
 
+    /// Parses a condition after its `(`, including the `)`. Fails if parentheses are nested too deeply.
     fn parenthesized(&mut self) -> Result<Filter<'p>, Stop> {
         if self.parentheses == PARENTHESES_MAX {
             return Err(ErrorReply::new(format!(
@@ -278,6 +285,7 @@ impl<'p> Parser<'p, '_> {
         Ok(filter)
     }
 
+    /// Parses one side of a comparison in a filter: a path from `@` or `$`, or a literal.
     fn term(&mut self) -> Result<Term<'p>, Stop> {
         if self.accept("@") {
             return self.segments().map(Term::Current);
