@@ -59,7 +59,8 @@ impl Time {
         skew_ms.saturating_mul(2)
     }
 
-    /// Returns the current time in Unix milliseconds.
+    /// Returns the current time in Unix milliseconds. It does not go backwards, unless the clock was stepped back by more
+    /// than correct clocks can differ.
     pub fn now(&self) -> u64 {
         loop {
             let last = self.last.load(Acquire);

@@ -174,7 +174,8 @@ impl Libraries {
     }
 }
 
-/// Keeps the users of some namespaces from taking the space that all namespaces share.
+/// Fails if the libraries of one owner (a user restricted to some namespaces), or of all owners together, exceed their
+/// share of the space that all namespaces have for libraries.
 fn check_owners(rows: &BTreeMap<String, LibraryRow>) -> Result<(), String> {
     let mut totals = BTreeMap::<&str, usize>::new();
     for (name, row) in rows {
@@ -196,6 +197,8 @@ fn check_owners(rows: &BTreeMap<String, LibraryRow>) -> Result<(), String> {
     Ok(())
 }
 
+/// Adds a library to `rows`. Fails if it exists and `replaces` is not set, or if another library has one of its function
+/// names. `rows` may have lost the library of that name after a failure.
 fn add(
     rows: &mut BTreeMap<String, LibraryRow>,
     name: &str,

@@ -44,7 +44,7 @@ thread_local! {
     static WANTED: Cell<Option<Place>> = const { Cell::new(None) };
 }
 
-/// Runs `task`, which may call [`begin`] and [`end`].
+/// Runs `task` so that it can move to a pool thread for heavy work by calling [`begin`], and back by calling [`end`].
 pub async fn allow<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> T {
     let mut task: Task<T> = Box::pin(task);
     loop {
@@ -73,6 +73,8 @@ pub async fn end() {
     move_to(Place::OwnThread).await;
 }
 
+/// Yields once so that the current task is next polled at `place`. Returns at once if it is there already, or does not
+/// run within `allow`.
 async fn move_to(place: Place) {
     let mut is_moving = WANTED.get().is_some_and(|wanted| wanted != place);
     poll_fn(|context| {
@@ -112,8 +114,8 @@ impl Wake for Wakeup {
     }
 }
 
-/// Returns the task's output, or the task if it wants to return to its own thread. A task that waits occupies
-/// no thread.
+/// Polls a task on the pool's threads. Returns its output, or as the error the task itself if it wants to return to its
+/// own thread or there is no pool. A task that waits occupies no thread.
 async fn run_in_pool<T: Send + 'static>(mut task: Task<T>) -> Result<T, Task<T>> {
     let Some(pool) = &*POOL else { return Err(task) };
     let wakeup = Arc::new(Wakeup::default());

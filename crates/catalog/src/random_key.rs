@@ -39,7 +39,9 @@ pub fn random_key(
     }
 }
 
-/// Takes a time proportional to the square root of the tree's size, or longer if most keys are deleted or have expired.
+/// Chooses a random key that `exists` by reading a few random segments of the tree, for when sampling has failed. Returns
+/// `None` only if no segment has one. Takes a time proportional to the square root of the tree's size, or longer if most
+/// keys are deleted or have expired.
 fn scan_segments(
     tree: &Tree,
     view: &View<'_>,
@@ -60,6 +62,7 @@ fn scan_segments(
             let key = key.slice(1..);
             if exists(&key, found.expires_at) {
                 seen += 1;
+                // Reservoir sampling: each key seen so far is equally likely to be the chosen one.
                 if dice.u64(..seen) == 0 {
                     chosen = Some(key);
                 }

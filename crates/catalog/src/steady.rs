@@ -127,8 +127,9 @@ impl SteadyClockTracker {
         self.majority = Some(is_steady);
     }
 
-    /// Processes a clock reading; called about once a second. Returns a time that has certainly passed, in
-    /// Unix milliseconds, or 0 if none is known yet.
+    /// Processes a clock reading; called about once a second. Returns a time that has certainly passed, in Unix
+    /// milliseconds, or 0 if none is known yet. The time advances only while the wall clock is steady, which in a cluster
+    /// also takes a majority of steady clocks.
     pub(crate) fn look(&mut self, now: Reading, skew_ms: u64) -> u64 {
         let (since_ms, is_all) = self.follow(now, skew_ms);
         let agreed_ms = now.boot_ms.saturating_sub(since_ms);

@@ -113,8 +113,10 @@ impl Coordinator {
         &self.prepared
     }
 
-    /// Continues after the evaluation. `used` has the groups that the batch has read or written, and `written` those
-    /// that it has written, of which the first becomes the home.
+    /// Plans the next round after the batch has been evaluated. `used` has the groups that it has read or written, and
+    /// `written` those that it has written, of which the first becomes the home, whose log decides the outcome. Unused
+    /// groups are released. The others confirm their locks if nothing was written, and otherwise prepare, except for the
+    /// home.
     pub fn evaluated(&mut self, used: &[usize], written: &[usize]) {
         let step = |group: usize| match written.first() {
             _ if !used.contains(&group) => Some(Step::Release),
@@ -149,7 +151,9 @@ impl Coordinator {
         self.conclude(Outcome::Aborted);
     }
 
-    /// Continues with the answers to the steps of the current round, in their order.
+    /// Takes the answers to the steps of the current round, in their order, and plans the next round of the two-phase
+    /// commit. A failure aborts the batch unless it may already be committed: if the answer to the decision is unknown,
+    /// the home is asked for the outcome.
     pub fn advance(&mut self, answers: &[Answer]) {
         // A missing answer would count as a success.
         assert_eq!(answers.len(), self.round.len(), "each step has one answer");
@@ -184,7 +188,8 @@ impl Coordinator {
         assert_eq!(earlier, None, "the outcome of a batch never changes");
     }
 
-    /// Waits for the lock of the lowest group that the batch lacks, or evaluates the batch if it has all locks.
+    /// Waits for the lock of the lowest group that the batch lacks, or evaluates the batch if it has all locks. Releases
+    /// the locks in higher groups while it waits, so that batches cannot deadlock.
     fn lock_next(&mut self) {
         let Some(next) = (0..self.groups).find(|group| !self.locked.contains(group)) else {
             self.round.push((0, Step::Evaluate));

@@ -131,7 +131,8 @@ impl<S: Copy + Ord, R> Participant<S, R> {
         self.prepared.is_empty().then_some(self.prepares)
     }
 
-    /// Returns the slot for the decision record of a batch, or `None` if the decision must not be proposed.
+    /// Returns the slot for the decision record of a batch. Returns `None` if the decision must not be proposed, because
+    /// the batch has lost its lock or the group has too many decision records.
     pub fn decision_slot(&self, batch: BatchId<S>) -> Option<u16> {
         let is_granted = self.locks.is_granted(batch.grant);
         if is_granted {
@@ -162,7 +163,9 @@ impl<S: Copy + Ord, R> Participant<S, R> {
         &self.decisions
     }
 
-    /// Returns the outcome of a batch whose home shard is in this group.
+    /// Returns the outcome of a batch whose home shard is in this group. A batch without a decision record counts as
+    /// aborted, unless it still holds its lock or was locked in a later epoch than this leader's. In those cases, and
+    /// while the record is not committed, the outcome is `Unknown`.
     pub fn outcome(&self, batch: BatchId<S>) -> Outcome {
         match self.decisions.iter().find(|decision| decision.batch == batch) {
             Some(found) if found.pending.is_some() && self.rules.holds(Rule::CommittedDecision) => {

@@ -72,8 +72,9 @@ impl ShardHistory<'_> {
         }
     }
 
-    /// Adds the entries that the element record of the commit `op` lists. Returns `None` if there is no such record, or
-    /// if they take more than `room` bytes.
+    /// Completes `difference` with the entries of a large collection that the commit `op` has written, deleted or purged
+    /// since the version `before`, as its element record lists them. Returns `None` if there is no such record, or if
+    /// they take more than `room` bytes.
     fn with_changed_entries(
         &self,
         mut difference: Difference,

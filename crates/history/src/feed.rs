@@ -138,8 +138,9 @@ pub struct FeedPage {
     pub end: Position,
 }
 
-/// Returns the changes after the position `after` and up to the closed stamp `upto` whose keys begin with `prefix`.
-/// Each shard comes with its index.
+/// Returns the changes after the position `after` and up to the closed stamp `upto` whose keys begin with `prefix`. Each
+/// shard comes with its index. The page ends early at the limits of `query`, or after examining `EXAMINED_MAX` changes,
+/// so it can be empty although more follow.
 pub fn feed(
     shards: &[(u16, ShardHistory<'_>)],
     after: Position,
@@ -192,7 +193,9 @@ impl ShardHistory<'_> {
         Ok(with_user_key(key, |key| self.whole_tree().version_of(key, view))?)
     }
 
-    /// Describes the change that has left `key` as `view` shows it. `versions` are those of its commit, if known.
+    /// Describes the change that has left `key` as `view` shows it. `versions` are those of its commit, if known. `query`
+    /// selects what is included: a patch, the value of a string, or the cause and the edits of other changes. With a
+    /// patch, even a deletion has the kind `Write`.
     pub(crate) fn describe(
         &self,
         position: Position,
@@ -300,7 +303,9 @@ pub(crate) struct ShardFeed<'s> {
 }
 
 impl<'s> ShardFeed<'s> {
+    /// Starts reading the changes of the shard with the index `shard` after the position `after`, up to the stamp `upto`.
     pub(crate) fn new(shard: u16, history: ShardHistory<'s>, after: Position, upto: Stamp) -> Result<Self> {
+        // Within one stamp, positions are ordered by shard, so only lower shards are done with `after.stamp`.
         let from = if shard < after.shard { after.stamp } else { after.stamp.previous() };
         let segments = history.segments(from, upto)?;
         let last = Position { stamp: from, shard, index: 0 };
@@ -325,6 +330,8 @@ impl<'s> ShardFeed<'s> {
         }
     }
 
+    /// Returns the shard's next changed key or flush with its position, or `None` at the end of the range. Unlike `next`,
+    /// it does not skip the changes up to the starting position.
     fn next_of_any_position(&mut self) -> Result<Option<Listed>> {
         loop {
             if let Some(record) = &mut self.record

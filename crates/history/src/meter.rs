@@ -24,7 +24,9 @@ pub struct HistoryMeter {
 }
 
 impl HistoryMeter {
-    /// Counts the new records of `trees`, which stand for a namespace with `shards` shards. Blocks.
+    /// Adds the sizes of the new change records of `trees` to the meter, and forgets the periods before the history's
+    /// horizon. The sizes are scaled up from these trees to a namespace with `shards` shards. Reads at most `RECORDS_MAX`
+    /// records, and starts over if the set of trees has changed. Blocks.
     pub fn update(&mut self, trees: &[&Tree], shards: u16, snapshot: &Snapshot) -> Result<()> {
         let ids = trees.iter().map(|tree| tree.id());
         if !ids.clone().eq(self.counted.iter().map(|(id, _)| *id)) {

@@ -146,7 +146,8 @@ impl<'s> ShardHistory<'s> {
         self.tree.with_past(0)
     }
 
-    /// Returns the segment of `stamp`, and the commit with the lowest version among those that it has after `stamp`.
+    /// Returns the segment (the part of the history between two flushes) that contains `stamp`, and the commit with the
+    /// lowest version among those that it has after `stamp`, if there are any.
     fn first_after(&self, stamp: Stamp) -> Result<(Segment, Option<Commit>)> {
         let segment = self.segments(stamp, stamp)?.pop().unwrap_or(Segment::whole(self.top));
         let mut later = self.records(segment, stamp, Stamp::MAX)?;
@@ -155,6 +156,7 @@ impl<'s> ShardHistory<'s> {
         };
 
         let high = first.high;
+        // Commits with stamps up to `high` may have been stored before `first`, and so have lower versions.
         if high > first.stamp {
             for record in later {
                 let commit = record?.commit;
@@ -170,8 +172,8 @@ impl<'s> ShardHistory<'s> {
         Ok((segment, Some(first)))
     }
 
-    /// Returns the segments that have records after `stamp` and up to `upto`, newest first.
-    /// The last one has the state at `stamp`.
+    /// Returns the segments (the parts of the history between two flushes) that have records after `stamp` and up to
+    /// `upto`, newest first. The last one has the state at `stamp`.
     pub(crate) fn segments(&self, stamp: Stamp, upto: Stamp) -> Result<Vec<Segment>> {
         if let Some(all) = self.known_segments {
             let index = |stamp| all.partition_point(|segment| segment.after >= stamp).min(all.len() - 1);

@@ -139,7 +139,9 @@ impl ChangedKeys {
         self.is_flushed
     }
 
-    /// Passes the tree key, the value and the attributes of each part of the record to `put`.
+    /// Passes the tree key, the value and the attributes of each history entry of this commit to `put`: the parts of its
+    /// change record, the element records of the large collections that it changes, and the entry of the last flush if it
+    /// flushes.
     pub fn write(&self, commit: &Commit, mut put: impl FnMut(&[u8], &[u8], Attributes)) {
         // The record expires at `high`, not at its own stamp, because reads of the states up to `high` may need it.
         let attributes = Attributes { expires_at: Some(commit.high.time_ms()), tag: 0 };
@@ -188,6 +190,8 @@ fn part_key(commit: &Commit, number: u32) -> [u8; 22] {
     key
 }
 
+/// Encodes one part of a change record: the flags, the version before the commit, the commit's bounds `low` and `high`
+/// unless both equal its stamp, and then the already encoded `keys`.
 fn part_value(commit: &Commit, is_flushed: bool, keys: &[u8]) -> SmallVec<[u8; 96]> {
     let has_bounds = commit.low != commit.stamp || commit.high != commit.stamp;
     let mut header = [0; 25];
@@ -246,6 +250,7 @@ impl Record {
         Record::parse(key, value).ok_or_else(malformed)
     }
 
+    /// Decodes one part of a change record from its tree key and value. Returns `None` if it is malformed.
     fn parse(key: &[u8], mut value: Bytes) -> Option<Record> {
         let mut key = key.strip_prefix(&[KIND, RECORD])?;
         let stamp = Stamp(key.try_get_u64().ok()?);

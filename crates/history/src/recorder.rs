@@ -128,7 +128,10 @@ impl Recorder {
         self.locks.retain(|(lock, _)| exists(*lock));
     }
 
-    /// Plans the item `op`, which would record the time `time_ms`. The time may be raised up to `time_ms_max`.
+    /// Chooses the stamp of the log item `op`, and the new history windows of its shards if it changes them. The item
+    /// would record the time `time_ms`, which is raised to that of the highest stamp unless that exceeds `time_ms_max`.
+    /// In that case stamps are reserved in the windows instead, so that no later leader reuses them. Nothing takes effect
+    /// before `proposed`.
     pub fn plan(&self, item: &ItemChanges, op: Version, time_ms: u64, time_ms_max: u64) -> Plan {
         // Only items that write keys take a new stamp. If the empty item that closes a stamp took a higher one, the
         // other groups would have to close that one too, without end.
@@ -157,7 +160,9 @@ impl Recorder {
         Plan { time_ms, commit, windows }
     }
 
-    /// Passes each entry that the item adds to `write`, with the offset of its shard and its tree key.
+    /// Passes each history entry that a log item adds to `write`, with the offset of its shard and its tree key: the
+    /// windows that the plan changes or that a flush would delete, and the change records of the shards that have a
+    /// history.
     pub fn write(&self, item: &ItemChanges, plan: &Plan, mut write: impl FnMut(u16, &[u8], Entry<'_>)) {
         let mut write_window = |shard, window: &Option<Window>| {
             let value = window.as_ref().map(Window::encode);

@@ -38,7 +38,9 @@ pub(crate) fn record_of(Found { version, value, expires_at, tag, .. }: Found) ->
 }
 
 impl ShardHistory<'_> {
-    /// Returns about `bytes_max` bytes of the state at `stamp`. With `is_single`, only the key of `from` is read.
+    /// Returns about `bytes_max` bytes of the shard's keys at `stamp`, starting at `from`, as patches that recreate them.
+    /// A large collection can continue in the next page. Internal keys are skipped. With `is_single`, only the key of
+    /// `from` is read.
     pub fn stored(
         &self,
         stamp: Stamp,
@@ -87,7 +89,8 @@ impl ShardHistory<'_> {
         Ok(page)
     }
 
-    /// Visits the entries of a collection from the name `first` on, while there is room. Returns the name of the next.
+    /// Passes the names and values of a large collection's elements to `visitor`, from the name `first` on, and subtracts
+    /// their sizes from `room`. Returns the name at which to continue once `room` is used up, or `None` at the end.
     pub(crate) fn visit_entries(
         &self,
         incarnation: Incarnation,

@@ -41,6 +41,8 @@ pub fn local_zone() -> Result<TimeZone, String> {
     }
 }
 
+/// Parses a local time in `zone`, with or without a date; without one it is on the day of `now`. Fails if a change of the
+/// clocks makes it ambiguous.
 fn local_time(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp, String> {
     let today = zone.to_datetime(now).date();
     let in_format = |format: &str| {

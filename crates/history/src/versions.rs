@@ -15,6 +15,8 @@ impl ShardHistory<'_> {
         ShardHistory { known_segments: Some(&segments), ..*self }.list_changes(shard, key, upto, query)
     }
 
+    /// Walks back from `upto` through the versions of `key`, and describes each change, newest first, until the page is
+    /// full. Ends with the value that the key had at the horizon (the oldest readable stamp), if any.
     fn list_changes(
         &self,
         shard: u16,
@@ -69,7 +71,8 @@ impl ShardHistory<'_> {
         Ok(found.is_some_and(|found| found.kind == FoundKind::Value))
     }
 
-    /// Returns the stamp of the write with this version, which is after the horizon and not after `upto`.
+    /// Returns the stamp of the write with this version, which is after the horizon and not after `upto`. It searches by
+    /// bisection for the first stamp whose state includes the version.
     fn stamp_of(&self, version: Version, upto: Stamp) -> Result<Stamp> {
         let mut without = self.window.horizon;
         let mut with = upto;
@@ -89,7 +92,8 @@ impl ShardHistory<'_> {
         Ok(with)
     }
 
-    /// Searches for the record of `version` as if the records were in the order of their versions, as nearly all are.
+    /// Guesses the stamp of the write with `version` by a binary search of the change records up to `upto`, as if they
+    /// were in the order of their versions, as nearly all are. Returns `None` if that finds no record.
     fn guess_stamp(&self, version: Version, mut upto: Stamp) -> Result<Option<Stamp>> {
         let mut after = self.window.horizon;
         let mut middle = self.window.horizon;

@@ -82,9 +82,10 @@ impl Window {
 }
 
 impl WindowChange {
-    /// Returns the change that makes `windows` match the setting `history_ms`, if one is due. `now_ms` is the
-    /// latest time that a trustworthy clock has shown, or 0. `fits_from_ms` is the time from which a history that
-    /// is too large fits into its size.
+    /// Returns the change that makes `windows` match the setting `history_ms`, if one is due. `now_ms` is the latest time
+    /// that a trustworthy clock has shown, or 0. `fits_from_ms` is the time from which a history that is too large fits
+    /// into its size. That is `Stop` if the setting is 0, `Start` if a shard has no history, and otherwise `Trim` once
+    /// the history is too old or too large.
     pub fn due(
         windows: &[Option<Window>],
         history_ms: u64,

@@ -89,7 +89,9 @@ impl ShardRepair {
         (ShardRepair { slots: Some(BTreeSet::new()), mode, ..repair }, ask)
     }
 
-    /// Processes the response to the last request. Blocks on disk I/O.
+    /// Processes the peer's response to the last request, and returns the next request or the end of the repair. Fetched
+    /// entries with a version above `ceiling` are skipped. An unexpected response ends the repair with
+    /// `Refusal::Rebuilding`. Blocks on disk I/O.
     pub(crate) fn step(
         &mut self,
         answer: ReplicaResponse,
@@ -181,7 +183,8 @@ impl ShardRepair {
         }
     }
 
-    /// Compares one page of the peer's key list with the local list, over the key range that both cover.
+    /// Compares one page of the peer's key list with the local list, over the key range that both cover. Queues the keys
+    /// to fetch and to push, and advances to the next page. `more` is whether the peer has further pages.
     fn compare(
         &mut self,
         theirs: &[KeyVersion],

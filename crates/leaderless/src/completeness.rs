@@ -80,7 +80,8 @@ impl LeaderlessService {
     }
 
     /// Opens the replica of a namespace if any node has trees for it. Otherwise returns the nodes that have not
-    /// responded, and records the replica as complete if there are none.
+    /// responded, and records the replica as complete if there are none. The result is also empty if the replica is open,
+    /// or is already known to be complete.
     async fn check_closed(
         self: &Arc<Self>,
         host: &Arc<dyn Host>,

@@ -33,10 +33,9 @@ const SMALL_BYTES_MAX: usize = 16 << 10;
 const SMALL_REQUEST_LANE: Lane = Lane::Data(1);
 
 impl LeaderlessService {
-    /// Coordinates a request. It continues after the client was answered, and after the client went
-    /// away.
-    ///
-    /// Fails with [`Error::TooFew`].
+    /// Executes a client's read or write on the replicas of its key, and returns once `ack` of them have responded. Fails
+    /// with [`Error::TooFew`] if they do not. The request continues after the client was answered, and after the client
+    /// went away.
     pub async fn coordinate(self: &Arc<Self>, wanted: ClientRequest) -> Result<Outcome> {
         let ack = wanted.ack.into();
         let outcome = loop {
@@ -67,6 +66,8 @@ impl LeaderlessService {
         }
     }
 
+    /// Starts a coordinator for a client's request, enters it into the table of requests in flight, and contacts the
+    /// replicas. Requests to other nodes may stay queued until the next `flush`.
     fn enter(self: &Arc<Self>, wanted: ClientRequest, context: RequestContext) -> Arc<Request> {
         let ClientRequest { key, operation, ack, .. } = &wanted;
         let (coordinator, actions) =
@@ -242,6 +243,8 @@ impl LeaderlessService {
         }
     }
 
+    /// Adds a request to the next batch for the replica on node `to`, and sends the batch if it is full. Returns a
+    /// failure event if too many requests to that node are outstanding, and otherwise `None`.
     fn ask_peer(
         self: &Arc<Self>,
         request: &Request,
@@ -266,6 +269,8 @@ impl LeaderlessService {
         }
     }
 
+    /// Sends a batch of requests to a replica. If there is no connection, the requests whose clients still wait are
+    /// retried later; otherwise a failure to send counts as a failure of that replica.
     fn send_requests(self: &Arc<Self>, outgoing: OutgoingRequests) {
         let to = outgoing.to;
         let lane = outgoing.lane;
@@ -282,7 +287,8 @@ impl LeaderlessService {
         }
     }
 
-    /// Executes a request on the local replica, on the current thread unless it needs disk I/O.
+    /// Executes a request on the local replica, on the current thread unless it needs disk I/O. Returns the resulting
+    /// event, or `None` if it will be delivered later: after the disk I/O, after a retry, or once the data is durable.
     fn ask_local_replica(
         self: &Arc<Self>,
         request: &Arc<Request>,

@@ -17,8 +17,9 @@ const SHARDS_AT_ONCE: usize = 8;
 pub(super) type HandedOff = BTreeSet<(u16, u16)>;
 
 impl LeaderlessService {
-    /// Hands off some of the remaining shards. Each round starts at different shards, so that a shard that
-    /// cannot be handed off right now does not delay the others.
+    /// On a node that is being removed, moves the entries of up to `SHARDS_AT_ONCE` shards to their new owners, and adds
+    /// the finished shards to `handed_off`. Each round (`next`) starts at different shards, so that a shard that cannot
+    /// be handed off right now does not delay the others.
     pub(super) async fn hand_off_shards(
         self: &Arc<Self>,
         open: &[(u16, Arc<LeaderlessReplica>)],

@@ -58,7 +58,9 @@ impl Hints {
         Ok(Hints { store: store.clone(), tree, bytes_max_per_node, bytes, dropped: 0 })
     }
 
-    /// Stores a hint for a node; `None` if there is no capacity for it.
+    /// Stores a hint, which is a write kept for an unreachable node, unless there is one for that key that is at least as
+    /// new. Returns the log sequence of the stored hint, or `None` if the node's hints are at their size limit or the key
+    /// is too long.
     pub(crate) fn add(&mut self, hint: &Hint) -> Result<Option<Sequence>> {
         let key = key_of(hint);
         let mut value = BytesMut::new();

@@ -135,7 +135,8 @@ impl MergedRange {
         }
     }
 
-    /// Reads the next page from each node whose buffer is empty.
+    /// Reads the next page from each node whose buffer is empty. Fails with `TooFew` if so many nodes are unresponsive
+    /// that some slot may lack its quorum.
     async fn read_ahead(&mut self) -> Result<()> {
         let were_silent = self.unresponsive(&[]);
         self.fetch_missing().await;
@@ -160,7 +161,8 @@ impl MergedRange {
         })
     }
 
-    /// Fetches a page for each cursor that needs one, and drops the cursors of nodes that do not respond.
+    /// Fetches a page for each cursor that needs one, and drops the cursors of nodes that do not respond. Once enough
+    /// nodes for a quorum have responded, the others get only until `STRAGGLERS_WAIT` has passed since the start.
     async fn fetch_missing(&mut self) {
         let mut asked = JoinSet::new();
         for cursor in self.cursors.iter().filter(|cursor| cursor.needs_more()) {
@@ -197,6 +199,7 @@ impl MergedRange {
         self.cursors.retain(|cursor| !cursor.needs_more());
     }
 
+    /// Buffers a page from a node, and moves that node's cursor past it. An empty page marks the end of its range.
     fn take_in(&mut self, store: StoreId, entries: Vec<(Bytes, Entry)>) {
         let Some(cursor) = self.cursors.iter_mut().find(|cursor| cursor.store == store) else { return };
         match entries.last() {
@@ -209,7 +212,8 @@ impl MergedRange {
         cursor.ahead = entries.into();
     }
 
-    /// Merges and returns the entries that are final: those up to the key that every node has reached.
+    /// Merges and returns the entries that are final: those up to the key that every node has reached. The newest version
+    /// of each key wins, and a deleted or expired key has no value.
     fn merge(&mut self) -> Vec<(Bytes, Option<Bytes>)> {
         let now = self.host.hybrid_clock().expiry_ms(self.host.now_ms());
         let mut merged = Vec::new();

@@ -168,6 +168,8 @@ impl LeaderlessService {
         }
     }
 
+    /// Rebuilds a replica from one peer, shard by shard, and records that peer as done once the received entries are
+    /// durable. On any failure it just returns, and the next repair round tries again.
     async fn stream_from(self: &Arc<Self>, replica: &Arc<LeaderlessReplica>, peer: StoreId) {
         reach!("available/entries-fetched");
         let context = RequestContext::internal(replica.namespace(), &self.placement());

@@ -125,7 +125,8 @@ impl LeaderlessService {
         }
     }
 
-    /// Delivers hints to the next peer, and compares a shard with it.
+    /// Runs one step of background repair with the next reachable peer: delivers its hints, hands off the entries of one
+    /// shard that belong to other nodes, and runs anti-entropy on the next shard that is due.
     async fn repair_once(self: &Arc<Self>, placement: &Arc<Placement>, round: &mut RepairRound) {
         let open = self.opened();
         let is_reachable_peer = |store: &StoreId| *store != self.me && self.transport.is_up(*store);
@@ -185,6 +186,8 @@ impl LeaderlessService {
         }
     }
 
+    /// Sends up to `HINTS_AT_ONCE` hints (writes that node `to` has missed) to that node, and removes each once it is
+    /// stored there. Stops at the first one that fails.
     async fn deliver_hints(self: &Arc<Self>, to: StoreId) {
         // Usually there are no hints. Do not block on the lock, whose holder may be waiting for the disk.
         if self.hints.try_lock().is_some_and(|hints| hints.bytes(to) == 0) {

@@ -22,12 +22,13 @@ pub(super) type Shard = (u16, u16);
 pub(super) struct RepairSchedule {
     /// The last observed change count of each shard, and when that count was first observed.
     changes: HashMap<Shard, (u64, Instant)>,
-    end_comparison: HashMap<(Shard, StoreId), Instant>,
+    /// When the last comparison of each shard with each peer began.
+    compared_at: HashMap<(Shard, StoreId), Instant>,
 }
 
 impl RepairSchedule {
-    /// Returns whether a shard should be compared with node `with` now. `changes` is its change count since
-    /// startup.
+    /// Returns whether a shard should be compared with node `with` now: if it has had no recent writes, or has not been
+    /// compared with that node for `COMPARE_INTERVAL_MAX`. `changes` is its change count since startup.
     pub(super) fn is_due(&mut self, index: Shard, with: StoreId, changes: u64, now: Instant) -> bool {
         let (before, since) = self.changes.entry(index).or_insert((0, now));
         if *before != changes {
@@ -38,14 +39,14 @@ impl RepairSchedule {
         let is_quiescent = changes == 0 || now.saturating_duration_since(*since) >= QUIESCENT_AFTER;
         is_quiescent
             || self
-                .end_comparison
+                .compared_at
                 .get(&(index, with))
                 .is_none_or(|at| now.saturating_duration_since(*at) >= COMPARE_INTERVAL_MAX)
     }
 
     /// Records that a comparison of the shard with node `with` starts now.
     pub(super) fn begin_comparison(&mut self, index: Shard, with: StoreId, now: Instant) {
-        self.end_comparison.insert((index, with), now);
+        self.compared_at.insert((index, with), now);
     }
 }
 
@@ -59,15 +60,15 @@ mod tests {
     #[test]
     fn a_continuously_written_shard_is_still_compared_periodically() {
         let (mut schedule, begun) = (RepairSchedule::default(), Instant::now());
-        let mut end_comparison = 0;
+        let mut comparisons = 0;
         for tick in 0..1200 {
             let now = begun + tick * QUIESCENT_AFTER / 10;
             if schedule.is_due(PLACE, PEERS[0], u64::from(tick) + 1, now) {
                 schedule.begin_comparison(PLACE, PEERS[0], now);
-                end_comparison += 1;
+                comparisons += 1;
             }
         }
-        assert_eq!(end_comparison, 4, "in two minutes");
+        assert_eq!(comparisons, 4, "in two minutes");
     }
 
     #[test]

@@ -416,9 +416,9 @@ impl LeaderlessReplica {
         !entry.shadow && rank.is_some_and(|rank| rank < entry.from || is_mutated(Mutation::StoresBeyondFrom))
     }
 
-    /// Stores `entry` atomically with `batch` if it is newer than `found`, the key's current entry. A replica
-    /// that is not among the first `entry.from` nodes of the key's preference list only removes an older
-    /// copy.
+    /// Stores `entry` atomically with `batch` if it is newer than `found`, the key's current entry. A replica that is not
+    /// among the first `entry.from` nodes of the key's preference list only removes an older copy. Returns the response,
+    /// and the log sequence that must be durable before it is sent.
     fn keep(
         &self,
         key: &[u8],
@@ -432,6 +432,7 @@ impl LeaderlessReplica {
         let found = self.without_wrong_version(key, tree, found, &mut batch);
 
         let is_owner = self.is_owner(key, entry, placement);
+        // The tag is the number of copies. If the old entry had more, the coordinator must also contact those replicas.
         let wider = found.filter(|found| found.tag & SHADOW == 0 && found.tag > entry.from);
         let answer = |newer| ReplicaResponse::Stored { newer, wider: wider.map_or(0, |found| found.tag) };
         match found {

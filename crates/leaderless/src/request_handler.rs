@@ -66,6 +66,8 @@ impl LeaderlessService {
         }
     }
 
+    /// Executes a batch of requests from another node's coordinators, and sends the responses that are ready at once. The
+    /// others follow after their disk I/O, or once their data is durable.
     fn receive_requests(self: &Arc<Self>, from: StoreId, lane: Lane, asks: BatchParts) {
         let Some(host) = self.host() else { return };
         let placement = self.placement();
@@ -86,6 +88,9 @@ impl LeaderlessService {
         }
     }
 
+    /// Executes one encoded request from node `from` on the local replica. Returns the encoded response, or `Later` if it
+    /// will be sent after disk I/O or once its data is durable. `REFUSED` answers a malformed or refused request, or one
+    /// that finds the queues full.
     fn reply(
         self: &Arc<Self>,
         host: &Arc<dyn Host>,
@@ -169,6 +174,8 @@ impl LeaderlessService {
         self.durable_replies.run(store, &mut |replies, is_durable| self.send_durable(replies, is_durable));
     }
 
+    /// Delivers replies that have waited for the log: in batches to other nodes, and directly to this node's
+    /// coordinators. If the log has failed (`is_durable` is false), delivers failures instead.
     fn send_durable(self: &Arc<Self>, replies: Vec<PendingReply>, is_durable: bool) {
         let mut builders: Vec<(StoreId, Lane, BatchBuilder)> = Vec::new();
         for PendingReply { number, to, answer, .. } in replies {

@@ -45,6 +45,8 @@ impl LeaderlessService {
         is_sure && host.hybrid_clock().ahead_ms(host.now_ms()) > CLOCK_AHEAD_MS_MAX
     }
 
+    /// Recovers from a clock that was ahead: moves the future versions in all open replicas back, sets the hybrid clock
+    /// back, and drops the hints with such versions. Blocks on disk I/O.
     fn move_back(&self, host: &Arc<dyn Host>) -> Result<()> {
         reach!("available/versions-moved-back");
         let now_ms = host.now_ms();

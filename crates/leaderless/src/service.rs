@@ -249,6 +249,8 @@ impl LeaderlessService {
         }
     }
 
+    /// Sends one request to the replica on another node as a transport call, and waits for the response until `until`. A
+    /// request that reads a whole shard for a verification gets `SHARD_READ_TIME_MAX` more.
     async fn call(
         &self,
         context: &RequestContext,
@@ -369,7 +371,9 @@ impl LeaderlessService {
         Ok(answer)
     }
 
-    /// Executes a request if it needs no disk, and does not wait for the result to be durable.
+    /// Executes a request if it needs no disk, and does not wait for the result to be durable. Returns `Slow` if the
+    /// caller must use the blocking path instead, which also opens the replica, updates its placement and waits for write
+    /// capacity.
     pub(super) fn answer_cached(
         &self,
         host: &Arc<dyn Host>,

@@ -56,8 +56,10 @@ impl Stream {
         (stream, ReplicaRequest::Status)
     }
 
-    /// Processes the response to the last request. A stale replica's entries above version `isolated_from`
-    /// were written while it was isolated, so no other node can have deleted them.
+    /// Advances the rebuild from one peer with the response to the last request: first the peer's status, then the repair
+    /// of each shard in turn. Entries with a version above `ceiling` are skipped, and make the rebuild end as `Failed`. A
+    /// stale replica's entries above version `isolated_from` were written while it was isolated, so no other node can
+    /// have deleted them.
     pub(super) fn step(
         &mut self,
         answer: ReplicaResponse,
@@ -154,8 +156,9 @@ impl Handoff {
         }
     }
 
-    /// Processes the response to the last request. `answer` is `None` if there was no response, and on the
-    /// first call. Blocks on disk I/O.
+    /// Advances the handoff of a shard's entries to the nodes that should store them, and returns the next write to send
+    /// or the end. `answer` is the response to the last write: `None` if there was none, and on the first call. Blocks on
+    /// disk I/O.
     pub(super) fn step(
         &mut self,
         answer: Option<&ReplicaResponse>,

@@ -436,6 +436,8 @@ pub(crate) fn decode_response(mut from: Bytes) -> Read<ReplicaResponse> {
 /// The minimum size of an encoded entry: version, `from`, flags and value length.
 const ENTRY_BYTES_MIN: usize = 14;
 
+/// Encodes a key's entry. The bits of the flags, from the lowest, say that it has a value, has an expiry time, is a
+/// shadow, and has a base version.
 pub(super) fn put_entry(entry: &Entry, to: &mut BytesMut) {
     to.put_u64_le(entry.version);
     to.put_u8(entry.from);
@@ -451,6 +453,8 @@ pub(super) fn put_entry(entry: &Entry, to: &mut BytesMut) {
     }
 }
 
+/// Decodes a key's entry as written by `put_entry`. The flags say that it has a value (1), has an expiry time (2), is a
+/// shadow (4), and has a base version (8).
 pub(super) fn entry(from: &mut Bytes) -> Read<Entry> {
     let version = from.try_get_u64_le().ok()?;
     let copies = copies(from.try_get_u8().ok()?)?;

@@ -137,6 +137,7 @@ pub(crate) fn load(
         return Err(ErrorReply::new("ERR No functions registered"));
     }
 
+    // The library has loaded, so its functions may now see the remaining globals.
     open.call::<()>(()).map_err(|error| fail(error.to_string()))?;
     Ok(registered)
 }
@@ -175,6 +176,8 @@ pub(crate) fn open(library: &Library<'_>, redis: &Table) -> mlua::Result<()> {
     })
 }
 
+/// Adds a function to those of the library that is being loaded. Fails if its name is invalid or taken, or if there are
+/// too many.
 fn register(meter: &Rc<Meter>, new: RegisteredFunction) -> mlua::Result<()> {
     if !is_name(&new.info.name) {
         return Err(raised(BAD_NAME));

@@ -127,6 +127,9 @@ impl Interpreter {
         outcome
     }
 
+    /// Runs a compiled script or function with `host`, under the limits of `call`. A failure of the script becomes an
+    /// error reply. `Err` means that it was ended early, which includes running out of memory if the host can run it
+    /// again with more.
     fn call(&self, job: &Job<'_>, call: &Call<'_>, host: &mut dyn Host) -> Result<Reply, Ended> {
         if call.read_only && !job.flags.undeclared && !job.flags.no_writes {
             let text = "ERR Can not execute a script with write flag using *_ro command.";
@@ -155,7 +158,8 @@ impl Interpreter {
         }
     }
 
-    /// Loads a library into a state with enough free memory.
+    /// Returns the functions that a library registers, from the cache or else by running its code. The Lua state is first
+    /// cleaned up or replaced if it lacks free memory.
     fn prepare_library(&mut self, library: &FunctionLibrary) -> Result<Rc<[RegisteredFunction]>, ErrorReply> {
         let sandbox = self.state()?;
         let digest = library.digest();
@@ -189,7 +193,8 @@ impl Interpreter {
         Ok(fresh)
     }
 
-    /// Compiles a script in a state with enough free memory.
+    /// Returns the compiled form of a script, from the cache or else by compiling it. The Lua state is first cleaned up
+    /// or replaced if it lacks free memory.
     fn prepare(&mut self, script: &Script) -> Result<Rc<RegistryKey>, ErrorReply> {
         let sandbox = self.state()?;
         let digest = script.digest();

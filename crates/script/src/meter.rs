@@ -174,7 +174,8 @@ impl Meter {
         Ok(())
     }
 
-    /// Collects garbage early when memory runs short: Lua 5.1 fails at the limit without a
+    /// Collects garbage early when memory runs short: Lua 5.1 fails at the limit without a collection. It collects once
+    /// more than half of the limit is in use, and the use has grown by an eighth of the limit since the last such
     /// collection.
     pub(crate) fn collect(&self, lua: &Lua) -> mlua::Result<()> {
         let used = lua.used_memory();

@@ -112,7 +112,8 @@ impl<'a> Matcher<'a> {
         found
     }
 
-    /// Like [`Matcher::matches`], without the check of the recursion depth.
+    /// Matches the Lua pattern from the offset `item` on against the text from `at` on, and returns the end of the match,
+    /// or `None` if there is none. Unlike [`Matcher::matches`], it does not check the recursion depth.
     fn rest(&mut self, mut at: usize, mut item: usize) -> Found {
         loop {
             self.step()?;
@@ -263,7 +264,8 @@ impl<'a> Matcher<'a> {
         Ok(fits.then_some(at + captured.len()))
     }
 
-    /// Matches a greedy repetition: as many times as possible, then backtracking.
+    /// Matches the character class at `item..end` of the pattern as many times as possible, then backtracks until the
+    /// rest of the pattern matches. Returns the end of the whole match.
     fn greedy(&mut self, at: usize, item: usize, end: usize) -> Found {
         let mut count = 0;
         while self.fits(at + count, item, end) {
@@ -283,7 +285,8 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Matches a lazy repetition: as few times as possible, then extending.
+    /// Matches the character class at `item..end` of the pattern as few times as are needed for the rest of the pattern
+    /// to match. Returns the end of the whole match.
     fn lazy(&mut self, mut at: usize, item: usize, end: usize) -> Found {
         loop {
             if let Some(found) = self.matches(at, end + 1)? {

@@ -166,6 +166,8 @@ impl<'m> Converter<'m> {
         if self.bytes > self.meter.bytes_max { Err(crate::raise::out_of_memory()) } else { Ok(()) }
     }
 
+    /// Converts a Lua table to a reply: the special reply that a field such as `err`, `ok` or `map` stands for, or else
+    /// an array of its elements up to the first nil.
     fn table(&mut self, table: StackTable, depth: usize) -> mlua::Result<Reply> {
         let stack = self.stack;
         if !stack.is_short_without_fields(table)?
@@ -182,7 +184,8 @@ impl<'m> Converter<'m> {
         Ok(Reply::Array(items))
     }
 
-    /// Returns the reply for a table with a field that says what it stands for.
+    /// Returns the reply for a Lua table with a field that says what it stands for, such as `err`, `map` or `set`.
+    /// Returns `None` if it has no such field.
     fn by_field(&mut self, table: StackTable, depth: usize) -> mlua::Result<Option<Reply>> {
         let stack = self.stack;
         if let Some(reply) = self.scalar(table)? {

@@ -167,7 +167,8 @@ impl Stack<'_> {
     }
 
     /// Calls the function below the `arguments` top values in protected mode. The function must return whether it has
-    /// succeeded, and a value. That value, or the function's error, replaces the function and its arguments.
+    /// succeeded, and a value. That value, or the function's error, replaces the function and its arguments. Returns
+    /// `false` if the function reported a failure or raised an error.
     pub(crate) fn call_protected(&self, arguments: u8) -> bool {
         let arguments = c_int::from(arguments);
         assert!(self.height() > arguments);

@@ -62,6 +62,8 @@ impl Document {
         }
     }
 
+    /// Extracts the values of the schema's fields from a hash or a JSON document. Fails with `Unfit` if a value does not
+    /// have its field's type, and with `TooLarge` if a JSON document needs more than `bytes_max` of memory.
     fn read(schema: &Schema, content: &Content, bytes_max: u64) -> Result<Document, Failure> {
         let mut values = Vec::with_capacity(schema.fields.len());
         match content {
@@ -160,6 +162,8 @@ pub(crate) fn normalized_tag<'t>(field: &Field, tag: &'t [u8]) -> Cow<'t, [u8]> 
     if field.has(Flag::CaseSensitive) { Cow::Borrowed(tag) } else { lower_case(tag) }
 }
 
+/// Returns the stored form of a hash's value for a schema field: one value, or none if the hash lacks the field. Returns
+/// `None` if the value is not a valid number or vector for such a field.
 fn of_hash(field: &Field, pairs: &[(Bytes, Bytes)]) -> Option<Vec<Bytes>> {
     let Some((_, value)) = pairs.iter().find(|(name, _)| *name == field.identifier) else {
         return Some(Vec::new());
@@ -173,8 +177,9 @@ fn of_hash(field: &Field, pairs: &[(Bytes, Bytes)]) -> Option<Vec<Bytes>> {
     Some(vec![value])
 }
 
-/// Converts the values that a field's path has selected. A path can select a value many times, so they count towards
-/// `room`.
+/// Converts the JSON values that a field's path has selected to their stored form. Arrays other than vectors are
+/// flattened and nulls are skipped; a value of the wrong type fails with `Unfit`. A path can select a value many times,
+/// so the results count towards `room`.
 fn of_json(field: &Field, selected: Vec<JsonValue<'_>>, room: &mut u64) -> Result<Vec<Bytes>, Failure> {
     let mut values = Vec::new();
     for value in selected {

@@ -44,7 +44,8 @@ impl<'d> Evaluation<'d> {
         Evaluation { schema, query, document, meter, statistics, texts: OnceCell::new(), distances }
     }
 
-    /// Returns the score, or `None` if the document does not match.
+    /// Returns the document's score for a query expression, or `None` if the document does not match. Only words and
+    /// phrases add to the score; other conditions match with 0.
     pub(crate) fn score(&self, expression: &Expression) -> Result<Option<f64>> {
         self.meter.spend(1)?;
         let is_match = match expression {
@@ -92,6 +93,8 @@ impl<'d> Evaluation<'d> {
         Ok(sum)
     }
 
+    /// Returns whether the document has a tag in `field` that is among the sorted `exact` tags or matches one of
+    /// `patterns`.
     fn has_tag(&self, field: usize, exact: &[Vec<u8>], patterns: &[Pattern]) -> Result<bool> {
         for tag in self.document.tags(self.schema, field) {
             self.meter.spend(1 + tag.len() / 16)?;
@@ -109,6 +112,8 @@ impl<'d> Evaluation<'d> {
         Ok(false)
     }
 
+    /// Returns the words of each value of the document's text fields, without stopwords. They are split on the first call
+    /// and then cached.
     fn texts(&self) -> Result<&[Text]> {
         if let Some(texts) = self.texts.get() {
             self.meter.spend(texts.len())?;
@@ -150,6 +155,8 @@ impl<'d> Evaluation<'d> {
         Ok(frequency)
     }
 
+    /// Returns the document's BM25 score for the query term with this index, or `None` if no word matches it. Without
+    /// statistics, a match scores 0.
     fn score_of_term(&self, term: usize) -> Result<Option<f64>> {
         let Some(frequency) = self.frequency(term)? else { return Ok(None) };
         let Some(statistics) = self.statistics else { return Ok(Some(0.0)) };
@@ -183,6 +190,8 @@ impl<'d> Evaluation<'d> {
         Ok(Some(sum))
     }
 
+    /// Returns whether one value of a text field has words that match the query's `terms` consecutively, without
+    /// stemming.
     fn has_phrase(&self, terms: &[usize]) -> Result<bool> {
         let all = &self.query.terms;
         let fields = &all[terms[0]].fields;

@@ -48,6 +48,8 @@ impl Plan {
         }
     }
 
+    /// Returns the index lookups that find every document which can match `expression`, and possibly others. It is
+    /// `Plan::All` for a condition that the index cannot narrow down.
     fn of(expression: &Expression, query: &Query, schema: &Schema) -> Plan {
         let of_parts =
             |parts: &[Expression]| parts.iter().map(|part| Plan::of(part, query, schema)).collect();
@@ -83,6 +85,8 @@ impl Plan {
         }
     }
 
+    /// Returns the index lookups for a text term in any of its fields. In a field with stemming, a stemmed word also
+    /// finds the words with its stem, and the stem itself.
     fn of_term(term: &TextTerm, schema: &Schema) -> Plan {
         let mut parts = Vec::new();
         for field in &term.fields {
@@ -101,6 +105,8 @@ impl Plan {
     }
 }
 
+/// Returns the range of index terms that can match a pattern in `field`, or `Plan::All` if the pattern has no fixed
+/// prefix.
 fn of_pattern(field: usize, kind: TermKind, pattern: &Pattern) -> Plan {
     match pattern {
         Pattern::Exact(word) | Pattern::Stemmed { word, .. } => beginning_with(text_term(field, kind, word)),

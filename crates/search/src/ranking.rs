@@ -70,6 +70,8 @@ impl Hit {
 }
 
 impl Order {
+    /// Compares two hits by the sort criterion, and then by their keys. Hits without a sort value come last in either
+    /// direction.
     pub(crate) fn compare(self, one: &Hit, other: &Hit) -> Ordering {
         let by_value = match self.by {
             SortBy::Score => self.missing_last(Some(&one.score), Some(&other.score), f64::total_cmp),
@@ -100,7 +102,8 @@ impl Order {
 }
 
 impl Search<'_> {
-    /// Returns how many hits of a part can appear in the reply, and the order in which they are the first.
+    /// Returns how many hits of a part (the result of some shards) can appear in the reply, and the order by which they
+    /// are selected. With `KNN` that is the distance, even if the reply is then sorted otherwise.
     pub(crate) fn selection(&self) -> (usize, Order) {
         let page_end = if self.options.count == 0 { 0 } else { self.options.offset + self.options.count };
         let Some(nearest) = self.query.nearest.filter(|_| page_end > 0) else {
@@ -139,6 +142,8 @@ impl Best {
         Best { order, count, hits: Vec::new(), bytes: 0, bytes_max }
     }
 
+    /// Adds a hit, and from time to time drops those that are not among the first `count`. Fails if the hits that remain
+    /// then take more than half of `bytes_max`.
     pub(crate) fn add(&mut self, hit: Hit) -> Result<()> {
         self.bytes += hit.bytes();
         self.hits.push(hit);

@@ -48,6 +48,8 @@ impl Search<'_> {
         Reply::by_protocol(Reply::Array(flat), resp3)
     }
 
+    /// Returns the named parts of one result of `FT.SEARCH`: its key and, as the options ask, its score, its sort key and
+    /// its content.
     fn entries(&self, hit: Hit) -> Vec<(&'static str, Reply)> {
         let mut entries = vec![("id", Reply::Bulk(hit.key.clone()))];
         if self.options.with_scores {

@@ -140,6 +140,8 @@ fn read_setting<'a>(
 }
 
 impl Options {
+    /// Reads the arguments of one option of `FT.SEARCH` that does not affect how the query is parsed. Fails for an
+    /// unsupported option.
     fn read(&mut self, schema: &Schema, option: &str, arguments: &mut Arguments<'_>) -> Result<()> {
         match option {
             "NOCONTENT" => self.no_content = true,
@@ -174,6 +176,8 @@ impl Options {
         Ok(())
     }
 
+    /// Reads the arguments of `RETURN`: fields, each with an optional `AS name`. A repeated name is ignored, and an empty
+    /// list acts like `NOCONTENT`.
     fn read_returned(&mut self, words: &[&[u8]]) -> Result<()> {
         if words.len() > RETURNED_MAX {
             return Err(invalid(format!("RETURN has at most {RETURNED_MAX} arguments")));
@@ -193,6 +197,7 @@ impl Options {
         Ok(())
     }
 
+    /// Reads the arguments of `FILTER field min max`, and adds that range of a numeric field to the conditions.
     fn read_filter(&mut self, schema: &Schema, arguments: &mut Arguments<'_>) -> Result<()> {
         let name = arguments.value("FILTER")?;
         let is_numeric = |field: &usize| matches!(schema.fields[*field].kind, FieldKind::Numeric);
@@ -209,6 +214,8 @@ impl Options {
         Ok(())
     }
 
+    /// Returns the order of the results. `SORTBY` can name a vector distance or a field other than a vector. Without it,
+    /// a `KNN` query is ordered by distance, and any other by descending score.
     fn order(&self, schema: &Schema, query: &Query) -> Result<Order> {
         let Some((name, is_descending)) = &self.sort_by else {
             return Ok(match query.nearest {

@@ -118,6 +118,8 @@ impl Search<'_> {
         }
     }
 
+    /// Returns what a JSON path selects, as a field of the reply: the first value, or from dialect 3 a JSON array of all
+    /// values. Returns `None` if it selects nothing.
     fn selected(&self, json: &JsonDocument<'_>, path: &[u8]) -> Result<Option<Reply>> {
         let values = json.select(path)?;
         let Some(first) = values.first() else { return Ok(None) };

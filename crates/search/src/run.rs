@@ -110,6 +110,8 @@ pub fn find(
 }
 
 impl Search<'_> {
+    /// Evaluates the search on one document, and returns its hit without content. Returns `None` if it does not match, is
+    /// excluded by `INKEYS`, or lacks the vector that `KNN` needs.
     fn hit(
         &self,
         key: &[u8],
@@ -139,6 +141,8 @@ impl Search<'_> {
         }))
     }
 
+    /// Fills in the fields that the reply returns for each hit, from the source of its shard. Fails if the hits and their
+    /// contents need more than `bytes_max`.
     fn load_contents(&self, hits: &mut [Hit], sources: &[impl Source], bytes_max: usize) -> Result<()> {
         let mut room = Room { left: bytes_max, bytes_max };
         let fields = self.needed_fields();
@@ -160,6 +164,7 @@ impl Search<'_> {
 
             let room_before = room.left;
             source.with_parse_memory(&mut |parse_bytes_max| {
+                // The closure may run again with more memory, and must not count the fields twice.
                 room.left = room_before;
                 hit.content = self.returned_fields(hit, &content, parse_bytes_max, &mut room)?;
                 Ok(())

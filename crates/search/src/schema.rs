@@ -113,6 +113,7 @@ impl Schema {
         Ok(schema)
     }
 
+    /// Reads one of the options of `FT.CREATE` that precede `SCHEMA`.
     fn read_option(&mut self, arguments: &mut Arguments<'_>) -> Result<()> {
         let option = arguments.keyword().ok_or_else(|| invalid("the definition has no SCHEMA"))?;
         match option.as_str() {
@@ -172,6 +173,8 @@ impl Schema {
 }
 
 impl Field {
+    /// Parses the definition of one field of `FT.CREATE` after its `identifier`: an optional `AS name`, the type, and its
+    /// options.
     fn parse(identifier: &[u8], key_type: KeyType, arguments: &mut Arguments<'_>) -> Result<Field> {
         if key_type == KeyType::Json {
             JsonDocument::check_path(identifier)?;
@@ -195,7 +198,7 @@ impl Field {
         Ok(field)
     }
 
-    /// Returns `false` if the next argument is not an option of this field.
+    /// Consumes and applies the next argument if it is an option of this field, and returns whether it was.
     fn read_option(&mut self, arguments: &mut Arguments<'_>) -> Result<bool> {
         if let Some((flag, _)) = FLAGS.iter().find(|(_, name)| arguments.accept(name)) {
             self.flags.push(*flag);

@@ -115,6 +115,8 @@ impl Document {
         Ok(found)
     }
 
+    /// Adds the index terms of a text field: one for each word and, unless the field has `NOSTEM`, one for each stem that
+    /// differs from its word.
     fn add_words(&self, schema: &Schema, field: usize, terms: &mut BTreeSet<Vec<u8>>) {
         let is_stemmed = !schema.fields[field].has(Flag::NoStem);
         for word in self.values(field).iter().flat_map(|text| words(text, &schema.stopwords)) {

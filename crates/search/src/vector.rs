@@ -104,6 +104,7 @@ impl VectorField {
         numbers.iter().all(|number| number.is_finite()).then_some(numbers)
     }
 
+    /// Decodes the little-endian components of a vector.
     fn numbers(&self, blob: &[u8]) -> Vec<f64> {
         fn each<const N: usize>(blob: &[u8], read: impl Fn([u8; N]) -> f64) -> Vec<f64> {
             blob.as_chunks().0.iter().map(|bytes| read(*bytes)).collect()
@@ -160,6 +161,8 @@ fn one_of<T: Copy>(names: &[(T, &str)], option: &str, arguments: &mut Arguments<
     found.map(|(value, _)| *value).ok_or_else(|| unsupported(&format!("{option} '{word}'")))
 }
 
+/// Returns the sum of `term` over the pairs of components of two vectors of equal length. It keeps `LANES` separate sums,
+/// so that the compiler can use vector instructions.
 fn sum(one: &[f64], other: &[f64], term: impl Fn(f64, f64) -> f64) -> f64 {
     let (chunks, rest) = one.as_chunks::<LANES>();
     let (other_chunks, other_rest) = other.as_chunks::<LANES>();

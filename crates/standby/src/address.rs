@@ -22,6 +22,8 @@ pub fn is_remote(address: &str) -> bool {
     address.contains("://")
 }
 
+/// Parses `host`, `host:port` or `[IPv6]:port`. A missing port is `PORT_DEFAULT`. Returns `None` if the text is
+/// malformed.
 fn parse_node(text: &str) -> Option<(String, u16)> {
     let (host, port) = match text.strip_prefix('[') {
         Some(rest) => rest.split_once(']')?,
@@ -44,6 +46,8 @@ impl Address {
         })
     }
 
+    /// Parses a namespace name, or a `redis://` or `rediss://` URL with comma-separated nodes and an optional namespace.
+    /// Returns `None` if the text is neither.
     fn read(text: &str) -> Option<Address> {
         let address = match text.split_once("://") {
             None => Address { namespace: Some(text.to_owned()), ..Address::default() },

@@ -58,7 +58,8 @@ pub(crate) fn bytes_of(changes: &[MemberChange]) -> usize {
     changes.iter().map(|entry| entry.change.bytes()).sum()
 }
 
-/// Returns the changes that no later one overwrites, and whether a flush precedes them.
+/// Returns the changes after the last flush (a change without a key) that no later one overwrites, and whether there was
+/// a flush. An update of a collection overwrites nothing, because it builds on the earlier changes of its key.
 fn remaining<'c>(changes: &[&'c Change]) -> (Vec<(&'c Bytes, &'c Change)>, bool) {
     let mut kept = Vec::with_capacity(changes.len());
     let mut overwritten = HashSet::with_capacity(changes.len());
@@ -73,7 +74,7 @@ fn remaining<'c>(changes: &[&'c Change]) -> (Vec<(&'c Bytes, &'c Change)>, bool)
 
 impl<'c> Step<'c> {
     /// Divides the step between two transactions near its middle. It prefers the end of a millisecond, because the stamps
-    /// within one are not in the order of time.
+    /// within one are not in the order of time. Returns `None` if the step has fewer than two transactions.
     fn halves(self) -> Option<[Step<'c>; 2]> {
         let stamp = |at: usize| self.changes[at].change.stamp;
         let boundaries = (1..self.changes.len()).filter(|at| stamp(at - 1) != stamp(*at));
@@ -90,7 +91,8 @@ impl<'c> Step<'c> {
         ])
     }
 
-    /// Returns the parts for the members that the step changes or advances.
+    /// Splits the step by member (replicated namespace), and computes the state of the source that each member has
+    /// afterwards. Omits the members that the step retires, and those that it neither changes nor advances.
     fn by_member(self, members: &Members) -> Vec<MemberStep<'c>> {
         let mut all_changes = BTreeMap::<usize, Vec<&Change>>::new();
         for MemberChange { member, change } in self.changes {
@@ -122,7 +124,8 @@ impl<'c> Step<'c> {
 }
 
 impl Target<'_> {
-    /// Takes a step. Uses several transactions if one is too large.
+    /// Applies a step of the source's changes to the standby. A step that exceeds a page, or is refused as too large, is
+    /// halved between two transactions of the source and applied in several transactions.
     pub(crate) async fn apply(
         &mut self,
         source: &mut Peer<'_>,
@@ -144,6 +147,8 @@ impl Target<'_> {
         Ok(())
     }
 
+    /// Applies a step of the source's changes in one transaction. If a patch updates a collection that is missing here,
+    /// tries again with that collection read whole from the source.
     async fn apply_at_once(
         &mut self,
         source: &mut Peer<'_>,
@@ -172,6 +177,8 @@ impl Target<'_> {
         }
     }
 
+    /// Returns the writes for one member's part of a step: its flush if there is one, then the keys that must be fetched
+    /// whole from the source, then the patches of the other keys.
     async fn writes_of(&mut self, source: &mut Peer<'_>, part: &MemberStep<'_>) -> Result<Vec<Write>> {
         let mut writes = Vec::from_iter(part.is_flushed.then_some(Write::Flush));
         // A flush would delete the staged values too.

@@ -34,7 +34,9 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
-    /// Takes the changes of a page, and removes those of its newcomers that cannot be admitted yet.
+    /// Adds the changes of a page to the backlog, and takes out those that can now be applied, with the barrier that they
+    /// reach and the members that end. Removes from `cut.joined` each new member whose name still belongs to a member
+    /// that does not end yet.
     pub(crate) fn add(&mut self, cut: &mut Cut, members: &Members) -> Advance {
         self.changes.append(&mut cut.changes);
         // A member that was idle can get a change below the stamps of the others.
@@ -64,7 +66,8 @@ impl Backlog {
         self.changes.partition_point(|entry| entry.change.stamp <= end)
     }
 
-    /// The stamps within a millisecond are not in the order of time, so its changes are applied together if they fit.
+    /// Returns the stamp up to which the backlog can be applied after `cut`. The stamps within a millisecond are not in
+    /// the order of time, so an incomplete last millisecond is held back, unless its changes fill a page.
     fn end_of_advance(&self, cut: &Cut) -> Stamp {
         let end = cut.end.completed();
         let whole_ms = Stamp::first_of(end.next().time_ms()).previous();
@@ -76,7 +79,8 @@ impl Backlog {
         }
     }
 
-    /// Returns the newest goal that is reached by applying the changes up to `end`.
+    /// Returns the newest goal (a barrier of the source) that is reached by applying the changes up to `end`: that of
+    /// `cut`, or else the remembered one. Remembers an unreached goal of `cut` unless an older one is still pending.
     fn reached_goal(&mut self, cut: &Cut, members: &Members, end: Stamp) -> Option<Goal> {
         let (barrier, stamp) = cut.barrier?;
         let dropped = cut.dropped.iter().filter_map(|index| members.list.get(usize::from(*index)));

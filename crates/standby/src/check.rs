@@ -53,6 +53,7 @@ impl Site {
         })
     }
 
+    /// Returns a sentence for the operator that says what would be lost if this side were promoted now.
     async fn loss_of_promotion(&self, holder: &NamespaceInfo) -> Result<String> {
         let status = self.read_status(holder).await?;
         let time = status.complete_until.unwrap_or_else(|| "an unknown time".to_owned());

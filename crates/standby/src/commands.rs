@@ -206,6 +206,8 @@ impl Site {
         }
     }
 
+    /// Fails if a namespace that following `source` may overwrite has keys: `holder` itself, or any namespace if the link
+    /// covers the cluster.
     async fn check_is_empty(&self, holder: &NamespaceInfo, source: &str) -> Result<()> {
         // A cluster also gives up a cache or an available namespace if its source has a strong one of that name.
         let covered = if holder.settings.link().covers_cluster {

@@ -22,6 +22,8 @@ fn compress_now(bytes: &[u8]) -> Bytes {
     parts.concat().into()
 }
 
+/// Decodes a plain or LZ4 reply on the current thread. Returns `None` if it is malformed, or states a length that is too
+/// large to allocate safely.
 fn decompress_now(reply: &Bytes) -> Option<Bytes> {
     match reply.split_first()? {
         (&PLAIN, _) => Some(reply.slice(1..)),

@@ -68,6 +68,8 @@ impl Connection {
         timeout(CONNECT_TIMEOUT, Connection::log_in(host, *port, uses_tls, namespace, login)).await?
     }
 
+    /// Connects to a node, with TLS if `uses_tls`, sends `AUTH` if the login has a user or a password, and selects
+    /// `namespace`.
     async fn log_in(
         host: &str,
         port: u16,
@@ -105,7 +107,8 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Sends a command whose reply is a string or an error.
+    /// Sends a command whose reply is a string or an error. The outer error is a failure of the connection, and the inner
+    /// one is the node's error reply. A status reply such as `OK` gives empty bytes.
     pub(crate) async fn call(&mut self, words: &[&[u8]]) -> io::Result<Result<Bytes, ErrorReply>> {
         let mut command = format!("*{}\r\n", words.len()).into_bytes();
         for word in words {
@@ -135,6 +138,7 @@ impl Connection {
         }
     }
 
+    /// Reads the `length` bytes of a bulk string, and skips the line ending after them.
     async fn read_string(&mut self, length: usize) -> io::Result<Bytes> {
         let mut rest = (&mut self.stream).take(length as u64 + 2);
         let mut bytes = Vec::with_capacity(length + 2);

@@ -19,6 +19,8 @@ pub(crate) fn name_of_copy(replaced: &NamespaceInfo) -> String {
 }
 
 impl Task<'_> {
+    /// Copies one state of the namespace at `address` into a temporary namespace, which then replaces this one as a
+    /// standby. Continues an interrupted copy if its state is still valid. `seen` is the last known state of the source.
     pub(crate) async fn copy(&self, address: &str, seen: Point) -> Result<()> {
         let mut peer = self.peer(address)?;
         peer.seen = seen;
@@ -47,7 +49,8 @@ impl Task<'_> {
         Ok(self.site.namespaces().replace(self.info, &copy, link).await?)
     }
 
-    /// Returns whether a copy that has failed with `error` can succeed only from a newer state of the source.
+    /// Returns whether a copy that has failed with `error` can succeed only from a newer state of the source. If the
+    /// cause is an oversized value, first reports that to the operator and pauses.
     pub(crate) async fn must_begin_again(&self, error: &ErrorReply) -> bool {
         let is_too_large = error.cause() == Cause::TooLarge;
         if is_too_large {
@@ -58,7 +61,8 @@ impl Task<'_> {
         is_too_large || is_gone(error) || error.code() == Code::NoBase
     }
 
-    /// Returns the namespace in which the replacement of `replaced` is built.
+    /// Returns the namespace in which the replacement of `replaced` is built, after creating it with `shards` shards if
+    /// it does not exist.
     pub(crate) async fn namespace_for_copy(
         &self,
         replaced: &NamespaceInfo,
@@ -78,6 +82,7 @@ impl Task<'_> {
         Ok(namespaces.create(&name, settings).await?)
     }
 
+    /// Starts a copy from the beginning: empties the target, and stores the source's present state as the one to copy.
     async fn begin_copy(
         &self,
         target: &mut Target<'_>,
@@ -96,7 +101,8 @@ impl Task<'_> {
         target.commit(vec![Write::Flush]).await
     }
 
-    /// Copies the state `at` into a namespace, from the place in the position on.
+    /// Copies the keys of the source's state `at` into `namespace`, starting where the target's position says. Each page
+    /// is committed together with the position while the next one is read.
     pub(crate) async fn copy_keys(
         &self,
         target: &mut Target<'_>,
@@ -147,6 +153,8 @@ impl Task<'_> {
     }
 }
 
+/// Reads the next keys of the source's state `at`, starting at `from`: several shards at once from a cluster, or one page
+/// from a single namespace.
 async fn read_for_copy(
     peer: &mut Peer<'_>,
     at: Point,

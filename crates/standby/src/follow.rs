@@ -37,6 +37,8 @@ struct Arrival {
 }
 
 impl Task<'_> {
+    /// Runs the role `Standby`: applies the changes of the source at `address`. If the source turns out to have been
+    /// rolled back, stores that fact before returning the error.
     pub(crate) async fn follow(&self, address: &str) -> Result<()> {
         let result = self.follow_history(address).await;
         if result.as_ref().is_err_and(|error| error.code() == Code::RolledBack) {
@@ -49,6 +51,8 @@ impl Task<'_> {
         result
     }
 
+    /// Applies the changes of the source at `address` until this standby takes over in a switch, or must copy the source
+    /// again, in which case it takes the role `Copying`. Other errors are returned.
     async fn follow_history(&self, address: &str) -> Result<()> {
         let mut target = self.claim().await?;
         if self.link().covers_cluster {
@@ -80,7 +84,9 @@ impl Task<'_> {
         self.site.set_role(self.info, role).await
     }
 
-    /// Follows the source for as long as its description and the members stay the same.
+    /// Follows the source for as long as its description and the members stay the same. Takes over if the source has
+    /// stopped its writes for a switch and all of them have been applied. Returns `MustCopy` if the position is no longer
+    /// valid.
     async fn follow_until_change(
         &self,
         address: &str,
@@ -157,7 +163,9 @@ impl Task<'_> {
         }
     }
 
-    /// Returns whether the members have stayed the same.
+    /// Applies as much of a page of the source's changes as is complete, and keeps the rest in `backlog`. Also copies
+    /// changed definitions, and adds and drops members. Returns whether the members have stayed the same. Fails if the
+    /// backlog exceeds an eighth of the node's memory.
     async fn apply_page(
         &self,
         target: &mut Target<'_>,
@@ -202,7 +210,8 @@ impl Task<'_> {
         Ok(has_same_members)
     }
 
-    /// Sends the pages after the states `points` of the members.
+    /// Reads pages of the source's changes after the members' states `points`, and passes them to `sender`. Ends when the
+    /// receiver is dropped, or after a page at which streaming must stop.
     async fn read_pages(
         &self,
         reader: &mut Peer<'_>,
@@ -273,7 +282,8 @@ async fn note_outdated(target: &mut Target<'_>, members: &mut Members, dropped: 
     target.commit(vec![roster.write()]).await
 }
 
-/// Returns whether the standby must stop streaming after a page.
+/// Returns whether the standby must stop streaming after a page. That is so if the page includes the last write before a
+/// switch, if members join or end, or if the source has a newer epoch or link than `source` describes.
 fn is_last_page(cut: &Cut, source: &Description) -> bool {
     let end = cut.end.completed();
     let reached = match cut.barrier {

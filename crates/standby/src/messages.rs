@@ -109,7 +109,8 @@ pub(crate) struct ShardPages {
 fields!(struct ShardPages { shards, pages });
 
 impl ShardPages {
-    /// Returns the place after the pages, which begin in the shard `first`.
+    /// Returns the place after the pages, which begin in the shard `first`. Returns `None` if there are no pages, or if
+    /// they complete the last shard.
     pub(crate) fn next(&self, first: u16) -> Option<CopyPlace> {
         let last = self.pages.last()?;
         let next_shard = first.saturating_add(u16::try_from(self.pages.len()).ok()?);

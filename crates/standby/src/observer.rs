@@ -48,7 +48,8 @@ pub(crate) fn observed_addresses(link: &Link) -> impl Iterator<Item = &str> {
 }
 
 impl Site {
-    /// Observes one side until the future is dropped.
+    /// Keeps asking the other side of a link, at `address`, for its state and records the answers, until the future is
+    /// dropped. Asks every `ASK_EVERY`, and sooner when a client waits for the standby.
     pub(crate) async fn observe_side(self, holder: NamespaceInfo, address: String) {
         let Ok(mut peer) = Peer::new(&self, &holder, &address) else { return };
         let is_source = remote_primary(holder.settings.link()) == Some(&address);
@@ -92,6 +93,8 @@ impl Site {
         Ok(observed)
     }
 
+    /// Extracts from the other side's description what this side records: which state of this side it has, its lag, and
+    /// its address for clients if it is this side's primary.
     fn observed(
         &self,
         holder: &NamespaceInfo,
@@ -139,6 +142,8 @@ impl Site {
         namespaces.by_id(self.node.current(namespace)).into_iter().chain(namespaces.cluster_link())
     }
 
+    /// Returns the link holder's id and the source's address if a namespace is not writable here and its primary is in
+    /// another cluster, by its own link or by that of the cluster.
     fn remote_primary_of(&self, namespace: NamespaceId) -> Option<Side> {
         if self.node.is_writable(self.node.current(namespace)) {
             return None;
@@ -210,6 +215,8 @@ impl Site {
         })
     }
 
+    /// Finds the standby in another cluster that `STANDBY WAIT` waits for, and the namespace that holds its link. Fails
+    /// if there is none, or if it does not replicate the keys of `namespace`.
     async fn standby_to_wait_for(&self, namespace: NamespaceId) -> Result<(NamespaceInfo, Side)> {
         let find = || {
             self.links_of(namespace).find_map(|holder| {

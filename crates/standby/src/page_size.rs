@@ -18,7 +18,8 @@ pub(crate) fn allowed(bytes: u32, memory_bytes: u64) -> u32 {
     bytes.min(affordable).clamp(PAGE_BYTES, BYTES_MAX)
 }
 
-/// Returns the size to ask for after a request for `bytes`.
+/// Returns the size to ask for after a request for `bytes`. It halves after a slow request, and doubles after a fast one
+/// while the standby is behind.
 pub(crate) fn next(bytes: u32, is_behind: bool, elapsed: Duration, memory_bytes: u64) -> u32 {
     let wanted = if elapsed > DURATION_MAX {
         bytes / 2

@@ -94,6 +94,8 @@ impl<'s> Peer<'s> {
         }
     }
 
+    /// Returns the other side's encoded reply to a request. A namespace of this cluster answers directly, without a
+    /// connection.
     async fn read(&mut self, request: Request) -> Result<Bytes> {
         let Some(name) = self.address.namespace.as_ref().filter(|_| self.address.nodes.is_empty()) else {
             return self.send(Command::Read(&request)).await;
@@ -104,6 +106,8 @@ impl<'s> Peer<'s> {
         Box::pin(self.site.answer(id, request, id == self.own, &mut ())).await
     }
 
+    /// Sends a command to the other cluster, trying its nodes in turn until one succeeds or gives an error that every
+    /// node would give. If none does, returns the last failure.
     async fn send(&mut self, command: Command<'_>) -> Result<Bytes> {
         let observations = &self.site.observations;
         if self.address.nodes.len() > 1 && observations.is_silent(&self.address.nodes[0]) {
@@ -132,6 +136,9 @@ impl<'s> Peer<'s> {
         Err(failure(last))
     }
 
+    /// Sends a command to the first node of the address, connecting if necessary. A new connection first checks that the
+    /// other side still has the states seen earlier, and gives `ROLLEDBACK` if not. The outer error is a failure of the
+    /// connection.
     async fn call(&mut self, command: Command<'_>) -> io::Result<Result<Bytes>> {
         let is_new = self.connection.is_none();
         // The connection is taken out, so that an abandoned request cannot leave its reply to the next.
@@ -163,6 +170,8 @@ impl<'s> Peer<'s> {
         Connection::open(&nodes[0], *uses_tls, namespace, self.site.credentials.clone()).await
     }
 
+    /// Sends a request as `STANDBY READ`, and returns the decompressed reply. Falls back to uncompressed replies on this
+    /// connection if the other node does not know compression.
     async fn read_from(&self, connection: &mut Connection, request: &Request) -> io::Result<Result<Bytes>> {
         let mut request = request.clone();
         if self.address.namespace.is_none() {

@@ -51,7 +51,9 @@ impl Site {
 }
 
 impl Task<'_> {
-    /// Takes the place of a source that has stopped its writes, all of which this standby has.
+    /// Takes the place of a source that has stopped its writes, all of which this standby has. A source in another
+    /// cluster leads to a promotion. A source in this cluster is replaced by this namespace, unless its link has changed
+    /// since it was described, in which case nothing happens.
     pub(crate) async fn take_over(
         &self,
         address: &str,
@@ -71,6 +73,8 @@ impl Task<'_> {
         Ok(namespaces.replace(&old, self.info, link).await?)
     }
 
+    /// Runs the role `Promoting`: stores a new term and the fork (the last state that both sides had), and takes the role
+    /// `Primary`.
     pub(crate) async fn finish_promotion(&self) -> Result<()> {
         // After the claim, no transaction of the previous task can commit, so the position is final.
         let mut target = self.claim().await?;
@@ -90,6 +94,8 @@ impl Task<'_> {
         self.site.set_link(self.info, Link { term, fork, ..self.link().next(Role::Primary) }).await
     }
 
+    /// Runs the role `Replacing`: shuts out the previous task, starts the histories, waits until the replicas know the
+    /// current cluster map, and takes the role `Primary`.
     pub(crate) async fn finish_replacement(&self) -> Result<()> {
         self.claim().await?;
         reach!("standby/replaced-source");

@@ -40,7 +40,9 @@ pub(crate) fn cannot_rewind() -> ErrorReply {
 }
 
 impl Task<'_> {
-    /// Returns the members, and the divergence of whatever else the link covers.
+    /// Returns the link's members with their states at the fork (the last state shared with `successor`), and how far
+    /// whatever else the link covers has diverged since. Fails with `HISTORYGONE` if this side's history does not include
+    /// the fork.
     async fn forked_members(
         &self,
         target: &mut Target<'_>,
@@ -66,7 +68,8 @@ impl Task<'_> {
         self.site.node.fence(member.id, self.info.id, self.link().revision).await
     }
 
-    /// Examines the changes of a member, until it has found a divergence of at least `enough`.
+    /// Returns the most serious kind of change that a member has had since the fork, its last state shared with the
+    /// promoted standby. Stops reading once it has found one of at least `enough`.
     async fn divergence_of(
         &self,
         ForkedMember { info, own }: &ForkedMember,
@@ -98,7 +101,9 @@ impl Task<'_> {
         Ok(found)
     }
 
-    /// Returns the members, and the highest divergence.
+    /// Returns the link's members, and the most serious kind of change since the fork (the last state shared with
+    /// `successor`). The search may stop at `enough`. A history that no longer reaches back to the fork gives no members
+    /// and `Irreversible`.
     async fn examine(
         &self,
         target: &mut Target<'_>,
@@ -120,6 +125,7 @@ impl Task<'_> {
     }
 
     /// Follows the successor if that discards nothing, as after a planned switch. Otherwise waits for the operator.
+    /// Changes that only removed expired data are undone first.
     pub(crate) async fn rejoin_if_unchanged(&self, successor: &str, fork: Fork) -> Result<()> {
         let mut target = self.claim().await?;
         match self.examine(&mut target, successor, fork, Divergence::Writes).await?.1 {
@@ -155,6 +161,8 @@ impl Task<'_> {
         self.follow_from(target, successor, fork).await
     }
 
+    /// Restores each key that a member has changed since the fork to its value at the fork, which it reads from the
+    /// member's own history. Fails with `HISTORYGONE` if the member has been flushed since.
     async fn undo_changes(
         &self,
         target: &mut Target<'_>,
@@ -197,6 +205,8 @@ impl Task<'_> {
             .await
     }
 
+    /// Stores the position with which a former primary becomes a standby: the state `source` of its successor, current as
+    /// of the fork. A cluster also notes that it has yet to learn which users the successor had copied.
     async fn store_position(&self, target: &mut Target<'_>, source: Point, fork: Fork) -> Result<()> {
         let position = &mut target.position;
         position.source = source;

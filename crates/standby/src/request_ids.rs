@@ -88,6 +88,8 @@ impl Site {
         Ok(())
     }
 
+    /// Stores request id records from a source with `source_shards` shards. A record does not name its key, so it goes to
+    /// every shard of `namespace` that shares slots with its shard at the source.
     async fn store_request_ids(
         &self,
         namespace: NamespaceId,

@@ -41,7 +41,9 @@ impl Site {
         held_since.map_or(time_ms, |since| since.min(time_ms))
     }
 
-    /// Answers [`Request::Shards`](crate::messages::Request::Shards).
+    /// Answers [`Request::Shards`](crate::messages::Request::Shards). Reads about one page of the keys at `stamp`,
+    /// starting at `from` and continuing into the following shards. With `digests_at_ms`, returns a digest in place of
+    /// each value.
     pub(crate) async fn read_shards(
         &self,
         namespace: NamespaceId,

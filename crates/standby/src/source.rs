@@ -135,6 +135,8 @@ impl Site {
         })
     }
 
+    /// Returns about `bytes` of a namespace's changes after the position `after`. First waits briefly for a change,
+    /// unless the link is newer than `known_revision`. Fails if the namespace no longer has the history `history`.
     async fn read_changes(
         &self,
         namespace: NamespaceId,
@@ -173,7 +175,8 @@ impl Site {
         })
     }
 
-    /// Returns whether a state of this namespace is known to be lost, because its disks have been rolled back.
+    /// Returns whether a state of this namespace is known to be lost, because its disks have been rolled back. It looks
+    /// for the state's last change in the history, and returns false if the history does not reach back that far.
     pub(crate) async fn lacks(&self, info: &NamespaceInfo, state: Point) -> Result<bool> {
         let Some(stamp) = state.last_change.map(Stamp).filter(|_| self.point(info, 0).has_history_of(state))
         else {
@@ -234,6 +237,8 @@ impl Site {
         Ok((member.id, self.node.past_moment(member.id, position).await?.stamp))
     }
 
+    /// Returns the state of the link of `holder` for its other side, whose origin is `asker`. With `awaited`, a standby
+    /// first waits briefly to reach that stamp. Only the successor in a switch is given the stamp after the last write.
     pub(crate) async fn describe(
         &self,
         holder: NamespaceId,
@@ -292,6 +297,8 @@ impl Site {
         Ok(())
     }
 
+    /// Returns `host:port` of the node that clients of the link should connect to. Returns `None` if this side is not the
+    /// primary, or knows no address.
     fn address_for_clients(&self, holder: &NamespaceInfo) -> Option<String> {
         let link = holder.settings.link();
         if !link.role.is_primary_or_switching() {
@@ -306,6 +313,8 @@ impl Site {
         node.resp.clone().or_else(|| self.server.advertised_address())
     }
 
+    /// Reads the values of `keys` at `stamp`, one page for each, and stops at the size limit or after an incomplete
+    /// value. The first key continues at its element `entry`, if given.
     async fn whole_keys(
         &self,
         namespace: NamespaceId,

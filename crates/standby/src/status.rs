@@ -76,6 +76,8 @@ impl Site {
         Ok(Some(self.node.cursors_of(member.id)(Position::end_of(stamp))))
     }
 
+    /// Returns the part of a link's status that needs no read of the namespace: what its settings say and, for a primary,
+    /// the last answers of its standbys.
     fn status_of_role(&self, info: &NamespaceInfo) -> LinkStatus {
         let link = info.settings.link();
         let (until, unreplicated) = match link.role {
@@ -113,6 +115,8 @@ impl Site {
         status
     }
 
+    /// Returns a link's status, including the error that its task has stored and, for a standby, its position and lag.
+    /// Also tells the node the source's time of that position.
     pub(crate) async fn read_status(&self, info: &NamespaceInfo) -> Result<LinkStatus> {
         let mut status = self.status_of_role(info);
         let link = info.settings.link();

@@ -35,7 +35,9 @@ async fn pause(changes: &mut watch::Receiver<()>, linked: &[NamespaceInfo], peri
 }
 
 impl Site {
-    /// Returns a future that runs until it is dropped. Call this before the node serves clients.
+    /// Returns a future that runs the tasks of all links and observes their other sides, until it is dropped. Call this
+    /// before the node serves clients: it delays the writes to each primary with a standby in another cluster, until the
+    /// node has tried to ask whether that standby was promoted.
     pub fn run(self) -> Boxed<'static, ()> {
         let mut confirmations = JoinSet::new();
         for info in self.linked().into_iter().filter(|info| info.settings.link().role == Role::Primary) {
@@ -58,6 +60,8 @@ impl Site {
         self.node.namespaces().list().into_iter().filter(|info| info.settings.link().is_active()).collect()
     }
 
+    /// Keeps one task running for each other side of a link, which polls its state, and regularly updates the statuses
+    /// that this node reports. Never returns.
     async fn observe(&self) {
         let mut changes = self.node.namespaces().changes();
         let mut last = Instant::now();
@@ -84,6 +88,8 @@ impl Site {
         }
     }
 
+    /// Keeps one task running for each linked namespace while this node is responsible for the cluster's tasks, and
+    /// replaces it when the link changes. Never returns.
     async fn supervise(&self) {
         let mut changes = self.node.namespaces().changes();
         // Dropping a set aborts its task.
@@ -111,6 +117,8 @@ impl Site {
         }
     }
 
+    /// Runs the work of a namespace's role again and again until it is aborted, and reports its errors. The pause grows
+    /// while attempts end quickly.
     async fn repeat(self, info: NamespaceInfo) {
         let task = Task::new(&self, &info);
         let mut delay = RETRY_MIN;
@@ -132,6 +140,8 @@ impl Site {
 }
 
 impl Task<'_> {
+    /// Runs the work that the namespace's role calls for, once. Does nothing if the link has changed since this task was
+    /// created.
     async fn attempt(&self) -> Result<()> {
         // A node that has just started may still have an earlier role in its store.
         if key_of(&self.site.latest(self.info.id).await?) != key_of(self.info) {

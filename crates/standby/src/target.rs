@@ -101,6 +101,8 @@ impl Site {
         self.transact_across(&commands).await
     }
 
+    /// Executes commands in any namespaces as one durable transaction, and notifies the node's clients of the writes. An
+    /// error reply of any command is returned as the error.
     async fn transact_across(&self, commands: &[(NamespaceId, Vec<&[u8]>)]) -> Result<Vec<Reply>> {
         let mut requests = Vec::with_capacity(commands.len());
         for (namespace, words) in commands {
@@ -221,7 +223,8 @@ pub(crate) struct Target<'s> {
 }
 
 impl<'s> Target<'s> {
-    /// Claims a namespace for the task of a link with this revision.
+    /// Claims a namespace for the task of a link with this revision. From then on, no transaction of an earlier task can
+    /// commit. Fails if a task of a later revision has claimed it.
     pub(crate) async fn claim(site: &'s Site, namespace: NamespaceId, revision: u64) -> Result<Target<'s>> {
         let stored = site.read_internal(namespace, POSITION).await?;
         let position = decode_position(&stored);
@@ -253,7 +256,8 @@ impl<'s> Target<'s> {
         self.commit_across(writes.into_iter().map(|write| (namespace, write)).collect()).await
     }
 
-    /// Like [`Target::commit`], for writes in several members.
+    /// Executes writes in several namespaces and stores the position, atomically. Fails if another transaction has
+    /// changed the stored position since this task last stored it.
     pub(crate) async fn commit_across(&mut self, mut writes: Vec<(NamespaceId, Write)>) -> Result<()> {
         // A leader recognises the writes of its standby by an internal key in each shard.
         let mut shards = BTreeSet::new();

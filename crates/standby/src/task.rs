@@ -75,7 +75,8 @@ impl<'t> Task<'t> {
         self.report(Some(error)).await;
     }
 
-    /// Records that the task has failed, or has made progress.
+    /// Stores the task's error where other nodes can read it, once the task has been failing for `REPORT_AFTER`. `None`
+    /// means progress, and clears the error.
     pub(crate) async fn report(&self, error: Option<&ErrorReply>) {
         let mut reported = self.reported.lock().await;
         reported.failing_since = error.map(|_| reported.failing_since.unwrap_or_else(Instant::now));

@@ -62,7 +62,8 @@ impl Span<'_> {
 }
 
 impl Site {
-    /// Executes `STANDBY VERIFY`.
+    /// Executes `STANDBY VERIFY`. Without a cursor, returns one cursor for each replicated namespace. With one, compares
+    /// the next page of keys with the source.
     pub fn verify<'f>(
         &'f self,
         holder: NamespaceId,
@@ -90,6 +91,8 @@ impl Site {
         })
     }
 
+    /// Fixes the standby's present state as the one to compare with its source, and returns a starting cursor for each
+    /// replicated namespace. Compares no keys yet.
     async fn begin_verification(&self, holder: &NamespaceInfo) -> Result<Verification> {
         let moment = self.node.past_moment(holder.id, HistoryPoint::Now).await?;
         let position = decode_position(&self.read_past_internal(moment, POSITION).await?);
@@ -130,6 +133,8 @@ impl Site {
         string_of(self.node.read_past(moment, None, &[request]).await.pop().ok_or_else(unreadable)?)
     }
 
+    /// Compares one page of the source's key digests with this side's, at the past states in `cursor`. Returns the keys
+    /// that differ, and the next cursor if more remain.
     async fn compare_page(
         &self,
         peer: &mut Peer<'_>,

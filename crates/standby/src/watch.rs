@@ -26,6 +26,9 @@ impl Task<'_> {
         first(all).await
     }
 
+    /// Polls the standby at `address` until it turns out to be a primary that supersedes this one, and then steps down.
+    /// Meanwhile reports if it does not answer or does not follow. `errors` has the latest error of each standby of the
+    /// link.
     async fn watch_one<'a>(
         &self,
         address: &'a str,
@@ -61,7 +64,9 @@ impl Task<'_> {
         }
     }
 
-    /// Delays the writes at a node that has just started, until it has tried to ask the standby in another cluster.
+    /// Delays the writes at a node that has just started, until it has tried to ask the standby in another cluster. If
+    /// that standby has been promoted, steps down before releasing `delay`, trying for at most `STEP_DOWN_WITHIN`. The
+    /// result carries no information.
     pub(crate) async fn confirm_role(&self, address: &str, delay: WriteDelay) -> Option<()> {
         let other =
             tokio::time::timeout(CONFIRM_WITHIN, self.peer(address).ok()?.describe()).await.ok()?.ok()?;

@@ -30,7 +30,8 @@ impl DelayMeter {
         DelayMeter { samples: [Duration::ZERO; 2], since: now, is_waiting: false }
     }
 
-    /// Returns whether the caller must send a ping now.
+    /// Returns whether the caller must send a ping now, and if so starts timing it. None is due while one is outstanding,
+    /// or within `PING_EVERY` of the last reply.
     pub(super) fn begin_ping(&mut self, now: Instant) -> bool {
         let is_due = !self.is_waiting && now >= self.since + PING_EVERY;
         if is_due {
@@ -44,6 +45,8 @@ impl DelayMeter {
         *self = DelayMeter { samples: [self.samples[1], now - self.since], since: now, is_waiting: false };
     }
 
+    /// Returns whether the outstanding ping has waited for `SINGLE_DELAY`, or two recent pings in a row have each taken
+    /// `REPEATED_DELAY`. The outstanding ping can be the second of the two.
     pub(super) fn is_congested(&self, now: Instant) -> bool {
         let [earlier, later] = self.samples;
         let elapsed = now - self.since;

@@ -66,7 +66,8 @@ impl IncomingConnection {
 /// not started yet.
 pub(super) const UNREACHABLE: &str = "it cannot be reached: ";
 
-/// Connects to `address` and performs the handshake, with the previous credentials if the other node needs them.
+/// Connects to `address` and performs the handshake. Tries again in plaintext if TLS is optional and the other node has
+/// no certificate, and with the previous cluster secret (which may be none) if the secrets do not match.
 pub(super) async fn dial(
     rules: &SessionRules<'_>,
     address: &str,
@@ -85,6 +86,8 @@ pub(super) async fn dial(
     }
 }
 
+/// Makes one attempt to connect: exchanges greetings, starts TLS if `rules` has it, checks the other node's identity, and
+/// exchanges proofs of the cluster secret. The error is the reason for the failure.
 async fn dial_once(
     rules: &SessionRules<'_>,
     address: &str,
@@ -138,7 +141,9 @@ pub(super) async fn read_greeting(
     Ok((Greeting::decode(&bytes)?, bytes))
 }
 
-/// Performs the handshake on an incoming connection whose greeting has been read.
+/// Performs the handshake on an incoming connection whose greeting has been read. Accepts plaintext if TLS is optional,
+/// and the previous cluster secret as well as the current one. The caller sends the last message, with `welcome` or
+/// `refuse`.
 pub(super) async fn accept(
     rules: &SessionRules<'_>,
     mut stream: TcpStream,
@@ -198,6 +203,8 @@ impl SessionRules<'_> {
         Ok(Hello { identity, purpose, session, lanes, secret, nonce })
     }
 
+    /// Checks the other node's hello. Fails if that node is in another cluster, if only one side has a cluster secret, if
+    /// it has this node's store id (except for a one-off call), or if it is not the `expected` node.
     fn judge(&self, hello: &Hello, expected: Option<StoreId>) -> Result<(), String> {
         let judge = if hello.purpose == Purpose::Ask { check_same_cluster } else { judge };
         judge(&self.identity, &hello.identity)?;

@@ -136,6 +136,8 @@ impl Connection {
         Some(work(self.link.counts.delays.lock().entry(lane).or_insert_with(|| DelayMeter::new(now)), now))
     }
 
+    /// Writes the link's queued frames to the connection until a write fails, and returns the reason. While data flows on
+    /// a data connection, it also queues the pings that measure congestion.
     async fn write(&self, mut to: impl AsyncWrite + Unpin) -> String {
         let mut frames = Vec::new();
         let mut buffer = BytesMut::new();
@@ -156,6 +158,8 @@ impl Connection {
         }
     }
 
+    /// Reads and dispatches frames until the connection ends or a frame is invalid, and returns the reason. A data
+    /// connection pauses when the handler asks for backpressure, and tells the handler when no more input is ready.
     async fn read(&self, mut from: impl AsyncRead + Unpin) -> String {
         let mut decoder = Decoder::new(self.link.bounds.frame_bytes_max);
         let mut buffer = ReadBuffer::new();
@@ -200,10 +204,12 @@ impl Connection {
         }
     }
 
+    /// Dispatches one received frame by its kind. Fails, which ends the connection, only if the frame has an identity
+    /// that `on_identity` rejects.
     fn receive(&self, frame: Frame) -> Result<(), String> {
         match frame.kind {
             Kind::Message => self.handler.message(self.peer, self.link.lane, frame.channel, frame.body),
-            Kind::Call => self.handle_frame(frame),
+            Kind::Call => self.spawn_call(frame),
             Kind::Answer => self.link.answered(frame.call, Ok(frame.body)),
             Kind::Refusal => {
                 let text = String::from_utf8_lossy(&frame.body).into_owned();
@@ -223,7 +229,7 @@ impl Connection {
     }
 
     /// Starts a task that handles a call and sends its reply.
-    fn handle_frame(&self, frame: Frame) {
+    fn spawn_call(&self, frame: Frame) {
         let link = Arc::clone(&self.link);
         let call = frame.call;
         let running = Arc::clone(&self.calls);

@@ -302,6 +302,7 @@ pub(super) fn put_identity(identity: &Identity, to: &mut BytesMut) {
     to.put_u64_le(identity.life);
 }
 
+/// Decodes an identity, or returns `None` if it is truncated. An earlier release does not send `life`, which is then 0.
 pub(super) fn read_identity(mut body: &[u8]) -> Option<Identity> {
     let store = StoreId(body.try_get_u64_le().ok()?);
     let has_cluster = body.try_get_u8().ok()? == 1;
@@ -367,6 +368,8 @@ pub(super) fn is_proven(secret: Option<&Secret>, side: Side, transcript: &[&[u8]
     secret.map_or(found.is_empty(), |secret| proof(secret, side, transcript).verify_slice(found).is_ok())
 }
 
+/// Returns the unfinalized HMAC of one side's label and the handshake transcript, keyed by the cluster secret. Each part
+/// is prefixed with its length, so that different transcripts cannot give the same input.
 fn proof(secret: &Secret, side: Side, transcript: &[&[u8]]) -> Hmac<Sha256> {
     #[expect(clippy::expect_used, reason = "a key of this function may have any length")]
     let mut mac = Hmac::<Sha256>::new_from_slice(secret.bytes()).expect("a key of any length");

@@ -35,7 +35,8 @@ pub(super) enum Audience {
     AnyCluster,
 }
 
-/// Makes a single call to the node at `address`.
+/// Makes a single call to the node at `address`. The call has a connection of its own. After `deadline` it fails as
+/// `Lost` if sending had begun, and otherwise as `NotSent`.
 pub(super) async fn ask(
     sessions: Arc<Sessions>,
     address: String,
@@ -69,6 +70,8 @@ pub(super) async fn ask(
     }
 }
 
+/// Dials `address`, sends the call `frame`, and returns the other node's identity and its reply. Sends nothing if
+/// `progress` shows that the caller has given up meanwhile.
 async fn ask_now(
     sessions: Arc<Sessions>,
     address: String,
@@ -149,6 +152,7 @@ async fn write(io: &mut dyn Io, frame: Frame) -> Result<(), String> {
     written.map_err(|error| format!("write failed: {error}"))
 }
 
+/// Reads one frame with a body of at most `bytes_max` bytes, and discards any bytes read beyond it.
 async fn read(io: &mut dyn Io, bytes_max: usize) -> Result<Frame, String> {
     let mut decoder = Decoder::new(bytes_max);
     let mut buffer = BytesMut::new();

@@ -47,6 +47,8 @@ impl Session {
         u8::try_from(self.data.lock().len()).unwrap_or(u8::MAX)
     }
 
+    /// Returns the send queue of a connection, or `None` if that data connection is down. Lane numbers wrap around at the
+    /// session's number of lanes.
     fn link(&self, lane: Lane) -> Option<Arc<Link>> {
         match lane {
             Lane::Control => Some(Arc::clone(&self.control)),
@@ -208,8 +210,9 @@ impl Peers {
         }
     }
 
-    /// Registers a session, replacing the previous one. If both sides dial at the same time, the session
-    /// dialled by the lower store id wins.
+    /// Registers a session, replacing the previous one. If both sides dial at the same time, the session dialled by the
+    /// lower store id wins. Fails if the peer has left the cluster, or if another process with its store id has an open
+    /// session.
     pub(super) fn begin(&self, session: &Arc<Session>) -> Result<(), String> {
         let mut peers = self.peers.write();
         if self.left.read().contains(&session.peer) {

@@ -164,7 +164,8 @@ impl Link {
         }
     }
 
-    /// Takes frames for one write. From here on their calls count as sent.
+    /// Moves queued frames to `into` for one write, and returns their size in bytes. From here on their calls count as
+    /// sent. Calls that were cancelled while queued are dropped.
     fn take_ready(&self, into: &mut Vec<Frame>) -> usize {
         let mut state = self.state.lock();
         let mut bytes = 0;
@@ -278,6 +279,8 @@ fn refusal(call: u64, text: &str) -> Frame {
 }
 
 impl State {
+    /// Queues a frame, or returns it with the reason if the link is closed or the queue is full. The limit always leaves
+    /// room for one frame of the maximum size.
     fn push(&mut self, frame: Frame, bounds: &LinkLimits) -> Result<(), (NotSent, Frame)> {
         if self.end.is_some() {
             return Err((NotSent::Down, frame));

@@ -150,7 +150,8 @@ impl Sessions {
         }
     }
 
-    /// Notifies the handler when peers become reachable or unreachable.
+    /// Notifies the handler when peers become reachable or unreachable. A peer that has lost a connection and regained it
+    /// between two checks is reported as down and then as up.
     pub(super) async fn watch(self: Arc<Self>) {
         let mut reported: HashMap<StoreId, Reachability> = HashMap::new();
         loop {
@@ -199,6 +200,8 @@ impl Sessions {
         }
     }
 
+    /// Dials the control connection of a new session with `peer`, registers the session, and spawns the tasks that dial
+    /// its data connections. The caller must run the returned control connection.
     async fn dial_session(
         self: &Arc<Self>,
         peer: StoreId,
@@ -289,6 +292,8 @@ impl Sessions {
         end_guard.1 = connection.run(io, None).await;
     }
 
+    /// Stores the changed identity that a session's peer has sent. Fails if it is malformed, has another store id, or
+    /// belongs to another cluster.
     fn receive_identity(&self, session: &Session, body: &[u8]) -> Result<(), String> {
         let identity = read_identity(body).ok_or("it sent a malformed identity")?;
 
@@ -331,8 +336,9 @@ impl Sessions {
         }
     }
 
-    /// Reads the greeting of an incoming connection, and continues on the thread that the connection belongs
-    /// to.
+    /// Reads the greeting of an incoming connection, and serves it according to its purpose: a data connection moves to
+    /// the thread of its lane, a one-off call is answered, and a control connection runs here until its session ends.
+    /// `permit` counts the connection against the limit on concurrent handshakes.
     async fn greet(
         self: Arc<Self>,
         mut stream: TcpStream,
@@ -377,6 +383,8 @@ impl Sessions {
         Ok(())
     }
 
+    /// Completes the handshake of an incoming data connection on the thread of its lane, and runs it until it ends.
+    /// Refuses it unless it belongs to the current session with its peer.
     async fn accept_lane(
         &self,
         stream: std::net::TcpStream,

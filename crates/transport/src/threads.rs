@@ -107,6 +107,7 @@ impl Runtimes {
 }
 
 impl Threads {
+    /// Starts a thread that drives `runtime` until the transport stops. `lane` is what `own_lane` returns on that thread.
     fn spawn(&self, name: String, runtime: Runtime, lane: Option<u8>) -> io::Result<()> {
         let mut stop = self.stop.subscribe();
         if let Some(tidy) = self.sessions.settings.tidy {

@@ -38,6 +38,7 @@ impl FromFiles for Tls {
         vec![&settings.certificate_file, &settings.key_file, &settings.authority_file]
     }
 
+    /// Builds the client and server configurations for mutual TLS from the node's certificate, its key and the CA file.
     fn load(settings: &TlsSettings) -> Result<Tls, String> {
         let certificates = read_certificates(&settings.certificate_file)?;
         let key = read_key(&settings.key_file)?;
@@ -96,6 +97,8 @@ impl Tls {
         Ok(Box::new(stream))
     }
 
+    /// Performs the server side of the TLS handshake. After a failure, keeps the connection open briefly so that the
+    /// other side can read the reason.
     pub(super) async fn accept(&self, stream: TcpStream) -> Result<Box<dyn Io>, String> {
         match self.acceptor.accept(stream).into_fallible().await {
             Ok(stream) => Ok(Box::new(stream)),

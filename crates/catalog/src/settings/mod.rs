@@ -280,7 +280,8 @@ impl NamespaceSettings {
         if Feature::History.is_in(cluster_version) { 0 } else { self.history_ms }
     }
 
-    /// Returns the feature that the cluster version must include before these settings may be stored.
+    /// Returns the feature that the cluster version must include before these settings may be stored. If they need
+    /// several, it is one with the highest version. Returns `None` if every release can store them.
     pub fn feature(&self) -> Option<Feature> {
         self.groups
             .map(|_| Feature::ReplicaGroups)

@@ -5,6 +5,8 @@ use super::*;
 use kvorum_catalog::keys::sibling_bound;
 
 impl LeaderlessReplica {
+    /// Answers a `Fetch` request with the entries of `keys` and their siblings, and returns the log sequence that must be
+    /// durable first. Omits missing keys, and stops at about `FETCHED_BYTES`.
     pub(super) fn fetch(&self, keys: &[Bytes]) -> Result<(ReplicaResponse, Sequence), Refusal> {
         let mut entries = Vec::new();
         let mut bytes = 0;
@@ -114,7 +116,8 @@ impl LeaderlessReplica {
         Ok(misplaced)
     }
 
-    /// Passes keys and versions to `take` in key order, until it returns false.
+    /// Passes the keys and versions of shard `index` within `bounds` to `take` in key order, until it returns false.
+    /// Includes tombstones unless they may already be purged, and gives each key a digest of its siblings.
     fn scan(
         &self,
         index: u16,

@@ -77,7 +77,8 @@ impl LeaderlessReplica {
         Ok(highest)
     }
 
-    /// Corrects one key. It is read again, so that only one large value is in memory at a time.
+    /// Replaces a key's versions from a wrong clock (those above `shift.above`) by the newest of them, moved back by
+    /// `shift.back`. The key is read again, so that only one large value is in memory at a time.
     fn move_back(&self, tree: &Tree, key: &[u8], shift: VersionShift) -> Result<(), Refusal> {
         let mut wrong = Vec::new();
         let mut newest = None;

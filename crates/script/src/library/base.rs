@@ -80,6 +80,8 @@ fn compile(lua: &Lua, text: &[u8], name: &[u8]) -> mlua::Result<MultiValue> {
     }
 }
 
+/// Implements Lua's `load`: calls the reader function until it returns nil or an empty string, and compiles the
+/// concatenated source text. Returns nil and the error if the reader or the compilation fails.
 fn load(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<MultiValue> {
     let Some(Value::Function(reader)) = arguments.get(1) else {
         return Err(arguments.mismatch(1, "function"));

@@ -27,6 +27,7 @@ const SHIFTS: [(&str, Join); 5] = [
     ("ror", u32::rotate_right),
 ];
 
+/// Adds the functions of Lua's `bit` library, which work on signed 32-bit integers.
 pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
     library.function("tobit", |arguments, _| Ok(bits(arguments, 1)?.cast_signed()))?;
     library.function("bnot", |arguments, _| Ok((!bits(arguments, 1)?).cast_signed()))?;

@@ -37,8 +37,11 @@ pub(crate) fn with_commands<T>(lua: &Lua, meter: &Meter, run: impl FnOnce() -> T
     RUNNING.set(Running { lua, meter }, run)
 }
 
+/// Adds the functions of the `redis` table that need the host: `call`, `pcall`, `log` and `acl_check_cmd`.
 pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
     let meter = Rc::clone(library.meter);
+    // `call` and `pcall` work directly on Lua's stack and cannot raise an error themselves. They store it in the meter,
+    // and this function raises it.
     let raise = library.lua.create_function(move |_, ()| match meter.failure.take() {
         Some(failure) => Err::<(), _>(failure.unwrap_or_else(|panic| resume_unwind(panic))),
         None => Err(no_script()),
@@ -86,6 +89,8 @@ fn with_words<'s, T>(
 struct Command<const RAISES: bool>;
 
 impl<const RAISES: bool> StackFunction for Command<RAISES> {
+    /// Executes the command on the stack. After an error or a panic, stores it in the meter to be raised later, and
+    /// returns `false`. Also returns `false` if no script is running.
     fn call(stack: &mut Stack<'_>) -> bool {
         let call = |running: Running<'_>| {
             let outcome = catch_unwind(AssertUnwindSafe(|| command(running, stack, RAISES)));

@@ -48,6 +48,7 @@ fn fill(library: &Library<'_>, config: &Rc<Config>) -> mlua::Result<()> {
     settings_functions(library, config)
 }
 
+/// Adds the functions with which a script reads and changes the settings of one `cjson` instance.
 fn settings_functions(library: &Library<'_>, config: &Rc<Config>) -> mlua::Result<()> {
     let settings = Rc::clone(config);
     library.function("encode_sparse_array", move |arguments, _| {
@@ -108,7 +109,8 @@ fn at_most(arguments: &Arguments<'_>, count: usize) -> mlua::Result<()> {
     if arguments.len() > count { Err(arguments.bad(count + 1, "found too many arguments")) } else { Ok(()) }
 }
 
-/// Updates an integer setting from an optional argument, and returns its current value.
+/// Updates an integer setting from the optional argument at `place`, and returns its current value. A value outside
+/// `low..=high` is an error, and one above `most` is silently lowered to it.
 fn whole(
     arguments: &Arguments<'_>,
     place: usize,
@@ -168,6 +170,7 @@ impl Writer<'_> {
         }
     }
 
+    /// Writes `text` as a quoted JSON string. Like Lua CJSON, it also escapes `/`, and copies bytes above 127 unchanged.
     fn string(&mut self, text: &[u8]) -> mlua::Result<()> {
         self.output.push(b'"')?;
         let mut plain_from = 0;
@@ -181,6 +184,7 @@ impl Writer<'_> {
                 b'\n' => b"\\n",
                 0x0c => b"\\f",
                 b'\r' => b"\\r",
+                // An empty escape stands for the form `\u00XX`, which is written below.
                 0..0x20 | 0x7f => b"",
                 _ => continue,
             };
@@ -198,6 +202,8 @@ impl Writer<'_> {
         self.output.push(b'"')
     }
 
+    /// Writes a number as JSON with the configured precision. NaN and the infinities are refused, or written as `null` or
+    /// as in C, depending on the settings. `value` is only for the error message.
     fn number(&mut self, number: f64, value: &Value) -> mlua::Result<()> {
         if !number.is_finite() {
             match self.config.invalid.get() {
@@ -211,6 +217,7 @@ impl Writer<'_> {
         self.output.extend(general(number, digits).as_bytes())
     }
 
+    /// Writes a Lua table as a JSON array if it is one, and otherwise as an object. An empty table is an object.
     fn table(&mut self, table: &Table, depth: i32) -> mlua::Result<()> {
         if depth > self.config.encode_depth_max.get() {
             return Err(error_at(self.lua, format!("Cannot serialise, excessive nesting ({depth})")));
@@ -229,7 +236,8 @@ impl Writer<'_> {
         self.output.push(b']')
     }
 
-    /// Returns the length of a table if it is an array, and zero or less otherwise.
+    /// Returns the length of a table if it is an array, and zero or less otherwise. An excessively sparse array is an
+    /// error, unless the settings convert it to an object.
     fn array_length(&self, table: &Table) -> mlua::Result<i32> {
         let (mut last, mut count) = (0, 0i32);
         for pair in table.pairs::<Value, Value>() {

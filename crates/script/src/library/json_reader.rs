@@ -103,6 +103,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Parses the rest of a JSON object, after its `{`, into a Lua table.
     fn object(&mut self) -> mlua::Result<Value> {
         self.deeper()?;
         let table = self.lua.create_table()?;
@@ -130,6 +131,7 @@ impl<'a> Reader<'a> {
         Ok(Value::Table(table))
     }
 
+    /// Parses the rest of a JSON array, after its `[`, into a Lua table.
     fn array(&mut self) -> mlua::Result<Value> {
         self.deeper()?;
         let table = self.lua.create_table()?;
@@ -148,6 +150,8 @@ impl<'a> Reader<'a> {
         Ok(Value::Table(table))
     }
 
+    /// Skips whitespace and consumes the next JSON token. Invalid input gives `Token::Wrong`. Numbers that only C
+    /// accepts, such as `inf` or `0x10`, are read if the settings allow them.
     fn token(&mut self) -> Token {
         while matches!(self.byte(self.at), b' ' | b'\t' | b'\n' | b'\r') {
             self.at += 1;
@@ -196,6 +200,8 @@ impl<'a> Reader<'a> {
         Token::Wrong(what)
     }
 
+    /// Consumes the JSON string whose opening quote is the next byte, and decodes its escapes. A malformed one gives
+    /// `Token::Wrong`.
     fn string(&mut self) -> Token {
         self.at += 1;
         let mut text = Vec::new();

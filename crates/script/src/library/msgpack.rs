@@ -23,6 +23,7 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
     library.table.raw_set("_DESCRIPTION", "MessagePack C implementation for Lua")
 }
 
+/// Implements `cmsgpack.pack`, which concatenates the encodings of all its arguments.
 fn pack(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<LuaString> {
     if arguments.len() == 0 {
         return Err(arguments.bad(0, "MessagePack pack needs input."));
@@ -65,6 +66,8 @@ impl Writer<'_> {
         }
     }
 
+    /// Writes the MessagePack encoding of a Lua value. Nil, unsupported types and tables that are nested too deeply are
+    /// all written as nil (`0xc0`).
     fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
         self.meter.charge(1)?;
         match value {
@@ -80,6 +83,8 @@ impl Writer<'_> {
         }
     }
 
+    /// Writes a number in the first MessagePack form that holds it exactly: an integer, a 32-bit float (`0xca`), or a
+    /// 64-bit float (`0xcb`).
     fn number(&mut self, number: f64) -> mlua::Result<()> {
         let whole = to_integer(number);
         if whole as f64 == number {
@@ -96,6 +101,8 @@ impl Writer<'_> {
         self.output.extend(&number.to_be_bytes())
     }
 
+    /// Writes an integer in its shortest MessagePack encoding: a single byte, or a tag followed by 1 to 8 big-endian
+    /// bytes.
     fn integer(&mut self, number: i64) -> mlua::Result<()> {
         let bytes = number.to_be_bytes();
         let (tag, width) = match number {
@@ -116,6 +123,8 @@ impl Writer<'_> {
         self.output.extend(bytes.get(8 - width..).expect_or_default())
     }
 
+    /// Writes a Lua table as a MessagePack array if its keys are exactly 1 to n, or if it is empty, and otherwise as a
+    /// map.
     fn table(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
         let mut count = 0;
         let mut highest_key = 0;

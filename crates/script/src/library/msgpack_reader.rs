@@ -44,6 +44,8 @@ impl<'a> Reader<'a> {
         Ok(usize::try_from(self.unsigned(width)?).unwrap_or(usize::MAX))
     }
 
+    /// Decodes the next MessagePack value into a Lua value, according to its first byte. Binary and extension types are
+    /// errors.
     fn value(&mut self, depth: usize) -> mlua::Result<Value> {
         self.meter.charge(1)?;
         if depth > DEPTH_MAX {
@@ -138,7 +140,8 @@ pub(crate) fn unpack_limit(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua
     read(arguments, meter, Some(arguments.integer(2)?), arguments.integer_or(3, 0)?)
 }
 
-/// Decodes up to `limit` values from `offset` on. Unless all values are requested, the next offset precedes them.
+/// Decodes up to `limit` MessagePack values from `offset` on in the first argument. Unless all values are requested, the
+/// next offset precedes them in the result, and is -1 at the end of the input.
 fn read(
     arguments: &Arguments<'_>,
     meter: &Rc<Meter>,

@@ -33,6 +33,8 @@ impl<'a> Format<'a> {
         Format { arguments, text, big_endian: false, alignment: 1 }
     }
 
+    /// Consumes the next option of a `struct` format, or returns `None` at its end. The size is 0 for an option without a
+    /// fixed size, such as `s`, `c0` or a byte order.
     fn next(&mut self) -> mlua::Result<Option<Element>> {
         let Some((letter, rest)) = self.text.split_first() else { return Ok(None) };
         self.text = rest;
@@ -120,6 +122,7 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
     library.function("size", size)
 }
 
+/// Implements `struct.pack`, which encodes its further arguments as the format in the first one describes.
 fn pack(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<LuaString> {
     let text = arguments.string(1)?;
     let text = text.as_bytes();
@@ -184,6 +187,8 @@ fn integer(bytes: &[u8], signed: bool) -> f64 {
     (if value & mask == 0 { value } else { value | mask }).cast_signed() as f64
 }
 
+/// Implements `struct.unpack(format, data, offset)`. Returns the decoded values, followed by the 1-based position after
+/// them. The option `c0` replaces the preceding number by a string of that length.
 fn unpack(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<MultiValue> {
     let text = arguments.string(1)?;
     let data = arguments.string(2)?;
@@ -253,6 +258,7 @@ fn unpack(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<MultiVal
     Ok(MultiValue::from_vec(values))
 }
 
+/// Implements `struct.size`, which returns the number of bytes that a format packs, including padding.
 fn size(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<usize> {
     let text = arguments.string(1)?;
     let text = text.as_bytes();

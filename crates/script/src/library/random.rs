@@ -34,6 +34,8 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
     })
 }
 
+/// Implements `math.random`. Without arguments it returns a fraction below 1, with `m` an integer from 1 to `m`, and with
+/// `m, n` one from `m` to `n`.
 fn draw(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<f64> {
     let drawn = next(meter);
     let (place, low, high) = match arguments.len() {

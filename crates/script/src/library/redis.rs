@@ -40,6 +40,8 @@ pub(crate) fn single(
     Ok(table)
 }
 
+/// Fills the Lua table `redis` with its constants and functions. Those for replication control and debugging exist only
+/// for compatibility, and have no effect.
 pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
     for (name, value) in CONSTANTS {
         library.table.raw_set(name, value)?;

@@ -24,6 +24,7 @@ impl Parser<'_> {
         }
     }
 
+    /// Parses the name of a field and returns its position in the schema. Fails if it is unknown or has `NOINDEX`.
     pub(super) fn field_name(&mut self) -> Result<usize> {
         let name = unescaped(self.scanner.word("the name of a field")?);
         let field =
@@ -43,6 +44,8 @@ impl Parser<'_> {
         self.scanner.expected(&format!("{what} for the {} field {}", field.type_name(), quoted(&field.name)))
     }
 
+    /// Parses the rest of `@first|other:words`, after the name of the text field `first`. The words are searched in those
+    /// of the named fields that `INFIELDS` allows.
     fn text_condition(&mut self, first: usize) -> Result<Operand> {
         let mut fields = vec![first];
         while self.scanner.accept("|") {
@@ -69,6 +72,8 @@ impl Parser<'_> {
         }
     }
 
+    /// Parses `:{tag | tag …}` after the name of a tag field, into a condition that any of these tags or patterns
+    /// satisfies.
     fn tags(&mut self, field: usize) -> Result<Expression> {
         if !(self.scanner.accept(":") && self.scanner.accept("{")) {
             return Err(self.expected_for(field, "':{'"));
@@ -100,6 +105,8 @@ impl Parser<'_> {
         Ok(Expression::Tags { field, exact, patterns })
     }
 
+    /// Parses one alternative within `{…}`: a wildcard pattern, or a plain, quoted or `$parameter` tag with an optional
+    /// `*` at either end.
     fn tag(&mut self, field: &Field) -> Result<Pattern> {
         self.scanner.skip_spaces();
         if let Some(glob) = self.wildcard()? {
@@ -121,6 +128,7 @@ impl Parser<'_> {
         affix_pattern(normalized_tag(field, &text).into_owned(), has_any_start, has_any_end)
     }
 
+    /// Parses the condition after the name of a numeric field: `:[low high]`, `:[value]`, or a comparison such as `>= 5`.
     fn numbers(&mut self, field: usize) -> Result<Expression> {
         if !self.scanner.accept(":") {
             return self.comparison(field);

@@ -107,6 +107,8 @@ impl Pattern {
         }
     }
 
+    /// Returns whether a normalized word or tag matches the pattern. `is_stemmed` says whether its field uses stemming,
+    /// so that other words with the same stem match too.
     pub(crate) fn matches(&self, text: &[u8], is_stemmed: bool) -> bool {
         match self {
             Pattern::Exact(word) => text == word,

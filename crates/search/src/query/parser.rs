@@ -43,6 +43,8 @@ pub(super) struct Parser<'q> {
 /// An expression, or `None` if it consists of stopwords and is therefore ignored.
 pub(super) type Operand = Option<Expression>;
 
+/// Parses the query of `FT.SEARCH`: a filter, optionally followed by `=>[KNN …]`. A filter that is empty or has only
+/// stopwords matches nothing.
 pub(crate) fn parse(text: &[u8], schema: &Schema, settings: &Settings<'_>) -> Result<Query> {
     if text.len() > QUERY_BYTES_MAX {
         return Err(invalid(format!("a query has at most {QUERY_BYTES_MAX} bytes")));
@@ -102,6 +104,8 @@ impl<'q> Parser<'q> {
         Ok(joined(parts, Expression::And))
     }
 
+    /// Parses one operand with the attributes that follow it, and enforces the limits on nesting and on the number of
+    /// operands. Words are searched in `fields`.
     pub(super) fn operand(&mut self, fields: &[usize]) -> Result<Operand> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
@@ -122,7 +126,11 @@ impl<'q> Parser<'q> {
         Ok(())
     }
 
+    /// Parses one operand without its attributes: a group in parentheses, `-` (not), `~` (optional), a condition on a
+    /// field, `ismissing`, or text. In dialect 1, consecutive plain words form one operand. Returns `None` if it has only
+    /// stopwords.
     fn bare_operand(&mut self, fields: &[usize]) -> Result<Operand> {
+        // This skips the separators before the operand.
         self.scanner.next_token();
         if self.scanner.accept_here("(") {
             let inner = self.expression(fields)?;

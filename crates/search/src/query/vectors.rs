@@ -50,7 +50,8 @@ impl Parser<'_> {
         Ok(Expression::Within { probe, radius })
     }
 
-    /// Parses the parameter that has the vector.
+    /// Parses the `$parameter` that has the query vector for `field`, adds it to the query's vectors (`probes`), and
+    /// returns its index there. Fails unless it has the field's size and only finite numbers.
     fn probe(&mut self, field: usize) -> Result<usize> {
         let name = quoted(&self.schema.fields[field].name);
         let FieldKind::Vector(kind) = &self.schema.fields[field].kind else {
@@ -75,6 +76,8 @@ impl Parser<'_> {
         Ok(self.probes.len() - 1)
     }
 
+    /// Applies an option of a vector search. Only the name under which the distance is returned has an effect. Tuning
+    /// options are ignored, because every search is exact.
     pub(super) fn set_vector_option(&mut self, probe: usize, option: &str, value: &[u8]) -> Result<()> {
         match option {
             "as" | "yield_distance_as" if self.schema.field(value).is_some() => {

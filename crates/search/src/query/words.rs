@@ -13,6 +13,8 @@ const FUZZY_BYTES_MAX: usize = 128;
 const PATTERN_BYTES_MAX: usize = 1_024;
 
 impl Parser<'_> {
+    /// Parses a phrase, a wildcard or fuzzy pattern, or a word with an optional `*` at either end, to be searched in
+    /// `fields`. A lone `*` matches all documents. Returns `None` for a stopword.
     pub(super) fn text_operand(&mut self, fields: &[usize]) -> Result<Operand> {
         if self.scanner.peek() == Some(b'"') || self.scanner.is_at_single_quotes() {
             return self.phrase(fields);
@@ -52,6 +54,8 @@ impl Parser<'_> {
         Ok(normalized(self.scanner.word("a word")?).into_owned())
     }
 
+    /// Parses a quoted phrase to be searched in `fields`. Empty quotes search for an empty string, which needs
+    /// `INDEXEMPTY`. Returns `None` if the phrase has no words other than stopwords.
     fn phrase(&mut self, fields: &[usize]) -> Result<Operand> {
         let text = self.scanner.between_quotes()?;
         if text.is_empty() {
@@ -116,6 +120,7 @@ impl Parser<'_> {
         Ok(Some(glob))
     }
 
+    /// Returns the index of the query term with these fields and this pattern, adding it if it is new.
     fn add_term(&mut self, fields: &[usize], pattern: Pattern) -> Result<usize> {
         let term = TextTerm { fields: fields.to_vec(), pattern };
         if let Some(known) = self.terms.iter().position(|known| *known == term) {

@@ -58,7 +58,8 @@ impl Site {
         }
     }
 
-    /// Returns the catalog with all members at one stamp that they have closed.
+    /// Returns the catalog with all members at one stamp, after closing that stamp in each so that no later commit can
+    /// get it. Fails with `TRYAGAIN` if the set of members changes meanwhile.
     pub(super) async fn closed_catalog(&self, holder: &NamespaceInfo) -> Result<Catalog> {
         let member_ids = || Vec::from_iter(self.namespaces().members().into_iter().map(|member| member.id));
         let barrier = self.node.history_activity(holder.id).await?.extent.clock;

@@ -35,6 +35,9 @@ struct Plan {
 }
 
 impl Task<'_> {
+    /// Copies all members of the source cluster at `address`, continuing the stored plan if there is one for this
+    /// revision of the link, and then takes the role `Installing`. `seen` is the last known state of the source, and
+    /// `has_state` is whether this cluster has an earlier complete copy to keep meanwhile.
     pub(crate) async fn copy_cluster(&self, address: &str, seen: Point, has_state: bool) -> Result<()> {
         let mut peer = self.peer(address)?;
         let source = peer.describe().await?;
@@ -48,6 +51,7 @@ impl Task<'_> {
 
         if let Err(error) = self.copy_members(&mut target, &mut peer, &plan, &source).await {
             if self.must_begin_again(&error).await {
+                // Erase the plan, so that the next attempt copies a newer state.
                 self.claim().await?.commit(vec![Write::internal(PLAN, b"")]).await?;
             }
             return Err(error);
@@ -61,6 +65,9 @@ impl Task<'_> {
         Ok(serde_json::from_slice(&self.site.read_internal(self.info.id, PLAN).await?).ok())
     }
 
+    /// Chooses the state of the source cluster to copy, and stores it as the plan. Also copies the libraries and users,
+    /// and creates the namespace in which each member is built: a separate one if this cluster has a state to keep or the
+    /// number of shards differs.
     async fn make_plan(
         &self,
         target: &mut Target<'_>,
@@ -114,6 +121,8 @@ impl Task<'_> {
             .ok_or_else(|| member_lost(&record.name))
     }
 
+    /// Copies the keys of the plan's members one after the other, continuing at the member and the key in the stored
+    /// position.
     async fn copy_members(
         &self,
         target: &mut Target<'_>,
@@ -138,7 +147,9 @@ impl Task<'_> {
         target.commit(Vec::new()).await
     }
 
-    /// Makes the complete copies the members.
+    /// Replaces the members by their complete copies, drops the members that the source does not have, and takes the role
+    /// `Standby`. Returns to the role `Copying` instead if the plan or a copy has been lost, or this cluster has been
+    /// recovered since.
     pub(crate) async fn install_cluster_copy(&self, address: &str, seen: Point) -> Result<()> {
         let mut target = self.claim().await?;
         let source = address.to_owned();

@@ -116,7 +116,8 @@ impl CutReader {
         })
     }
 
-    /// Answers [`Request::Cut`](crate::messages::Request::Cut).
+    /// Answers [`Request::Cut`](crate::messages::Request::Cut). Returns the next changes of all members up to one stamp.
+    /// If nothing is new to the standby, first waits briefly for a change, except in the reader's first request.
     pub(super) async fn read(
         &mut self,
         site: &Site,
@@ -165,6 +166,8 @@ impl CutReader {
         }
     }
 
+    /// Returns the state of each member's history. Fails with `HISTORYGONE` if the standby's position in a member is
+    /// ahead of that member's clock.
     async fn activities(&self, site: &Site, members: &[Located]) -> Result<Vec<HistoryActivity>> {
         let activities = for_each(members, |(_, id)| site.node.history_activity(*id)).await?;
         for ((index, _), activity) in members.iter().zip(&activities) {
@@ -177,7 +180,8 @@ impl CutReader {
         Ok(activities)
     }
 
-    /// Divides members into those that must be read, and those that are idle.
+    /// Divides members into those that must be read, and those that are idle. A member must be read if it has locks, if
+    /// its clock is past what has been sent, or if its position is older than `IDLE_AGE_MS_MAX`.
     fn partition(
         &self,
         members: &[Located],
@@ -201,6 +205,8 @@ impl CutReader {
         (active, idle)
     }
 
+    /// Waits for at most `WAIT` until the list of namespaces changes, or there is a change in `holder` or in one of the
+    /// `AWAITED_MAX` most recently changed `members`.
     async fn await_change(&self, site: &Site, holder: NamespaceId, mut members: Vec<Located>) {
         members.sort_by_key(|(index, _)| Reverse(self.last_changes[*index]));
         members.truncate(AWAITED_MAX);
@@ -241,7 +247,8 @@ impl CutReader {
         Ok(())
     }
 
-    /// Ends the cut before the first change of a namespace that the standby does not know, and notes what has been sent.
+    /// Builds the reply from the collected changes, and advances the reader past them. The cut ends at the lowest
+    /// position that a member was read to, and before the first change of any namespace that the standby does not know.
     async fn finish(
         &mut self,
         site: &Site,
@@ -313,7 +320,8 @@ impl CutReader {
     }
 }
 
-/// Returns the newcomer, or the error that makes the standby copy the cluster again.
+/// Returns a new member unchanged if it had no keys when its history began. Otherwise its changes alone cannot reproduce
+/// it, so this fails with `HISTORYGONE`, which makes the standby copy the cluster again.
 async fn check_was_empty(site: &Site, id: NamespaceId, newcomer: Newcomer) -> Result<Newcomer> {
     let start = StoredPlace::default();
     let pages =

@@ -19,7 +19,9 @@ pub(super) enum OwnKeys {
 }
 
 impl Site {
-    /// Returns the namespace for an entry of the source's catalog, after creating it or changing its settings.
+    /// Returns the namespace for an entry of the source's catalog, after creating it or changing its settings. An
+    /// existing namespace is dropped and recreated if it has another mode or is itself a standby, or if its keys may be
+    /// discarded and it has another number of shards and is not built in.
     pub(super) async fn provide_namespace(
         &self,
         entry: &CatalogEntry,
@@ -96,7 +98,9 @@ impl Task<'_> {
         self.copy_users(target, roster, peer).await
     }
 
-    /// Copies everything besides the keys, the members that begin and those that end.
+    /// Copies the source cluster's libraries, users and namespace settings, and creates or drops the namespaces whose
+    /// keys are not replicated. It copies no keys, and neither adds nor removes members. Does nothing for the link of a
+    /// single namespace.
     pub(crate) async fn copy_definitions(
         &self,
         target: &mut Target<'_>,

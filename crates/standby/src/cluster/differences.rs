@@ -50,6 +50,8 @@ fn settings_of(entry: &CatalogEntry) -> BTreeMap<String, String> {
     entry.settings.pairs().into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
+/// Returns a sentence for each difference in the namespaces, function libraries and node settings of two clusters, and
+/// for each namespace whose keys are not replicated.
 fn compare_catalogs(primary: &Catalog, standby: &Catalog) -> Vec<String> {
     let mut found = Vec::new();
     for entry in &primary.namespaces {

@@ -38,7 +38,9 @@ impl Site {
 }
 
 impl Task<'_> {
-    /// Starts the history of each member, and stores its stamp before the first write of a client.
+    /// During the promotion of a cluster to `term`, starts the history of each member and stores its stamp before the
+    /// first write of a client. The former primary needs these states to rejoin. First drops the retired members and
+    /// empties the caches.
     pub(crate) async fn record_forks(&self, target: &mut Target<'_>, term: u64) -> Result<()> {
         let site = self.site;
         let mut roster = Some(site.roster(self.info.id).await?);

@@ -41,7 +41,9 @@ impl Site {
         Box::pin(async move { _ = self.namespaces().drop(CLUSTER_LINK_NAME).await })
     }
 
-    /// Fails if a command for the link of a namespace can only have been meant for that of the cluster.
+    /// Fails if a command for the link of a namespace can only have been meant for that of the cluster. That is so if
+    /// `namespace` holds the cluster's link, or if the cluster is linked and `namespace` has no link of its own and the
+    /// command creates none.
     pub fn check_is_own_link(&self, namespace: NamespaceId, creates_link: bool) -> Boxed<'_, Result<()>> {
         Box::pin(async move {
             let info = self.latest(namespace).await?;

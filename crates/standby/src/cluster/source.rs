@@ -17,6 +17,8 @@ use std::collections::BTreeMap;
 const BARRIER: &str = "barrier";
 
 impl Site {
+    /// Answers a `STANDBY READ` request that is addressed to the whole cluster, and returns the encoded reply. `reader`
+    /// keeps the connection's position between two requests for changes (cuts).
     pub(crate) async fn answer_for_cluster(
         &self,
         request: Request,
@@ -71,6 +73,8 @@ impl Site {
         })
     }
 
+    /// Answers a request to a cluster that has no link. Only the description, the catalog and the rollback check are
+    /// available.
     fn answer_without_link(&self, request: &Request) -> Result<Bytes> {
         match request {
             Request::Describe { .. } => Ok(to_json(&Description {
@@ -105,6 +109,9 @@ impl Site {
         self.find_known_members(points)
     }
 
+    /// Returns the member that has the history of each point according to this node's map, or `None` for a namespace that
+    /// is no longer a member. Fails if a namespace has been replaced by a copy, or if this cluster has no trace of it,
+    /// which means that it was rolled back.
     pub(super) fn find_known_members(&self, points: &[Point]) -> Result<Vec<Option<NamespaceInfo>>> {
         let members = self.namespaces().members().into_iter();
         let by_lineage: BTreeMap<_, _> = members.map(|info| (self.point(&info, 0).lineage, info)).collect();
