@@ -48,6 +48,8 @@ pub fn copy_namespace(
     result.inspect_err(|_| discard(target, into, &bookmark.key()))
 }
 
+/// Writes all keys of the scan to namespace `into`, and fails if one cannot be read or stored. A key that has disappeared
+/// since the scan listed it counts as expired.
 fn copy_keys(
     scanner: &mut Scanner,
     loader: &mut Loader,

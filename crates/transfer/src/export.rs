@@ -151,6 +151,8 @@ struct Writer<'o> {
 }
 
 impl Writer<'_> {
+    /// Exports to a partial file beside `path`, which is renamed when it is complete and verified. The position is saved
+    /// regularly, and an interrupted export is resumed unless `options.restart` is set.
     fn write_file(&mut self, scanner: &mut Scanner, path: &Path, options: &ExportOptions) -> Result<()> {
         match path.symlink_metadata() {
             Ok(found) if !found.is_file() => {
@@ -241,6 +243,8 @@ impl Writer<'_> {
         Ok(())
     }
 
+    /// Writes the rest of the scan to `to`, after the format's header if nothing has been written yet. Regularly flushes
+    /// and passes the position to `save`, so that the export can be resumed.
     fn write_all(
         &mut self,
         scanner: &mut Scanner,
@@ -270,6 +274,8 @@ impl Writer<'_> {
         Ok(to.flush()?)
     }
 
+    /// Writes and counts one item of the scan. An unsupported key is an error; invalid and missing keys, and items that
+    /// the format cannot hold, are only counted.
     fn write_item(&mut self, item: &Item, to: &mut dyn Write) -> Result<()> {
         self.state.counts.read += 1;
         self.progress.advance(item.bytes(), self.observer);
@@ -304,6 +310,7 @@ impl Writer<'_> {
         Ok(())
     }
 
+    /// Writes a key in the export's format. In RDB and RESP, its database is selected first if the namespace has changed.
     fn write_record(&mut self, record: &Record, to: &mut dyn Write) -> Result<()> {
         if self.selected.replace(record.namespace.clone()).as_ref() != Some(&record.namespace) {
             // A named namespace is exported by itself, as database 0.

@@ -87,6 +87,7 @@ fn wrong(what: &str) -> io::Error {
     )
 }
 
+/// Reads one reply that is nested in `depth` aggregates.
 fn read(from: &mut impl BufRead, depth: usize) -> io::Result<Reply> {
     if depth > DEPTH_MAX {
         return Err(wrong("a reply that is nested too deeply"));

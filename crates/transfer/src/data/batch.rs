@@ -37,6 +37,7 @@ impl Batch {
         self.bytes.extend_from_slice(&other.bytes);
     }
 
+    /// Appends the header of an array or a string: the type byte `kind`, `number` in decimal, and CRLF.
     fn push_header(&mut self, kind: u8, mut number: usize) {
         self.bytes.push(kind);
         let start = self.bytes.len();

@@ -50,6 +50,7 @@ pub(super) fn rebuild_filter(
     value: &Value,
     each: &mut dyn FnMut(&Batch) -> Result<()>,
 ) -> Result<()> {
+    // `BF.LOADCHUNK` takes 1 for the header, and for other chunks 1 plus the offset at which their bits end.
     let mut iterator = 0;
     for_each_chunk(value, &mut |chunk| {
         let is_header = iterator == 0;

@@ -79,10 +79,12 @@ pub(crate) fn exact_digest(record: &Record, time_ms: u64) -> Result<Option<u64>>
     Ok(Some(sum))
 }
 
-/// Decodes a HyperLogLog, because equal ones can differ in their encoding and their cached count.
+/// Decodes the registers of a HyperLogLog, because equal ones can differ in their encoding and their cached count.
+/// Returns `None` if the string is not a HyperLogLog.
 fn registers(string: &[u8]) -> Option<Vec<u8>> {
     let (header, body) = string.strip_prefix(b"HYLL")?.split_at_checked(12)?;
     let mut registers = Vec::new();
+    // The dense encoding packs four registers of 6 bits into three bytes.
     if header[0] == 0 && body.len() == REGISTERS / 4 * 3 {
         for [low, middle, high] in body.as_chunks().0 {
             let bits = u32::from_le_bytes([*low, *middle, *high, 0]);
@@ -91,6 +93,7 @@ fn registers(string: &[u8]) -> Option<Vec<u8>> {
         return Some(registers);
     }
 
+    // The sparse encoding consists of runs: short and long ones of zeros, and those of another value.
     let mut bytes = body.iter();
     while let Some(byte) = bytes.next().filter(|_| registers.len() <= REGISTERS) {
         let (value, run) = match byte >> 6 {

@@ -27,7 +27,7 @@ pub(crate) fn read_value(from: &mut Reader<'_>, kind: u8, version: u16) -> Resul
     collect_value(|each| rdb::read_value(from, kind, version, each))
 }
 
-/// Builds a value from the elements that `read` passes on.
+/// Builds a value from the elements that `read` passes on. The inner error is the name of an unsupported type.
 pub(crate) fn collect_value(
     read: impl FnOnce(&mut dyn FnMut(Element<'_>) -> Result<(), Unreadable>) -> Result<Decoded, Unreadable>,
 ) -> Result<MaybeValue> {
@@ -35,6 +35,7 @@ pub(crate) fn collect_value(
     let mut stored = Ok(());
     let decoded = read(&mut |element| {
         stored = value.push(element);
+        // This error only stops `read`. The real one is returned from `stored`.
         if stored.is_ok() { Ok(()) } else { Err(Unreadable::Damaged) }
     });
     stored?;
@@ -113,6 +114,7 @@ pub(crate) fn write_value(value: &Value, to: &mut dyn Write) -> Result<()> {
     })
 }
 
+/// Writes a stream in the encoding of `DUMP`: its entries as listpacks, and then its ids and consumer groups.
 fn write_stream(value: &Value, state: &rdb::DumpedStream, to: &mut dyn Write) -> Result<()> {
     // The number of listpacks precedes them, so they are collected first.
     let mut packed = Value::new(kvorum_model::ValueType::List);

@@ -46,6 +46,8 @@ pub(crate) fn rebuild(key: &[u8], value: &Value, each: &mut dyn FnMut(&Batch) ->
     }
 }
 
+/// Returns the commands that add `elements` to the list, set, hash or sorted set at `key`, and set the expiry times of
+/// hash fields.
 fn additions(key: &[u8], value_type: ValueType, elements: &[Element<'_>]) -> Result<Batch> {
     let name: &[u8] = match value_type {
         ValueType::List => b"RPUSH",

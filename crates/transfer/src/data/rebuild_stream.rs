@@ -31,6 +31,8 @@ pub(super) fn rebuild_stream(
     state: &DumpedStream,
     each: &mut dyn FnMut(&Batch) -> Result<()>,
 ) -> Result<()> {
+    // One `RESTORE` creates the empty stream with its groups. If that would be too large, the pending entries are claimed
+    // by commands instead, and if necessary the groups are created by commands too.
     let mut restored = DumpedStream { last_id: 0, max_deleted_id: 0, ..state.clone() };
     let mut claims: Vec<Claim<'_>> = Vec::new();
     if state_bytes(&restored) > RESTORED_BYTES_MAX {
@@ -80,7 +82,8 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// `claims` are ordered by id.
+    /// Adds the stream's entries, and makes those in `claims` pending in their consumer groups, even if they have been
+    /// deleted from the stream. `claims` are ordered by id.
     fn add_entries(&mut self, value: &Value, claims: &[Claim<'_>]) -> Result<()> {
         let mut by_entry = claims.chunk_by(|(_, one), (_, next)| one.id == next.id).peekable();
         let id_of = |claims: &[Claim<'_>]| claims[0].1.id;
@@ -116,6 +119,7 @@ impl Builder<'_> {
         self.push(&words)
     }
 
+    /// Makes a deleted stream entry pending, by adding a placeholder with its id, which is claimed and later removed.
     fn claim_deleted(&mut self, id: u128, claims: &[Claim<'_>]) -> Result<()> {
         let id = stream_id_text(id);
         self.push(&[b"XADD", self.key, id.as_bytes(), b"", b""])?;
@@ -128,6 +132,7 @@ impl Builder<'_> {
         Ok(())
     }
 
+    /// Makes stream entries pending for their consumers, with their original delivery times and counts.
     fn claim(&mut self, claims: &[Claim<'_>]) -> Result<()> {
         for (group, pending) in claims {
             let DumpedPending { id, consumer, delivered_at, deliveries } = pending;
@@ -141,6 +146,7 @@ impl Builder<'_> {
         Ok(())
     }
 
+    /// Deletes the stream entries that were added only to be claimed. They remain pending in their groups.
     fn remove_placeholders(&mut self) -> Result<()> {
         let ids = std::mem::take(&mut self.placeholders);
         if ids.is_empty() {

@@ -72,7 +72,8 @@ pub(crate) fn shown_command(words: &Words) -> String {
     if begins_with_key(words) { printable(&words.join(&b' ')) } else { shown_name(words) + " …" }
 }
 
-/// Describes a command that cannot be replayed.
+/// Returns a description of a command that the target cannot replay, or `None` if it can. It cannot replay unknown
+/// commands, invalid arguments, and most commands that concern the session.
 fn check(words: &Words) -> Option<String> {
     if assignment_name(words).is_some() {
         return None;
@@ -88,7 +89,8 @@ fn check(words: &Words) -> Option<String> {
     }
 }
 
-/// Removes the options that have no effect on a replica, and describes any option that Kvorum lacks.
+/// Removes the options of `XADD` or `XTRIM` that have no effect on a replica. Returns a description of the first option
+/// that Kvorum lacks, or `None` if there is none.
 fn adapt_stream_options(words: &mut Words) -> Option<String> {
     let mut index = 2;
     let mut is_exact = true;
@@ -158,7 +160,8 @@ pub(crate) fn delay_expiry(words: &mut Words, floor: u64) {
     }
 }
 
-/// Returns the index of a command's absolute expiry time, and its unit in milliseconds.
+/// Returns the index of a command's absolute expiry time, and its unit in milliseconds. Returns `None` if the command has
+/// no such time.
 fn expiry_argument(words: &Words) -> Option<(usize, u64)> {
     let first_option = match words[0].as_slice() {
         b"PEXPIREAT" | b"HPEXPIREAT" => return Some((2, 1)),

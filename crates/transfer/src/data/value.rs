@@ -104,6 +104,7 @@ impl Value {
         self.earliest.map(|at| at.max(self.time_floor))
     }
 
+    /// Appends an element. If the piece in memory is full, it is first moved to the temporary file.
     pub(crate) fn push(&mut self, element: Element<'_>) -> Result<()> {
         if self.piece.len() >= PIECE_BYTES || self.piece_elements == PIECE_ELEMENTS {
             self.spill().context("cannot write a large value to a temporary file (see TMPDIR)")?;
@@ -142,6 +143,7 @@ impl Value {
         self.piece.extend_from_slice(word);
     }
 
+    /// Appends the piece in memory to the temporary file, which is created on first use, and starts an empty piece.
     fn spill(&mut self) -> std::io::Result<()> {
         let file = match &mut self.spilled {
             Some(file) => file,
@@ -173,6 +175,8 @@ impl Value {
         each(&self.decode(&self.piece, &mut Vec::new()))
     }
 
+    /// Returns the elements of a piece. `entries` must be empty, and becomes the storage that the elements of a stream
+    /// borrow from.
     fn decode<'p>(&self, piece: &'p [u8], entries: &'p mut Vec<StreamEntry>) -> Vec<Element<'p>> {
         let mut from = Cursor(piece);
         let mut elements = Vec::with_capacity(self.piece_elements);

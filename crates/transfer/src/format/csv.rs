@@ -99,6 +99,9 @@ impl Layout {
         Ok(best)
     }
 
+    /// Completes this layout, whose separator is a candidate: takes the first row with all `wanted` columns as the
+    /// header, and counts how many of the next rows have as many fields. Fails if there is no such row near the start or
+    /// at `--header-line`.
     fn sample(
         mut self,
         mut records: Records<impl BufRead>,
@@ -160,6 +163,8 @@ impl Layout {
         )
     }
 
+    /// Passes `sink` an item for each row below the header: a key, or an invalid item that says what is wrong with the
+    /// row.
     pub(crate) fn read(&self, input: impl BufRead, options: &TableOptions, sink: Sink<'_>) -> Result<()> {
         let mapper = RowMapper::new(options)?;
         let mut records = Records::new(input, self.separator, options.has_quotes);
@@ -184,6 +189,7 @@ impl Layout {
         Ok(())
     }
 
+    /// Converts a row of the table to a key, or returns why the row is rejected.
     fn convert(&self, row: &Row, mapper: &RowMapper<'_>, options: &TableOptions) -> Result<Item, String> {
         let fields = &row.fields;
         let columns = &self.columns;

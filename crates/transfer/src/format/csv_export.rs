@@ -20,6 +20,8 @@ fn cell(bytes: &[u8]) -> String {
     format!("\"{}{}\"", if needs_guard { "'" } else { "" }, text.replace('"', "\"\""))
 }
 
+/// Writes a key as one row for each element, or for each field of a stream entry. An empty stream gets one row without a
+/// value. The last column is the earlier of the expiry times of the key and the field.
 pub(crate) fn write_record(record: &Record, to: &mut dyn Write) -> Result<()> {
     let start = format!(
         "{},{},{}",

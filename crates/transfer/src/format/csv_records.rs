@@ -57,6 +57,7 @@ impl<R: BufRead> Records<R> {
         Ok(None)
     }
 
+    /// Reads the next row, which may be blank or span several lines. Returns `None` at the end of the input.
     fn read_row(&mut self) -> Result<Option<Row>> {
         let mut row = Row { line: self.line, ..Row::default() };
         let mut field = Vec::new();
@@ -84,6 +85,7 @@ impl<R: BufRead> Records<R> {
 
             let (result, read, written) = self.parser.read_field(input, &mut output);
             for &byte in &input[..read] {
+                // CR, LF and CRLF each end one line. Line ends before the row's first byte do not belong to it.
                 self.line += u64::from(byte == b'\r' || byte == b'\n' && self.last_byte != b'\r');
                 self.last_byte = byte;
                 if row.text.is_empty() && matches!(byte, b'\r' | b'\n') {

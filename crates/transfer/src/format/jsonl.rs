@@ -121,6 +121,8 @@ fn bytes_of(json: &Json) -> Result<Vec<u8>> {
     }
 }
 
+/// Converts a line of an export to a key or a function library. Returns `None` if the key continues in the next line, and
+/// keeps it in `partial` until then.
 fn add_line(line: &Line, partial: &mut Option<Record>) -> Result<Option<Item>> {
     let content = &line.value;
     if line.r#type == "library" {
@@ -174,6 +176,8 @@ fn add_line(line: &Line, partial: &mut Option<Record>) -> Result<Option<Item>> {
     Ok(Some(Item::Record(record)))
 }
 
+/// Appends an element in the JSON form of an export to a collection: a string, `[member, score]`, `[field, value]` with
+/// an optional expiry time, or `[id, field, value, …]`.
 fn add_element(value: &mut Value, json: &Json) -> Result<()> {
     let invalid = || Error::Failed(format!("invalid element {}", printable(json.to_string().as_bytes())));
     match (value.value_type, json.as_array().map_or(&[][..], Vec::as_slice)) {

@@ -41,6 +41,8 @@ pub(crate) fn write_deletion(namespace: &str, key: Option<&[u8]>, to: &mut dyn W
     Ok(writeln!(to, "{}", json!({ "namespace": namespace, "key": key.map(text), "type": "none" }))?)
 }
 
+/// Writes a key as one line for each piece of its value. `offset` counts the elements of earlier lines, `more` marks all
+/// lines but the last, and the last line of a stream has its ids and consumer groups as `state`.
 pub(crate) fn write_record(
     Record { namespace, key, expires_at, value }: &Record,
     to: &mut dyn Write,

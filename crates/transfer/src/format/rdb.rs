@@ -109,6 +109,7 @@ pub(crate) fn read_within(input: &mut dyn BufRead, value_bytes_max: usize, sink:
     }
 }
 
+/// Reads the header of an RDB file of Redis or Valkey, and returns its format version.
 fn read_header(input: &mut impl Read) -> Result<u16> {
     let mut header = [0; 9];
     input.read_exact(&mut header).context("the file is truncated in its header")?;
@@ -142,6 +143,8 @@ impl FileState {
         Ok(())
     }
 
+    /// Reads a value of the RDB type `kind`, where 0 is a string. The inner error describes an unsupported type or a
+    /// string that is too large.
     fn read_value(&self, from: &mut Reader<'_>, kind: u8) -> Result<MaybeValue> {
         if kind == 0 {
             let limit = within_memory(self.value_bytes_max);
@@ -156,6 +159,8 @@ impl FileState {
     }
 }
 
+/// Returns the next key or function library of an RDB file, or `None` at its end. The records before it are applied to
+/// `file` or skipped.
 fn next_item(from: &mut Reader<'_>, file: &mut FileState) -> Result<Option<Item>> {
     let mut expires_at = None;
     loop {

@@ -29,7 +29,8 @@ impl<R: BufRead> CommandReader<R> {
         CommandReader { input, offset: 0, accepts_inline, line: Vec::new() }
     }
 
-    /// Returns the next command, which is empty for a comment. An incomplete one is `UnexpectedEof`.
+    /// Returns the next command, which is empty for a comment, or `None` at the end of the input. An incomplete one is
+    /// `UnexpectedEof`.
     pub(crate) fn next(&mut self) -> io::Result<Option<Words>> {
         self.read_line()?;
         match self.line.trim_ascii_start() {
@@ -56,6 +57,7 @@ impl<R: BufRead> CommandReader<R> {
         }
     }
 
+    /// Parses the line that was just read as the type byte `kind` and a length of at most `max`, and returns the length.
     fn header(&self, kind: u8, max: u64) -> io::Result<u64> {
         let number = match self.line.as_slice() {
             [first, digits @ .., b'\r', b'\n'] => parse_u64(digits).filter(|_| *first == kind),
@@ -67,6 +69,8 @@ impl<R: BufRead> CommandReader<R> {
         })
     }
 
+    /// Reads the words of the command whose array header is the current line. Memory for a long word is allocated as its
+    /// bytes arrive, because the stated length is untrusted.
     fn read_array(&mut self) -> io::Result<Words> {
         let mut words = Vec::new();
         let mut bytes_left = STRING_BYTES_MAX as u64 + EAGER_BYTES_MAX;

@@ -61,6 +61,7 @@ fn position(cells: &[Cell<'_>], name: &str) -> Result<usize, String> {
 }
 
 impl<'o> RowMapper<'o> {
+    /// Parses the key template, such as `user:{id}`, into text and column names. Fails if it names no column.
     pub(super) fn new(options: &'o TableOptions) -> Result<RowMapper<'o>> {
         let mut rest = options.key.as_deref().unwrap_or_default();
         let mut key = Vec::new();
@@ -140,8 +141,8 @@ fn json_object(cells: &[Cell<'_>], numeric: &[usize]) -> String {
     format!("{{{}}}", members.collect::<Vec<_>>().join(","))
 }
 
-/// Rewrites a number in the syntax of JSON. Separators of thousands must be in their places, so that the wrong
-/// decimal mark is noticed.
+/// Rewrites a number in the syntax of JSON. Separators of thousands must be in their places, so that the wrong decimal
+/// mark is noticed. Returns `None` if the text is not such a number.
 fn normalize_number(text: &str, decimal_comma: bool) -> Option<String> {
     let (mark, thousands) = if decimal_comma { (',', '.') } else { ('.', ',') };
     let text = text.trim();

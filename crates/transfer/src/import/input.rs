@@ -106,6 +106,8 @@ impl Input {
         self.files.iter().try_for_each(|file| self.read_file(file, observer, sink).context(&file.name))
     }
 
+    /// Passes the items of one file to `sink`, according to the input's format. An append-only file may begin with a
+    /// snapshot.
     fn read_file(&self, file: &InputFile, observer: &dyn Observer, sink: Sink<'_>) -> Result<()> {
         let mut reader = file.reader()?;
         if matches!(self.format, Format::Rdb | Format::Aof) {
@@ -138,6 +140,8 @@ impl Input {
     }
 }
 
+/// Returns the format that the user or the file's extension has `named`, or else guesses it from the first bytes. Fails
+/// for compressed files, and for table options that do not apply to the format.
 fn detect(file: &InputFile, named: Option<Format>, table: &TableOptions) -> Result<Format> {
     let (mut text, _) = text::decode(file.reader()?, table.encoding.as_deref())?;
     let start = text.fill_buf()?.trim_ascii_start();

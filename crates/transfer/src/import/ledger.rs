@@ -52,7 +52,9 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// `identity` describes the content of the source, and the target.
+    /// Locks the import's state file, which is beside the source or in the work directory, and loads the position of an
+    /// interrupted run unless `options.restart` is set. Fails if that run had other options or another `identity`, which
+    /// describes the content of the source, and the target.
     pub(super) fn open(source: &Source, identity: &str, options: &ImportOptions) -> Result<Ledger> {
         let mut base = match source {
             Source::Path(path) if (path.is_file() || path.is_dir()) && !path.starts_with("/dev") => {

@@ -55,6 +55,7 @@ struct Import<'i> {
 }
 
 impl<'i> Import<'i> {
+    /// Imports files: checks all of the input first, then writes it to the target, and with `--verify` reads it back.
     fn read_files(&self, input: &Input, loader: Loader) -> Result<Counts> {
         if self.options.bytes_per_second.is_some() || self.options.single_node {
             fail!("--max-rate and --single-node apply only to a server");
@@ -81,6 +82,8 @@ impl<'i> Import<'i> {
         Ok(counts)
     }
 
+    /// Reads the whole input without writing anything, and returns what it contains. Fails if it is damaged, does not
+    /// suit the options, or has unsupported data that may not be skipped.
     fn check(&self, input: &Input, loader: &Loader) -> Result<Survey> {
         let survey = Survey::of(input, self.options, loader, self.observer)?;
         if survey.items == 0 {
@@ -110,6 +113,8 @@ impl<'i> Import<'i> {
         Ok(survey)
     }
 
+    /// Writes the items of the input, except those that an interrupted run has completed, and saves the position
+    /// regularly.
     fn write_files(&self, input: &Input, survey: &Survey, writer: &mut Writer<'_>) -> Result<()> {
         let done = writer.ledger.state.counts.read;
         writer.begin(survey.has_commands, self.observer)?;
@@ -133,6 +138,7 @@ impl<'i> Import<'i> {
         Ok(())
     }
 
+    /// Imports the keys of a running server by scanning it. With `--verify`, a second scan compares them with the target.
     fn read_server(&self, server: &Endpoint, loader: Loader) -> Result<Counts> {
         if self.options.format.is_some() || self.options.table.key.is_some() {
             fail!("--format and --key apply only to files");
@@ -171,6 +177,8 @@ impl<'i> Import<'i> {
         Ok(counts)
     }
 
+    /// Writes the keys of a scan, from the saved position if there is one, and finishes the import. The position is saved
+    /// regularly between pages.
     fn write_scan(&self, scanner: &mut Scanner, writer: &mut Writer<'_>) -> Result<()> {
         writer.begin(false, self.observer)?;
         if writer.ledger.state.is_complete {
@@ -234,6 +242,8 @@ impl<'i> Import<'i> {
         Ok(Writer::new(ledger, loader, namespaces, self.options))
     }
 
+    /// Returns the final counts and tells the user about rejected records. If `result` is an error, returns it instead,
+    /// with how much was written and how to resume.
     fn conclude(&self, writer: &Writer<'_>, result: Result<()>) -> Result<Counts> {
         let state = &writer.ledger.state;
         if let Err(error) = result {
@@ -253,6 +263,8 @@ impl<'i> Import<'i> {
         Ok(state.counts)
     }
 
+    /// Reads the source again through `read`, and fails if a selected key differs or is missing at the target. Without
+    /// `has_exact_times`, only the presence of a key's expiry time is compared.
     fn verify(
         &self,
         counts: Counts,

@@ -44,6 +44,7 @@ pub struct ImportOptions {
 }
 
 impl ImportOptions {
+    /// Returns whether an item passes `--from`, which leaves out the keys of other namespaces and all function libraries.
     pub(crate) fn selects(&self, item: &Item) -> bool {
         self.from.as_deref().is_none_or(|from| match item {
             Item::Record(record) => *record.namespace == *from,

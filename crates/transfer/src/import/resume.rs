@@ -51,7 +51,8 @@ pub(super) fn confirm_position(
     Ok(())
 }
 
-/// Returns the reason why the saved position cannot be trusted.
+/// Returns why the saved position of an interrupted import cannot be trusted, or `None` if nothing has been read yet or
+/// the import's own keys at the target confirm it.
 fn objection(
     state: &Checkpoint,
     client: &mut Client,

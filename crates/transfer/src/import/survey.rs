@@ -43,6 +43,8 @@ pub(crate) fn within_limits(item: Item, loader: &Loader) -> Item {
 }
 
 impl Survey {
+    /// Reads the whole input without writing anything, and collects its namespaces and unsupported items. Warns if a
+    /// table or JSON Lines repeat a key.
     pub(crate) fn of(
         input: &Input,
         options: &ImportOptions,
@@ -68,6 +70,7 @@ impl Survey {
         Ok(Survey { items: progress.records, ..survey })
     }
 
+    /// Records the namespaces that an item writes to, or counts it under its kind if it is unsupported.
     fn add(&mut self, item: Item) -> Result<()> {
         match item {
             Item::Record(record) => self.add_namespace(&record.namespace),

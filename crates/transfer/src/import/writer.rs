@@ -81,7 +81,8 @@ impl<'o> Writer<'o> {
         self.ledger.save()
     }
 
-    /// Prepares the target for commands.
+    /// Prepares the target for commands: holds expiry in the claimed namespaces, and opens the replayer at the position
+    /// that the target stores.
     pub(super) fn begin_replay(&mut self) -> Result<()> {
         let state = &self.ledger.state;
         for namespace in &state.held {
@@ -97,6 +98,7 @@ impl<'o> Writer<'o> {
         Ok(())
     }
 
+    /// Queues one item for the target, or counts it as skipped, expired or rejected. Rejections go to the ledger at once.
     pub(super) fn write(&mut self, item: Item) -> Result<()> {
         let is_selected = self.options.selects(&item);
         match within_limits(item, &self.loader) {
@@ -141,6 +143,9 @@ impl<'o> Writer<'o> {
         Ok(())
     }
 
+    /// Queues a command so that it takes effect exactly once, and skips one that an interrupted run has committed. A long
+    /// run of assignments with the same name can safely be repeated, so it goes through the faster loader instead of
+    /// transactions.
     fn write_command(&mut self, namespace: Namespace, mut words: Words) -> Result<()> {
         let offset = self.ledger.state.counts.read + 1;
         if self.replayer.as_ref().is_some_and(|replayer| offset <= replayer.committed.offset) {

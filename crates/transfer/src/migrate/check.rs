@@ -14,6 +14,8 @@ pub(super) const NAME_SENTINELS: &str = "sentinels watch the source, and would f
 
 const RULES: &str = "~* &* +@read +@connection +info +time +psync +replconf +psubscribe +pubsub|numsub +watch +multi +exec +config|get +function|dump +cluster|slots +cluster|nodes";
 
+/// Checks that a primary of the source can be migrated to the target. Fails for an obstacle such as an old version,
+/// missing permissions or a namespace that has keys, and warns about lesser risks.
 pub(super) fn check(
     source: &mut Client,
     target: &mut Client,
@@ -96,6 +98,7 @@ pub(super) fn check(
     Ok(())
 }
 
+/// Fails if the source does not send keyspace notifications for all writes, and warns if it hides that setting.
 fn check_notifications(source: &mut Client, observer: &dyn Observer) -> Result<()> {
     let address = source.endpoint.address.clone();
     match notifies_of_all_writes(source)? {
@@ -108,7 +111,8 @@ fn check_notifications(source: &mut Client, observer: &dyn Observer) -> Result<(
     Ok(())
 }
 
-/// Tries the commands of the switch with arguments that have no effect.
+/// Tries the commands of the switch with arguments that have no effect. Fails if the source forbids one, or lacks one
+/// that is required.
 fn check_permissions(source: &mut Client, options: &MigrateOptions) -> Result<()> {
     let reads = ["TIME", "SCAN x", "DUMP kvorum-migrate", "EXISTS kvorum-migrate", "TYPE kvorum-migrate"];
     let pauses = ["CLIENT PAUSE x WRITE", "PUBSUB NUMSUB"].into_iter().filter(|_| !options.no_pause);
@@ -145,7 +149,7 @@ fn notifies_of(source: &mut Client, classes: &[u8]) -> Result<Option<bool>> {
         .map(|reply| classes.iter().all(|class| reply.at(1).bytes().contains(class))))
 }
 
-/// Returns `None` if the source hides its settings.
+/// Returns whether the source sends keyspace notifications for all writes, or `None` if it hides its settings.
 pub(super) fn notifies_of_all_writes(source: &mut Client) -> Result<Option<bool>> {
     notifies_of(source, b"EA")
 }

@@ -23,7 +23,8 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    /// Copies the snapshot of a primary, unless an earlier run has and no new one is offered.
+    /// Starts to follow the primary with this index. First copies its snapshot to the target, unless an earlier run has
+    /// and the primary has not `offered` a new one.
     pub(super) fn open(
         target: &mut Target<'_>,
         index: usize,
@@ -43,7 +44,7 @@ impl Follower {
         let mut replayer =
             Replayer::open(&target.loader.client.endpoint, &home, &position_key(index), copy.committed)?;
         replayer.into = target.options.into.as_deref().map(Into::into);
-        replayer.unsettled = Some(Vec::new());
+        replayer.since_failure = Some(Vec::new());
 
         let mut position = replayer.committed.clone();
         position.offset = position.offset.max(copy.snapshot_offset);
@@ -55,7 +56,8 @@ impl Follower {
         self.replayer.outcome.written
     }
 
-    /// Applies some commands and returns whether there were any.
+    /// Applies the next commands of the spooled replication stream to the target, and returns whether there were any. The
+    /// keys of commands that may have failed there are added to `pending`.
     pub(super) fn advance(&mut self, target: &mut Target<'_>, pending: &mut Pending) -> Result<bool> {
         let link = Arc::clone(&self.link);
         let start_offset = self.position.offset;
@@ -75,8 +77,8 @@ impl Follower {
         self.replayer.flush()?;
 
         self.replayer.outcome.rejected.clear();
-        let unsettled = self.replayer.unsettled.replace(Vec::new()).unwrap_or_default();
-        for (database, words, has_succeeded) in unsettled {
+        let since_failure = self.replayer.since_failure.replace(Vec::new()).unwrap_or_default();
+        for (database, words, has_succeeded) in since_failure {
             pending.note_command(&database, &words, has_succeeded);
             if !has_succeeded && words[0].starts_with(b"FLUSH") {
                 pending.note_gap();
@@ -90,6 +92,8 @@ impl Follower {
         self.replayer.bookmark.clone_from(&target.state.bookmark);
     }
 
+    /// Queues one command of the replication stream for the target, unless it is outside the migration. If it cannot be
+    /// replayed, its keys are added to `pending` to be copied instead; after `SWAPDB`, all keys must be compared.
     fn apply(&mut self, target: &mut Target<'_>, pending: &mut Pending, mut words: Words) -> Result<()> {
         let Some(support) = adapt(&mut self.position.namespace, &mut words) else { return Ok(()) };
         let options = target.options;
@@ -145,6 +149,8 @@ impl Follower {
         Ok(())
     }
 
+    /// Applies the source's `FLUSHALL` or `FLUSHDB` to the migration's namespaces. If there are several primaries, it
+    /// deletes only the keys in the slots of this one.
     fn flush_keys(&mut self, target: &mut Target<'_>, pending: &mut Pending, words: Words) -> Result<()> {
         pending.note_flush();
         let mut namespaces = target.state.claimed.clone();

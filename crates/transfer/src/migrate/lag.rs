@@ -27,7 +27,8 @@ impl Lag {
         self.bytes = received.saturating_sub(applied);
     }
 
-    /// `silence` is the longest time for which a primary has been out of reach.
+    /// Describes the lag for the operator, with a warning if it has grown in several reports in a row. `silence` is the
+    /// longest time for which a primary has been out of reach.
     pub(super) fn report(&mut self, now: Instant, silence: Duration) -> String {
         let seconds = self.arrivals.front().map_or(0, |(_, time)| (now - *time).as_secs());
         if !silence.is_zero() {

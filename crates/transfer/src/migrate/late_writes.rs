@@ -50,7 +50,8 @@ impl Witness {
         Witness::Stream(link, worker, Position { offset, namespace: database.into() })
     }
 
-    /// Returns whether more writes may follow.
+    /// Adds to `late` the writes that this primary has accepted after the switch and since the last call. Returns whether
+    /// more may follow, and fails if some may have been missed.
     fn collect(&mut self, target: &Target<'_>, late: &mut Late) -> Result<bool> {
         match self {
             Witness::Stream(link, worker, position) => {
@@ -94,11 +95,13 @@ impl Witness {
     }
 }
 
-/// Runs until the source and its replicas have stopped, and returns the number of late writes other than deletions.
+/// Saves the writes that the source accepts after the switch to a file in the work directory, and calls `between_polls`
+/// meanwhile. Runs until the source and its replicas have stopped, and returns the number of these writes other than
+/// deletions.
 pub(super) fn record(
     target: &mut Target<'_>,
     mut witnesses: Vec<Witness>,
-    upkeep: &dyn Fn(&mut Target<'_>) -> Result<()>,
+    between_polls: &dyn Fn(&mut Target<'_>) -> Result<()>,
 ) -> Result<u64> {
     let path =
         target.options.work_dir.join(if target.options.scan { "late-keys.txt" } else { "late-writes.resp" });
@@ -129,7 +132,7 @@ pub(super) fn record(
             return Ok(file.sync_all().map(|()| *writes)?);
         }
 
-        upkeep(target)?;
+        between_polls(target)?;
         if bytes.is_empty() {
             clock::pause(Duration::from_millis(50));
         }

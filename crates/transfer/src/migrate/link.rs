@@ -50,6 +50,7 @@ impl FullSync {
             .and_then(|(connection, reply)| FullSync::parse(source, connection, &reply))
     }
 
+    /// Parses the reply `+FULLRESYNC id offset`, with which a primary announces a snapshot on `connection`.
     fn parse(source: &Endpoint, connection: Connection, reply: &str) -> Result<FullSync> {
         let Some((id, offset)) = reply.strip_prefix("+FULLRESYNC ").and_then(|rest| rest.split_once(' '))
         else {
@@ -150,6 +151,9 @@ impl Link {
         Ok((link, worker))
     }
 
+    /// Asks a primary to continue the replication stream at the end of the spool, and receives it until that fails or is
+    /// no longer wanted (`None`). Returns the snapshot that the primary offers if it cannot continue. Fails if it has
+    /// another history.
     fn resume(
         &self,
         primary: &Endpoint,
@@ -194,6 +198,8 @@ impl Link {
         ended
     }
 
+    /// Appends the replication stream to the spool and acknowledges it as a replica does, until the connection fails or
+    /// the worker is dropped.
     fn read_stream(&self, mut connection: Connection, segment: &mut File, signals: &Signals) -> Result<()> {
         connection.socket.set_read_timeout(Some(POLL_EVERY))?;
         let mut buffer = vec![0; 256 << 10];

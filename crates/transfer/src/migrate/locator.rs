@@ -51,7 +51,8 @@ impl Locator {
         Client::without_retries(&node_at(&self.seed, address), TIMEOUT)
     }
 
-    /// Returns a client of the primary, and its `INFO`.
+    /// Returns a client of the primary, and its `INFO`. In a cluster or after the switch, it also asks the other known
+    /// servers if the first attempt fails.
     pub(super) fn find(&self) -> Result<(Client, Info)> {
         let mut found = match &self.sentinels {
             Some(sentinels) => sentinels.primary().and_then(|address| self.primary_at(&address)),
@@ -67,6 +68,8 @@ impl Locator {
         found
     }
 
+    /// Asks the server at `address` for the primary, and returns a client of that with its `INFO`. In a cluster, this is
+    /// the owner of the locator's slot; otherwise it is the server itself or the one that it replicates.
     fn primary_known_to(&self, address: &str) -> Result<(Client, Info)> {
         let mut client = self.connect(address)?;
         if let Some(slot) = self.slot {
@@ -87,7 +90,8 @@ impl Locator {
         self.inspect(&mut client, "default").map(|info| (client, info))
     }
 
-    /// Returns a section of `INFO` that includes the replication. Fails unless the server is a primary.
+    /// Returns a section of `INFO` that includes the replication. Fails unless the server is a primary. Also remembers
+    /// its address and those of its replicas, to find the primary after a failover.
     pub(super) fn inspect(&self, client: &mut Client, section: &str) -> Result<Info> {
         let info = client.info(section)?;
         let address = client.endpoint.address.clone();

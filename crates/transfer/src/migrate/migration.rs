@@ -28,7 +28,7 @@ pub(super) struct Migration<'m> {
     lag: Lag,
     sample: Interval,
     report: Interval,
-    upkeep: Interval,
+    reconciliation: Interval,
 }
 
 impl<'m> Migration<'m> {
@@ -41,7 +41,7 @@ impl<'m> Migration<'m> {
             lag: Lag::default(),
             sample: Interval::of_seconds(1),
             report: Interval::of_seconds(10),
-            upkeep: Interval::of_seconds(1),
+            reconciliation: Interval::of_seconds(1),
         }
     }
 
@@ -67,6 +67,8 @@ impl<'m> Migration<'m> {
         Ok(is_busy)
     }
 
+    /// Saves the state after confirming that the target has lost nothing, deletes the applied part of each replication
+    /// stream from disk, and reports the progress to the operator.
     fn checkpoint(&mut self) -> Result<()> {
         self.target.check_still_held()?;
         self.target.confirm_and_save()?;
@@ -115,6 +117,8 @@ impl<'m> Migration<'m> {
         self.final_deadline.unwrap_or_else(|| clock::now() + CATCH_UP_WITHIN)
     }
 
+    /// Takes in all writes that the primaries have executed so far. Fails if slots of the source have moved, and declines
+    /// if the deadline passes.
     pub(super) fn catch_up(&mut self) -> Attempt<()> {
         let deadline = self.deadline();
         for primary in &mut self.primaries {
@@ -124,23 +128,27 @@ impl<'m> Migration<'m> {
         Ok(())
     }
 
-    /// Checks the primaries and settles the keys that are due, once a second. Returns whether it was time for that.
-    pub(super) fn upkeep(&mut self) -> Attempt<bool> {
-        if !self.upkeep.is_due() {
+    /// Does the periodic work, at most once a second: fails if slots of the source have moved, then compares the pending
+    /// keys that are due with the source, and copies those that differ. Returns `false` if it was too early to do
+    /// anything.
+    pub(super) fn reconcile_periodically(&mut self) -> Attempt<bool> {
+        if !self.reconciliation.is_due() {
             return Ok(false);
         }
 
         for primary in &mut self.primaries {
             primary.check_slots(&mut self.target)?;
         }
-        self.settle(Some(clock::now()), &|| Ok(u64::MAX))?;
+        self.reconcile_pending(Some(clock::now()), &|| Ok(u64::MAX))?;
         // A comparison gets its turn, however long this has taken.
-        self.upkeep = Interval::of_seconds(1);
+        self.reconciliation = Interval::of_seconds(1);
         Ok(true)
     }
 
-    /// Tries once to settle the pending keys, or those that are due. `bytes_max` is that of [`Round::run`].
-    pub(super) fn settle(
+    /// Compares the pending keys with the source once, and copies those that differ. With `due_at`, only the keys that
+    /// are due by then are read. A key that is written meanwhile stays pending, and so does one above `bytes_max` unless
+    /// the target may have missed a write to it.
+    pub(super) fn reconcile_pending(
         &mut self,
         due_at: Option<Instant>,
         bytes_max: &dyn Fn() -> Attempt<u64>,
@@ -155,6 +163,8 @@ impl<'m> Migration<'m> {
         Ok(())
     }
 
+    /// Takes in waiting writes, then compares `keys` of the primary with this index with the target, and copies those
+    /// that differ. Keys above `bytes_max` are left out unless the target may have missed a write to them.
     fn reconcile(
         &mut self,
         index: usize,
@@ -196,6 +206,8 @@ impl<'m> Migration<'m> {
         result
     }
 
+    /// Scans all selected keys of each primary, and copies those that differ or are missing at the target. `check` is
+    /// called for each page, and can end the scan.
     fn compare_source_keys(&mut self, check: Check<'_>) -> Attempt<()> {
         let options = self.target.options;
         for index in 0..self.primaries.len() {
@@ -217,13 +229,15 @@ impl<'m> Migration<'m> {
                         records: self.findings.keys,
                         ..Progress::new("comparing", None)
                     });
-                    self.upkeep()?;
+                    self.reconcile_periodically()?;
                 }
             }
         }
         Ok(())
     }
 
+    /// Scans the target for keys that their primary does not have, and reconciles them, which deletes those that are
+    /// still missing there. `check` is called for each page, and can end the scan.
     fn find_extra_keys(&mut self, check: Check<'_>) -> Attempt<()> {
         for namespace in self.target.state.claimed.clone() {
             let database = self.target.options.database_of(&namespace);
@@ -244,7 +258,7 @@ impl<'m> Migration<'m> {
                     let extra_keys = Vec::from_iter(extra.map(|(key, _)| key.to_vec()));
                     self.reconcile(index, &database, &extra_keys, u64::MAX)?;
                 }
-                self.upkeep()?;
+                self.reconcile_periodically()?;
             }
         }
         Ok(())

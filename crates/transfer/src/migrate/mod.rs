@@ -103,6 +103,8 @@ pub fn migrate(
     Ok(late? + target.state.uncompared)
 }
 
+/// Returns a locator for each primary. In a cluster, it finds its primary by one of its slots, and can ask the other
+/// primaries.
 fn locators_of(source: &Endpoint, options: &MigrateOptions, copies: &[CopyState]) -> Vec<Arc<Locator>> {
     let in_cluster = copies.iter().filter(|copy| copy.slots.is_some());
     let peers: Vec<String> = in_cluster.map(|copy| copy.address.clone()).collect();
@@ -153,6 +155,9 @@ fn prepare(source: &Endpoint, target: &mut Target<'_>) -> Result<()> {
     target.save()
 }
 
+/// Continues a migration that has already switched: completes the release of the target, and reopens the replication
+/// streams to record the writes that the source still accepts. Fails with `--scan`, whose notifications were lost between
+/// the runs.
 fn resume_after_switch(target: &mut Target<'_>, locators: &[Arc<Locator>]) -> Result<Vec<Witness>> {
     target.release()?;
     target.observer.note("the migration has already switched");
@@ -169,7 +174,8 @@ fn resume_after_switch(target: &mut Target<'_>, locators: &[Arc<Locator>]) -> Re
     target.state.copies.iter().zip(locators).enumerate().map(resume).collect()
 }
 
-/// Returns after the switch.
+/// Keeps the target up to date with the source, and attempts a switch for each request on the control socket. Returns
+/// once a switch has succeeded.
 fn follow(migration: &mut Migration<'_>, control: &Control, sentinels: Option<&Sentinels>) -> Result<()> {
     let observer = migration.target.observer;
     let mut last_trouble = String::new();
@@ -204,9 +210,11 @@ fn follow(migration: &mut Migration<'_>, control: &Control, sentinels: Option<&S
     Ok(())
 }
 
+/// Restores the sentinels' timeouts after a pause. Once a second, it also copies the pending keys that are due, and
+/// compares all keys if some may differ that are not listed as pending.
 fn repair(migration: &mut Migration<'_>, sentinels: Option<&Sentinels>) -> Attempt<()> {
     pause::release_sentinels(&mut migration.target, sentinels, false)?;
-    if migration.upkeep()? && migration.has_gap() {
+    if migration.reconcile_periodically()? && migration.has_gap() {
         migration.compare_all(&|| Ok(()))?;
         migration.target.observer.note(&format!("compared all {} keys", migration.findings.keys));
     }

@@ -45,6 +45,8 @@ pub(super) struct Subscription {
 }
 
 impl Subscription {
+    /// Starts a thread that collects the keyspace notifications of one database or of all. It subscribes again at the
+    /// current primary whenever the connection is lost.
     pub(super) fn start(locator: &Arc<Locator>, database: Option<&str>) -> Result<Subscription> {
         let inbox = Arc::<Mutex<Inbox>>::default();
         let pattern = format!("__keyevent@{}__:*", database.unwrap_or("*"));
@@ -86,10 +88,14 @@ impl Subscription {
     }
 }
 
+/// Subscribes to a primary's keyspace notifications and adds them to `inbox`, until the connection fails, the server is
+/// no longer the primary, or the worker is dropped. A requested barrier is sent as a numbered `PING`, whose reply follows
+/// all earlier notifications.
 fn listen(primary: &Endpoint, pattern: &str, inbox: &Mutex<Inbox>, signals: &Signals) -> Result<()> {
     let mut connection = Connection::with_timeout(primary, TIMEOUT)?;
     refusable(connection.call(&[b"PSUBSCRIBE", pattern.as_bytes()]))?
         .context("cannot subscribe to the keyspace notifications")?;
+    // Writes from before this subscription have gone unnoticed.
     locked(inbox).events.has_gap = true;
     locked(inbox).server = Some(primary.address.clone());
 
@@ -138,6 +144,8 @@ fn has_data(connection: &mut Connection) -> Result<bool> {
 }
 
 impl Events {
+    /// Records the key of a keyspace notification, and whether it was written rather than expired or evicted. If the
+    /// recorded keys take too much memory, they are dropped and noted as lost.
     fn add(&mut self, message: &Reply, previous: &Reply) {
         let channel = printable(message.at(2).bytes());
         let key = message.at(3).bytes();

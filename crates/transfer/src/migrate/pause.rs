@@ -22,6 +22,8 @@ pub(super) fn require_sentinels(migration: &mut Migration<'_>) -> Attempt<()> {
     Ok(())
 }
 
+/// Lengthens the timeout of each sentinel by the pause and a margin, so that the paused primary causes no failover. The
+/// original timeouts are saved first, to be restored later.
 pub(super) fn hold_sentinels(target: &mut Target<'_>, sentinels: &Sentinels, pause: Duration) -> Attempt<()> {
     let timeouts = sentinels.timeouts().or_else(decline)?;
     let extra_ms = pause.as_millis() as u64 + MARGIN_MS;
@@ -59,6 +61,7 @@ pub(super) fn release_sentinels(
     target.save()
 }
 
+/// Pauses the writes of all primaries for `pause`, and lifts the limit on the rate at which they are read.
 pub(super) fn begin(migration: &mut Migration<'_>, pause: Duration) -> Attempt<()> {
     let ms = pause.as_millis().to_string();
     for primary in &mut migration.primaries {
@@ -70,7 +73,8 @@ pub(super) fn begin(migration: &mut Migration<'_>, pause: Duration) -> Attempt<(
     Ok(())
 }
 
-/// Where this fails, the pause ends by itself.
+/// Ends the pause after a failed switch, and restores the limit on the rate of reads. With `--from`, or where
+/// `CLIENT UNPAUSE` fails, the pause is left to end by itself.
 pub(super) fn cancel(migration: &mut Migration<'_>) {
     // A server has only one pause, on which the migration of another database may be relying.
     let is_shared = migration.target.options.from.is_some();

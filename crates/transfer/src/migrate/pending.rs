@@ -74,6 +74,8 @@ impl Pending {
         !self.knows_all_misses || self.get(database, key).is_some_and(|entry| entry.is_wrong)
     }
 
+    /// Returns the record of a pending key, which is listed first if necessary. A list that has grown too large is
+    /// dropped before that, so that all keys will be compared.
     fn entry(&mut self, database: &Namespace, key: &[u8]) -> &mut Entry {
         if self.bytes > BYTES_MAX {
             self.note_gap();
@@ -94,6 +96,8 @@ impl Pending {
         }
     }
 
+    /// Notes that a key is about to be read, so that a write from now on is noticed, and doubles the delay until its next
+    /// read.
     pub(super) fn begin_read(&mut self, database: &Namespace, key: &[u8]) {
         let entry = self.entry(database, key);
         entry.is_written = false;
@@ -107,6 +111,7 @@ impl Pending {
         }
     }
 
+    /// Notes that any key may differ, so that all must be compared, and drops the list.
     pub(super) fn note_gap(&mut self) {
         self.knows_all_misses = false;
         self.keys = BTreeMap::new();
@@ -120,8 +125,11 @@ impl Pending {
         }
     }
 
-    /// Records a command of the source. What it computes from a listed key may be wrong too.
+    /// Lists the keys of a source's command that must be compared later. If the command was not replayed at the target,
+    /// all its keys are marked as wrong. Otherwise they are listed only if they already are, or if the command may have
+    /// computed them from a key that differs.
     pub(super) fn note_command(&mut self, database: &Namespace, words: &Words, is_replayed: bool) {
+        // With no key listed, a replayed command has the same result on both sides.
         if is_replayed && self.bytes == 0 && !self.is_comparing {
             return;
         }
@@ -133,6 +141,7 @@ impl Pending {
             Err(_) => words[1..].iter().copied().filter(|word| word.len() <= u16::MAX.into()).collect(),
         };
 
+        // `None` if none of the keys is listed, and otherwise whether any is known to be wrong.
         let worst = keys.iter().filter_map(|key| self.get(database, key)).map(|entry| entry.is_wrong).max();
         let ignores_old_values = matches!(
             words[..],

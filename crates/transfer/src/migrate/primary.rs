@@ -8,7 +8,7 @@ use super::target::{RECOPY, Target};
 use crate::clock;
 use crate::error::{Error, Result};
 use crate::remote::client::{Client, Info};
-use crate::remote::cluster::settled_slots;
+use crate::remote::cluster::stable_slots;
 use crate::remote::fetch::Fetcher;
 use crate::remote::source::SourceReader;
 use std::sync::Arc;
@@ -54,6 +54,8 @@ pub(super) struct Primary {
 }
 
 impl Primary {
+    /// Starts to follow the primary with this index: through its keyspace notifications with `--scan`, and otherwise
+    /// through its snapshot and replication stream.
     pub(super) fn open(target: &mut Target<'_>, index: usize, locator: Arc<Locator>) -> Result<Primary> {
         let is_new = !target.options.scan && !target.state.copies[index].is_loaded;
         let feed = if target.options.scan {
@@ -79,6 +81,8 @@ impl Primary {
         })
     }
 
+    /// Runs `work` with the connection that reads from the primary, and opens that if necessary. Any error drops the
+    /// connection and declines the step, instead of stopping the migration.
     pub(super) fn read<T>(&mut self, work: impl FnOnce(&mut SourceReader) -> Result<T>) -> Attempt<T> {
         let connect =
             || SourceReader::new(Fetcher::over(self.locator.find()?.0)?, true, false, self.bytes_per_second);
@@ -101,7 +105,9 @@ impl Primary {
         }
     }
 
-    /// Takes in some of the writes that have arrived. Returns whether more may be waiting.
+    /// Takes in some of the writes that have arrived: replays those of a replication stream, or lists the keys of
+    /// notifications as pending. Copies a new snapshot if the stream cannot be continued. Returns whether more may be
+    /// waiting.
     pub(super) fn advance(&mut self, target: &mut Target<'_>) -> Result<bool> {
         match &mut self.feed {
             Feed::Stream(follower) => {
@@ -168,7 +174,8 @@ impl Primary {
         }
     }
 
-    /// Returns the primary's `INFO` and its address.
+    /// Returns the primary's `INFO` and its address. With `--scan`, it also fails if the primary has lost its history,
+    /// and requests a comparison of all keys if databases were flushed or swapped, which causes no notifications.
     pub(super) fn inspect(&mut self, target: &mut Target<'_>) -> Attempt<(Info, String)> {
         let locator = Arc::clone(&self.locator);
         let section = if target.options.scan { "all" } else { "replication" };
@@ -203,7 +210,7 @@ impl Primary {
     /// of a moved key could overtake its arrival.
     pub(super) fn check_slots(&mut self, target: &mut Target<'_>) -> Attempt<()> {
         let is_in_cluster = target.state.copies[self.index].slots.is_some();
-        let found = if is_in_cluster { Some(self.ask(settled_slots)?) } else { None };
+        let found = if is_in_cluster { Some(self.ask(stable_slots)?) } else { None };
         // A primary that has failed over has lost its slots too.
         let (_, address) = self.inspect(target)?;
 

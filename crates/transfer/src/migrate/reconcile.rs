@@ -43,7 +43,7 @@ impl Findings {
     }
 }
 
-/// One attempt to settle keys of a database.
+/// One attempt to make keys of a database equal at the target.
 pub(super) struct Round<'r, 't> {
     pub(super) target: &'r mut Target<'t>,
     pub(super) primary: &'r mut Primary,
@@ -55,7 +55,8 @@ pub(super) struct Round<'r, 't> {
 }
 
 impl Round<'_, '_> {
-    /// Settles keys, except those above `bytes_max` that only await their comparison.
+    /// Reads `keys` at the source, lets the target catch up, and corrects those that differ there. Keys that are written
+    /// meanwhile stay pending. Keys above `bytes_max` are not read unless the target may have missed a write to them.
     pub(super) fn run(&mut self, keys: &[Vec<u8>], bytes_max: u64) -> Attempt<()> {
         let database = self.database;
         let keys = Vec::from_iter(keys.iter().map(Vec::as_slice));
@@ -94,6 +95,9 @@ impl Round<'_, '_> {
         Ok(())
     }
 
+    /// Returns whether to read a key of about `bytes` in this round. A very large key that was recently written is put
+    /// off until it is quiet or the source takes no writes. One above `bytes_max` is read only if the target may have
+    /// missed a write to it.
     fn should_read(&mut self, key: &[u8], bytes: u64, bytes_max: u64) -> bool {
         let pending = &mut self.primary.pending;
         let database = self.database;
@@ -108,6 +112,9 @@ impl Round<'_, '_> {
         bytes <= bytes_max || pending.may_be_wrong(database, key)
     }
 
+    /// Compares the keys that were read at the source with the target, and writes or deletes those that differ. A key
+    /// stops being pending unless it was written since the read, or can change unnoticed. Keys that the target cannot
+    /// store are added to the findings.
     fn store(&mut self, items: Vec<(&[u8], Item)>) -> Attempt<()> {
         let database = self.database;
         let options = self.target.options;
@@ -173,6 +180,7 @@ impl Round<'_, '_> {
         Ok(())
     }
 
+    /// Counts a key that differed although the target had missed no known write, and names the first few to the operator.
     fn note_difference(&mut self, key: &[u8]) {
         self.findings.differences += 1;
         if self.findings.differences <= DIFFERENCES_SHOWN {

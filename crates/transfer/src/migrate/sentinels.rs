@@ -38,6 +38,7 @@ impl Sentinels {
         Some(Sentinels { named: named.to_vec(), service: service.to_owned() })
     }
 
+    /// Sends `SENTINEL command service arguments…` to the sentinel at `address`, once. A refusal is a permanent error.
     fn ask(&self, address: &str, command: &str, arguments: &[&[u8]]) -> Result<Reply> {
         let words = [&[b"SENTINEL", command.as_bytes(), self.service.as_bytes()], arguments].concat();
         Client::without_retries(&node_at(&self.named[0], address), TIMEOUT)?.ask(&words).map_err(|error| {

@@ -22,7 +22,8 @@ const SNAPSHOT: &str = "snapshot.rdb";
 /// The attempts to download one snapshot are limited, because each makes the source fork.
 const DOWNLOADS_MAX: u32 = 10;
 
-/// Returns the connection at the start of the stream.
+/// Downloads a primary's snapshot into the work directory: the `offered` one, or else a newly requested one. Retries
+/// after transient errors, and returns the connection at the start of the replication stream.
 pub(super) fn download(
     target: &mut Target<'_>,
     primary: usize,
@@ -52,6 +53,8 @@ fn request(copy: &CopyState, locator: &Locator) -> Result<FullSync> {
     FullSync::request(&client.endpoint)
 }
 
+/// Downloads the announced snapshot, and resets the primary's saved progress and its spool to the snapshot's offset.
+/// Returns the connection at the start of the replication stream.
 fn save(target: &mut Target<'_>, primary: usize, sync: FullSync) -> Result<Connection> {
     let address = sync.address.clone();
     let replication_id = sync.id.clone();
@@ -81,6 +84,8 @@ pub(super) fn load(target: &mut Target<'_>, primary: usize) -> Result<()> {
     remove_if_present(&path)
 }
 
+/// Writes a primary's snapshot to the target, after deleting what earlier snapshots have left there. Skips the records
+/// that an interrupted run has written, and saves the progress regularly.
 fn load_rest(target: &mut Target<'_>, primary: usize, path: &Path) -> Result<()> {
     let options = target.options;
     let observer = target.observer;
@@ -130,6 +135,8 @@ fn load_rest(target: &mut Target<'_>, primary: usize, path: &Path) -> Result<()>
     target.save()
 }
 
+/// Completes the queued writes of a snapshot, and saves that its first `read` records are done. Fails if the target has
+/// lost earlier writes.
 fn checkpoint(target: &mut Target<'_>, primary: usize, read: u64) -> Result<()> {
     target.loader.flush()?;
     let counts = &mut target.state.copies[primary].counts;

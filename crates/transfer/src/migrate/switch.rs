@@ -1,4 +1,4 @@
-//! Compares all keys, pauses the source, settles the rest, and releases the target for clients.
+//! Compares all keys, pauses the source, copies the rest, and releases the target for clients.
 
 use super::check::{may_hide_new_filters, notifies_of_all_writes};
 use super::control::Request;
@@ -25,7 +25,9 @@ const COMPARED_BYTES_PER_SECOND: u64 = 1 << 20;
 /// Stands for the pause if the operator has stopped the writes.
 const UNLIMITED: Duration = Duration::from_secs(30 * 86_400);
 
-/// Returns the report for the operator.
+/// Switches to the target: compares all keys, reduces the pending ones while the source still takes writes, then pauses
+/// it (except with `--no-pause`) and copies the rest. Returns the report for the operator. If it declines, the migration
+/// goes on following the source.
 pub(super) fn switch(
     migration: &mut Migration<'_>,
     sentinels: Option<&Sentinels>,
@@ -47,7 +49,7 @@ pub(super) fn switch(
     for _ in 0..ROUNDS_MAX {
         let began = clock::now();
         let pending_before = migration.pending_keys();
-        migration.settle(None, &|| is_wanted().map(|()| u64::MAX))?;
+        migration.reconcile_pending(None, &|| is_wanted().map(|()| u64::MAX))?;
         migration.catch_up()?;
         if began.elapsed() <= ROUND_MAX || pending_before > 0 && migration.pending_keys() >= pending_before {
             break;
@@ -99,7 +101,10 @@ pub(super) fn switch(
     ))
 }
 
-/// Completes the switch while the source takes no writes. Half of the pause is left for moving the clients.
+/// Completes the switch while the source takes no writes: copies the pending keys (after comparing all, if
+/// `compares_all`), the libraries and the search indexes, and releases the target for clients. Returns the summary.
+/// Declines if the target may still differ, or after half of the pause, because the other half is left for moving the
+/// clients.
 fn conclude(
     migration: &mut Migration<'_>,
     pause: Duration,
@@ -136,7 +141,7 @@ fn conclude(
     // Without a pause, keys go on expiring, but the target lets them expire too.
     let overdue = Vec::from_iter(migration.primaries.iter().map(|primary| primary.pending.list(None)));
     for _ in 0..3 {
-        migration.settle(None, &|| is_in_time().map(|()| bytes_max()))?;
+        migration.reconcile_pending(None, &|| is_in_time().map(|()| bytes_max()))?;
     }
 
     migration.catch_up()?;
@@ -175,7 +180,8 @@ fn conclude(
     Ok(summary)
 }
 
-/// Neither notifications nor a refused command show whether the libraries are complete.
+/// Copies the source's function libraries again, except with `--from`, and records those that the target refuses. Neither
+/// notifications nor a refused command show whether the libraries are complete.
 fn copy_libraries(migration: &mut Migration<'_>) -> Attempt<()> {
     let Migration { target, primaries, findings, .. } = migration;
     if target.options.from.is_none() {
@@ -188,6 +194,8 @@ fn copy_libraries(migration: &mut Migration<'_>) -> Attempt<()> {
     Ok(())
 }
 
+/// Copies the definitions of the source's search indexes to the migration's namespaces, and records those that the target
+/// refuses as unsupported.
 fn copy_search_indexes(migration: &mut Migration<'_>) -> Attempt<()> {
     let Migration { target, primaries, findings, .. } = migration;
     // Redis has indexes only in database 0, but lists them in the others too.
@@ -215,6 +223,8 @@ fn copy_search_indexes(migration: &mut Migration<'_>) -> Attempt<()> {
     Ok(())
 }
 
+/// Returns the operator's summary of the comparison, with the keys that were skipped or not compared. Declines if
+/// unsupported data would be left out without `--skip-unsupported`.
 fn summarize(migration: &Migration<'_>, uncompared: &[String]) -> Attempt<String> {
     let keys = migration.findings.keys;
     let differences = migration.findings.differences;
@@ -234,7 +244,8 @@ fn summarize(migration: &Migration<'_>, uncompared: &[String]) -> Attempt<String
     Ok(text)
 }
 
-/// Declines if data would be left out without the operator's consent.
+/// Returns a line about the data that the target cannot store, which is empty if there is none. Declines if that data
+/// would be left out without the operator's consent.
 fn describe_unsupported(migration: &Migration<'_>) -> Attempt<String> {
     let all = Vec::from_iter(migration.findings.unsupported.iter().cloned());
     if all.is_empty() {
@@ -257,6 +268,8 @@ fn name_all(migration: &Migration<'_>, file: &str, lines: &[String]) -> Result<S
     Ok(format!("{} items, listed in {}, such as the {}", lines.len(), path.display(), lines[0]))
 }
 
+/// Durably records the switch, with the position of each replication stream and the number of keys that were not
+/// compared, and then makes the target ready for clients.
 fn release(migration: &mut Migration<'_>, uncompared: u64) -> Result<()> {
     let state = &mut migration.target.state;
     for (copy, primary) in state.copies.iter_mut().zip(&migration.primaries) {

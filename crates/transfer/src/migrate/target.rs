@@ -28,6 +28,8 @@ pub(super) struct Target<'t> {
 }
 
 impl<'t> Target<'t> {
+    /// Locks and loads the state in the work directory, and connects to the target. Fails if an earlier run has begun a
+    /// migration there with another target or other flags.
     pub(super) fn open(
         source: &Endpoint,
         target: &Endpoint,
@@ -70,8 +72,8 @@ impl<'t> Target<'t> {
         self.file.save(&self.state)
     }
 
-    /// Holds expiry and places the bookmark in a namespace before its first write. Returns whether either was
-    /// still needed.
+    /// Prepares a namespace for the migration's first write: checks that a new one is empty, holds expiry in it, and
+    /// places the bookmark, a key that reveals later losses. Returns `false` if all that had already been done.
     pub(super) fn claim(&mut self, namespace: &str) -> Result<bool> {
         if self.held.contains(namespace) && self.state.bookmark.namespaces.contains(namespace) {
             return Ok(false);
@@ -168,7 +170,8 @@ impl<'t> Target<'t> {
         Ok(())
     }
 
-    /// Deletes the keys and the position of a primary.
+    /// Deletes from the target the keys that have come from a primary, and its position in the replication stream. If it
+    /// is the only primary, the migration's namespaces are flushed.
     pub(super) fn clear(&mut self, primary: usize) -> Result<()> {
         self.check_still_held()?;
         let is_only = self.state.copies.len() == 1;
@@ -188,6 +191,7 @@ impl<'t> Target<'t> {
         Ok(())
     }
 
+    /// Deletes the keys of a target's namespace that are in the slots of one primary of the source.
     pub(super) fn delete_keys_of(&mut self, primary: usize, namespace: &str) -> Result<()> {
         let mut cursor = KeyCursor::default();
         let name = namespace.into();

@@ -104,7 +104,8 @@ impl Bookmark {
         Ok(None)
     }
 
-    /// Records that all writes so far are complete. Returns a namespace that has lost some of them.
+    /// Records that all writes so far are complete, by raising the generation in the bookmark key of each namespace.
+    /// Returns a namespace that has lost its key, and thus some of the writes, or `None` if there is none.
     pub(crate) fn advance(&mut self, client: &mut Client) -> Result<Option<String>> {
         let mut next = self.generation + 1;
         for namespace in self.namespaces.clone() {
@@ -133,6 +134,8 @@ impl Bookmark {
         Ok(None)
     }
 
+    /// Writes `generation` to the bookmark key. Returns `false` if the key is missing or outdated, which means that the
+    /// namespace has lost writes.
     fn renew(&self, client: &mut Client, namespace: &str, generation: u64) -> Result<bool> {
         if !self.is_intact(client, namespace)? {
             return Ok(false);

@@ -47,6 +47,7 @@ pub(crate) fn node_at(seed: &Endpoint, address: &str) -> Endpoint {
     Endpoint { address: address.to_owned(), ..seed.clone() }
 }
 
+/// Returns the line of `CLUSTER NODES` in which the node of `client` describes itself.
 fn own_line(client: &mut Client) -> Result<String> {
     let nodes = client.ask(&[b"CLUSTER", b"NODES"]).context("cannot list the nodes of the cluster")?.text();
     let is_own = |line: &&str| {
@@ -59,7 +60,7 @@ fn own_line(client: &mut Client) -> Result<String> {
 }
 
 /// Returns the slots that the node of `client` owns and is not migrating.
-pub(crate) fn settled_slots(client: &mut Client) -> Result<Slots> {
+pub(crate) fn stable_slots(client: &mut Client) -> Result<Slots> {
     Ok(parse_line(&own_line(client)?).1)
 }
 
@@ -68,7 +69,7 @@ pub(super) fn node_id(client: &mut Client) -> Result<String> {
     Ok(own_line(client)?.split(' ').next().unwrap_or_default().to_owned())
 }
 
-/// Returns the configuration epoch and the settled slots in a line of `CLUSTER NODES`.
+/// Returns the configuration epoch in a line of `CLUSTER NODES`, and the slots that the node owns and is not migrating.
 fn parse_line(line: &str) -> (&str, Slots) {
     let mut slots = Slots::new();
     let mut moving = Slots::new();
@@ -201,10 +202,12 @@ impl ClusterScan {
         }
 
         self.repeats_slots = true;
-        self.drop_unsettled(seed)
+        self.drop_moved_slots(seed)
     }
 
-    fn drop_unsettled(&mut self, seed: &Endpoint) -> Result<()> {
+    /// Stops reading the slots that the current node has lost or is migrating, or all if its run id or epoch has changed.
+    /// They remain unread, for a later scan.
+    fn drop_moved_slots(&mut self, seed: &Endpoint) -> Result<()> {
         let Some(node) = &mut self.current else { return Ok(()) };
         let now = Primary::read(seed, &node.address)?;
         let slots_before = node.slots.len();
@@ -215,7 +218,7 @@ impl ClusterScan {
 
     /// Completes the slots that have stayed at the current node throughout its scan.
     pub(super) fn end_node(&mut self, seed: &Endpoint) -> Result<()> {
-        self.drop_unsettled(seed)?;
+        self.drop_moved_slots(seed)?;
         let complete = self.current.take().map(|node| node.slots).unwrap_or_default();
         self.unread = &self.unread - &complete;
 

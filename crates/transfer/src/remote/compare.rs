@@ -52,6 +52,8 @@ impl Comparer {
         Ok(())
     }
 
+    /// Compares the queued records with the server's keys, and remembers those that differ or are missing. Records that
+    /// are about to expire are ignored. Fails early if there are too many differences.
     pub(crate) fn flush(&mut self) -> Result<()> {
         let records = std::mem::take(&mut self.pending);
         let Some(namespace) = records.first().map(|first| &first.namespace) else { return Ok(()) };

@@ -105,6 +105,8 @@ impl Connection {
         })
     }
 
+    /// Connects and logs in, or without credentials checks that the server accepts `PING`. `timeout` applies to each
+    /// read.
     pub(crate) fn with_timeout(endpoint: &Endpoint, timeout: Duration) -> Result<Connection> {
         let mut connection = Connection::without_login(endpoint, timeout)?;
 
@@ -182,6 +184,8 @@ impl Connection {
         Ok(())
     }
 
+    /// Sends the commands without reading their replies. If the server has named a limit on the rate of requests, it
+    /// sends them in slices and waits between these.
     pub(crate) fn send(&mut self, batch: &Batch) -> Result<()> {
         let offset_of = |command: usize| batch.starts.get(command).copied().unwrap_or(batch.bytes.len());
         let mut sent = 0;

@@ -29,7 +29,8 @@ impl Fetcher {
         Ok(Fetcher { client, has_exact_times })
     }
 
-    /// Passes each key's index and content to `each`, once and in any order.
+    /// Passes each key's index and content to `each`, once and in any order. Keys are read with `DUMP`, or with the
+    /// commands of their type where that is refused or cannot be decoded.
     pub(crate) fn fetch(
         &mut self,
         namespace: &Namespace,
@@ -90,6 +91,8 @@ impl Fetcher {
     }
 }
 
+/// Combines a key's value with `time`, the reply to `PTTL` or `PEXPIRETIME`, which counts from `time_base`. The key is
+/// missing if it has no value, or if that reply is -2 because the key has disappeared since.
 fn to_item(
     namespace: &Namespace,
     key: &[u8],
@@ -107,7 +110,8 @@ fn to_item(
     }
 }
 
-/// Reads the reply to `DUMP`. A refusal means that the key must be read with the commands of its type.
+/// Reads the reply to `DUMP`, which is `None` for a missing key. A refusal means that the key must be read with the
+/// commands of its type.
 fn read_dump(connection: &mut Connection) -> Result<Option<MaybeValue>> {
     let Some(length) = connection.read_length('$')? else { return Ok(None) };
     let mut reply = (&mut connection.stream).take(length + 2);

@@ -33,6 +33,9 @@ pub(super) fn fetch_in_pages(
     fetch(connection, key, Some((bytes, after_page)))
 }
 
+/// Reads a key's value with the commands of its type instead of `DUMP`. A collection comes in one reply, or in pages if
+/// `paging` is given or the connection reads the past. Returns `None` if the key does not exist; the inner error is the
+/// name of an unsupported type.
 fn fetch(
     connection: &mut Connection,
     key: &[u8],
@@ -142,7 +145,8 @@ fn read_filter(connection: &mut Connection, key: &[u8], mut paging: Option<Pagin
     Ok(value)
 }
 
-/// Appends the element that consists of the next one or two items of a reply.
+/// Appends the element that consists of the next one or two items of a reply. For a stream, it also stores the entry's id
+/// in `top_id`.
 fn push_element(value: &mut Value, top_id: &mut u128, next: &mut dyn FnMut() -> Result<Reply>) -> Result<()> {
     let first = next()?;
     match value.value_type {
@@ -164,6 +168,8 @@ fn id_of(reply: &Reply) -> u128 {
     parse_stream_id(&reply.text()).unwrap_or(0)
 }
 
+/// Returns a copy of `hash` with the expiry times that the server reports for its fields, and without the fields that are
+/// gone by now. On a server without `HPEXPIRETIME`, no field expires.
 fn with_field_times(connection: &mut Connection, key: &[u8], hash: &Value) -> Result<Value> {
     let mut timed = Value::new(ValueType::Hash);
     hash.for_each_piece(&mut |elements| {
@@ -191,6 +197,7 @@ fn with_field_times(connection: &mut Connection, key: &[u8], hash: &Value) -> Re
     Ok(timed)
 }
 
+/// Reads everything of a stream but its entries: its ids, its counter of added entries, and its consumer groups.
 fn stream_state(connection: &mut Connection, key: &[u8]) -> Result<DumpedStream> {
     // Idle times count from the moment that the connection reads.
     let now_ms = match connection.moment() {

@@ -88,6 +88,8 @@ pub(super) fn read_pages(
     Ok(length)
 }
 
+/// Reads about `count` elements of a collection from `position`, which is an index for `LRANGE`, a stream id for
+/// `XRANGE`, and a cursor for the scan commands.
 fn read_page(
     connection: &mut Connection,
     command: &[u8],

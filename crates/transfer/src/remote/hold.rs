@@ -26,7 +26,8 @@ pub(crate) fn require_empty(client: &mut Client, namespace: &str) -> Result<()> 
     Ok(())
 }
 
-/// Holds expiry. Returns a time that has passed, but at which no key expires until [`release`].
+/// Stops keys from expiring in a namespace, and checks with probe keys that this has taken effect. Returns a time that
+/// has passed, but at which no key expires until [`release`].
 pub(crate) fn hold(client: &mut Client, namespace: &str) -> Result<u64> {
     set_expiry(client, namespace, "held")?;
     let floor = client.time_ms()? + 1;
@@ -41,6 +42,7 @@ pub(crate) fn hold(client: &mut Client, namespace: &str) -> Result<u64> {
         probes.push(&[b"DEL", key.as_bytes()]);
     }
 
+    // Each `DEL` returns 1 only if its key has outlived its expiry time.
     client.retry(namespace, |connection| {
         match connection.pipeline(&probes)?.iter().filter_map(|reply| reply.number()).sum() {
             PROBES => Ok(floor),

@@ -35,6 +35,8 @@ pub(crate) fn copy_indexes(
     Ok(Ok(refused))
 }
 
+/// Creates the search index that `info`, the source's reply to `FT.INFO`, describes. An index of that name at the target
+/// is kept if its definition is the same, and replaced otherwise.
 fn provide(target: &mut Client, namespace: &str, name: &[u8], info: &Reply) -> Result<()> {
     let wanted = definition(info);
     if let Ok(existing) = refusable(target.call(namespace, &[b"FT.INFO", name]))? {
@@ -82,6 +84,7 @@ fn definition(info: &Reply) -> Vec<String> {
     words
 }
 
+/// Converts one attribute in the reply to `FT.INFO` to the arguments that declare it in the `SCHEMA` of `FT.CREATE`.
 fn field(attribute: &Reply) -> Vec<String> {
     let [identifier, name, kind] = ["identifier", "attribute", "type"].map(|key| word(attribute.field(key)));
     let mut words = vec![identifier, "AS".to_owned(), name, kind];
@@ -89,6 +92,7 @@ fn field(attribute: &Reply) -> Vec<String> {
     let mut algorithm = None;
     let mut vector_options = Vec::new();
     let mut flags = Vec::new();
+    // The first six items are the three pairs that were read above.
     let mut options = attribute.items().iter().skip(6).map(word);
     while let Some(option) = options.next() {
         let mut value = || options.next().unwrap_or_default();
@@ -102,6 +106,7 @@ fn field(attribute: &Reply) -> Vec<String> {
                     flags.extend([option, value]);
                 }
             }
+            // Except for `M`, the options of a vector are the ones that are not in upper case.
             _ if option == "M" || option != option.to_uppercase() => {
                 vector_options.extend([option.to_uppercase(), value()]);
             }

@@ -66,6 +66,8 @@ pub(crate) fn have_all_fields_expired(error: &[u8], record: &Record) -> bool {
     error == b"ERR no such key" && record.value.earliest_field_expiry().is_some()
 }
 
+/// Atomically replaces the record's key with the collection that was built under `temporary`, or deletes the key if all
+/// its fields have expired. Fails with a transient error if another connection has changed the temporary key.
 fn publish(connection: &mut Connection, temporary: &[u8], record: &Record) -> Result<()> {
     let Record { key, value, .. } = record;
     connection.call(&[b"WATCH", temporary])?;

@@ -94,6 +94,8 @@ impl Lane {
     }
 }
 
+/// Sends a batch of repeatable writes, all of it again after a transient error. Returns how many succeeded, and describes
+/// each refused one by its key.
 fn write_batch(client: &mut Client, namespace: &str, batch: &Batch) -> Result<Outcome> {
     client.retry(namespace, |connection| {
         connection.send(batch)?;
@@ -176,6 +178,8 @@ impl Loader {
         if bytes > 16 * BATCH_BYTES { self.flush() } else { Ok(()) }
     }
 
+    /// Returns the batch of the connection that serves the slot of `key`. It first submits that batch if it is full, and
+    /// all batches if the namespace changes.
     fn batch_for(&mut self, namespace: &Namespace, key: &[u8]) -> Result<&mut Batch> {
         if *namespace != self.namespace {
             self.submit_all()?;

@@ -42,6 +42,8 @@ impl Pace {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Slows down after the server has refused a request for exceeding `limit` requests a second. Each further refusal
+    /// with the same limit lowers the rate by a step, unless it stems from the same burst.
     pub(super) fn note_refusal(&self, limit: u32, now: Instant) {
         let mut rate = self.rate();
         let steps_down = match &*rate {
@@ -60,6 +62,8 @@ impl Pace {
         count
     }
 
+    /// Reserves the next slice of at most `wanted` requests, and returns their number and the time at which to send them.
+    /// Returns `None` if the server has never refused a request, so that there is no limit.
     fn reserve(&self, wanted: usize, now: Instant) -> Option<(usize, Instant)> {
         let mut rate = self.rate();
         let rate = rate.as_mut()?;

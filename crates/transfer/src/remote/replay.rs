@@ -79,6 +79,8 @@ impl Marker {
     }
 }
 
+/// Sends a whole transaction, whose first command writes the position key, and returns the replies within that of `EXEC`.
+/// Fails if that first write was refused, or transiently if the transaction was aborted.
 fn execute(connection: &mut Connection, transaction: &Batch) -> Result<Vec<Reply>> {
     match connection.pipeline(transaction)?.pop() {
         Some(Reply::Array(replies)) => match replies.first() {
@@ -103,7 +105,7 @@ pub(crate) struct Replayer {
     pub(crate) into: Option<Namespace>,
     /// If this is set, it receives the first command that is not known to have succeeded and all later ones, each with
     /// its database and whether it has succeeded.
-    pub(crate) unsettled: Option<Vec<(Namespace, Words, bool)>>,
+    pub(crate) since_failure: Option<Vec<(Namespace, Words, bool)>>,
     pending: Vec<Step>,
     words: usize,
     bytes: usize,
@@ -135,7 +137,7 @@ impl Replayer {
             bookmark: Bookmark::default(),
             outcome: Outcome::default(),
             into: None,
-            unsettled: None,
+            since_failure: None,
             pending: Vec::new(),
             words: 0,
             bytes: 0,
@@ -167,15 +169,18 @@ impl Replayer {
         if *position == self.committed { Ok(()) } else { self.commit(&[], position) }
     }
 
-    /// Adds a step to `unsettled`, if it or an earlier one is not known to have succeeded.
-    fn settle(&mut self, step: &Step, has_succeeded: bool) {
-        if let Some(steps) = &mut self.unsettled
+    /// If the caller collects failures, records a step that is not known to have succeeded, and all steps after such a
+    /// one, because they may have used its result.
+    fn track_failure(&mut self, step: &Step, has_succeeded: bool) {
+        if let Some(steps) = &mut self.since_failure
             && (!has_succeeded || !steps.is_empty())
         {
             steps.push((step.after.namespace.clone(), step.words.clone(), has_succeeded));
         }
     }
 
+    /// Executes a command that cannot be part of a transaction, after all queued ones, and then stores the position. It
+    /// may be repeated after a failure, so `FUNCTION LOAD` and `FUNCTION RESTORE` get `REPLACE`.
     fn run_outside(&mut self, mut step: Step) -> Result<()> {
         self.flush()?;
         if step.words[0] == b"FUNCTION" && step.words.len() == 3 {
@@ -202,7 +207,7 @@ impl Replayer {
         let Some(last) = steps.last() else { return Ok(()) };
         let Err(why) = refusable(self.commit(steps, &last.after))? else { return Ok(()) };
         if steps.len() == 1 {
-            self.settle(last, false);
+            self.track_failure(last, false);
             self.outcome.add(Err(why), || last.describe());
             return Ok(());
         }
@@ -212,6 +217,9 @@ impl Replayer {
         self.commit_or_split(second)
     }
 
+    /// Executes `steps` and stores the position `after` in one transaction, exactly once, and records the result of each
+    /// step. If an attempt whose reply was lost has already stored `after`, nothing is executed, and the results are
+    /// unknown.
     fn commit(&mut self, steps: &[Step], after: &Position) -> Result<()> {
         let (transaction, indices) = self.transaction(steps, after);
         let replies = self.client.retry(&self.marker.namespace, |connection| {
@@ -231,13 +239,15 @@ impl Replayer {
                 Some(Reply::Error(text)) => Err(printable(text)),
                 _ => Ok(()),
             };
-            self.settle(step, result.is_ok() && !replies.is_empty());
+            self.track_failure(step, result.is_ok() && !replies.is_empty());
             self.outcome.add(result, || step.describe());
         }
         Ok(())
     }
 
-    /// Returns the transaction, and the index of each step's reply in that of `EXEC`.
+    /// Returns the transaction that executes `steps` and stores the position `after`, and the index of each step's reply
+    /// in that of `EXEC`. `FLUSHALL` empties only the source's namespaces, and the bookmark is written again wherever it
+    /// may have been flushed.
     fn transaction(&self, steps: &[Step], after: &Position) -> (Batch, Vec<usize>) {
         let mut batch = Batch::of(&[b"MULTI"]);
         let mut indices = Vec::new();
@@ -267,6 +277,7 @@ impl Replayer {
                 select(&mut batch, namespace);
                 batch.push_words(&step.words);
             }
+            // This is the index of the last command, not counting `MULTI`.
             indices.push(batch.len().saturating_sub(2));
         }
 

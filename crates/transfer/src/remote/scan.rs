@@ -210,6 +210,8 @@ impl Scanner {
         Ok(true)
     }
 
+    /// Reads the keys that `SCAN` has listed and passes them to `sink`, except those already seen, the transfers' own,
+    /// and in a cluster those of slots that are not read at this node. A redirect leaves its slot for a later scan.
     fn read_keys(&mut self, namespace: &Namespace, listed: &[Reply], sink: Sink<'_>) -> Result<()> {
         loop {
             let cluster = &mut self.position.cluster;
@@ -239,7 +241,9 @@ impl Scanner {
         }
     }
 
-    /// Checks that the scan of a server has not missed keys without noticing.
+    /// Ends the scan of one server, and checks that it has not missed keys without noticing: a restart of a single Redis
+    /// is an error, and evictions are passed to `sink` as an invalid item. In a cluster, it completes the slots that have
+    /// stayed at the node.
     fn end_server(&mut self, sink: Sink<'_>) -> Result<()> {
         if let Some(before) = self.position.evicted_keys {
             let client = &mut self.reader.fetcher.client;
@@ -290,6 +294,8 @@ pub(crate) fn libraries(client: &mut Client) -> Result<Vec<Vec<u8>>> {
 pub(crate) struct KeyCursor(Option<String>);
 
 impl KeyCursor {
+    /// Returns the next page of key names, without the transfers' own keys, or `None` after the last. A page may be
+    /// empty.
     pub(crate) fn next(&mut self, client: &mut Client, namespace: &str) -> Result<Option<Vec<Vec<u8>>>> {
         let cursor = match self.0.as_deref() {
             Some("0") => return Ok(None),

@@ -62,6 +62,7 @@ impl SourceReader {
         Ok(())
     }
 
+    /// Returns how many keys and fields the server has expired, or `None` unless it is a Redis primary.
     fn count_expirations(&mut self) -> Result<Option<u64>> {
         if !self.is_redis {
             return Ok(None);
@@ -72,7 +73,8 @@ impl SourceReader {
         Ok((info.get("role") == "master").then(|| counters.iter().map(|name| info.number(name)).sum()))
     }
 
-    /// Passes each key to `each`. One that is gone before its time becomes an [`Item::Invalid`].
+    /// Passes each key to `each`. If deletions are reported, a key that is gone although it cannot have expired becomes
+    /// an [`Item::Invalid`] instead of a missing one.
     pub(super) fn read(&mut self, namespace: &Namespace, keys: &[&[u8]], each: Each<'_>) -> Result<()> {
         if !self.reports_deletions {
             return self.read_bounded(namespace, keys, each);
@@ -161,6 +163,9 @@ impl SourceReader {
         Ok(())
     }
 
+    /// Reads a key of about `bytes` from a Redis without exhausting its memory or blocking it for long: with `DUMP` if
+    /// that is cheap, and otherwise in pages. A key that keeps changing is dumped up to a higher limit, and beyond that
+    /// passed on as an invalid item.
     fn read_large(&mut self, namespace: &Namespace, key: &[u8], bytes: u64, each: Each<'_>) -> Result<()> {
         let memory = self.fetcher.client.info("memory")?;
         // At least half of the free memory is left to the application.

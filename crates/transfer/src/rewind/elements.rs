@@ -75,6 +75,8 @@ impl ElementRestorer {
 
         let mut whole = Vec::new();
         for (past, totals) in group.into_iter().zip(scripts.totals) {
+            // The totals are the numbers of undone changes, and of those that later writes have followed. `None` means
+            // that no script applies to the key.
             match totals {
                 None => whole.extend(writer.selects_all_of(&past)?.then_some(past)),
                 Some([0, 0]) => report(&past.key, KeyOutcome::Unchanged),
@@ -94,7 +96,8 @@ impl ElementRestorer {
 }
 
 impl ElementWriter {
-    /// Returns whether a key had only selected elements, with the last of which it may have been deleted.
+    /// Returns whether the selection covers a whole key: either no elements are named, or the key was a hash, set or
+    /// sorted set with only named elements, with the last of which it may have been deleted.
     fn selects_all_of(&self, past: &PastKey) -> Result<bool> {
         let is_small = |record: &&Record| record.value.count() <= self.names.len() as u64;
         let has_names = |record: &&Record| {
@@ -115,6 +118,9 @@ impl ElementWriter {
         Ok(!has_others)
     }
 
+    /// Queues the scripts that return a collection's changed elements and its expiry time from their state at the end of
+    /// the period, `until`, to that at its beginning, `past`. `index` is the key's place in the totals of `scripts`. A
+    /// full batch is sent at once.
     fn undo(
         &mut self,
         scripts: &mut Scripts,
@@ -168,7 +174,8 @@ impl ElementWriter {
         Ok(())
     }
 
-    /// Returns the script's arguments for each selected element whose state differs.
+    /// Returns the script's arguments `[name, past state, state at the end of the period]` for each selected element of
+    /// this pass that differs between the two `values`. An empty state means that the element is absent.
     fn changes(
         &self,
         values: [&Value; 2],
@@ -205,6 +212,7 @@ impl ElementWriter {
         Ok(states.into_iter().filter_map(arguments).collect())
     }
 
+    /// Executes the queued scripts, and adds the counts in each reply to the totals of its key.
     fn send(&mut self, scripts: &mut Scripts) -> Result<()> {
         let batch = std::mem::take(&mut scripts.batch);
         for (index, reply) in scripts
@@ -224,6 +232,8 @@ fn time_text(time: Option<u64>) -> Vec<u8> {
     time.map_or_else(|| "-1".to_owned(), |time| time.to_string()).into_bytes()
 }
 
+/// Returns an element's name and state, or `None` for a stream entry. The value gets the prefix `=`, so that an empty one
+/// differs from an absent element.
 fn state_of<'e>(element: &Element<'e>) -> Option<(&'e [u8], State)> {
     let marked = |value: &[u8]| [b"=", value].concat();
     match *element {

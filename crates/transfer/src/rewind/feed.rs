@@ -106,7 +106,8 @@ impl Feed {
         Ok(changed)
     }
 
-    /// Returns the newest change of each key.
+    /// Returns for each key whether its newest change, other than an expiration, is after the rewind's period, and
+    /// whether it has removed the key. Both are false for a key without changes.
     pub(super) fn last_changes(&mut self, keys: &[&[u8]]) -> Result<Vec<LastChange>> {
         let newest = self.newest_changes(keys, None)?;
         let earlier = match self.first_later(newest.iter().flatten())? {
@@ -128,6 +129,7 @@ impl Feed {
         Ok(newest.iter().enumerate().map(describe).collect())
     }
 
+    /// Returns the newest change of each key that is not an expiration, before the cursor `before` if there is one.
     fn newest_changes(&mut self, keys: &[&[u8]], before: Option<&str>) -> Result<Vec<Option<Change>>> {
         let mut newest = self
             .changes_before(&keys.iter().map(|key| (*key, before.map(str::to_owned))).collect::<Vec<_>>())?;
@@ -174,8 +176,9 @@ impl Feed {
         replies[..keys.len()].iter().map(|reply| Ok(Change::list(reply)?.into_iter().next())).collect()
     }
 
-    /// Returns the cursor that divides the period's last millisecond, if any of `changes` is in that millisecond.
-    /// The changes must have been read before, so that the feed already contains them.
+    /// Returns the cursor of the first change after the rewind's period but within its last millisecond. Returns `None`
+    /// if there is no such change, or if none of `changes` is in that millisecond. The changes must have been read
+    /// before, so that the feed already contains them.
     fn first_later<'c>(&mut self, mut changes: impl Iterator<Item = &'c Change>) -> Result<Option<String>> {
         if !changes.any(|change| change.time_ms == Some(self.until.time_ms)) {
             return Ok(None);

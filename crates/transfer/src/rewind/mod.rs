@@ -176,6 +176,8 @@ impl Rewind {
         Ok(())
     }
 
+    /// Opens the connections that undo single elements in the namespace with this index. Returns `None` if the rewind
+    /// restores only whole keys.
     fn connect_for_elements(&self, index: usize) -> Result<Option<ElementRestorer>> {
         let RewindOptions {
             elements: Some(names),
@@ -204,6 +206,7 @@ impl Rewind {
         Ok(Some(ElementRestorer { until, writer }))
     }
 
+    /// Opens the connections that rewind the namespace with this index: for its change feed, its past, and its present.
     fn connect(&self, index: usize) -> Result<NamespaceRun> {
         let endpoint = &self.client.endpoint;
         let name = self.namespaces[index].as_str();
@@ -244,6 +247,8 @@ impl NamespaceRun {
         postponed.for_each(&mut |keys| self.read_all(keys, each))
     }
 
+    /// Passes the selected keys to `each` in groups, with their past states. A prefix selects the keys that were changed
+    /// in the rewind's period, and if that had a flush, also all that existed at its beginning.
     fn select(&mut self, selection: &KeySelection, each: EachGroup<'_>) -> Result<()> {
         let prefix = match selection {
             KeySelection::Keys(keys) => return self.read(keys.iter().map(Vec::as_slice), each),

@@ -134,7 +134,8 @@ impl Restorer {
         })
     }
 
-    /// Rewinds a group of keys. Without a `writer`, it only reports what would happen.
+    /// Rewinds a group of keys. Without a `writer`, it only reports what would happen. If the namespace is full, the keys
+    /// are put off during the first pass; after it, their present values are deleted to make room.
     pub(super) fn rewind(
         &mut self,
         group: Vec<PastKey>,
@@ -201,8 +202,8 @@ impl Restorer {
         self.write(writer, &mut deletions, report)
     }
 
-    /// Deletes the present values of keys whose past values fit only then. Unless `is_needed`, it first checks that
-    /// the namespace is still too full.
+    /// Deletes the present values of the pending keys, if their past values fit into the full namespace afterwards.
+    /// Unless `is_needed`, it deletes nothing if they would also fit without that.
     fn make_room(
         &mut self,
         writer: &mut Client,
@@ -270,6 +271,8 @@ impl Restorer {
         })
     }
 
+    /// Watches the pending keys, except those whose later writes are being overwritten, and then reports and removes
+    /// those that need no write or must not get one.
     fn watch_and_compare(
         &mut self,
         connection: &mut Connection,
@@ -283,6 +286,9 @@ impl Restorer {
         self.keep_keys_to_write(pending, report)
     }
 
+    /// Tries once to give the pending keys their past states in one transaction, and reports and removes them if it
+    /// commits. If another client's write aborts it, they stay in `pending`. After an error it may have committed, so
+    /// each key remembers the outcome that it would then have.
     fn attempt(
         &mut self,
         connection: &mut Connection,
@@ -312,7 +318,9 @@ impl Restorer {
         Ok(())
     }
 
-    /// Reports and removes the keys that need no write, or must not get one.
+    /// Compares the pending keys with the present, and keeps only those that must be written. It reports and removes
+    /// those that already have their past state, and those that were written after the rewind's period unless these are
+    /// to be overwritten.
     fn keep_keys_to_write(&mut self, pending: &mut Vec<Pending>, report: Report<'_>) -> Result<()> {
         let (keys, mut records): (Vec<_>, Vec<_>) = pending
             .iter_mut()
@@ -355,7 +363,8 @@ impl Restorer {
         Ok(())
     }
 
-    /// Returns the current states and sizes of keys, and the time at which their expiry was judged.
+    /// Returns the current states and sizes of keys, and the time at which their expiry was judged. `inspect` receives
+    /// the index and the record of each key that exists, and that time.
     fn read_present(
         &mut self,
         keys: &[&[u8]],
@@ -405,6 +414,8 @@ impl Restorer {
         Ok(batch)
     }
 
+    /// Builds a large collection under the key `temporary` and watches that key for the coming transaction. Fails with a
+    /// transient error if it then differs from the record.
     fn build_and_watch(
         &mut self,
         connection: &mut Connection,
