@@ -191,6 +191,8 @@ impl NodeClient<'_> {
             .map_err(|error| format!("the response from {} is not JSON: {error}", self.address))
     }
 
+    /// Sends a request and returns the response, whatever its status. It always connects to the node's address; a
+    /// configured server name is only the host of the URL, so that TLS verifies that name.
     fn send(&self, path: &str, ask: &HttpRequest<'_>) -> Result<Response<Body>, ureq::Error> {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         let agent = self.agent(FixedAddress(format!("{scheme}://{}", self.address)));

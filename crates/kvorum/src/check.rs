@@ -84,6 +84,7 @@ fn check_backup(settings: &Settings, source: &Source) -> Result<(), String> {
     verdict(source, damages.len() as u64).map_err(|damage| format!("{damage}; {advice}"))
 }
 
+/// Prints the findings of a store's check. Fails if the store is damaged, or has tables in the wrong order.
 fn report(dir: &Path, checked: &Checked) -> Result<(), String> {
     for damage in &checked.damages {
         print_line!("{damage}");
@@ -121,6 +122,7 @@ fn report(dir: &Path, checked: &Checked) -> Result<(), String> {
     verdict(&dir.display(), checked.damage_count)
 }
 
+/// Prints the effects of tables that an old release left in the wrong order in one tree, each with its remedy.
 fn report_misordered(found: &Misordered) {
     let Misordered { tree, hidden_entries, revived_entries, .. } = found;
     let tree = tree.escape_debug();

@@ -107,6 +107,8 @@ fn redis_cli_command(arguments: &[OsString]) -> Command {
     Command::Prompt { sources, matches: Box::new(matches) }
 }
 
+/// Parses Kvorum's own command line, as opposed to those of `redis-server` and `redis-cli`. Without a subcommand, it runs
+/// a node. Exits with a message if the arguments are invalid.
 fn own_command() -> Command {
     let matches =
         program().try_get_matches().unwrap_or_else(|error| with_redis_advice(without_login(error)).exit());
@@ -367,6 +369,7 @@ fn flags_of(names: &[&str]) -> Vec<Arg> {
     flags().into_iter().filter(wanted).map(|flag| for_client(flag.help_heading(None))).collect()
 }
 
+/// Returns `--config` and a flag for each setting, with its default and its environment variable in the help text.
 fn flags() -> Vec<Arg> {
     let file = Arg::new("config")
         .long("config")
@@ -395,6 +398,8 @@ fn flags() -> Vec<Arg> {
     std::iter::once(file).chain(settings).collect()
 }
 
+/// Collects the sources of settings: the file that `--config` or `KVORUM_CONFIG` names, the environment, and the given
+/// flags.
 fn sources(matches: &ArgMatches) -> Sources {
     // Use `try_get_one`, because not every subcommand defines the flag of every setting.
     let given = |name| matches.try_get_one::<String>(name).ok().flatten().cloned();

@@ -107,7 +107,9 @@ fn own_entry(settings: &Settings) -> Result<Option<&(String, String)>, String> {
     }
 }
 
-/// Returns the `host:port` at which others reach a listener.
+/// Returns the `host:port` at which others reach a listener, with its port mapped by `advertise_ports`. `host` replaces
+/// the bound address if that is a wildcard or `advertise` is set. A wildcard without a host is an error, which names
+/// `flag`.
 fn advertised_address(
     settings: &Settings,
     host: Option<&str>,

@@ -39,6 +39,8 @@ fn rows(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
 
+/// Writes a diagnostics report as a tar archive with a directory for each node: its status, settings, metrics and log, or
+/// the error if it did not respond.
 fn write_archive(report: &Value, output: impl Write) -> io::Result<()> {
     let mut archive = tar::Builder::new(output);
     let mut add = |node: &Value, name: &str, text: &str| {

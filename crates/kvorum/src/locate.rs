@@ -4,7 +4,8 @@ use crate::prompt::Url;
 use crate::settings::{Settings, Sources};
 use std::num::NonZeroU16;
 
-/// Loads the settings of a subcommand that uses the Redis protocol.
+/// Loads the settings of a subcommand that uses the Redis protocol. If `server` is set, its URL gives the address and the
+/// login.
 pub(crate) fn over_resp(sources: &Sources) -> Result<Settings, String> {
     let mut settings = Settings::load(sources).map_err(|error| error.to_string())?;
     let is_given = |names: &[&str]| sources.flags.iter().any(|(name, _)| names.contains(name));
@@ -38,7 +39,8 @@ pub(crate) fn over_resp(sources: &Sources) -> Result<Settings, String> {
     Ok(settings)
 }
 
-/// Loads the settings of a subcommand that uses HTTP.
+/// Loads the settings of a subcommand that uses HTTP. If `server` is set, the node there is asked for its HTTP port over
+/// the Redis protocol.
 pub(crate) fn over_http(sources: &Sources) -> Result<Settings, String> {
     let mut settings = over_resp(sources)?;
     if settings.server.is_some() {

@@ -114,6 +114,7 @@ fn main() -> ExitCode {
     finish(outcome)
 }
 
+/// Makes `SIGPIPE` end the program, except for servers and transfers, which must outlive a closed pipe or socket.
 fn exit_on_closed_pipe(command: &cli::Command) {
     if !matches!(
         command,
@@ -132,6 +133,8 @@ fn serve_as_redis(arguments: &[String]) -> Result<(), String> {
     serve::serve(&load(&sources)?, sources, Some(&mut redis))
 }
 
+/// Flushes the log and returns the exit status. An error goes to the log if that is JSON or a file, and to standard error
+/// unless the log is JSON.
 fn finish(outcome: Result<(), String>) -> ExitCode {
     if let Err(problem) = &outcome
         && (log::format() == Some(log::Format::Json) || log::has_file())

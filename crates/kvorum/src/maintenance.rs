@@ -102,6 +102,8 @@ fn may_stop(client: &NodeClient<'_>, name: &str, wait: Duration) -> Result<(), S
     Ok(())
 }
 
+/// Cancels the long operations of one kind, on `node` or on all. Fails if none was cancelled and some nodes could not be
+/// asked.
 fn cancel(client: &NodeClient<'_>, kind: &str, node: Option<&str>) -> Result<(), String> {
     let query = node.map(|name| format!("?node={}", part(name))).unwrap_or_default();
     let answer = client.json(&format!("/v1/operations/{kind}{query}"), &HttpRequest::Delete)?;
@@ -120,6 +122,8 @@ fn cancel(client: &NodeClient<'_>, kind: &str, node: Option<&str>) -> Result<(),
     Ok(())
 }
 
+/// Prints the plan for continuing without the permanently `lost` nodes, and carries it out unless this is a dry run or
+/// there is nothing to recover.
 fn recover(client: &NodeClient<'_>, lost: &[String], dry_run: bool) -> Result<(), String> {
     let path = format!("/v1/cluster/recover?lost={}", part(&lost.join(",")));
     let plan = client.json(&path, &HttpRequest::Get)?;
@@ -147,6 +151,8 @@ fn recover(client: &NodeClient<'_>, lost: &[String], dry_run: bool) -> Result<()
     Ok(())
 }
 
+/// Prints the cluster version and the newest that each node can run. With `finalize`, it first raises the version, and
+/// waits until every node has recorded it.
 fn upgrade(client: &NodeClient<'_>, finalize: bool) -> Result<(), String> {
     let request = if finalize { HttpRequest::Post } else { HttpRequest::Get };
     let mut upgrade = client.json("/v1/cluster/upgrade", &request)?;

@@ -92,6 +92,7 @@ fn object(settings: &[String]) -> Result<Value, String> {
     Ok(Value::Object(object))
 }
 
+/// Formats namespaces as a table. The settings without a column of their own appear as `name=value` in the last one.
 fn listing(namespaces: &[Value]) -> String {
     let row = |namespace: &Value| -> Vec<String> {
         let text = |name: &str| match &namespace[name] {

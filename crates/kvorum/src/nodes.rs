@@ -161,7 +161,8 @@ fn remove(client: &NodeClient<'_>, name: &str, waits: bool) -> Result<(), String
     Ok(())
 }
 
-/// Prints the remaining work whenever it changes, until none is left. Returns the node's final status.
+/// Polls the status of the node `name`, and prints its remaining work whenever that changes, until none is left. Returns
+/// the node's final status, which is null if it is no longer listed. Fails after `idle_polls_max` polls without a change.
 fn follow(
     client: &NodeClient<'_>,
     name: &str,

@@ -16,6 +16,8 @@ pub(crate) fn describe(address: SocketAddr) -> String {
     }
 }
 
+/// Returns the product and version of the server at `address`, or `None` if it does not answer `PING` in the Redis
+/// protocol. A server that demands a password also counts.
 fn ask(address: SocketAddr) -> Option<String> {
     let mut stream = TcpStream::connect_timeout(&address, TIMEOUT).ok()?;
     stream.set_read_timeout(Some(TIMEOUT)).ok()?;

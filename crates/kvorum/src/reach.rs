@@ -99,6 +99,7 @@ impl ClientCertificates {
         ClientCertificates::trusting(authorities, settings)
     }
 
+    /// Combines the trusted `authorities` with the client certificate and key that the settings name, if any.
     fn trusting(
         authorities: Vec<CertificateDer<'static>>,
         settings: &Settings,

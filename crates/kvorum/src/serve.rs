@@ -110,6 +110,7 @@ pub(crate) fn serve(
     if node.is_restart_requested() { served.and_then(|()| restart()) } else { served.and(closed) }
 }
 
+/// Binds the listeners for clients: those of the settings, the addresses of a Redis configuration, and the Unix socket.
 fn bind(settings: &Settings, server: &ServerSettings, redis: Option<&RedisServer>) -> Result<Bound, String> {
     let mut bound = Server::bind(server).map_err(|error| explain_bind(&error))?;
     bound.listen_on_ipv6_loopback();

@@ -14,6 +14,7 @@ pub(crate) fn advice(directory: &Path) -> Option<String> {
     advice_for(|| time_sync(&file).ok())
 }
 
+/// Times a few syncs, and returns advice if all of them are slow. Returns `None` at the first that is fast or fails.
 fn advice_for(mut time_sync: impl FnMut() -> Option<Duration>) -> Option<String> {
     let mut fastest = Duration::MAX;
     for _ in 0..ATTEMPTS {

@@ -19,6 +19,8 @@ pub(crate) struct StartLines {
 }
 
 impl StartLines {
+    /// Collects the facts of the startup message. For a standalone node on a terminal with synced durability, this
+    /// includes timing a few syncs, to warn about a slow disk.
     pub(crate) fn of(
         settings: &Settings,
         max_clients: usize,
@@ -69,6 +71,8 @@ impl StartLines {
         self.report(node, began, true)
     }
 
+    /// Reports the start, and why the node is not ready if it is not: in the log if `is_logged`, otherwise on standard
+    /// output. Returns whether the node is ready.
     fn report(&self, node: &Node, began: Instant, is_logged: bool) -> bool {
         let elapsed_ms = began.elapsed().as_millis();
         let problem = node.unready();

@@ -19,6 +19,8 @@ pub(crate) fn status(settings: &Settings, shards: bool) -> Result<(), String> {
     Ok(())
 }
 
+/// Formats a node's status report for the terminal: whether it serves, its problems, the tables of its cluster, its
+/// standbys and its long operations.
 fn text_of(status: &Value, lists_shards: bool) -> String {
     let cluster = &status["cluster"];
     let is_own_error = |problem: &Value| problem["severity"] == "error" && problem["node"].is_null();
@@ -125,6 +127,8 @@ fn duration(seconds: u64) -> String {
     }
 }
 
+/// Formats the tables of a cluster: its nodes, its shards (each with `lists_shards`, otherwise summed by namespace and
+/// followed by the replica groups), the planner's decisions and the transfers. `now` is the Unix time in milliseconds.
 fn tables(cluster: &Value, lists_shards: bool, now: u64) -> String {
     let mut nodes: Vec<_> = list(&cluster["nodes"]).iter().map(node).collect();
     let mut heads = vec!["NODE", "STATE", "PEER", "RESP", "HTTP", "VOTES", "KEEPS", "LEADS"];
@@ -226,6 +230,8 @@ fn show(value: &Value) -> String {
     }
 }
 
+/// Returns a node's row in the table of nodes. Its state also says if it is unreachable, has a wrong clock, or is
+/// leaving.
 fn node(node: &Value) -> Vec<String> {
     let state = show(&node["state"]);
     let is_unreachable = node["reachable"] == false && state != "down";
@@ -250,6 +256,7 @@ fn names(value: &Value) -> String {
     list(value).iter().map(show).collect::<Vec<_>>().join(" ")
 }
 
+/// Returns a shard's row in the table of shards. The last cell describes the replica on the node that was asked.
 fn shard(shard: &Value) -> Vec<String> {
     let leader = show(&shard["leader"]);
     let leader = if shard["led"] == true { leader } else { format!("{leader} (not yet)") };

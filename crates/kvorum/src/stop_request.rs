@@ -41,6 +41,8 @@ impl StopRequest {
         }
     }
 
+    /// Requests the permission to stop a node, retrying for up to `wait`, or gives it back. With `--terminating`, it also
+    /// succeeds once the node has not responded for a while.
     #[expect(clippy::disallowed_methods, reason = "a subcommand can only poll another process")]
     pub(crate) fn run(&self, node: &NodeClient<'_>, settings: &Settings) -> Result<(), String> {
         let name = self.name.as_ref().or(settings.name.as_ref()).ok_or("pass the name of a node")?;

@@ -105,11 +105,12 @@ pub(super) fn release() {
     });
 }
 
-/// Lets the thread keep blocks, once it is certain that its exit frees them.
+/// Lets the thread keep freed blocks for reuse, once it is certain that its exit frees them.
 #[cold]
 fn begin_keeping() {
     // Registering the owner may allocate and free memory, which must not lead here again.
     HAS_OWNER.set(true);
+    // The first access registers the destructor. It fails if the thread is already exiting.
     if OWNER.try_with(|_| ()).is_err() {
         return;
     }

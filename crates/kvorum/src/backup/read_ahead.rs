@@ -12,6 +12,8 @@ const CHUNK_BYTES: u64 = 256 << 10;
 const CHUNK_EVERY: Duration = Duration::from_secs(2);
 const CHUNKS_MAX: usize = 256;
 
+/// Wraps a backup stream in a thread that reads a chunk on demand, and otherwise one every few seconds into a bounded
+/// queue. This keeps the node from dropping the connection while the caller waits for a slow storage.
 pub(super) fn read_ahead(mut input: impl Read + Send + 'static) -> impl BufRead {
     let (request_chunk, requests) = mpsc::sync_channel(1);
     let (chunk_sender, chunks) = mpsc::sync_channel(CHUNKS_MAX);

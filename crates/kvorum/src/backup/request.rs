@@ -48,7 +48,9 @@ fn recorded(data: &Path) -> Result<Option<String>, String> {
     }
 }
 
-/// Tells a node that has just been opened about the restore in its settings. `began_empty` means that it had no store.
+/// Tells a node that has just been opened which restore `restore_from` asks for, and whether the data directory records
+/// another one. Records the request if nothing is recorded yet, and empties the record if the setting is absent.
+/// `began_empty` means that the node had no store.
 pub(crate) fn expect_restore(settings: &Settings, node: &Node, began_empty: bool) -> Result<(), String> {
     let earlier = recorded(&settings.data)?;
     let update = |request: &str| {

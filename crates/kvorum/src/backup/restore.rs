@@ -30,7 +30,8 @@ pub(crate) fn restore(settings: &Settings, matches: &ArgMatches) -> Result<(), S
     Ok(())
 }
 
-/// Restores `restore_from` before a node with an empty directory starts. `name` is its name in a cluster.
+/// Restores `restore_from` before a node with an empty directory starts. `name` is its name in a cluster, where only the
+/// first of `peers` by name restores, and no node that joins.
 pub(crate) fn restore_at_start(settings: &Settings, name: Option<&str>) -> Result<(), String> {
     let Some(location) = &settings.backup.restore_from else {
         if settings.backup.restore_to_ms.is_some() {

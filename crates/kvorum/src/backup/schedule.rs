@@ -65,7 +65,8 @@ impl Supervisor for Run {
 }
 
 impl Schedule {
-    /// Validates the settings. The storage is not contacted, because a node must start while it is down.
+    /// Returns the schedule of backups, or `None` if `backup_to` is unset. The settings are validated without contacting
+    /// the storage, because a node must start while that is down.
     pub(crate) fn of(all: &Settings) -> Result<Option<Schedule>, String> {
         let settings = &all.backup;
         let Some(url) = settings.to.clone() else {
@@ -105,6 +106,9 @@ impl Schedule {
         Ok(RunningSchedule { cancelled, stop, stopped })
     }
 
+    /// Takes each backup when it is due, until `stopping` ends the loop, but only while this node runs the cluster's
+    /// tasks. A failure is reported as a problem of the node and retried with a growing delay; a cancelled backup waits a
+    /// whole interval.
     fn run(&self, node: &Node, stopping: &Receiver<()>) {
         let mut wait = Duration::ZERO;
         let mut retry_delay = TICK;
@@ -171,6 +175,8 @@ impl Schedule {
         self.back_up(run, &repository)
     }
 
+    /// Takes one scheduled backup: verifies a share of the stored objects, uploads the files that the bucket lacks, and
+    /// deletes expired backups. Returns the time of the new backup in Unix milliseconds.
     fn back_up(&self, run: &Run, repository: &Repository) -> Result<u64, String> {
         let node = &run.node;
         let mut upload = Upload::begin(repository, &self.settings)?;

@@ -30,6 +30,7 @@ pub(super) fn restore_warnings(settings: &Settings, source: &Source, restored: &
     missing_data(&restored.page) + &damage + &unchanged + if restored.is_part { part } else { "" }
 }
 
+/// Returns lines that name the damaged files of a backup and the data that the restore has lost with them, or nothing.
 fn damage_warnings(source: &Source, restored: &Restored, on_damage: OnDamage) -> String {
     let mut text = String::new();
     if !restored.damaged_files.is_empty() {

@@ -68,6 +68,8 @@ fn request(
     Ok(BufReader::new(node.ask(path, &request)?.into_with_config().limit(u64::MAX).reader()))
 }
 
+/// Backs up into a directory, and transfers only the files that an earlier backup there lacks. With `verify_all`, the
+/// earlier files are read first, so that damaged ones are replaced.
 fn to_directory(node: &NodeClient<'_>, target: &Path, partial: bool, verify_all: bool) -> Result<(), String> {
     // Check the target first, so that the node does not prepare a backup in vain.
     let mut held = backup::held(&StdFs, target).map_err(|error| error.to_string())?;
@@ -92,6 +94,7 @@ fn to_directory(node: &NodeClient<'_>, target: &Path, partial: bool, verify_all:
     Ok(())
 }
 
+/// Writes a whole backup to standard output, encrypted if there are recipients. The summary goes to standard error.
 fn to_pipe(node: &NodeClient<'_>, recipients: &Recipients, partial: bool) -> Result<(), String> {
     if io::stdout().is_terminal() {
         return Err("standard output is a terminal: redirect the backup to a file or a pipe".to_owned());
@@ -118,6 +121,9 @@ fn to_pipe(node: &NodeClient<'_>, recipients: &Recipients, partial: bool) -> Res
     Ok(())
 }
 
+/// Backs up into a bucket: verifies a share of the earlier objects (or all, with `verify_all`), uploads the files that
+/// the bucket lacks, and deletes the backups older than `keep`. It also fails if the backup is stored but a later step
+/// has failed or earlier backups are incomplete.
 fn to_bucket(
     node: &NodeClient<'_>,
     settings: &Settings,
@@ -163,6 +169,7 @@ fn to_bucket(
     failure.map_or(Ok(()), Err)
 }
 
+/// Prints a line for each backup in a bucket. If a manifest is unreadable, it fails after listing the others.
 fn list(repository: &Repository) -> Result<(), String> {
     let times = repository.backups()?.times;
     if times.is_empty() {

@@ -92,6 +92,8 @@ impl Run {
         })
     }
 
+    /// Runs one client of the benchmark until the run ends, and returns its statistics. Latency counts from the time at
+    /// which an operation was due. A broken connection is counted and reopened.
     async fn client(self: Arc<Run>, number: u64) -> Result<BenchStats, String> {
         let options = &self.options;
         let mut workload = Workload::new(options, number);

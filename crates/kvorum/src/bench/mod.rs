@@ -39,6 +39,8 @@ pub(crate) fn bench(options: &Options) -> Result<(), String> {
     Ok(())
 }
 
+/// Runs the benchmark at rising rates and prints a row for each, until a step has errors, misses its rate or exceeds the
+/// limit for the 99th percentile. Then reports that breaking point.
 fn run_ramp(options: &Options, ramp: Ramp, ended: &StopSignal) -> Result<(), String> {
     print_line!("   asked/s   done/s   p50 ms   p99 ms p99.9 ms   errors");
 

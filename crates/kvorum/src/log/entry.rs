@@ -77,6 +77,8 @@ pub(crate) struct Fields {
 }
 
 impl Fields {
+    /// Files one field of a log event as its message, its name, a structured field, or else as ` name=value` text, in
+    /// which the value appears as `shown`.
     fn note(&mut self, field: &Field, value: String, shown: &dyn Debug) {
         match field.name() {
             "message" => self.message = value,

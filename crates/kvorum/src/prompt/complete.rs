@@ -120,6 +120,7 @@ impl Completions {
         (!rest.is_empty()).then(|| format!("{gap}{rest}"))
     }
 
+    /// Returns the namespaces whose names start with `part`, or none if the server does not answer in time.
     fn namespaces(&self, part: &str) -> Vec<String> {
         let until = now() + NAMES_WITHIN;
         let listed = self.ask(&[b"NAMESPACE", b"LIST"], until);

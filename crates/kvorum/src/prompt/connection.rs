@@ -153,6 +153,8 @@ impl Connection {
         to.flush()
     }
 
+    /// Waits until the server sends something or closes the connection. Fails with `Interrupted` if Ctrl-C is pressed
+    /// first.
     fn wait_for_input(&mut self) -> io::Result<()> {
         self.socket.set_read_timeout(Some(INTERRUPT_CHECK_EVERY))?;
         while !interrupt::is_pending() {

@@ -12,6 +12,8 @@ pub(super) enum Change {
 }
 
 impl Change {
+    /// Returns whether `reply` shows that a command such as `SELECT` has not taken effect. For `EXEC`, that is so if the
+    /// transaction was aborted or one of these commands in it has failed.
     pub(super) fn has_failed(&self, reply: &Reply) -> bool {
         let is_error = |reply: &Reply| matches!(reply, Reply::Error(_));
         match (self, reply) {
@@ -43,7 +45,8 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    /// Records the next command, and returns the change that it makes.
+    /// Records the next command of the input. Returns how to check its reply if later commands rely on its success: it is
+    /// a command such as `SELECT` or `MULTI`, or an `EXEC` whose transaction contains one.
     pub(super) fn note(&mut self, words: &[Vec<u8>]) -> Option<Change> {
         let is_change = changes_context(words);
         if ["EXEC", "DISCARD", "RESET"].into_iter().any(|name| is(words, 0, name)) {

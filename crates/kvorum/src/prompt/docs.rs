@@ -88,6 +88,8 @@ fn fields(reply: Reply) -> Vec<(String, Reply)> {
     std::iter::from_fn(|| Some((items.next()?.text(), items.next()?))).collect()
 }
 
+/// Appends the commands in a reply to `COMMAND DOCS` to `all`, with their subcommands. `container` is the name of the
+/// parent command, and empty at the top level.
 fn add(reply: Reply, container: &str, all: &mut Vec<Doc>) {
     for (name, about) in fields(reply) {
         // A subcommand is called `client|setname`.

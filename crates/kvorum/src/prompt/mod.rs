@@ -246,7 +246,7 @@ impl Prompt {
         self.session.is_queueing() || changes_context(&first_words)
     }
 
-    /// Executes a line; a number in front repeats the command.
+    /// Executes a line as a command of the server, or as `help`, `quit` or `exit`. A number in front repeats the command.
     fn line(&mut self, line: &[u8]) -> Outcome {
         let Some(mut words) = words::split(line) else {
             print_line!("Invalid argument(s)");
@@ -282,6 +282,9 @@ impl Prompt {
         self.repeat(&words, times)
     }
 
+    /// Sends one command, after asking for confirmation if necessary, and prints its reply. After a subscription or
+    /// `MONITOR`, it goes on printing messages. Returns `WrongContext` if the command has failed and later ones rely on
+    /// it, as on `SELECT`.
     fn execute(&mut self, words: &[Vec<u8>]) -> Outcome {
         if self.asks_confirmation && !self.confirm(words) {
             print_line!("Not sent.");

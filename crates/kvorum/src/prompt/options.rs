@@ -73,7 +73,8 @@ impl Options {
     }
 }
 
-/// Flags take precedence over the URL, and the URL over the settings.
+/// Returns the server to connect to, with its login, namespace and protocol. Flags take precedence over the URL, and the
+/// URL over the settings.
 fn target(matches: &ArgMatches, settings: &Settings) -> Result<Target, String> {
     let text = |name: &str| matches.get_one::<String>(name).cloned();
     let (mut urls, mut names): (Vec<_>, Vec<_>) = matches
@@ -128,6 +129,7 @@ fn configured_url(matches: &ArgMatches, settings: &Settings) -> Result<Url, Stri
     Ok(Url { is_secured: scheme.unwrap_or(is_implied), ..Url::parse(&format!("redis://{address}"))? })
 }
 
+/// Returns the TLS options, or `None` unless TLS `is_implied` by the address or a TLS flag is on the command line.
 fn tls(matches: &ArgMatches, settings: &Settings, is_implied: bool) -> Result<Option<Tls>, String> {
     let flags = ["use-tls", "tls_authority", "tls_certificate", "tls_key", "tls_server_name", "insecure"];
     if !is_implied && !flags.iter().any(|flag| matches.value_source(flag) == Some(ValueSource::CommandLine)) {
@@ -139,6 +141,8 @@ fn tls(matches: &ArgMatches, settings: &Settings, is_implied: bool) -> Result<Op
     Tls::of(&settings).map(Some)
 }
 
+/// Decides where the commands come from, and reads the script of `--eval` and the argument of `-x`. A negative `--repeat`
+/// means without end.
 fn mode(matches: &ArgMatches) -> Result<Mode, String> {
     if let Some(file) = matches.get_one::<PathBuf>("rdb") {
         return Ok(Mode::Snapshot(file.clone()));

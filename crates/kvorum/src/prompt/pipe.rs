@@ -46,6 +46,8 @@ pub(super) fn run(target: &Target) -> Result<bool, String> {
 }
 
 impl Pipe {
+    /// Sends the commands of `input` in batches and reads their replies. At the first malformed one, it completes the
+    /// earlier ones and fails.
     fn send_all(&mut self, input: &mut Commands) -> Result<(), String> {
         loop {
             match next_commands(input) {
@@ -71,7 +73,8 @@ impl Pipe {
         Err(format!("command {} and those after it were not sent: {reason}", self.commands + 1))
     }
 
-    /// Appends a command to the batch. A change of the context ends the batch, and must succeed.
+    /// Appends a command to the batch; `None` stands for one with unbalanced quotes, and ends the input. A command on
+    /// which later ones rely, such as `SELECT`, ends the batch and must succeed.
     fn append(&mut self, words: Option<&[Vec<u8>]>) -> Result<(), String> {
         let Some(words) = words else { return self.stop("unbalanced quotes") };
         let Some(name) = words.first().map(|name| name.to_ascii_lowercase()) else { return Ok(()) };

@@ -120,12 +120,14 @@ fn namespace_change(name: &str, value: &str) -> Option<NamespaceChange> {
     is_relevant.then_some(change)
 }
 
-/// Translates a setting of `CONFIG`.
+/// Translates `maxmemory` or `maxmemory-policy` of `CONFIG` to the setting of a namespace. Returns `None` for other
+/// settings and invalid values.
 fn config_change(name: &str, value: &str) -> Option<NamespaceChange> {
     let value = value.to_ascii_lowercase();
     match name {
         "maxmemory" => {
             let (number, unit) = value.split_at(value.bytes().take_while(u8::is_ascii_digit).count());
+            // As in Redis, `kb` is 1024 and `k` is 1000.
             let base: u64 = if unit.len() == 2 { 1024 } else { 1000 };
             let power =
                 (0..).zip(["", "k", "m", "g"]).find(|(_, name)| *name == unit.trim_end_matches('b'))?.0;

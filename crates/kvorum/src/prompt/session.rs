@@ -62,7 +62,8 @@ impl Session {
         self.transaction.lose();
     }
 
-    /// Executes a command. If the connection is lost, the error explains what that means for the command.
+    /// Executes a command. If the connection is lost, the error explains what that means for the command. It follows
+    /// redirects if they are enabled.
     pub(super) fn call(&mut self, words: &[Vec<u8>]) -> Result<Reply, String> {
         let mut reply = self.call_once(words);
         // A command that affects only its connection can be repeated. The next commands rely on its effect.
@@ -102,6 +103,9 @@ impl Session {
         Some(join_address(host, port)).filter(|address| !address.contains(char::is_control))
     }
 
+    /// Sends a command without following redirects, after reconnecting and restoring the session's state if necessary.
+    /// Commands of a lost transaction are answered without being sent. If the state cannot be restored, only a command
+    /// that replaces the failing part is sent.
     fn call_once(&mut self, words: &[Vec<u8>]) -> Result<Reply, String> {
         if self.connection.as_mut().is_some_and(Connection::is_closed) {
             self.disconnect();
@@ -123,6 +127,8 @@ impl Session {
         reply
     }
 
+    /// Sends a command on the open connection, and records its effect on the session. After `ASOF`, it asks for the exact
+    /// cursor, so that a new connection can return to the same moment.
     fn send(&mut self, words: &[Vec<u8>]) -> Result<Reply, String> {
         let connection = self.connection.as_mut().ok_or("there is no connection")?;
         let reply = match connection.call(words) {
@@ -184,7 +190,8 @@ impl Session {
         })
     }
 
-    /// Handles a command that has no reply. Only read-only commands are retried.
+    /// Handles a command whose reply did not arrive. A read-only command outside a transaction is repeated on a new
+    /// connection. Otherwise the error tells the user whether the command may have been executed.
     fn after_loss(&mut self, words: &[Vec<u8>], error: &std::io::Error) -> Result<Reply, String> {
         self.disconnect();
 

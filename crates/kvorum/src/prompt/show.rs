@@ -103,6 +103,8 @@ fn typed(reply: &Reply, indent: &str, to: &mut Vec<u8>) {
     to.push(b'\n');
 }
 
+/// Appends the items of an array or set as redis-cli shows them: each after its number and `mark`, or the text `empty` if
+/// there are none. `indent` precedes each line but the first.
 fn list(items: &[Reply], empty: &str, mark: char, indent: &str, to: &mut Vec<u8>) {
     if items.is_empty() {
         to.extend(format!("{empty}\n").bytes());
@@ -116,6 +118,8 @@ fn list(items: &[Reply], empty: &str, mark: char, indent: &str, to: &mut Vec<u8>
     }
 }
 
+/// Appends the pairs of a map as redis-cli shows them, as in `1# key => value`. `indent` precedes each line but the
+/// first.
 fn map(pairs: &[(Reply, Reply)], indent: &str, to: &mut Vec<u8>) {
     if pairs.is_empty() {
         to.extend(b"(empty hash)\n");
@@ -126,6 +130,7 @@ fn map(pairs: &[(Reply, Reply)], indent: &str, to: &mut Vec<u8>) {
     for (index, (key, value)) in pairs.iter().enumerate() {
         to.extend(format!("{}{:>width$}# ", if index == 0 { "" } else { indent }, index + 1).bytes());
         typed(key, &deeper, to);
+        // Remove the line ending after the key.
         to.pop();
         to.extend(b" => ");
         typed(value, &deeper, to);

@@ -12,6 +12,8 @@ pub(super) fn save(target: &Target, path: &Path) -> Result<(), String> {
         .map_err(|error| format!("cannot save a snapshot to {}: {error}", path.display()))
 }
 
+/// Requests a snapshot with `SYNC`, and writes it to `path`. A regular file is replaced atomically and durably; standard
+/// output (`-`), links and devices are written directly.
 fn transfer(connection: &mut Connection, path: &Path) -> io::Result<()> {
     // Releases of Redis that refuse this option send the snapshot nevertheless.
     connection.call(&["REPLCONF", "rdb-only", "1"])?;

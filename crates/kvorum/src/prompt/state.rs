@@ -89,7 +89,7 @@ impl State {
         self.target.namespace.as_deref().unwrap_or("0")
     }
 
-    /// Records a command that has succeeded.
+    /// Records how a command that has succeeded changes the connection's state, so that a new connection can restore it.
     pub(super) fn note(&mut self, words: &[Vec<u8>]) {
         match Part::changed_by(words) {
             None => {}

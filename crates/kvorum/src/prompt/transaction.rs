@@ -72,7 +72,8 @@ impl Transaction {
         }
     }
 
-    /// Records a command and its reply, in this transaction or in `state`.
+    /// Updates the transaction from a command and its reply. A command that changes the connection's state is applied to
+    /// `state` once it has succeeded, which for a queued one is at `EXEC`.
     pub(super) fn note(&mut self, words: &[Vec<u8>], reply: &Reply, state: &mut State) {
         match (&mut self.queued, reply) {
             (Some(queued), Reply::Status(status)) if status == b"QUEUED" => {

@@ -65,6 +65,7 @@ fn parts_of(path: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(parts)
 }
 
+/// Adds a file's length and its first and last bytes to a hash, which identifies the file without reading all of it.
 fn hash_ends(path: &Path, hasher: &mut Hasher) -> io::Result<()> {
     let file = File::open(path)?;
     let length = file.metadata()?.len();

@@ -24,6 +24,8 @@ pub(super) fn load(settings: &Settings, path: &Path, format: Format) -> Result<(
     })
 }
 
+/// Imports a file of Redis into the new store in `store`, through a private server, and flushes that. Fails if any record
+/// is rejected.
 fn import(settings: &Settings, path: &Path, format: Format, store: &Path) -> Result<(), String> {
     let options = ImportOptions {
         format: Some(format),

@@ -116,6 +116,9 @@ impl RedisFiles {
         Ok(present)
     }
 
+    /// Logs why an existing store or a node of a cluster does not load the Redis file at `path`. With a configuration of
+    /// Redis, it fails instead if the store has neither loaded nor written these contents, because they may be newer than
+    /// its data.
     fn check_is_known(&self, data: &Path, path: &Path) -> Result<(), String> {
         let is_known = known::is_known(data, path);
         let name = path.display();

@@ -24,6 +24,8 @@ pub(super) struct RdbWriter {
 }
 
 impl Snapshots for RdbWriter {
+    /// Exports a temporary copy of the node's data in the RDB format. It tries with little memory first, and with the
+    /// node's own limits if that fails, as it can for large values.
     fn create(&self, node: &Node) -> Result<File, String> {
         let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
         let copy = ScratchDir::with_copy_of(node)?;
@@ -46,7 +48,8 @@ impl Snapshots for RdbWriter {
     }
 }
 
-/// Returns an open file, which remains readable when `copy` is removed.
+/// Exports the store in `copy` in the RDB format, and fails if a key is left out. Returns an open file, which remains
+/// readable when `copy` is removed.
 fn export(copy: &ScratchDir, settings: &Settings) -> Result<File, String> {
     let path = copy.store().join("snapshot.rdb");
     let options = ExportOptions {
@@ -66,6 +69,8 @@ fn export(copy: &ScratchDir, settings: &Settings) -> Result<File, String> {
     File::open(path).map_err(|error| error.to_string())
 }
 
+/// Atomically replaces `dump` with `snapshot` by way of the file `partial`, and records in `data` that this store has
+/// written it. Refuses to replace a file that another program has written.
 fn replace(data: &Path, dump: &Path, partial: &Path, snapshot: File) -> Result<(), String> {
     let failed = |error: io::Error| format!("cannot write {}: {error}", dump.display());
     let mut fingerprints = known::recorded(data)?;

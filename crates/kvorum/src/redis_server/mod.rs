@@ -190,7 +190,8 @@ impl RedisServer {
         applied.map_err(|error| format!("cannot configure the databases: {error}"))
     }
 
-    /// Reports that the server has started.
+    /// Reports that the server has started: writes the pid file and the ready line of Redis, and lets a daemon's parent
+    /// exit.
     pub(crate) fn announce(&mut self) -> Result<(), String> {
         self.pid_file = self.pid_path.take().and_then(PidFile::create);
         if self.temporary.is_some() {

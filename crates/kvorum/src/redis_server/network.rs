@@ -25,7 +25,7 @@ impl Listener {
         Some(Listener { address, is_optional: word.starts_with('-') })
     }
 
-    /// Returns whether the server now listens at this address.
+    /// Listens at this address. Returns `false` if the machine lacks its protocol, or lacks an address that is optional.
     pub(super) fn bind(self, bound: &mut Bound) -> Result<bool, String> {
         let Err(error) = bound.listen_for_resp(self.address) else { return Ok(true) };
         let lacks_protocol = error.raw_os_error() == Some(libc::EAFNOSUPPORT);

@@ -34,7 +34,8 @@ impl RedisConf {
         })
     }
 
-    /// Replaces the file atomically and durably, and keeps its permissions.
+    /// Writes the changed settings and users into `redis.conf`, for `CONFIG REWRITE`. Replaces the file atomically and
+    /// durably, and keeps its other lines and its permissions.
     pub(super) fn rewrite(
         &self,
         changed: &ChangedConfiguration,
@@ -57,6 +58,8 @@ impl RedisConf {
         write(&self.path, &replacements).map_err(|error| format!("{}: {error}", self.path.display()))
     }
 
+    /// Converts lines of the form `user NAME RULE…` to the quoted arguments of `user` directives. Fails if users are also
+    /// defined outside this file, because they would then be defined twice.
     fn user_arguments(&self, lines: &[Vec<u8>]) -> Result<Vec<String>, String> {
         if self.has_users_elsewhere {
             return Err(

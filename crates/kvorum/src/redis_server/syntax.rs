@@ -142,6 +142,8 @@ impl Configuration {
         Ok(())
     }
 
+    /// Appends a directive, except that `dir` changes the directory for later paths, and `include` reads the files that
+    /// it names.
     fn add(&mut self, directive: Directive) -> Result<(), String> {
         match directive.name.as_str() {
             "dir" => self.directory.push(directive.argument()?),
@@ -157,6 +159,7 @@ impl Configuration {
     }
 }
 
+/// Converts the options `--NAME ARGUMENT…` of the command line of `redis-server` to directives.
 fn options(arguments: &[String]) -> Result<Vec<Directive>, String> {
     let mut options: Vec<Directive> = Vec::new();
     for argument in arguments {

@@ -25,6 +25,7 @@ impl TemporaryStore {
             })
     }
 
+    /// Creates a private, locked directory in `parent`, after removing those that killed servers have left there.
     fn create_in(parent: &Path) -> io::Result<TemporaryStore> {
         for entry in fs::read_dir(parent)?.flatten() {
             if entry.file_name().to_string_lossy().starts_with(PREFIX) {

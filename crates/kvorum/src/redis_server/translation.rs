@@ -82,8 +82,9 @@ impl Translation {
     }
 }
 
-/// Treats a directive as the table says, and returns the setting that takes its argument. `is_final` means that no
-/// later directive overrides it.
+/// Handles one directive of `redis.conf`: fails if it is unknown or unsupported, and records it in `initial` if it works
+/// like `CONFIG SET`. Returns the setting of Kvorum and its value if the argument is simply copied, and otherwise `None`.
+/// `is_final` means that no later directive overrides it.
 fn apply(
     directive: &Directive,
     is_final: bool,
@@ -118,6 +119,8 @@ fn own_setting(flag: &str) -> Option<&'static str> {
     OWN_SETTINGS.iter().any(matches).then_some(name)
 }
 
+/// Returns the settings that follow from the directives for persistence, databases, debugging and logging, with HTTP off
+/// as in Redis.
 fn general_settings(configuration: &Configuration) -> Result<[(&'static str, String); 5], String> {
     let syncs = configuration.keyword("appendfsync", &["everysec", "always", "no"])?;
     let is_synced = is_persistent(configuration)? && syncs == "always";
@@ -146,6 +149,8 @@ fn file_name<'c>(
     if name.contains('/') { Err(format!("{directive} must be a name, not a path")) } else { Ok(name) }
 }
 
+/// Returns whether the configuration asks to keep data over a restart. That is so unless `save` is empty, and neither
+/// `appendonly`, a save on shutdown nor `durability` is set.
 fn is_persistent(configuration: &Configuration) -> Result<bool, String> {
     let Some(save) = configuration.last("save") else { return Ok(true) };
     let points = save.list();
@@ -161,6 +166,7 @@ fn is_persistent(configuration: &Configuration) -> Result<bool, String> {
         || configuration.last("durability").is_some())
 }
 
+/// Returns the `user` directives as the text of a users file, which is empty if there are none.
 fn users(configuration: &Configuration) -> Result<String, String> {
     let mut text = String::new();
     for user in configuration.directives.iter().filter(|directive| directive.name == "user") {

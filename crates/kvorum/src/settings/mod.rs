@@ -178,7 +178,8 @@ impl Settings {
         Ok(settings)
     }
 
-    /// Applies the assignments of one source.
+    /// Applies the assignments of one source. A secret that it gives directly or as a file overrides both forms from
+    /// earlier sources, and giving both is an error.
     fn apply(&mut self, assignments: &[Assignment]) -> Result<(), SettingsError> {
         for pair @ [direct, file] in SECRET_PAIRS {
             let mut given = assignments
@@ -253,6 +254,8 @@ impl Settings {
     }
 }
 
+/// Returns the settings that `KVORUM_…` variables give. An unknown variable that resembles a setting is an error; others,
+/// and those that Kubernetes sets for a Service, are ignored.
 fn read_environment(environment: &BTreeMap<String, String>) -> Result<Vec<Assignment>, SettingsError> {
     let is_ours = |name: &str, value: &str| {
         name.strip_prefix(ENVIRONMENT_PREFIX).is_some_and(resembles_setting)

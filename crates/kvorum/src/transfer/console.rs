@@ -41,6 +41,8 @@ impl Observer for Console {
         let _ = self.line.suspend(|| writeln!(stderr(), "{text}"));
     }
 
+    /// Shows the size, rate and remaining time of the current phase, at most once in each interval. The rate is measured
+    /// from the phase's first report.
     fn progress(&self, progress: Progress) {
         let mut phase = self.phase.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();

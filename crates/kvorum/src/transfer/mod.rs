@@ -48,6 +48,7 @@ fn may_contain_login(path: &Path) -> bool {
     path.as_os_str().as_encoded_bytes().contains(&b'@')
 }
 
+/// Runs `kvorum import`, and returns the number of rejected records.
 fn import(matches: &ArgMatches, settings: &Settings) -> Missed {
     let text = |name| matches.get_one::<String>(name).cloned();
     let path = matches.get_one::<PathBuf>("source").cloned().unwrap_or_default();
@@ -102,6 +103,7 @@ fn import(matches: &ArgMatches, settings: &Settings) -> Missed {
     Ok(counts.rejected)
 }
 
+/// Runs `kvorum export`, and returns the number of rejected records.
 fn export(matches: &ArgMatches, settings: &Settings) -> Missed {
     let options = ExportOptions {
         file: matches.get_one::<PathBuf>("file").filter(|path| path.as_os_str() != "-").cloned(),
@@ -125,6 +127,8 @@ fn export(matches: &ArgMatches, settings: &Settings) -> Missed {
     Ok(counts.rejected)
 }
 
+/// Runs `kvorum migrate`, or with `--switch` asks the running migration to switch. The result is not 0 if keys were not
+/// compared, or if the running migration has seen writes at the source after the switch.
 fn migrate(matches: &ArgMatches, settings: &Settings) -> Missed {
     let work_dir = matches.get_one::<PathBuf>("work-dir").cloned().unwrap_or_default();
     let Some(url) = matches.get_one::<String>("source") else {

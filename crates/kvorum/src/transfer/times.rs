@@ -23,6 +23,8 @@ pub(super) fn time_text(time_ms: u64) -> String {
     )
 }
 
+/// Classifies an argument as `now`, a cursor (which starts with a letter) or a time. Unix milliseconds and durations such
+/// as `-10m` are left to the server; other times are converted to Unix milliseconds, in `zone` if they are local.
 fn parse(text: &str, now: Timestamp, zone: impl Fn() -> Result<TimeZone, String>) -> Result<When, String> {
     let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     if text.eq_ignore_ascii_case("now") {

@@ -65,6 +65,8 @@ pub(super) fn open(settings: &BackupSettings, url: &BucketUrl) -> Result<Arc<dyn
     storage.map_err(|error| error.to_string())
 }
 
+/// Builds the client for an S3 bucket from the settings and the `AWS_…` variables. It uses keys, which must be readable
+/// now, or only with `backup_role` the role of the machine or pod.
 fn s3(settings: &BackupSettings, bucket: &str, connector: Connector) -> Built<AmazonS3> {
     let (region, address) = s3_address(settings, bucket, &variable)?;
     let mut builder =
@@ -133,6 +135,8 @@ fn s3_address(
     Ok((region, address))
 }
 
+/// Builds the client for a bucket of Google Cloud Storage. Without `backup_role`, it needs
+/// `GOOGLE_APPLICATION_CREDENTIALS`.
 fn google(settings: &BackupSettings, bucket: &str, connector: Connector) -> Built<GoogleCloudStorage> {
     let mut builder =
         GoogleCloudStorageBuilder::new().with_bucket_name(bucket).with_http_connector(connector);
@@ -147,6 +151,8 @@ fn google(settings: &BackupSettings, bucket: &str, connector: Connector) -> Buil
     Ok(builder.with_disable_bulk_delete(true).build()?)
 }
 
+/// Builds the client for an Azure container from the `AZURE_…` variables. The kind of credentials is set explicitly, so
+/// that a metadata service is asked only with `backup_role`.
 fn azure(settings: &BackupSettings, container: &str, connector: Connector) -> Built<MicrosoftAzure> {
     let account = variable("AZURE_STORAGE_ACCOUNT_NAME").ok_or("set AZURE_STORAGE_ACCOUNT_NAME")?;
     let kinds = [
@@ -173,6 +179,8 @@ fn azure(settings: &BackupSettings, container: &str, connector: Connector) -> Bu
 struct S3Keys(Option<PathBuf>);
 
 impl S3Keys {
+    /// Reads the S3 keys from the profile `AWS_PROFILE` (or `default`) of the credentials file, or without a file from
+    /// the environment.
     fn read(&self) -> Result<AwsCredential, String> {
         let Some(file) = &self.0 else {
             let advice = "no keys for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, --s3-credentials-file, or --backup-role";

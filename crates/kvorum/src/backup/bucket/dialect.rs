@@ -28,6 +28,8 @@ impl Dialect {
         choices
     }
 
+    /// Adds the headers that this dialect uses, `Content-MD5` and `If-None-Match: *`, if the request is of a kind that
+    /// takes them.
     pub(super) fn apply(self, request: &mut Request<&[u8]>) {
         if !self.omits_digest
             && takes_digest(request)

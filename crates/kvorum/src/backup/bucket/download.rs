@@ -24,6 +24,8 @@ pub(crate) struct Download {
 }
 
 impl Download {
+    /// Prepares the reading of the backup that `manifest` describes: decrypts its file list if it is encrypted, and lists
+    /// the objects in the bucket.
     pub(crate) fn open(
         settings: &Settings,
         repository: Repository,
@@ -96,6 +98,8 @@ impl Download {
 }
 
 impl FileSource for Download {
+    /// Returns the decrypted contents of the file at `position` in the manifest. A failed request is remembered, so that
+    /// an unavailable storage can be told from a damaged file.
     fn open(&self, position: usize) -> Result<Box<dyn Read + '_>, String> {
         let (id, bytes) = self.locate(position).ok_or("the backup has no such file")?;
         self.failure.take();

@@ -71,6 +71,8 @@ impl FileList {
         Ok(list)
     }
 
+    /// Adds a listed object. Of several with the same hash, the highest generation is current and the others are
+    /// superseded.
     fn insert(&mut self, file: StoredFile) {
         let current = self.current.entry(file.id.hash).or_insert(file);
         if current.id != file.id {

@@ -71,6 +71,8 @@ fn advice(status: u16, code: &str) -> &'static str {
 }
 
 impl Failure {
+    /// Classifies an error of the storage library. If a failure of Kvorum's own HTTP client has caused it, that is
+    /// returned.
     pub(super) fn of(error: &object_store::Error) -> Failure {
         let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |cause| cause.source());
         causes.find_map(|cause| cause.downcast_ref().cloned()).unwrap_or_else(|| match error {
@@ -94,6 +96,8 @@ impl Failure {
         matches!(self, Failure::Refused { .. }) && !self.is_transient()
     }
 
+    /// Returns whether repeating the request may succeed. A refusal with the status 200 is an error in the body of a
+    /// response.
     pub(super) fn is_transient(&self) -> bool {
         match self {
             Failure::Refused { status: 501 | 505, .. } => false,
@@ -136,7 +140,8 @@ impl Connector {
         Ok(Connector { direct: agent(None), proxied: agent(proxy), dialect: Arc::default() })
     }
 
-    /// Sends a request in each dialect until the storage has no objection to its form.
+    /// Sends a request with each choice of the optional headers on which storages disagree, until one is not refused for
+    /// its form, and keeps a choice that succeeds for later requests. If all are refused, returns the first refusal.
     fn negotiate(&self, request: &Request<&[u8]>) -> Result<HttpResponse, Failure> {
         let current = || self.dialect.lock().unwrap_or_else(PoisonError::into_inner);
         let choices = current().choices(request);
@@ -162,6 +167,8 @@ impl Connector {
         Err(first_objection.unwrap_or(Failure::Cancelled))
     }
 
+    /// Sends one request and reads the whole response, to which it attaches the storage's time. An error status, or an
+    /// error document even with the status 200, becomes a refusal. Metadata services are never asked through the proxy.
     fn exchange(&self, request: Request<&[u8]>) -> Result<HttpResponse, Failure> {
         let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
         let agent = if is_metadata_service(&host) { &self.direct } else { &self.proxied };

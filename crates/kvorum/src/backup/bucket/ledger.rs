@@ -82,6 +82,8 @@ impl Ledger {
         self.checks.get(&id).map_or(State::Intact, |check| check.state)
     }
 
+    /// Formats the ledger for storage: a line for each time, manifest and object, up to a limit, and a last line with a
+    /// checksum.
     fn text(&self) -> String {
         let mut text = format!("{HEADER}\nverified {}\nsurveyed {}\n", self.verified_ms, self.surveyed_ms);
         if let Some(damage) = &self.damage {
@@ -101,6 +103,7 @@ impl Ledger {
         text + &end
     }
 
+    /// Parses a stored ledger. Returns `None` if its checksum, its header or any line is invalid.
     fn parse(text: &str) -> Option<Ledger> {
         let (contents, end) = text.split_at(text.rfind("end ")?);
         let mut lines = contents.lines();

@@ -54,6 +54,8 @@ struct Found {
 }
 
 impl PrefixLock {
+    /// Takes the lock of the backup prefix, unless another run holds one that has not expired. The lock is short-lived,
+    /// and a thread renews it until it is confirmed or dropped.
     pub(super) fn acquire(client: &Client) -> Result<PrefixLock, String> {
         let found = Found::read(client)?;
         if let Some(found) = &found
@@ -85,8 +87,8 @@ impl PrefixLock {
         Ok(lock)
     }
 
-    /// Fails unless the lock is still held, and will be until the next request has ended. Returns the storage's time
-    /// in Unix milliseconds.
+    /// Fails unless the lock is still held. Ends the background renewal, and makes the lock last until the next request
+    /// has ended. Returns the storage's time in Unix milliseconds.
     pub(super) fn confirm(&mut self) -> Result<u64, String> {
         self.stop_renewal();
         let mut found = self.owner.read_own()?;
@@ -117,6 +119,8 @@ impl Owner {
         Owner { client: self.client.limited_to(time), token: self.token.clone() }
     }
 
+    /// Releases this run's lock by deleting it, or by marking it as free where that is not possible. A lock past half of
+    /// its lifetime is left to expire.
     fn release(&self) -> Result<(), String> {
         let found = self.read_own()?;
         // A lock that is about to expire may soon belong to another run.
@@ -132,7 +136,9 @@ impl Owner {
         LOCKS.prune(&self.client)
     }
 
-    /// Writes the lock unless it differs from `expected`. A status says little, so only a read shows who has succeeded.
+    /// Replaces the lock object `expected` with one of this owner, whose `ending` decides its lifetime, and returns the
+    /// new one. Tries each kind of write that a storage may support, and fails if another run has written the lock
+    /// meanwhile. A status says little, so only a read shows who has succeeded.
     #[expect(clippy::disallowed_methods, reason = "nothing signals that no other write is on its way")]
     fn replace(&self, expected: Option<&Found>, ending: &str) -> Result<Found, String> {
         // The second word changes the ETag, so that a takeover fails if the lock was renewed meanwhile.
@@ -185,6 +191,7 @@ fn ways_to_replace(expected: Option<&Found>) -> Vec<(String, PutMode)> {
 }
 
 impl Found {
+    /// Reads the current lock object, if there is one: the newest in `locks/`, or else the object `lock`.
     fn read(client: &Client) -> Result<Option<Found>, String> {
         let single = client.find(LOCK)?;
         match LOCKS.newest(client)? {

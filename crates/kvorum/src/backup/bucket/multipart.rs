@@ -42,6 +42,8 @@ impl<'a> ObjectWriter<'a> {
         }
     }
 
+    /// Uploads the buffer as the next part on a new thread, after starting the multipart upload if necessary. Waits if
+    /// too many parts are in flight.
     fn send_part(&mut self) -> Result<(), String> {
         let client = self.client.clone();
         let name = self.name.to_owned();

@@ -65,6 +65,8 @@ impl Repository {
         &self.client.url
     }
 
+    /// Lists the times of the backups, from the names of their manifests. Also notes an object among them whose name is
+    /// not a time.
     pub(crate) fn backups(&self) -> Result<BackupList, String> {
         let mut list = BackupList::default();
         self.client.list(BACKUPS, &mut |name, _| {

@@ -10,8 +10,9 @@ pub(crate) struct Deleted {
     pub(crate) files: usize,
 }
 
-/// Deletes the backups that were taken before `cutoff_ms`. `expected` has the backups that were listed when
-/// the lock was acquired and the one that was added since. `may_continue` is called before each deletion.
+/// Deletes the backups that were taken before `cutoff_ms`, and then the files that no remaining backup contains.
+/// `expected` has the backups that were listed when the lock was acquired and the one that was added since.
+/// `may_continue` is called before each deletion.
 pub(super) fn delete_before(
     repository: &Repository,
     expected: &BTreeSet<u64>,

@@ -43,7 +43,8 @@ pub(crate) struct Finished {
 }
 
 impl<'a> Upload<'a> {
-    /// Locks the prefix and lists its contents.
+    /// Starts a backup: locks the prefix, lists its contents, and marks objects of the previous backup that have the
+    /// wrong length as damaged. Fails if the earlier backups are encrypted and this one would not be.
     pub(crate) fn begin(repository: &'a Repository, settings: &BackupSettings) -> Result<Upload<'a>, String> {
         let recipients = Recipients::of(settings);
         let lock = PrefixLock::acquire(&repository.client)?;
@@ -161,7 +162,8 @@ impl<'a> Upload<'a> {
         Ok(uploaded)
     }
 
-    /// Writes the manifest, which makes the backup visible, if all its files are in the bucket.
+    /// Writes the manifest, which makes the backup visible, if all its files are in the bucket. An encrypted manifest
+    /// follows a plain index of its objects, which retention reads without a private key.
     fn publish(&mut self, mut page: Page) -> Result<(), String> {
         for file in &mut page.files {
             file.held = false;

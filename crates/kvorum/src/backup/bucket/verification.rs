@@ -41,6 +41,7 @@ pub(crate) struct ReadBack {
 }
 
 impl<'a> Verifier<'a> {
+    /// Loads the record of earlier checks from the bucket, or starts a new one, and aligns it with the listed `files`.
     /// `newest_ms` is the time of the newest backup, if there is one.
     pub(super) fn load(
         repository: &'a Repository,
@@ -114,6 +115,8 @@ impl<'a> Verifier<'a> {
         result
     }
 
+    /// Returns the objects to read back in this run, least recently verified first: a share of all bytes that matches the
+    /// elapsed share of `period`, and damaged objects that may have been rewritten since they were found.
     fn due<'f>(&self, files: &'f FileList, period: Duration) -> Vec<&'f StoredFile> {
         let check_of = |file: &StoredFile| self.ledger.checks.get(&file.id).copied();
         let mut oldest_first: Vec<&StoredFile> = files.current.values().collect();
@@ -138,7 +141,9 @@ impl<'a> Verifier<'a> {
         oldest_first
     }
 
-    /// Reads an object, records the result, and returns whether it is intact.
+    /// Reads an object, records the result, and returns whether it is intact. It is compared with the digest in the
+    /// ledger, or else with the hash in its name. An encrypted object with no recorded digest cannot be checked, so it
+    /// counts as unproven, and its digest is kept for later reads.
     fn read(&mut self, file: &StoredFile, bytes_per_second: u64) -> Result<bool, RequestError> {
         let mut hasher = Hasher::new();
         let mut is_encrypted = None;
@@ -186,7 +191,8 @@ impl<'a> Verifier<'a> {
         Ok(())
     }
 
-    /// Reads all manifests, and describes the backups whose manifest is damaged or that lack an intact object.
+    /// Reads all manifests, and describes the backups whose manifest is damaged or that lack an intact object. Returns
+    /// `None` if all are complete.
     fn survey(&mut self, files: &FileList) -> Result<Option<String>, String> {
         let mut affected = BTreeSet::new();
         let mut example = None;
@@ -223,6 +229,7 @@ impl<'a> Verifier<'a> {
         recorded.is_some_and(|digest| manifest.sealed.as_deref().map(digest_of) != Some(*digest))
     }
 
+    /// Describes the object with this hash if it is missing or known to be damaged, and returns `None` otherwise.
     fn defect(&self, files: &FileList, hash: u128) -> Option<String> {
         match files.current.get(&hash) {
             None => Some(format!("{} is missing", self.repository.url_of(FileId::first(hash)))),

@@ -9,6 +9,8 @@ use std::path::Path;
 
 const NOT_SUPERSEDED: &str = "only a superseded source has unreplicated changes";
 
+/// Saves the keys whose changes a superseded source did not replicate to its standby: in the file `path` for a namespace,
+/// or for a cluster in a new directory with a file for each namespace.
 pub(super) fn run(link: Link<'_>, path: &Path) -> Result<(), Box<dyn Error>> {
     let status = link.status()?;
     if field(&status, "role").as_deref() != Some("superseded") {
@@ -49,6 +51,8 @@ fn cursors_of_members(link: Link<'_>) -> Result<Vec<(String, String)>, Box<dyn E
     Ok(cursors)
 }
 
+/// Saves the keys that each namespace has changed after its cursor to a file in `directory`, and leaves no file if there
+/// are none. Fails at the end if some namespaces could not be saved.
 fn export_members(
     link: Link<'_>,
     cursors: &[(String, String)],

@@ -53,6 +53,8 @@ impl Link<'_> {
         }
     }
 
+    /// Formats a reply to `STANDBY STATUS` for the terminal: the role, the source or the standbys, the lag, and any notes
+    /// or error.
     pub(super) fn describe(self, status: &Reply) -> String {
         let role = field(status, "role").unwrap_or_default();
         let mut lines = match self.namespace {

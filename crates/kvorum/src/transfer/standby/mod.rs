@@ -54,7 +54,8 @@ pub(super) fn commands() -> [Command; 9] {
     ]
 }
 
-/// Returns the number of keys that a verification has found to differ.
+/// Runs a subcommand of `kvorum standby`. Returns the number of keys that a verification has found to differ, and
+/// otherwise 0.
 pub(super) fn run(matches: &ArgMatches, node: &Endpoint) -> Result<u64, Box<dyn Error>> {
     let (action, matches) = matches.subcommand().ok_or("a subcommand is missing")?;
     let text = |name| matches.try_get_one::<String>(name).ok().flatten().map(String::as_str);

@@ -9,7 +9,8 @@ use std::error::Error;
 /// The number of differing keys that are named.
 const LISTED_MAX: u64 = 100;
 
-/// Returns the number of keys that differ.
+/// Compares a standby with its source, and returns the number of keys that differ. A namespace without history gets one
+/// for the time of the comparison.
 pub(super) fn run(link: Link<'_>) -> Result<u64, Box<dyn Error>> {
     let first = link.call("VERIFY", []);
     let lacks_history = first.as_ref().is_err_and(|error| error.contains("has no history"));
@@ -34,6 +35,8 @@ fn cursors(reply: &Reply) -> impl Iterator<Item = String> {
     reply.field("cursors").items().iter().rev().map(|cursor| cursor.text())
 }
 
+/// Works through the cursors in `first`, the reply to `STANDBY VERIFY`, and those that each step returns. Prints the
+/// first keys that differ, and returns the number of all. Fails if the link reports an error.
 fn compare(link: Link<'_>, first: &Reply) -> Result<u64, Box<dyn Error>> {
     let mut pending: Vec<String> = cursors(first).collect();
     let mut keys = 0;
