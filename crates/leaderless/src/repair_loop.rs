@@ -211,7 +211,11 @@ impl LeaderlessService {
             // Drop hints older than the grace period: a tombstone that superseded the entry may have been
             // purged by now.
             let is_expired = hint.entry.version <= self.purged_upto(hint.namespace);
+            // No node accepts a hint for a dropped namespace, so it would block all later ones.
+            let namespace = self.host().and_then(|host| host.namespace(hint.namespace));
+            let is_dropped = namespace.is_some_and(|state| state.is_dropped);
             if !is_expired
+                && !is_dropped
                 && !matches!(self.ask(&context, to, ask).await, Some(ReplicaResponse::Stored { .. }))
             {
                 return;

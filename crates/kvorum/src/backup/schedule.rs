@@ -26,7 +26,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Schedule {
     settings: BackupSettings,
     url: BucketUrl,
-    bytes_per_second: u64,
     cancelled: Arc<AtomicBool>,
 }
 
@@ -81,12 +80,7 @@ impl Schedule {
 
         Repository::open(settings, &url, Arc::new(Terminal::default()))
             .map_err(|error| format!("backup_to: {error}"))?;
-        Ok(Some(Schedule {
-            settings: settings.clone(),
-            url,
-            bytes_per_second: all.rates.backup,
-            cancelled: Arc::default(),
-        }))
+        Ok(Some(Schedule { settings: settings.clone(), url, cancelled: Arc::default() }))
     }
 
     /// Starts the thread that takes the backups.
@@ -180,7 +174,7 @@ impl Schedule {
     fn back_up(&self, run: &Run, repository: &Repository) -> Result<u64, String> {
         let node = &run.node;
         let mut upload = Upload::begin(repository, &self.settings)?;
-        let read_back = upload.verify(self.bytes_per_second);
+        let read_back = upload.verify(node.operations().rates().backup);
         for object in &read_back.damaged {
             tracing::warn!(event = "backup_object_damaged", "{object} is damaged");
         }

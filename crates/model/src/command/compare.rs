@@ -132,7 +132,7 @@ fn delex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
     };
 
     if should_delete {
-        context.delete(key);
+        context.delete_present(key)?;
     }
     Ok(Reply::Integer(i64::from(should_delete)))
 }

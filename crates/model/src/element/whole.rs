@@ -192,6 +192,9 @@ impl<'r> Context<'_, 'r> {
             None if matches!(record.value_type, ValueType::PagedString | ValueType::Bloom) => {
                 ElementRange::all(key, all.incarnation, Space::PAGES)
             }
+            None if record.value_type == ValueType::Stream => {
+                ElementRange::all(key, all.incarnation, Space::STREAM)
+            }
             None => ElementRange::all(key, all.incarnation, Space::LIST),
         };
 

@@ -133,6 +133,7 @@ fn commands_that_delete_leave_no_elements_behind() {
         "DEL a",
         "UNLINK a",
         "PEXPIRE a -1",
+        "DELEX a",
         "LTRIM a 1 0",
         "LPOP a 1000",
         "LREM a 0 x",

@@ -136,6 +136,20 @@ fn monitor_shows_commands_but_no_passwords() {
     assert!(client.call("CLIENT LIST").contains(" flags=O "));
 }
 
+/// Regression test: the entries of a stream were sampled where a list has its elements, so their values did not count.
+#[test]
+fn the_memory_usage_of_a_stream_includes_its_values() {
+    let server = start();
+    let mut client = server.connect();
+    for _ in 0..10 {
+        client.call(&format!("XADD stream * field {}", "x".repeat(1000)));
+    }
+
+    let reply = client.call("MEMORY USAGE stream");
+    let bytes: usize = reply.trim_matches([':', '|']).parse().unwrap();
+    assert!((10_000..12_000).contains(&bytes), "{bytes}");
+}
+
 #[test]
 fn introspection_commands_describe_the_server() {
     let folder = Arc::new(tempfile::tempdir().unwrap());

@@ -197,3 +197,27 @@ def test_slow_disks(cluster: Cluster) -> None:
 def test_slowest_disks(cluster: Cluster) -> None:
     """Syncs take 2 s. The control plane still elects a leader and accepts changes."""
     change_map(start_with_slow_syncs(cluster, 2000))
+
+
+def hint_bytes(node: Node) -> float:
+    lines = node.get("/metrics").splitlines()
+    return float(next(line for line in lines if line.startswith("kvorum_hints_bytes ")).split()[1])
+
+
+def test_dropped_hints(cluster: Cluster) -> None:
+    """Regression test: a hint for a dropped namespace was never accepted, and blocked the later hints for its node."""
+    coordinator, _, absent = cluster.start(3)
+    absent.stop()
+    for name in ("dropped", "kept"):
+        coordinator.call("NAMESPACE", "CREATE", name, "mode", "available", "shards", 1)
+
+    with coordinator.connect() as connection:
+        for name in ("dropped", "kept"):
+            before = hint_bytes(coordinator)
+            connection.call("SELECT", name)
+            until("the write succeeds", 60, lambda: connection.pipeline(["SET", "key", "value"]) == ["OK"])
+            until("the write has left a hint", 60, lambda: hint_bytes(coordinator) > before)
+    coordinator.call("NAMESPACE", "DROP", "dropped")
+
+    absent.start()
+    until("all hints are gone", 60, lambda: hint_bytes(coordinator) == 0)
