@@ -66,5 +66,5 @@ fn an_ingested_blob_file_has_no_garbage() {
     target.ingest(&files, 1).unwrap();
 
     assert!(target.stats().blob_bytes > 0);
-    assert_eq!(target.stats().dead_blob_bytes, 0);
+    assert_eq!(store.stats().dead_blob_bytes, 0);
 }

@@ -16,7 +16,7 @@ const STILL_COMPARED: &[(&str, &str)] = &[
     // The Sentinel listener compares names because its commands are not in the command table.
     ("server/src/sentinel/connection.rs", "let is = "),
     // This comparison looks up statistics by name, and mentions no particular command.
-    ("server/src/observe/command_stats.rs", "of.spec.name == spec.name"),
+    ("server/src/observe/command_stats.rs", "counters.spec.name == spec.name"),
 ];
 
 /// The source expressions that denote a command's name in the crates `node` and `server`.
