@@ -1,9 +1,9 @@
 //! The safeguards of maintenance, in clusters of real processes whose data is in available namespaces.
 
+use crate::administration::{get, kvorum, wait_healthy};
 use crate::backup::{backup, restore, succeeded};
 use crate::cluster::{Cluster, wait_formed};
 use crate::process::{Client, Node, Reply, encode};
-use crate::repair::{get, kvorum, wait_healthy};
 use kvorum_testkit::{sized, until};
 
 /// In the whole form, so many keys that a node takes several seconds to fetch them.

@@ -2,9 +2,9 @@
 //!
 //! Regression tests: the settings were only read as long as no user was stored, so revoked passwords kept working.
 
+use crate::administration::stop;
 use crate::cluster::{Cluster, call_with_retry};
 use crate::process::{Node, Reply, http, program, run};
-use crate::repair::stop;
 use kvorum_testkit::until;
 use std::path::PathBuf;
 

@@ -1,8 +1,8 @@
 //! Clusters of three processes: any node accepts any command, and killing nodes loses nothing.
 
+use crate::administration::get;
 use crate::backup::{backup, restore, succeeded};
 use crate::process::{Client, Log, Node, Reply, command_that_logs};
-use crate::repair::get;
 use kvorum_engine::{Clock as _, SystemClock};
 use kvorum_testkit::{sampled, sized, until, until_some};
 use rcgen::{

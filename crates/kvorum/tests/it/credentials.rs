@@ -1,8 +1,8 @@
 //! Credentials that change or expire while a cluster runs.
 
+use crate::administration::{kvorum, problem, stop};
 use crate::cluster::{Cluster, call_with_retry, wait_formed};
 use crate::process::Reply;
-use crate::repair::{kvorum, problem, stop};
 use kvorum_testkit::until;
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 

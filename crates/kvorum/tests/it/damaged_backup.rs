@@ -1,8 +1,8 @@
 //! Backups that have a damaged file.
 
+use crate::administration::kvorum;
 use crate::cluster::{Cluster, call_with_retry};
 use crate::process::{Client, Node, Reply, program, run};
-use crate::repair::kvorum;
 use kvorum_engine::{Clock as _, SystemClock};
 use kvorum_testkit::until;
 use std::fs::{self, File};

@@ -1,8 +1,8 @@
 //! Eviction in a cluster of processes whose leader is killed.
 
+use crate::administration::{get, kvorum};
 use crate::cluster::{Cluster, call_with_retry};
 use crate::process::{Client, Node, Reply};
-use crate::repair::{get, kvorum};
 use kvorum_testkit::{sized, until};
 use std::ops::Range;
 

@@ -1,8 +1,8 @@
 //! The clients of the surviving nodes do not notice that a leader dies, whatever they have in flight.
 
+use crate::administration::get;
 use crate::cluster::{Cluster, call_with_retry, wait_formed};
 use crate::process::{Client, Node, Reply, encode};
-use crate::repair::get;
 use kvorum_testkit::{sized, until};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
@@ -72,7 +72,7 @@ fn deep_pipelines_run_exactly_once_while_leaders_are_killed() {
         until("the group has three replicas", || {
             victim = leader(&nodes[0]);
             victim.is_some_and(|victim| {
-                crate::repair::kvorum(&nodes[0], &format!("cluster may-stop n{victim}")).is_ok()
+                crate::administration::kvorum(&nodes[0], &format!("cluster may-stop n{victim}")).is_ok()
             })
         });
         let victim = victim.expect("a leader");

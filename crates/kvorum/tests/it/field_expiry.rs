@@ -53,7 +53,7 @@ fn a_listing_reports_the_time_to_live_of_keys() {
     let folder = tempfile::tempdir().expect("a directory");
     let node = Node::start(folder.path(), &[]);
     write_hashes(&mut node.connect());
-    let listing = crate::repair::get(&node, "/v1/ns/0/keys?delimiter=:&details=true");
+    let listing = crate::administration::get(&node, "/v1/ns/0/keys?delimiter=:&details=true");
     let [both, fields] = [0, 1].map(|at| listing["keys"][at]["ttl_ms"].as_u64());
     assert!(both > Some(10_000_000) && fields.is_none(), "{listing}");
 }

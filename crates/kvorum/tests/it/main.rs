@@ -1,5 +1,6 @@
 //! Integration tests of the program and of the workspace as a whole.
 
+mod administration;
 mod available;
 mod backup;
 mod bench;

@@ -1,8 +1,8 @@
 //! Requests to a node whose copy of the cluster map is old.
 
+use crate::administration::get;
 use crate::cluster::{Cluster, call_with_retry};
 use crate::process::{Client, Node, Reply, encode};
-use crate::repair::get;
 use kvorum_testkit::until;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

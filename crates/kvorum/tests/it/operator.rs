@@ -1,8 +1,8 @@
 //! Long operations, diagnoses, probes and advice, as an operator meets them.
 
+use crate::administration::{get, kvorum, problem, wait_healthy};
 use crate::cluster::{Cluster, call_with_retry};
 use crate::process::{Node, Reply};
-use crate::repair::{get, kvorum, problem, wait_healthy};
 use kvorum_testkit::until;
 use std::net::TcpStream;
 

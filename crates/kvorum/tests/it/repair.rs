@@ -1,39 +1,16 @@
 //! Tests with clusters of real processes: repair of damaged stores, checks that maintenance is safe, and
 //! recovery from the loss of a majority.
 
+use crate::administration::{get, kvorum, problem, stop, wait_healthy};
 use crate::cluster::{Cluster, call_with_retry, check, wait_formed, write_all};
 use crate::process::{Client, Node, Reply, encode, run};
 use kvorum_testkit::until;
-use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
-
-/// Runs `kvorum WORDS` against a node. Returns what it printed, as an error if it failed.
-pub(crate) fn kvorum(node: &Node, words: &str) -> Result<String, String> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kvorum"));
-    let output = run(command.args(words.split(' ')).args(["--http", &node.http.to_string()]));
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    if output.status.success() { Ok(text) } else { Err(text) }
-}
-
-pub(crate) fn get(node: &Node, path: &str) -> Value {
-    serde_json::from_slice(&node.http(&format!("GET {path}"), b"").raw).expect("JSON")
-}
-
-pub(crate) fn problem(node: &Node, code: &str) -> Option<Value> {
-    get(node, "/v1/status")["problems"].as_array()?.iter().find(|problem| problem["code"] == code).cloned()
-}
-
-pub(crate) fn wait_healthy(nodes: &[Node]) {
-    until("no problems", || {
-        nodes.iter().all(|node| get(node, "/v1/status")["problems"] == Value::Array(Vec::new()))
-    });
-    until("equal replicas", || kvorum(&nodes[0], "cluster verify").is_ok());
-}
 
 /// Starts a healthy cluster of three nodes and writes the test keys. Returns the cluster, its nodes and the
 /// numbers of the acknowledged keys.
@@ -68,11 +45,6 @@ fn snapshot(cluster: &Cluster, node: &Node, number: usize) -> PathBuf {
     copy_contents(&cluster.data(number), &copy);
     node.signal("CONT");
     copy
-}
-
-pub(crate) fn stop(node: Node) {
-    node.signal("TERM");
-    assert_eq!(node.wait().0, Some(0));
 }
 
 /// Regression test: a node whose log had lost its last writes still counted towards a majority, and those

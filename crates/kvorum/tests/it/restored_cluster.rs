@@ -1,8 +1,8 @@
 //! Encrypted backups, and new clusters that start from a backup.
 
+use crate::administration::{kvorum, wait_healthy};
 use crate::cluster::{Cluster, call_with_retry};
 use crate::process::{Node, Reply, program, run};
-use crate::repair::{kvorum, wait_healthy};
 use age::secrecy::ExposeSecret as _;
 use kvorum_engine::{Clock as _, SystemClock};
 use kvorum_testkit::until;

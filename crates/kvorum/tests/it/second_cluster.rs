@@ -1,8 +1,8 @@
 //! A founder that has only `--peer` and loses its disk must not serve a second cluster.
 
+use crate::administration::{get, kvorum, problem, wait_healthy};
 use crate::cluster::{Cluster, call_with_retry};
 use crate::process::{Node, Reply, encode};
-use crate::repair::{get, kvorum, problem, wait_healthy};
 use kvorum_testkit::until;
 
 /// Returns a cluster that `n0` has founded and two nodes have joined, with the key `old`. `n0` is not running, and

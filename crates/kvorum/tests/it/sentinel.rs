@@ -1,8 +1,8 @@
 //! The Sentinel listeners of three real nodes, while the primary is killed and a node loses its majority.
 
+use crate::administration::get;
 use crate::cluster::{Cluster, wait_formed};
 use crate::process::{Client, Node, Reply, encode};
-use crate::repair::get;
 use kvorum_testkit::until;
 use std::net::SocketAddr;
 

@@ -1,8 +1,8 @@
 //! Restores and backups that would end well without having done their job.
 
+use crate::administration::{kvorum, problem, stop};
 use crate::cluster::{Cluster, call_with_retry, wait_formed};
 use crate::process::{Node, Reply};
-use crate::repair::{kvorum, problem, stop};
 use kvorum_testkit::{until, until_some};
 
 /// Creates a backup in the directory with this number, and returns the flag that restores it.

@@ -1,8 +1,8 @@
 //! The permission to stop a node.
 
+use crate::administration::{kvorum, stop, wait_healthy};
 use crate::cluster::{Cluster, write_all};
 use crate::process::Node;
-use crate::repair::{kvorum, stop, wait_healthy};
 use kvorum_testkit::{until, until_some};
 
 fn request(node: &Node, words: &str) -> Result<String, String> {

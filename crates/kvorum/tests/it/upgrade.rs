@@ -1,10 +1,10 @@
 //! The cluster version: what waits for it, and how an operator raises it. `scripts/ci/upgrade` does the same
 //! with a real build of release 0.4.0.
 
+use crate::administration::{get, kvorum};
 use crate::backup::{backup, restore, succeeded};
 use crate::cluster::{Cluster, call_with_retry};
 use crate::process::{Node, Reply};
-use crate::repair::{get, kvorum};
 use kvorum_node::version::NEWEST;
 use kvorum_testkit::until;
 use serde_json::Value;

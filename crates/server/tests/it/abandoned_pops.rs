@@ -1,7 +1,7 @@
 //! Blocking commands whose clients leave while the commands wait for locks.
 
 use crate::client::{Client, encode};
-use crate::pubsub_cluster::Cluster;
+use crate::cluster::Cluster;
 use std::time::{Duration, Instant};
 
 /// Reads all keys of both groups, and so keeps the whole namespace locked until it is killed.

@@ -2,7 +2,7 @@
 
 use crate::acl::Reads;
 use crate::client::{Client, TestServer, encode, start_in, start_on};
-use crate::pubsub_cluster::{Cluster, wait_for_leaders};
+use crate::cluster::{Cluster, wait_for_leaders};
 use kvorum_node::{Bootstrap, ClusterSettings, Node, NodeSettings, PeerListener};
 use kvorum_testkit::until;
 use std::net::Ipv4Addr;

@@ -3,9 +3,9 @@
 
 use crate::acl_cluster::call_until;
 use crate::client::{Client, TestServer, start};
+use crate::cluster::Cluster;
 use crate::history::{fields, follow};
 use crate::http::ask;
-use crate::pubsub_cluster::Cluster;
 use serde_json::Value;
 
 const USER: &str = "ACL SETUSER u on >p &* +@all ~a:* ~m:*:public ~z";

@@ -3,9 +3,9 @@
 
 use crate::acl_cluster::{call_until, call_until_fits};
 use crate::client::{Client, TestServer, encode, start, start_with};
+use crate::cluster::Cluster;
 use crate::history_http::{next, next_data};
 use crate::http::ask;
-use crate::pubsub_cluster::Cluster;
 use kvorum_node::{Text, UsersChange};
 use serde_json::Value;
 

@@ -2,8 +2,8 @@
 //! about users.
 
 use crate::client::{Client, TestServer, encode, start, start_on, start_with};
+use crate::cluster::wait_for_leaders;
 use crate::http::ask;
-use crate::pubsub_cluster::wait_for_leaders;
 use kvorum_node::{Bootstrap, ClusterSettings, Node, NodeSettings, PeerListener};
 use kvorum_server::AuditTarget;
 use serde_json::Value;

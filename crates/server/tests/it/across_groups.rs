@@ -2,7 +2,7 @@
 //! `a` are in the first to the fourth.
 
 use crate::client::{Client, encode};
-use crate::pubsub_cluster::Cluster;
+use crate::cluster::Cluster;
 use kvorum_testkit::{sized, until};
 
 fn four_groups() -> (Cluster, Client) {

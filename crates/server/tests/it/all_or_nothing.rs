@@ -1,8 +1,8 @@
 //! A batch and `/set` write nothing if one of their writes is refused.
 
 use crate::client::{TestServer, start};
+use crate::cluster::Cluster;
 use crate::http::ask;
-use crate::pubsub_cluster::Cluster;
 use kvorum_testkit::sized;
 use serde_json::{Map, Value, json};
 

@@ -1,8 +1,8 @@
 //! Available namespaces on three nodes, one of which stops and returns.
 
 use crate::client::TestServer;
+use crate::cluster::Cluster;
 use crate::http::ask;
-use crate::pubsub_cluster::Cluster;
 use kvorum_testkit::until;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 use crate::acl_cluster::call_until;
 use crate::blocking::{ask, until_blocked};
 use crate::client::{Client, encode};
-use crate::pubsub_cluster::Cluster;
+use crate::cluster::Cluster;
 use kvorum_testkit::{sized, until};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};

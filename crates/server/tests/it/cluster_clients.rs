@@ -1,7 +1,7 @@
 //! Redis Cluster clients, which talk to all three nodes and combine the replies.
 
 use crate::client::{Client, encode};
-use crate::pubsub_cluster::Cluster;
+use crate::cluster::Cluster;
 use kvorum_testkit::until;
 
 fn connect_all(cluster: &Cluster) -> [Client; 3] {

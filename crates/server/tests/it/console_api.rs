@@ -1,9 +1,9 @@
 //! The API that the web console uses: status, history, folders, sessions, slow commands and clients.
 
 use crate::client::{TestServer, encode, start_with};
+use crate::cluster::Cluster;
 use crate::http::ask;
 use crate::openapi::Api;
-use crate::pubsub_cluster::Cluster;
 use kvorum_model::{Flags, table};
 use kvorum_server::ConsoleAccess;
 use serde_json::{Value, json};

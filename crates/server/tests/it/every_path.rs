@@ -1,8 +1,8 @@
 //! Request ids and invalidations work the same over RESP and HTTP. The commands themselves are compared in `agreement`.
 
 use crate::client::{TestServer, start};
+use crate::cluster::Cluster;
 use crate::http::ask;
-use crate::pubsub_cluster::Cluster;
 use kvorum_testkit::until;
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};

@@ -1,7 +1,7 @@
 //! Eviction in a namespace of several replica groups with different leaders.
 
+use crate::cluster::Cluster;
 use crate::eviction::{CAPACITY, LIMIT, cache, info, number, pipeline, value, write};
-use crate::pubsub_cluster::Cluster;
 use kvorum_testkit::{sized, until};
 
 #[test]

@@ -1,7 +1,7 @@
 //! The same commands run on a full disk, however they are sent, on one node and on three.
 
 use crate::client::{Client, TestServer, encode, start, start_on};
-use crate::pubsub_cluster::Cluster;
+use crate::cluster::Cluster;
 use kvorum_engine::Parts;
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_node::{Node, NodeParts, NodeSettings};

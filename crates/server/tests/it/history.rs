@@ -1,7 +1,7 @@
 //! `HISTORY`, `ASOF` and `CHANGES`, on one node and across replica groups.
 
 use crate::client::{Client, encode, start};
-use crate::pubsub_cluster::Cluster;
+use crate::cluster::Cluster;
 use kvorum_testkit::until;
 
 const READ_ONLY: &str = "-READONLY the past cannot be changed: return to the present with ASOF NOW|";

@@ -1,8 +1,8 @@
 //! `OBJECT IDLETIME` grows while a key is unused, and never exceeds the time since its last use.
 
 use crate::client::{Client, TestServer, encode, start};
+use crate::cluster::Cluster;
 use crate::eviction::{number, pipeline};
-use crate::pubsub_cluster::Cluster;
 use kvorum_testkit::{until, until_some};
 use tokio::time::Instant;
 

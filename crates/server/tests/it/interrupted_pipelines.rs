@@ -1,7 +1,7 @@
 //! Nothing of a pipeline takes effect after a write that the cluster could not complete.
 
 use crate::client::{Client, encode};
-use crate::pubsub_cluster::Cluster;
+use crate::cluster::Cluster;
 use std::time::Duration;
 
 /// Returns a cluster whose third node has stopped. In the namespace `lone`, that node had the only replica of

@@ -1,7 +1,7 @@
 //! Users with the rule `db=` get only a share of the space for function libraries.
 
 use crate::client::{TestServer, encode, start};
-use crate::pubsub_cluster::Cluster;
+use crate::cluster::Cluster;
 
 /// Loads libraries of 40 kB as a new user until one is refused, and returns the number that were accepted.
 fn fill(server: &TestServer, user: &str, rules: &str) -> usize {

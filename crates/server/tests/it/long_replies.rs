@@ -1,7 +1,7 @@
 //! Replies with the elements of large collections, which are made page by page.
 
 use crate::client::{Client, TestServer, encode, start_on};
-use crate::pubsub_cluster::Cluster;
+use crate::cluster::Cluster;
 use kvorum_node::{Node, NodeSettings};
 use kvorum_testkit::until;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Whether a script or transaction succeeds depends neither on how long it runs nor on what other clients write.
 
 use crate::client::{Client, TestServer, encode, start};
-use crate::pubsub_cluster::Cluster;
+use crate::cluster::Cluster;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// Lua code that exceeds the budget of a script under the latches.

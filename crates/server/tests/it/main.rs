@@ -18,6 +18,7 @@ mod available_cluster;
 mod blocking;
 mod blocking_cluster;
 mod client;
+mod cluster;
 mod cluster_clients;
 mod cluster_endpoint;
 mod compare;

@@ -1,7 +1,7 @@
 //! Numbered databases beyond 15.
 
 use crate::client::{start_in, start_with};
-use crate::pubsub_cluster::Cluster;
+use crate::cluster::Cluster;
 use std::sync::Arc;
 
 #[test]

@@ -1,8 +1,8 @@
 //! `NAMESPACE …`, `SELECT name` and `CONSISTENCY`.
 
 use crate::client::{Client, encode, start};
+use crate::cluster::Cluster;
 use crate::http::ask;
-use crate::pubsub_cluster::Cluster;
 use kvorum_testkit::{sized, until};
 
 fn list(client: &mut Client, name: &str) -> String {

@@ -5,7 +5,7 @@
 //! two connections on one thread.
 
 use crate::client::start;
-use crate::pubsub_cluster::Cluster;
+use crate::cluster::Cluster;
 use kvorum_model::Reply;
 use kvorum_node::{NamespaceId, Node, Request, Session, StringEncoding, TransactionOutcome, Watched};
 use kvorum_testkit::sized;

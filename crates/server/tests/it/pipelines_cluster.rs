@@ -1,7 +1,7 @@
 //! A pipeline on a cluster costs one commit whatever its commands, and gets the replies of a single node.
 
 use crate::client::{Client, encode, start};
-use crate::pubsub_cluster::Cluster;
+use crate::cluster::Cluster;
 
 /// Sends the commands, which are separated by commas, in one write.
 fn pipeline(client: &mut Client, commands: &str) -> Vec<String> {

@@ -1,7 +1,7 @@
 //! A long script that has waited for the keys of another one runs at the time at which its turn has come.
 
 use crate::client::{TestServer, encode, start};
-use crate::pubsub_cluster::Cluster;
+use crate::cluster::Cluster;
 
 /// Uses 300 ms of CPU time, and returns its `TIME` in milliseconds.
 const SCRIPT: &[u8] = b"local begun = os.clock() while os.clock() - begun < 0.3 do end \

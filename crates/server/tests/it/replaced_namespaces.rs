@@ -1,7 +1,7 @@
 //! Requests that are in flight while a copy replaces their namespace finish on the old data, or are repeated on the new.
 
 use crate::client::{Client, TestServer, encode, start};
-use crate::pubsub_cluster::Cluster;
+use crate::cluster::Cluster;
 use kvorum_node::{NamespaceId, Request, Session};
 use kvorum_testkit::sampled;
 use std::collections::BTreeSet;

@@ -2,8 +2,8 @@
 //! clients write.
 
 use crate::client::{Client, encode, start};
+use crate::cluster::Cluster;
 use crate::compare::redis;
-use crate::pubsub_cluster::Cluster;
 use fastrand::Rng;
 use kvorum_testkit::sized;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};

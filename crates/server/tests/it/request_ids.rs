@@ -1,7 +1,7 @@
 //! A request id covers every write of the command table, and outlasts a flush.
 
 use crate::client::{Client, TestServer, encode, start};
-use crate::pubsub_cluster::Cluster;
+use crate::cluster::Cluster;
 use kvorum_model::{Args, Run, resolve, table};
 use kvorum_testkit::sampled;
 use std::collections::BTreeSet;

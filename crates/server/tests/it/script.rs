@@ -1,7 +1,7 @@
 //! Lua scripts as clients send them.
 
 use crate::client::{Client, encode, start, start_in, start_on};
-use crate::pubsub_cluster::Cluster;
+use crate::cluster::Cluster;
 use kvorum_node::{Node, NodeSettings};
 use kvorum_testkit::until;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! The wait times of slow commands, as reported by `/v1/slowlog`.
 
 use crate::client::{TestServer, start_in, start_on, start_with};
+use crate::cluster::Cluster;
 use crate::eviction::pipeline;
 use crate::http::ask;
-use crate::pubsub_cluster::Cluster;
 use kvorum_node::{Node, NodeSettings};
 use serde_json::{Value, json};
 use std::sync::Arc;

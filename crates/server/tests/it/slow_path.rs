@@ -1,8 +1,8 @@
 //! Requests finish on old and large data, with the usual thresholds and real sizes.
 
 use crate::client::{Client, TestServer, encode, start_on};
+use crate::cluster::Cluster;
 use crate::long_scripts::{eval, on_one_node_and_on_three};
-use crate::pubsub_cluster::Cluster;
 use kvorum_node::{Node, NodeSettings};
 use kvorum_testkit::{sized, until};
 use std::sync::Arc;

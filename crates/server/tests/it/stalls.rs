@@ -1,9 +1,9 @@
 //! Requests and background tasks that make no progress, and scripts that keep being aborted, are listed problems.
 
 use crate::client::{Client, TestServer, encode, start_on};
+use crate::cluster::Cluster;
 use crate::eviction::{number, pipeline};
 use crate::http::ask;
-use crate::pubsub_cluster::Cluster;
 use kvorum_node::{Node, NodeSettings};
 use kvorum_testkit::{until, until_some};
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 
 use crate::blocking::{ask, until_blocked};
 use crate::client::{Client, TestServer, start, start_in};
-use crate::pubsub_cluster::Cluster;
+use crate::cluster::Cluster;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

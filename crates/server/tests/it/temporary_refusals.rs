@@ -1,8 +1,8 @@
 //! Every temporary refusal of a write ends its pipeline, and an error that a script has chosen is no refusal.
 
 use crate::client::{Client, TestServer, start};
+use crate::cluster::Cluster;
 use crate::http::ask;
-use crate::pubsub_cluster::Cluster;
 use kvorum_testkit::{encode_command, until};
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! Collections in different shards can have the same incarnation and version, and must not be taken for each other.
 
 use crate::client::{TestServer, start};
-use crate::pubsub_cluster::Cluster;
+use crate::cluster::Cluster;
 use crate::temporary_refusals::pipeline;
 
 /// Each of these is in another shard, and with four replica groups in another group.

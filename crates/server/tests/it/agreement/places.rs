@@ -4,7 +4,7 @@ use super::fixtures::{PACKED, SHORT_ELEMENTS_MAX};
 use super::grammar::LIBRARY;
 use super::ways::Way;
 use crate::client::{TestServer, encode, start_on};
-use crate::pubsub_cluster::{Cluster, wait_until};
+use crate::cluster::{Cluster, wait_until};
 use kvorum_node::{ClusterStatus, Durability, Node, NodeSettings};
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@ use super::super::values::Values;
 use super::clock::AdvancingClock;
 use super::programs::Program;
 use crate::client::{Client, TestServer, start_on};
-use crate::pubsub_cluster::Cluster;
+use crate::cluster::Cluster;
 use kvorum_engine::Parts;
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_model::PackedLimits;
