@@ -171,7 +171,7 @@ impl Writer {
         // because an event always has at least one field, its name.
         let event = Value::Object(event).to_string();
         let rest = event.get(1..).expect_or_default();
-        let mut line = format!("{{\"time\":\"{}\",{node}{rest}", stamp(time));
+        let mut line = format!("{{\"time\":\"{}\",{node}{rest}", format_utc(time));
 
         let Some((path, file)) = &mut self.to else {
             tracing::info!(event = "audit", "{line}");
@@ -195,11 +195,12 @@ fn open(path: &Path) -> io::Result<File> {
 }
 
 /// Formats a time in UTC, such as `2026-12-18T03:20:11.482Z`.
-fn stamp(time: Duration) -> String {
+fn format_utc(time: Duration) -> String {
     let days = time.as_secs() / 86_400;
     let second_of_day = time.as_secs() % 86_400;
 
     // The calendar repeats every 400 years. Years start on March 1 here, so that leap days come last.
+    // 719,468 days lie between March 1 of the year 0 and the Unix epoch, and 400 years have 146,097 days.
     let shifted = days + 719_468;
     let era = shifted / 146_097;
     let day_of_era = shifted % 146_097;
@@ -231,7 +232,7 @@ mod tests {
             (1_766_028_011_482, "2025-12-18T03:20:11.482Z"),
             (4_107_542_400_000, "2100-03-01T00:00:00.000Z"),
         ] {
-            assert_eq!(stamp(Duration::from_millis(millis)), shown);
+            assert_eq!(format_utc(Duration::from_millis(millis)), shown);
         }
     }
 

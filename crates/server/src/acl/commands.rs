@@ -131,8 +131,9 @@ fn parse(allowed: bool, name: &str) -> Result<RuleTarget, BadCommand> {
     }
 }
 
-/// Resolves the name in an ACL rule to a category (`@read`), a command or a subcommand (`config|get`). In a rule that
-/// allows, `select|0` means a command without subcommands, restricted to that first argument.
+/// Resolves the name in an ACL rule to a category (`@read`), a command or a subcommand (`config|get`). `allowed` is the
+/// rule's sign: `true` for `+`. In such a rule, `select|0` means a command without subcommands, restricted to that
+/// first argument.
 fn find_target(allowed: bool, name: &str) -> Result<RuleTarget, BadCommand> {
     if let Some(category) = name.strip_prefix('@') {
         return Categories::named(category.as_bytes()).map(RuleTarget::Category).ok_or(BadCommand::Unknown);

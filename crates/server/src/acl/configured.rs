@@ -86,7 +86,9 @@ impl Record {
         self.version = version;
     }
 
-    /// Records the users of the file. `is_applied` selects those that this node has stored, in this `version`.
+    /// Records the users of the file. `is_applied` selects those that this node has stored, in this `version`. Lines
+    /// that are unchanged keep the version in which they were applied, and users whose lines are gone are remembered as
+    /// removals.
     pub(crate) fn note_users(&mut self, users: &FileUsers, version: u64, is_applied: impl Fn(&Text) -> bool) {
         let mut entries = BTreeMap::new();
         for (name, rules) in users {
@@ -158,7 +160,9 @@ impl Record {
 }
 
 impl Configured {
-    /// Returns the changes that bring the stored users up to date, given the records of this node and of the others.
+    /// Returns the changes that bring the stored users up to date, given the records of this node and of the others. A
+    /// record holds the credentials that a node last read from its settings, so only what differs from `own` counts as
+    /// changed. If no users have ever been stored, all users of the file are imported.
     pub(crate) fn changes(&self, table: &UserTable, own: Option<&Record>, others: &[Record]) -> Rows {
         let is_first_load = table.version == 0;
         let mut rows = Rows::new();
@@ -209,7 +213,9 @@ impl Configured {
             && !removals.any(|(removed, version)| removed == name && *version > own.version)
     }
 
-    /// Returns the user `default` with the passwords that a change of the settings gives it, or `None` without a change.
+    /// Returns the user `default` with the passwords that a change of the settings gives it, or `None` without a
+    /// change. `own` and `others` are the credentials that this node and the other nodes last read from their settings.
+    /// If `requirepass` is no longer set, its former value is removed from the user, unless it is the only password.
     fn with_changed_password(&self, mut user: User, own: &Record, others: &[Record]) -> Option<User> {
         let Some(password) = &self.password else {
             // The last password stays, so that one node with incomplete settings cannot open a whole cluster.

@@ -109,6 +109,8 @@ impl Usages {
 
         let usage = self.of(user);
         let mut usage = usage.lock();
+        // Each request costs `1 / limit` seconds. It is refused if the requests so far would run more than a second
+        // ahead.
         let paid_until = usage.paid_until.unwrap_or(now).max(now) + second / limit.get();
         if paid_until > now + second {
             drop(usage);

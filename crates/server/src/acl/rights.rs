@@ -90,6 +90,7 @@ impl Databases {
             return self.numbers >> number & 1 == 1;
         }
 
+        // Add one, because 0 means that nothing is cached.
         let id = u32::from(namespace.id.id()) + 1;
         if self.known.load(Relaxed) == id {
             return true;
@@ -235,6 +236,8 @@ impl CompiledSelector {
     /// Checks whether this selector alone allows a command: the command itself, then its namespaces, keys and channels.
     /// The error is the first check that fails. Commands through which a user could gain more access need further
     /// rights.
+    ///
+    /// A selector is one set of a user's rules; its `databases`, `keys` or `channels` are `None` if it allows all.
     fn check(
         &self,
         spec: &'static CommandSpec,
@@ -265,6 +268,7 @@ impl CompiledSelector {
 
         if let Some(databases) = &self.databases {
             let is_for_all = matches!(spec.run, Run::Keyspace(Keyspace::FlushAll));
+            // `FLUSHALL` needs every built-in database, each of which has one bit.
             let all_numbered = u64::MAX >> (64 - u32::from(STRONG_NAMESPACES));
             let is_allowed = if is_for_all {
                 databases.numbers == all_numbered
@@ -336,8 +340,8 @@ impl Rights {
         Rights { is_all, user: identity, selectors, script_rules, limits: user.limits }
     }
 
-    /// Compiles the rights of a script's caller in `namespace`. `rules` is the result of
-    /// [`Rights::script_rules`].
+    /// Compiles the rights of a script's caller in `namespace`, from those selectors (sets of rules) that allow it.
+    /// `rules` is the result of [`Rights::script_rules`]: the user's name, a space, and the rules.
     pub(super) fn of_script(rules: &[u8], namespace: &str) -> Rights {
         let name_end = rules.iter().position(|byte| *byte == b' ').unwrap_or(rules.len());
         let (name, rules) = rules.split_at(name_end);

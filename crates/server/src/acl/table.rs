@@ -117,7 +117,7 @@ impl UserTable {
     }
 
     /// Returns the permissions of the first enabled user among the `names` in a certificate.
-    pub(crate) fn named(&self, names: &[String]) -> Option<Arc<Rights>> {
+    pub(crate) fn rights_by_certificate(&self, names: &[String]) -> Option<Arc<Rights>> {
         let user = |name: &String| match self.users.get(name.as_bytes()) {
             Some(known) => known.user.on.then(|| Arc::clone(&known.rights)),
             None => self.rights(name.as_bytes()),
@@ -183,7 +183,7 @@ mod tests {
         let users = table(&[("ann", "on"), ("bob", "off nopass")]);
         let user = |names: &[&str]| {
             let names: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
-            users.named(&names).map(|rights| rights.user().clone())
+            users.rights_by_certificate(&names).map(|rights| rights.user().clone())
         };
         assert_eq!(user(&["bob", "ann"]), Some(Bytes::from("ann")));
         assert_eq!(user(&["default"]), Some(Bytes::from("default")));

@@ -60,14 +60,15 @@ fn next_to_evict(all: &BTreeMap<[u8; 32], TokenEntry>) -> Option<[u8; 32]> {
 }
 
 impl Tokens {
-    /// Issues a token for `user`, whose current credentials are `passwords`. `now` is the current time on the
-    /// monotonic clock and on the wall clock.
+    /// Issues a token for `user`, whose current credentials are `passwords`. `now` and `unix_time` are the current time
+    /// on the monotonic clock and on the wall clock. Expired tokens are removed, and at `TOKENS_MAX` a live one is
+    /// evicted.
     pub(crate) fn begin(
         &self,
         user: Bytes,
         reads_only: bool,
         passwords: String,
-        now: (Instant, Duration),
+        (now, unix_time): (Instant, Duration),
     ) -> Result<(String, Login), getrandom::Error> {
         let mut random = [0; RANDOM_BYTES];
         getrandom::fill(&mut random)?;
@@ -77,12 +78,12 @@ impl Tokens {
             let _ = write!(token, "{byte:02x}");
         }
 
-        let ends = now.0 + TOKEN_LIFETIME;
-        let ends_ms = u64::try_from((now.1 + TOKEN_LIFETIME).as_millis()).unwrap_or(u64::MAX);
+        let ends = now + TOKEN_LIFETIME;
+        let ends_ms = u64::try_from((unix_time + TOKEN_LIFETIME).as_millis()).unwrap_or(u64::MAX);
         let login = Login { user, reads_only, ends_ms };
 
         let mut all = self.0.lock();
-        all.retain(|_, known| known.ends > now.0);
+        all.retain(|_, known| known.ends > now);
         if all.len() >= TOKENS_MAX
             && let Some(oldest) = next_to_evict(&all)
         {

@@ -76,13 +76,15 @@ impl Rights {
     }
 
     /// Returns which of the keys that start with `prefix` the user may see in the reply to this command. A listing of
-    /// names needs any access to a key, and the feed needs read access.
+    /// names needs any access to a key, and the feed needs read access. Unless one pattern covers the whole prefix, the
+    /// result lists the literal beginnings of the patterns that can match under it.
     pub(crate) fn visibility_under(
         &self,
         spec: &'static CommandSpec,
         namespace: Namespace<'_>,
         prefix: &[u8],
     ) -> KeyVisibility {
+        // The empty mask is satisfied by a pattern with any access.
         let access = if matches!(spec.run, Run::Keyspace(_)) { 0 } else { READ };
 
         let mut starts = Vec::new();

@@ -92,7 +92,8 @@ pub(crate) fn is_unknown(reply: &Reply) -> bool {
 }
 
 impl Pop {
-    /// Cancels the pop or, if it has been executed, pushes its elements back.
+    /// Cancels the pop or, if it has been executed, pushes its elements back. The pop may be a block: one internal
+    /// command that stands for several repetitions of it.
     async fn undo(&self) -> Result<(), ErrorReply> {
         if !is_mutated!("pop-not-cancelled") && self.cancel().await? == Cancellation::Cancelled {
             return Ok(());
@@ -135,6 +136,7 @@ impl Pop {
 
         loop {
             match self.shared.node.cancel(&requests, &self.id).await {
+                // A shard forgets request ids, so this late it may no longer know that the pop was executed.
                 Ok(Cancellation::Cancelled) if time::now() >= deadline => {
                     return Err(ErrorReply::new("its request id may have expired during a wait for locks"));
                 }

@@ -157,6 +157,8 @@ impl WaitQueues {
 
         let is_signalled = waiter.is_signalled();
         for awaited_key in &waiter.keys {
+            // The caller goes on serving the queue of `key`. A write to another key may have been meant for this
+            // client, so the next one there must try instead.
             let wakes_next = is_signalled && awaited_key != key;
             state.leave(kind, awaited_key, ticket, wakes_next);
         }

@@ -79,6 +79,12 @@ pub(crate) struct DeliveredReply {
     pub(crate) begun: Instant,
 }
 
+/// The session and the reply of a blocked command that another connection has executed.
+struct ExecutedCommand {
+    parked: ParkedSession,
+    delivered: DeliveredReply,
+}
+
 /// A blocked client, as seen by the connections that write its keys.
 pub(crate) struct Waiter {
     pub(crate) keys: Vec<Bytes>,
@@ -100,7 +106,7 @@ enum WaiterState {
     /// session back.
     Claimed { is_signalled: bool, is_wanted: bool },
     /// Another connection has executed the command.
-    Done(Box<(ParkedSession, DeliveredReply)>),
+    Done(Box<ExecutedCommand>),
     /// The client is no longer blocked.
     Over,
 }
@@ -144,7 +150,7 @@ impl Waiter {
                 } else {
                     return match std::mem::take(&mut *state) {
                         WaiterState::ParkedSession { parked, .. } => Some((parked.session, None)),
-                        WaiterState::Done(done) => Some((done.0.session, Some(done.1))),
+                        WaiterState::Done(done) => Some((done.parked.session, Some(done.delivered))),
                         _ => None,
                     };
                 }
@@ -158,7 +164,7 @@ impl Waiter {
     pub(crate) fn end(&self) {
         let previous = std::mem::replace(&mut *self.state.lock(), WaiterState::Over);
         if let WaiterState::Done(done) = previous {
-            put_back(done.0, done.1.reply);
+            put_back(done.parked, done.delivered.reply);
         }
     }
 
@@ -229,7 +235,8 @@ impl Claim {
         }
     }
 
-    /// Parks the session again, so that the client stays blocked.
+    /// Parks the session again, so that the client stays blocked. Wakes the client if it is waiting to get its session
+    /// back. Returns `Again` if one of its keys was written during the attempt.
     fn park_again(self, parked: Box<ParkedSession>) -> ClaimOutcome {
         let mut state = self.waiter.state.lock();
         let WaiterState::Claimed { is_signalled, is_wanted } = *state else { return ClaimOutcome::No };
@@ -250,7 +257,7 @@ impl Claim {
             return ClaimOutcome::No;
         }
 
-        *state = WaiterState::Done(Box::new((*parked, delivered)));
+        *state = WaiterState::Done(Box::new(ExecutedCommand { parked: *parked, delivered }));
         self.waiter.woken.notify_one();
         ClaimOutcome::Yes
     }

@@ -68,9 +68,10 @@ async fn prepare(shared: &Shared) -> Result<Progress, String> {
     Ok(Progress::Unconfirmed)
 }
 
-/// Applies the credentials whenever the settings have been read. Runs until the server stops. It repeats an attempt
-/// until that is complete, and admits the clients that were held back after the first success.
+/// Applies `requirepass` and the users file whenever the settings have been read. Runs until the server stops. It
+/// repeats an attempt until that is complete, and admits the clients that were held back after the first success.
 async fn follow(shared: Arc<Shared>, mut passwords: watch::Receiver<Option<String>>) {
+    // Wait, without a time limit, until the node may use its copy of the users.
     while !shared.acl.trust.wait().await {}
 
     while passwords.changed().await.is_ok() {
@@ -108,6 +109,7 @@ async fn follow(shared: Arc<Shared>, mut passwords: watch::Receiver<Option<Strin
 /// later, would apply them again unless that node answers. Runs until the server stops.
 async fn record_loads_of_others(shared: Arc<Shared>) {
     let Some(path) = shared.settings().users_file.clone() else { return };
+    // Wait, without a time limit, until the node may use its copy of the users.
     while !shared.acl.trust.wait().await {}
 
     let mut version = shared.acl.table().version;
@@ -165,6 +167,7 @@ async fn apply(shared: &Shared, password: Option<&str>) -> Result<Progress, Stri
     if let Some(path) = &shared.settings().users_file {
         match read(path).await {
             Ok(users) => configured.users = Some(users),
+            // No users have been stored yet, so the file is their only source.
             Err(error) if shared.acl.table().version == 0 => return Err(error),
             // A node needs no file once there are users.
             Err(_) if matches!(path.try_exists(), Ok(false)) => {}

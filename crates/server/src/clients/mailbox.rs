@@ -101,7 +101,7 @@ impl Mailbox {
         waiting.update_reservation();
     }
 
-    /// Removes up to `bytes_max` bytes of messages, and at least one message if there is any.
+    /// Removes messages until their size reaches `bytes_max`. The last one may exceed it.
     pub(crate) fn take(&self, bytes_max: usize) -> Vec<Message> {
         let mut waiting = self.waiting.lock();
         let mut taken = Vec::new();

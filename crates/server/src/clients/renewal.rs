@@ -20,7 +20,7 @@ pub(crate) async fn change<T>(
     mut make: impl FnMut(&UserTable) -> Result<(Rows, T), ErrorReply>,
 ) -> Result<T, ErrorReply> {
     let namespaces = shared.node.namespaces();
-    let is_copied = namespaces.begin_change_of_users().await.map_err(|error| error.error_reply())?;
+    let is_copied_by_standby = namespaces.begin_change_of_users().await.map_err(|error| error.error_reply())?;
 
     for _ in 0..ATTEMPTS_MAX {
         reload_users(shared);
@@ -41,7 +41,8 @@ pub(crate) async fn change<T>(
         let change = UsersChange { seen: table.version, rows, next };
         if shared.node.change_users(change).await.map_err(|error| error.error_reply())? {
             reload_users(shared);
-            if is_copied {
+            if is_copied_by_standby {
+                // Fail if a switch of roles has overtaken the change, because the new primary may lack it.
                 namespaces.confirm_copied_change().await.map_err(|error| error.error_reply())?;
             }
             return Ok(result);

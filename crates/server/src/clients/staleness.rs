@@ -70,6 +70,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
 
         trust.set(CHECK_VALID_FOR);
         sleep(CHECK_EVERY).await;
+        // If the trust has lapsed, the process was paused. It must first read the heartbeats that are outdated by now.
         if !trust.holds() {
             sleep(BACKLOG_READ_WITHIN).await;
         }

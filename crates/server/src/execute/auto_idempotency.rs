@@ -21,7 +21,7 @@ use kvorum_node::{Mode, Request, Session};
 const PLAIN_WORDS_MAX: usize = 1_000;
 
 /// Returns whether a request is a pop or a writing script, whose reply may hold the only copy of some data.
-fn is_taking(request: &Request<'_>) -> bool {
+fn is_pop_or_script(request: &Request<'_>) -> bool {
     let spec = request.spec;
     spec.is_write() && (spec.runs_scripts() || spec.flags.has(Flags::TAKES))
 }
@@ -47,25 +47,27 @@ impl RequestIds {
     /// together without a key.
     fn assign(&self, session: &mut Session, requests: &[Request<'_>]) -> usize {
         let is_write = |index: &usize| requests.get(*index).is_some_and(|request| request.spec.is_write());
-        let Some(taking_index) = requests.iter().position(is_taking) else {
+        let Some(pop_index) = requests.iter().position(is_pop_or_script) else {
             if let [write] = requests
                 && write.spec.is_write()
-                && self.has_spare_for(write)
+                && self.take_spare_for(write)
             {
                 self.assign_if_unset(session);
             }
             return requests.len();
         };
 
-        let other_write = (0..requests.len()).filter(|index| *index != taking_index).find(is_write);
-        if other_write.is_some() && !self.has_spare(time::now()) {
+        let other_write = (0..requests.len()).filter(|index| *index != pop_index).find(is_write);
+        if other_write.is_some() && !self.take_spare(time::now()) {
             return requests.len();
         }
-        if other_write.is_some_and(|other_write| other_write < taking_index) {
-            return taking_index;
+        // Forward the earlier writes first, without a key. The pop or script gets its own in a later batch.
+        if other_write.is_some_and(|other_write| other_write < pop_index) {
+            return pop_index;
         }
 
         self.assign_if_unset(session);
+        // The batch ends before the next write, which the key must not cover.
         other_write.unwrap_or(requests.len())
     }
 
@@ -78,9 +80,11 @@ impl RequestIds {
         }
     }
 
-    fn has_spare_for(&self, write: &Request<'_>) -> bool {
+    /// Returns whether a plain write (neither a pop nor a script) gets an idempotency key, and if so counts that
+    /// against the rate limit.
+    fn take_spare_for(&self, write: &Request<'_>) -> bool {
         let can_have_one = matches!(write.spec.run, Run::Data(_)) && write.namespace.mode() == Mode::Strong;
-        can_have_one && write.args.len() <= PLAIN_WORDS_MAX && self.has_spare_for_plain(time::now())
+        can_have_one && write.args.len() <= PLAIN_WORDS_MAX && self.take_spare_for_plain(time::now())
     }
 
     /// Generates an idempotency key for `session`, unless the client has chosen one.

@@ -44,6 +44,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 
         let mut batches: BTreeMap<NamespaceId, Vec<Bytes>> = BTreeMap::new();
         for key in keys {
+            // A key that already has a task of its own stays out of the batch, which it might delay.
             if reapers.requested.contains_key(&key) {
                 reapers.add(&shared, key, 1).await;
             } else {
@@ -124,7 +125,8 @@ impl Reapers {
     }
 
     fn start(&mut self, shared: &Arc<Shared>, key: Key, rounds: usize) {
-        let task = self.tasks.spawn(reap(Arc::clone(shared), key.0, vec![key.1.clone()], rounds));
+        let (namespace, name) = &key;
+        let task = self.tasks.spawn(reap(Arc::clone(shared), *namespace, vec![name.clone()], rounds));
         self.keys.insert(task.id(), key.clone());
         self.requested.insert(key, 0);
     }

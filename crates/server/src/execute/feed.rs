@@ -62,6 +62,8 @@ impl Feed {
         shared: &Shared,
         give_up: impl Future<Output = ()>,
     ) -> Result<ChangePage, ErrorReply> {
+        // A cursor is recent if it lies after a whole commit (its stamp) that is close to the present. Its consumer
+        // skips its own read, and joins the wait of those that have caught up.
         let is_recent = |position: Position| {
             position == Position::end_of(position.stamp)
                 && shared.node.now_ms().abs_diff(position.stamp.time_ms()) <= SHARED_AGE_MS_MAX
@@ -86,6 +88,7 @@ impl Feed {
             // After an error the consumer still gets its cursor. If the error lasts, the next call reports it.
             let Some(next) = next else { break };
             page = next.or(page);
+            // The read has not advanced, because a transaction across groups is still open.
             if !waits && self.from == previous_cursor {
                 tokio::time::sleep(STALLED_PAUSE).await;
             }
@@ -109,7 +112,7 @@ impl Feed {
     ) -> Result<Option<ChangePage>, ErrorReply> {
         let rights = self.rights(shared).await?;
         let id = self.namespace;
-        let spec = command()?.0;
+        let (spec, _) = command()?;
         let name = || shared.name_of(self.namespace);
         let node = &shared.node;
 

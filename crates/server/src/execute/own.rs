@@ -17,6 +17,7 @@ pub(crate) async fn run_internal(shared: &Shared, namespace: NamespaceId, words:
     publish_messages(shared, &mut session, &mut replies);
 
     let reply = replies.pop()?;
+    // A write with an unknown outcome may have happened without its invalidations, so clear all client-side caches.
     if reply.error().is_some_and(|error| error.is_unknown()) && shared.node.pubsub().publishes_writes() {
         shared.publish(Publication::any_written(), None);
     }

@@ -86,7 +86,8 @@ impl<'s> PermittedScan<'s> {
         PermittedScan { shared, execution: Execution::new(shared, session, account), namespace }
     }
 
-    /// Returns the reply to `SCAN` with these arguments.
+    /// Returns the reply to `SCAN` with these arguments. If it fails and a new copy has replaced the namespace, it is
+    /// tried once more in that copy.
     pub(crate) async fn page(mut self, rights: &Rights, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let page = self.try_page(rights, args).await;
         let Err(error) = &page else { return page };
@@ -128,7 +129,8 @@ impl<'s> PermittedScan<'s> {
             && page.end().is_none_or(|end| range.reached.as_ref() < Some(end))
         {
             for place in self.advance(range, order).await? {
-                if rights.may_see(spec, Some(Namespace { id, name: &name }), &place.1) {
+                let (_, key) = &place;
+                if rights.may_see(spec, Some(Namespace { id, name: &name }), key) {
                     page.add(&place);
                 }
             }

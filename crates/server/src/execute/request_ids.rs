@@ -65,7 +65,7 @@ impl RequestIds {
 
     /// Takes one optional ("spare") idempotency key from the rate limit, and returns whether one was
     /// available at `now`.
-    pub(crate) fn has_spare(&self, now: Instant) -> bool {
+    pub(crate) fn take_spare(&self, now: Instant) -> bool {
         const INTERVAL_MICROS: u64 = 1_000_000 / SPARE_PER_SECOND;
 
         let now = self.micros(now);
@@ -81,20 +81,21 @@ impl RequestIds {
         true
     }
 
-    /// Like `has_spare`, but for a plain write (neither a pop nor a script). While plain writes exceed
+    /// Like `take_spare`, but for a plain write (neither a pop nor a script). While plain writes exceed
     /// `FLOOD_WRITES` per time window they get no idempotency keys, which leaves the rate limit to pipelines
     /// of pops and scripts.
-    pub(crate) fn has_spare_for_plain(&self, now: Instant) -> bool {
+    pub(crate) fn take_spare_for_plain(&self, now: Instant) -> bool {
         let window = self.micros(now) / WINDOW_MICROS;
         if self.window.fetch_max(window, Relaxed) < window {
             self.plain_writes.store(0, Relaxed);
         }
 
         if self.plain_writes.fetch_add(1, Relaxed) == FLOOD_WRITES {
+            // Suspend them for the rest of this window and all of the next.
             self.flooded_until.store(window + 2, Relaxed);
         }
 
-        window >= self.flooded_until.load(Relaxed) && self.has_spare(now)
+        window >= self.flooded_until.load(Relaxed) && self.take_spare(now)
     }
 
     fn micros(&self, now: Instant) -> u64 {
@@ -113,12 +114,12 @@ mod tests {
         let at = |ms| ids.begun + Duration::from_millis(ms);
         let given = |second: u64, each_ms: usize| {
             let times = (second * 1000..(second + 1) * 1000).flat_map(|ms| std::iter::repeat_n(ms, each_ms));
-            times.filter(|ms| ids.has_spare_for_plain(at(*ms))).count()
+            times.filter(|ms| ids.take_spare_for_plain(at(*ms))).count()
         };
         assert_eq!(given(1, 1), 1000);
         assert!(given(2, 10) < 250);
         assert_eq!(given(3, 10), 0);
-        assert!(ids.has_spare(at(3_999)));
+        assert!(ids.take_spare(at(3_999)));
         assert_eq!((given(4, 1), given(5, 1)), (750, 1000), "a window after the flood");
     }
 
@@ -127,7 +128,7 @@ mod tests {
         let ids = RequestIds::default();
         let given = |ms: u64| {
             let now = ids.begun + Duration::from_millis(ms);
-            std::iter::repeat_with(|| ids.has_spare(now)).take_while(|has| *has).count() as u64
+            std::iter::repeat_with(|| ids.take_spare(now)).take_while(|has| *has).count() as u64
         };
         assert_eq!(given(10_000), SPARE_AT_ONCE + 1, "after a pause");
         assert_eq!((given(10_000), given(10_001)), (0, 1));

@@ -52,7 +52,7 @@ impl Conditions {
     }
 
     /// Whether a key of this version satisfies `If-Match`; 0: an absent key.
-    pub(super) fn is_matched(&self, version: u64) -> bool {
+    pub(super) fn satisfies_if_match(&self, version: u64) -> bool {
         match &self.matching {
             None => true,
             Some(Tags::Any) => version != 0,
@@ -61,7 +61,7 @@ impl Conditions {
     }
 
     /// Whether a key of this version satisfies `If-None-Match`.
-    pub(super) fn is_changed(&self, version: u64) -> bool {
+    pub(super) fn satisfies_if_none_match(&self, version: u64) -> bool {
         match &self.other_than {
             None => true,
             Some(Tags::Any) => version == 0,
@@ -71,7 +71,7 @@ impl Conditions {
 
     /// Converts the request's `If-Match` and `If-None-Match` headers to a condition that the write command
     /// can check.
-    pub(super) fn demand(&self) -> WriteCondition {
+    pub(super) fn write_condition(&self) -> WriteCondition {
         match (&self.matching, &self.other_than) {
             (None, None) => WriteCondition::Nothing,
             (Some(Tags::Any), None) => WriteCondition::Exists,
@@ -163,7 +163,7 @@ mod tests {
     fn lists_and_foreign_tags_are_compared() {
         let holds = |name: HeaderName, value, version| {
             let conditions = of(&[(name, value)]).unwrap();
-            conditions.is_matched(version) && conditions.is_changed(version)
+            conditions.satisfies_if_match(version) && conditions.satisfies_if_none_match(version)
         };
         for (value, version, matched, changed) in [
             ("*", 7, true, false),
@@ -181,7 +181,7 @@ mod tests {
             assert_eq!(holds(IF_NONE_MATCH, value, version), changed, "If-None-Match: {value} at {version}");
         }
         let lines = of(&[(IF_MATCH, "\"1\""), (IF_MATCH, "\"2\"")]).unwrap();
-        assert!(lines.is_matched(1) && lines.is_matched(2) && !lines.is_matched(3));
+        assert!(lines.satisfies_if_match(1) && lines.satisfies_if_match(2) && !lines.satisfies_if_match(3));
         for bad in ["7", "\"7", "", "\"7\" \"8\"", "*, \"7\"", "w/\"7\""] {
             assert_eq!(of(&[(IF_MATCH, bad)]), None, "{bad}");
         }
@@ -189,16 +189,16 @@ mod tests {
 
     #[test]
     fn simple_conditions_are_checked_by_a_single_command() {
-        let demand = |lines: &[_]| of(lines).unwrap().demand();
-        assert_eq!(demand(&[]), WriteCondition::Nothing);
-        assert_eq!(demand(&[(IF_MATCH, "*")]), WriteCondition::Exists);
-        assert_eq!(demand(&[(IF_MATCH, "\"7\"")]), WriteCondition::Version(7));
-        assert_eq!(demand(&[(IF_NONE_MATCH, "*")]), WriteCondition::Version(0));
-        assert_eq!(Conditions::is_version(7).demand(), WriteCondition::Version(7));
+        let write_condition = |lines: &[_]| of(lines).unwrap().write_condition();
+        assert_eq!(write_condition(&[]), WriteCondition::Nothing);
+        assert_eq!(write_condition(&[(IF_MATCH, "*")]), WriteCondition::Exists);
+        assert_eq!(write_condition(&[(IF_MATCH, "\"7\"")]), WriteCondition::Version(7));
+        assert_eq!(write_condition(&[(IF_NONE_MATCH, "*")]), WriteCondition::Version(0));
+        assert_eq!(Conditions::is_version(7).write_condition(), WriteCondition::Version(7));
         for compared in ["\"1\", \"2\"", "\"abc\"", "W/\"7\""] {
-            assert_eq!(demand(&[(IF_MATCH, compared)]), WriteCondition::Compared, "{compared}");
+            assert_eq!(write_condition(&[(IF_MATCH, compared)]), WriteCondition::Compared, "{compared}");
         }
-        assert_eq!(demand(&[(IF_NONE_MATCH, "\"7\"")]), WriteCondition::Compared);
-        assert_eq!(demand(&[(IF_MATCH, "*"), (IF_NONE_MATCH, "\"7\"")]), WriteCondition::Compared);
+        assert_eq!(write_condition(&[(IF_NONE_MATCH, "\"7\"")]), WriteCondition::Compared);
+        assert_eq!(write_condition(&[(IF_MATCH, "*"), (IF_NONE_MATCH, "\"7\"")]), WriteCondition::Compared);
     }
 }

@@ -103,6 +103,7 @@ pub(super) async fn run(
     while shared.node.delays_writes(job.namespace) && requests.iter().any(|request| request.spec.is_write()) {
         tokio::time::sleep(SWITCH_CHECK_EVERY).await;
     }
+    // The namespace may have been replaced by a new copy of it, or recreated.
     let job = Job { namespace: shared.node.current(job.namespace), ..job };
     for request in &mut requests {
         request.namespace = job.namespace;
@@ -138,6 +139,7 @@ pub(super) async fn run(
     if shared.node.pubsub().publishes_writes() {
         let invalidations = match &executed {
             Ok(Some(replies)) => session::invalidations(shared, &requests, replies, job.request_id.is_some()),
+            // A failed write may have happened all the same, so invalidate all client-side caches.
             Err(_) if requests.iter().any(|request| request.spec.is_write()) => {
                 vec![Publication::any_written()]
             }

@@ -67,7 +67,10 @@ impl ClientIdentity {
     }
 }
 
-/// Authenticates a request. Returns `None` if the credentials match no user.
+/// Authenticates a request by its `Authorization` header. Without one, the user is the one that the client's
+/// certificate names or, without a certificate, `default`. `visitor` is the connection, whose cached login is used
+/// while `generation`, the change counter of the settings and users, is the same. Returns `None` if the credentials
+/// match no user.
 pub(super) fn log_in(
     settings: &ServerSettings,
     users: &UserTable,
@@ -80,7 +83,7 @@ pub(super) fn log_in(
     }
 
     if let (None, Some(names)) = (header, &visitor.user_names) {
-        return Some(Login { rights: users.named(names)?, is_open: false, is_new: true });
+        return Some(Login { rights: users.rights_by_certificate(names)?, is_open: false, is_new: true });
     }
 
     let given = header.and_then(credentials);

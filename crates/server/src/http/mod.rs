@@ -158,8 +158,9 @@ fn protocol() -> http1::Builder {
     protocol
 }
 
-/// Waits until the node has caught up with changes to users. The routes that show the state of a node that
-/// cannot reach its cluster do not wait.
+/// Waits until the node has caught up with changes to users. Fails with 503 if that takes too long, or if the
+/// credentials in its settings are still to be applied. The routes that show the state of a node that cannot reach its
+/// cluster do not wait.
 async fn wait_for_users(shared: &Shared, path: &str) -> Result<(), ShortResponse> {
     let shows_state = probes::PATHS.contains(&path)
         || matches!(path, "/" | "/v1/status" | "/v1/cluster")

@@ -6,7 +6,8 @@ use super::permit::Caller;
 use super::query::Query;
 use kvorum_node::{HistoryPoint, NamespaceId, PastMoment};
 
-/// Returns the moment that the parameter `at` names, if the request has it. The user needs the permission for `ASOF`.
+/// Returns the earlier state of the namespace that the parameter `at` names, if the request has it: a time, `now`, or a
+/// cursor of the change feed. The user needs the permission for `ASOF`.
 pub(super) async fn moment(
     caller: &Caller<'_>,
     namespace: NamespaceId,

@@ -90,6 +90,7 @@ fn id_of(headers: &HeaderMap) -> Bytes {
 
 /// Parses `version-trace-parent-flags` and returns the trace id. Later versions may append fields.
 fn parse(header: &[u8]) -> Option<&[u8]> {
+    // The four fields have 2, 32, 16 and 2 digits, with three dashes between them.
     let (known, rest) = header.split_at_checked(55)?;
     let parts: Vec<&[u8]> = known.split(|byte| *byte == b'-').collect();
     let [version, trace, parent, flags] = parts.as_slice() else { return None };

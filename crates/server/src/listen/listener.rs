@@ -398,6 +398,7 @@ fn admit(
     let local_ip = stream.local_address().map_or(peer.ip(), |local| local.ip());
     let connection_limit = connection_limit(settings.max_clients, peer.ip(), local_ip);
     let is_denied = settings.protected_mode && is_remote && shared.acl.table().is_open(&settings);
+    // Only a client that certainly uses no TLS can read a refusal now.
     let is_plain = shared.certificates.is_none() || matches!(stream, Accepted::Unix(_));
     let denied = is_denied.then_some(DENIED);
 

@@ -172,7 +172,7 @@ fn spawn_connection(
             let listed_client = Arc::clone(&client);
             let task = tasks.spawn(async move {
                 let _resources = resources;
-                let _listed = ClientRegistration(&shared, &client);
+                let _listed = ClientRegistration { shared: &shared, client: &client };
                 let opening = Box::pin(tls::open(stream, peer, endpoint, denied, &shared));
                 let Some(stream) = opening.await else { return };
 
@@ -221,10 +221,13 @@ impl Drop for ConnectionSlot {
 
 /// A client's entry in the list of open connections. It is removed on drop, however the connection's task
 /// ends.
-struct ClientRegistration<'c>(&'c Shared, &'c crate::clients::Client);
+struct ClientRegistration<'c> {
+    shared: &'c Shared,
+    client: &'c crate::clients::Client,
+}
 
 impl Drop for ClientRegistration<'_> {
     fn drop(&mut self) {
-        self.0.clients.close(self.1);
+        self.shared.clients.close(self.client);
     }
 }

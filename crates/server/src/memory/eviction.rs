@@ -79,7 +79,7 @@ impl Memory {
             return;
         }
 
-        if accounts.values().any(|account| account.is_gathering()) {
+        if accounts.values().any(|account| account.is_fetching_reply()) {
             let since = *self.spared_since.lock().get_or_insert(now);
             if now.duration_since(since) < SPARED_FOR {
                 return;

@@ -77,7 +77,7 @@ pub(crate) struct Memory {
     spared_since: Mutex<Option<Instant>>,
     /// Reports the bytes that client connections use to the node, which shrinks its caches by as much.
     report_usage: Box<dyn Fn(u64) + Send + Sync>,
-    lent_steps: AtomicU64,
+    reported_steps: AtomicU64,
 }
 
 /// Limits for the messages that wait for one subscriber.
@@ -159,7 +159,7 @@ impl Account {
 
     /// Whether the server is fetching a reply for the connection, and the connection is not waiting for
     /// memory.
-    fn is_gathering(&self) -> bool {
+    fn is_fetching_reply(&self) -> bool {
         self.pending_reply_bytes.load(Relaxed) > 0 && !self.waits.load(Relaxed)
     }
 
@@ -214,7 +214,7 @@ impl Memory {
             searched_at: Mutex::default(),
             spared_since: Mutex::default(),
             report_usage: Box::new(report_usage),
-            lent_steps: AtomicU64::new(0),
+            reported_steps: AtomicU64::new(0),
         }
     }
 
@@ -298,8 +298,8 @@ impl Memory {
     /// use has crossed a multiple of `REPORT_STEP_BYTES`.
     fn changed(&self, held_bytes: u64) {
         let steps = (held_bytes + self.overhead_bytes.load(Relaxed)) / REPORT_STEP_BYTES;
-        if self.lent_steps.load(Relaxed) != steps {
-            self.lent_steps.store(steps, Relaxed);
+        if self.reported_steps.load(Relaxed) != steps {
+            self.reported_steps.store(steps, Relaxed);
             (self.report_usage)(steps * REPORT_STEP_BYTES);
         }
     }
@@ -486,6 +486,7 @@ impl Reservation {
             if !self.account.is_listed.swap(true, Relaxed) {
                 self.memory.accounts.lock().insert(self.account.id, Arc::clone(&self.account));
             }
+            // A client's time to make progress starts when it begins to hold memory.
             if self.account.held_bytes.fetch_add(added, Relaxed) == 0 {
                 self.account.stall.lock().restart();
             }

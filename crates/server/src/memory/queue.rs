@@ -38,18 +38,22 @@ impl Queue {
 }
 
 /// A place in the queue.
-struct Place<'m>(&'m Memory, u64);
+struct Place<'m> {
+    memory: &'m Memory,
+    number: u64,
+}
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
-        let mut queue = self.0.queue.lock();
-        queue.waiting.remove(&self.1);
-        queue.pass_turn(self.1);
+        let mut queue = self.memory.queue.lock();
+        queue.waiting.remove(&self.number);
+        queue.pass_turn(self.number);
     }
 }
 
 impl Memory {
-    /// Waits until `has_room` holds and no other request goes first.
+    /// Waits until `has_room` holds and no other request goes first. Requests go in their order of arrival, but the
+    /// newest goes first while stalled clients are being disconnected, so a request can lose its turn again.
     pub(super) async fn in_turn(&self, has_room: impl Fn() -> bool) {
         let woken = Arc::new(Notify::new());
         let place = {
@@ -57,10 +61,10 @@ impl Memory {
             let number = queue.next_number;
             queue.next_number += 1;
             queue.waiting.insert(number, Arc::clone(&woken));
-            Place(self, number)
+            Place { memory: self, number }
         };
 
-        let is_next = || self.queue.lock().pass_turn(place.1);
+        let is_next = || self.queue.lock().pass_turn(place.number);
         loop {
             while !is_next() {
                 woken.notified().await;

@@ -198,6 +198,9 @@ impl Threads {
 /// Returns how many of `all` threads should be active. Up to half of them depend only on the load. Further
 /// threads require cores that other programs leave free, because a thread that is waiting for a core still
 /// holds its latches.
+///
+/// `busy` is the load, in threads. If nearly all commands are string reads (`only_reads`), a fair share of a core
+/// suffices.
 fn wanted(active: usize, all: usize, Load { busy, cores, only_reads }: Load) -> usize {
     let needed = match active as f64 {
         count if busy > count * BUSY_MAX => (active * 2).min(all),
@@ -205,6 +208,7 @@ fn wanted(active: usize, all: usize, Load { busy, cores, only_reads }: Load) -> 
         _ => active,
     };
 
+    // Adding a thread needs more spare CPU than keeping one, so that their number does not oscillate.
     let fits = |count: &usize| {
         let (free, fair) =
             if *count > active { (FREE_TO_BEGIN, FAIR_TO_BEGIN) } else { (FREE_TO_STAY, FAIR_TO_STAY) };

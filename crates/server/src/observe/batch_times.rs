@@ -87,7 +87,9 @@ impl BatchTimes {
         visit(next..self.count, self.common());
     }
 
-    /// Returns the index and the duration of the commands that belong in the slow log, in order.
+    /// Returns the index and the duration of the commands that belong in the slow log, in order. `common` is the
+    /// duration of a command whose work was not measured separately: the waits of the whole batch, and an equal `share`
+    /// of the remaining work.
     pub(crate) fn slow(&self, requests: &[Request<'_>], threshold: Duration) -> Vec<(usize, Duration)> {
         if self.common() < threshold {
             let measured = self.measured.iter().map(|&(index, work)| (index, self.common() + work));
@@ -114,6 +116,7 @@ impl BatchTimes {
             }
         }
 
+        // If no command is a likely cause, the first write, or else the first command, stands for the batch.
         if slow.is_empty() {
             let first = logged.min_by_key(|(_, request)| !request.spec.is_write());
             slow.extend(first.map(|(index, _)| (index, self.common())));

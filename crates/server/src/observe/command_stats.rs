@@ -87,6 +87,7 @@ impl CommandStats {
         let mut misses = 0;
         let mut reads = 0;
         let mut writes = 0;
+        // Consecutive calls of the same command share one update of its counters.
         let mut rest = requests.iter().zip(replies).peekable();
         while let Some((first, reply)) = rest.next() {
             let mut calls = 1;
@@ -208,7 +209,7 @@ impl CommandStats {
     }
 
     /// Returns the counts, including hits and misses, summed over all namespaces.
-    pub(crate) fn found(&self) -> NamespaceCounts {
+    pub(crate) fn totals(&self) -> NamespaceCounts {
         let add = |sum: NamespaceCounts, counts: NamespaceCounts| NamespaceCounts {
             reads: sum.reads + counts.reads,
             writes: sum.writes + counts.writes,
@@ -470,7 +471,7 @@ mod tests {
         command_stats.requests(&requests, &replies, Duration::from_micros(10));
         command_stats.latency(requests[0].spec, 3, Duration::from_micros(10));
         let counts = NamespaceCounts { reads: 5, writes: 1, hits: 4, misses: 3 };
-        assert_eq!(command_stats.found(), counts);
+        assert_eq!(command_stats.totals(), counts);
         let written = |write: fn(&CommandStats, &mut String) -> std::fmt::Result| {
             let mut out = String::new();
             write(&command_stats, &mut out).unwrap();

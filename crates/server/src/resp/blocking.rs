@@ -94,7 +94,7 @@ pub(super) struct RetryState {
     refusal: Option<Reply>,
     /// Whether the blocked client is retrying its command without having been notified of a write to its
     /// keys.
-    is_late: bool,
+    is_unprompted: bool,
     /// The time until which a new blocking command ignores that its client has closed the connection (see
     /// [`HALF_CLOSE_GRACE`]); `None` once every key has been tried.
     grace_until: Option<Instant>,
@@ -134,6 +134,7 @@ impl Pipeline {
             return self.execute(&mut vec![request], wire).await;
         };
 
+        // Only `XREAD` with the id `$` has ids that must first be replaced by that of the stream's last entry.
         if call.last_ids().is_empty() {
             return self.try_or_wait(request, &call, may_defer, wire).await;
         }
@@ -224,7 +225,7 @@ impl Pipeline {
             is_first: true,
             pause: None,
             refusal: None,
-            is_late: false,
+            is_unprompted: false,
             grace_until,
         }
     }
@@ -267,8 +268,8 @@ impl Pipeline {
         let shared = Arc::clone(&self.session.shared);
         let client = Arc::clone(&self.session.client);
         let keys = call.keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
-        let mut place = match shared.wait_queues.join(&client, wait_kind(command.namespace, &call), keys) {
-            Ok(place) => place,
+        let mut membership = match shared.wait_queues.join(&client, wait_kind(command.namespace, &call), keys) {
+            Ok(membership) => membership,
             Err(error) => return self.answer(Reply::Error(error), wire).await,
         };
         let _overhead = Overhead::new(&shared.memory, BLOCKED_BYTES);
@@ -288,31 +289,33 @@ impl Pipeline {
                     break Reply::Error(error);
                 }
 
-                match self.try_keys(request, &call, &place, &mut tries, wire).await {
+                match self.try_keys(request, &call, &membership, &mut tries, wire).await {
                     Ok(false) => {}
                     Err(error) if error.kind() == CLIENT_GONE => return self.leave(),
                     answered => return answered.map(drop),
                 }
 
-                if call.reader.is_some() && tries.pause.is_none() && place.turns().contains(&true) {
+                // No write announces that a stream expires or a pending entry becomes idle, so `XREADGROUP` needs a
+                // timer.
+                if call.reader.is_some() && tries.pause.is_none() && membership.turns().contains(&true) {
                     tries.pause = reader_pause(&call, self.first_expiry(request, call.keys, wire).await?);
                 }
                 if tries.can_be_parked() {
                     let session = std::mem::take(&mut self.session.node);
                     let command = Arc::clone(&command);
                     let host = Arc::clone(&shared);
-                    place.waiter.park(ParkedSession { command, session, host, generation });
+                    membership.waiter.park(ParkedSession { command, session, host, generation });
                 }
             }
 
-            place.block();
+            membership.block();
             client.progress.activity.rest();
-            let event = self.until_event(&place, until, paused_until, &mut tries, wire).await;
+            let event = self.until_event(&membership, until, paused_until, &mut tries, wire).await;
             if matches!(event, Event::Gone) {
                 return self.leave();
             }
 
-            if let Some((session, delivered)) = place.waiter.unpark().await {
+            if let Some((session, delivered)) = membership.waiter.unpark().await {
                 self.session.node = session;
                 if let Some(delivered) = delivered {
                     return self.reply_with(request, delivered.into(), &tries, wire).await;
@@ -323,18 +326,19 @@ impl Pipeline {
             }
         };
 
-        drop(place);
+        drop(membership);
         self.note_failure(&reply);
         // As in Redis, the time for which a command was blocked does not count as its duration.
         shared.command_stats.command(command.spec, &reply, Duration::ZERO);
         self.answer(reply, wire).await
     }
 
-    /// Waits until the client should retry its keys or its wait is over. `until` is the command's deadline,
-    /// and `paused_until` is the end of `CLIENT PAUSE`, if one is active.
+    /// Waits until the client should retry its keys or its wait is over. `until` is the command's deadline, and
+    /// `paused_until` is the end of `CLIENT PAUSE`, if one is active. Without any event it retries after `tries.pause`
+    /// or else `RETRY_EVERY`, in case the notification of a write was lost.
     async fn until_event(
         &self,
-        place: &QueueMembership,
+        membership: &QueueMembership,
         until: Option<Instant>,
         paused_until: Option<Instant>,
         tries: &mut RetryState,
@@ -348,7 +352,7 @@ impl Pipeline {
         };
 
         let pause = tries.pause.take().unwrap_or(RETRY_EVERY);
-        tries.is_late = false;
+        tries.is_unprompted = false;
         tries.grace_until = None;
 
         tokio::select! {
@@ -365,9 +369,9 @@ impl Pipeline {
             () = shared.pause.wait(paused_until.unwrap_or_else(time::now)), if paused_until.is_some() => {
                 Event::Retry
             }
-            () = place.waiter.woken(), if paused_until.is_none() => Event::Retry,
+            () = membership.waiter.woken(), if paused_until.is_none() => Event::Retry,
             () = sleep(pause) => {
-                tries.is_late = pause == RETRY_EVERY;
+                tries.is_unprompted = pause == RETRY_EVERY;
                 Event::Retry
             }
         }
@@ -379,17 +383,19 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Tries a blocking command on each key for which this client is next in the wait queue. Returns whether
-    /// the client got a reply.
+    /// Tries a blocking command on each key for which this client is next in the wait queue: on all at once if it is
+    /// next for all and they can be tried together, and otherwise one by one. Returns whether the client got a reply.
+    /// Only the first attempt reports an awaited key of the wrong type; later ones keep waiting, except for the reader
+    /// of a consumer group (`call.reader`).
     async fn try_keys(
         &mut self,
         request: Request<'_>,
         call: &BlockingCall<'_>,
-        place: &QueueMembership,
+        membership: &QueueMembership,
         tries: &mut RetryState,
         wire: &mut ClientSocket,
     ) -> io::Result<bool> {
-        let turns = place.turns();
+        let turns = membership.turns();
         let is_first = std::mem::replace(&mut tries.is_first, false);
 
         if !tries.tries_keys_separately && turns.iter().all(|is_turn| *is_turn) {
@@ -458,7 +464,7 @@ impl Pipeline {
             return Ok(false);
         }
 
-        counters::add(&self.shared().counters.late_wakeups, usize::from(tries.is_late));
+        counters::add(&self.shared().counters.late_wakeups, usize::from(tries.is_unprompted));
         self.reply_with(request, attempt, tries, wire).await?;
         Ok(true)
     }

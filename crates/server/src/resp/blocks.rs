@@ -20,7 +20,7 @@ fn is_exec(spec: &CommandSpec) -> bool {
     matches!(spec.run, Run::Session(SessionCommand::Exec))
 }
 
-/// Divides pending requests into whole blocks and single commands.
+/// Divides pending requests into units: whole blocks (the commands from `MULTI` to `EXEC`) and single commands.
 pub(super) fn units<'p, 'r>(mut requests: &'p [Request<'r>]) -> impl Iterator<Item = &'p [Request<'r>]> {
     std::iter::from_fn(move || {
         let is_block = is_multi(requests.first()?.spec);
@@ -47,7 +47,7 @@ pub(super) fn has_deferred(requests: &[Request<'_>]) -> bool {
     requests.iter().any(|request| matches!(request.spec.run, Run::Session(_)))
 }
 
-/// Returns `count`, raised so that this many of `requests` do not end within a block.
+/// Returns `count`, raised so that this many of `requests` do not end within a block (from `MULTI` to `EXEC`).
 pub(super) fn whole_blocks(requests: &[Request<'_>], count: usize) -> usize {
     let mut end = 0;
     for unit in units(requests) {
@@ -71,7 +71,8 @@ impl<'r> Blocks<'r> {
         Blocks(units(requests).filter_map(block).collect())
     }
 
-    /// Returns what is forwarded for `requests`.
+    /// Returns what is forwarded for `requests`: one command for each block (from `MULTI` to `EXEC`), and the other
+    /// requests as they are, except for `PUBLISH`.
     pub(super) fn forwarded<'b>(&'b self, requests: &[Request<'b>]) -> Vec<Request<'b>> {
         let mut blocks = self.0.iter();
         let forwarded = |unit: &[Request<'b>]| match unit {
@@ -103,8 +104,9 @@ impl Pipeline {
         spec.is_publish() && self.may_defer()
     }
 
-    /// Adds a block to `pending` if `commands` begin with one that is complete, small and permitted. Returns the
-    /// number of its commands, with `MULTI` and `EXEC`, or else 0.
+    /// Adds a block (a transaction from `MULTI` to `EXEC`) to `pending` if `commands` begin with one that is complete,
+    /// small and permitted, so that it is forwarded with the data commands around it. Returns the number of its
+    /// commands, with `MULTI` and `EXEC`, or else 0.
     pub(super) fn defer_block<'r>(
         &self,
         commands: impl Iterator<Item = Args<'r>>,
@@ -142,7 +144,9 @@ impl Pipeline {
     }
 
     /// Replaces the replies to `forwarded` with one for each of the leading `requests` that they cover, and executes
-    /// `PUBLISH`. The commands of a block get their own replies, and its `EXEC` gets `OK` or the block's error.
+    /// `PUBLISH`. The commands of a block get their own replies, and its `EXEC` gets `OK` or the block's error. A block
+    /// is a transaction from `MULTI` to `EXEC`, which was forwarded as one command. A `PUBLISH` behind a write that has
+    /// failed for a temporary reason is refused.
     pub(super) fn spread_replies(&mut self, requests: &[Request<'_>], forwarded: &[Request<'_>]) {
         let node = &self.session.shared.node;
         let forwarded_replies = std::mem::take(&mut self.replies);
@@ -183,8 +187,8 @@ impl Pipeline {
     }
 }
 
-/// Turns [spread](Pipeline::spread_replies) replies into those of the protocol: the commands of a block are queued,
-/// and `EXEC` has their replies unless it has an error.
+/// Turns [spread](Pipeline::spread_replies) replies into those of the protocol: the commands of a block (from `MULTI`
+/// to `EXEC`) get `QUEUED`, and `EXEC` has their replies unless it has an error.
 pub(super) fn gather_replies(requests: &[Request<'_>], mut replies: &mut [Reply]) {
     for unit in units(requests) {
         let Some(unit_replies) = replies.split_off_mut(..unit.len()) else { return };

@@ -212,7 +212,8 @@ impl Connection {
     }
 
     /// Receives and refuses the rest of an interrupted pipeline, which is whatever arrives before the client can know
-    /// of the failure. `bytes` is the size of the input so far.
+    /// of the failure. `bytes` is the size of the input so far. The pipeline counts as ended when too little input
+    /// arrives in an interval. If it lasts for `REST_TIME_MAX`, the connection is closed.
     async fn refuse_rest(&mut self, mut bytes: usize, wire: &mut ClientSocket) -> io::Result<()> {
         let close_at = time::now() + REST_TIME_MAX;
         // The first interval only takes what has already arrived.

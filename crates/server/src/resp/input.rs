@@ -53,6 +53,7 @@ impl Input {
         }
 
         let needed = announced.max(unused_bytes + 1);
+        // Keep the buffer unless it is too small, or far larger than needed.
         let suitable_sizes = needed..=INPUT_BYTES.max(needed * 4);
         if suitable_sizes.contains(&self.buffer.len()) {
             self.buffer.copy_within(self.start..self.end, 0);
@@ -139,7 +140,8 @@ impl Input {
 /// Returns the size beyond which a buffer that needs `needed` bytes gets no spare room. Spare room counts
 /// against the memory limit, so it must not take a command that fits beside other clients over that limit.
 fn growth_limit(needed: usize, wire: &ClientSocket) -> usize {
-    let bytes_max = usize::try_from(wire.account().0.single_bytes_max()).unwrap_or(usize::MAX);
+    let (memory, _) = wire.account();
+    let bytes_max = usize::try_from(memory.single_bytes_max()).unwrap_or(usize::MAX);
     needed.saturating_add(bytes_max / 8).min(bytes_max)
 }
 

@@ -23,7 +23,7 @@ impl Pipeline {
     /// Removes that error and all later replies, and returns the error. The caller then serves the request
     /// with `reply_by_pages` and executes the later ones again. Does nothing if one of the later requests is
     /// a write.
-    pub(super) fn take_refused(&mut self, requests: &[Request<'_>]) -> Option<Reply> {
+    pub(super) fn take_too_large_error(&mut self, requests: &[Request<'_>]) -> Option<Reply> {
         if self.session.node.has_partial_replies() || self.output.is_muted() {
             return None;
         }
@@ -96,6 +96,7 @@ impl Pipeline {
         let took = took + waited.disk + self.send_pages(read, wire).await?;
 
         let requests = std::slice::from_ref(request);
+        // The pages are gone, so a placeholder stands for the reply in the statistics.
         let replies = [Reply::Integer(0)];
         self.session.shared.command_stats.requests(requests, &replies, took);
         self.output.latencies.add_all(requests, took);

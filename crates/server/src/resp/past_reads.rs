@@ -8,7 +8,8 @@ use kvorum_node::{PastMoment, Request, Waited};
 use std::io;
 
 impl Pipeline {
-    /// Executes `requests` at `moment`, and adds their replies to the output.
+    /// Executes `requests` on the earlier state of the data that the client has chosen with `ASOF`, which is `moment`,
+    /// and adds their replies to the output.
     pub(super) async fn execute_in_past(
         &mut self,
         moment: PastMoment,

@@ -158,6 +158,7 @@ impl Pipeline {
                 self.observe(args, &mut pending, wire).await?;
             }
 
+            // `CLIENT REPLY` may suppress this command's reply, but not those of the commands before it.
             let is_quiet = self.session.replies.begin();
             if is_quiet {
                 self.execute(&mut pending, wire).await?;
@@ -165,7 +166,7 @@ impl Pipeline {
             }
 
             match self.session.admit(args) {
-                // In the past, no command waits.
+                // No command blocks while the connection reads an earlier state (`ASOF`).
                 Admitted::Request(request) if self.session.node.as_of.is_some() => pending.push(request),
                 Admitted::Request(request) if BlockingCall::waits(request.spec, request.args) => {
                     self.execute(&mut pending, wire).await?;
@@ -191,6 +192,7 @@ impl Pipeline {
                 self.execute(&mut pending, wire).await?;
                 self.output.mute(false);
             }
+            // The read that `CLIENT CACHING` applies to must run before the override ends.
             if self.session.ends_caching_override(args) {
                 self.execute(&mut pending, wire).await?;
                 self.session.clear_caching_override();
@@ -241,6 +243,7 @@ impl Pipeline {
 
         self.session.note_reads(pending, self.output.is_publishing());
         let has_client_request_id = self.session.node.request_id.is_some();
+        // In a cluster, `pending` may also hold `PUBLISH` and whole transactions from `MULTI` to `EXEC`.
         let has_deferred = self.session.shared.node.is_clustered() && blocks::has_deferred(pending);
         let mut done = 0;
         let mut is_split = false;
@@ -347,10 +350,12 @@ impl Pipeline {
         is_split: &mut bool,
         wire: &mut ClientSocket,
     ) -> io::Result<(usize, usize)> {
-        let protected_count = self.session.shared.assign_request_id(&mut self.session.node, requests);
-        *is_split |= protected_count < requests.len();
-        let requests = requests.get(..protected_count).unwrap_or(requests);
+        let batch_length = self.session.shared.assign_request_id(&mut self.session.node, requests);
+        *is_split |= batch_length < requests.len();
+        let requests = requests.get(..batch_length).unwrap_or(requests);
 
+        // Each transaction from `MULTI` to `EXEC` is forwarded as one command, a block, and `PUBLISH` stays on this
+        // node.
         let blocks = blocks::has_deferred(requests).then(|| Blocks::of(requests));
         let replaced = blocks.as_ref().map(|blocks| blocks.forwarded(requests));
         let forwarded = replaced.as_deref().unwrap_or(requests);
@@ -361,7 +366,7 @@ impl Pipeline {
         self.replies = shared.node.serve(&mut self.session.node, forwarded).await;
 
         self.invalidate_after_lost_reply();
-        let refused = self.take_refused(forwarded);
+        let refused = self.take_too_large_error(forwarded);
         retryable_errors::mask_retryable_errors(forwarded, &mut self.replies, *is_split);
         self.note_failures(forwarded);
 

@@ -44,7 +44,8 @@ impl Pipeline {
         requests.get(..count).expect_or_default()
     }
 
-    /// Refuses the leading `requests` that may not run, and returns their number.
+    /// Refuses the leading `requests` that may not run after a command of the pipeline has failed for a temporary
+    /// reason, and returns their number. A transaction from `MULTI` to `EXEC` is refused as a whole.
     pub(super) async fn refuse_leading(
         &mut self,
         requests: &[Request<'_>],

@@ -19,7 +19,8 @@ const POPS_MAX: usize = 32;
 
 impl Pipeline {
     /// Executes `request` together with those of the `following` commands that repeat it, without blocking. Returns
-    /// whether it got a reply, and skips the repetitions that got one. The others have had no effect.
+    /// whether it got a reply, and skips the repetitions that got one. The others have had no effect. The pops are
+    /// forwarded as one internal command, a block, so that they share a commit.
     pub(super) async fn pop_repeatedly<'r>(
         &mut self,
         request: Request<'r>,

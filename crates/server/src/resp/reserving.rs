@@ -84,6 +84,7 @@ impl Pipeline {
         counters::add(&self.session.shared.counters.cold_reads, 1);
         let begun = time::now();
         let (memory, account) = wire.account();
+        // This is set only for a long command, which is stopped when it is dropped.
         let interest = prefetch.interest();
 
         let reading = reading::read(prefetch, &memory, &account, self.pending_reply_bytes);
@@ -92,8 +93,11 @@ impl Pipeline {
             Ok::<_, io::Error>((read, begun.elapsed()))
         };
 
-        let ((fetched, read), took) = match &interest {
-            None => tokio::try_join!(reading, self.flush(wire))?.0,
+        let ((fetched, read_reservation), took) = match &interest {
+            None => {
+                let (read, ()) = tokio::try_join!(reading, self.flush(wire))?;
+                read
+            }
             Some(interest) => {
                 // Flush first, because a long command must not hold its keys while its client is slow to read.
                 self.flush(wire).await?;
@@ -108,7 +112,7 @@ impl Pipeline {
         let fetched_bytes = usize::try_from(fetched.value_bytes()).unwrap_or(usize::MAX);
         self.pending_reply_bytes = self.pending_reply_bytes.max(fetched_bytes);
         wire.set_used(MemoryUse::PendingReply, self.pending_reply_bytes);
-        drop(read);
+        drop(read_reservation);
 
         wire.wait_below_limit().await?;
         Ok((fetched, took))

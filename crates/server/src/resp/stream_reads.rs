@@ -64,6 +64,7 @@ impl Pipeline {
             // Discard the `keymiss` event of this internal read.
             reply.take_messages(&mut Vec::new());
 
+            // `PTTL` returns -2 for a missing key, and -1 for one that does not expire.
             let left = match reply {
                 Reply::Integer(-2) => Duration::ZERO,
                 Reply::Integer(ms @ 0..) => Duration::from_millis(ms.unsigned_abs() + 1),

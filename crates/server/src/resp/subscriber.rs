@@ -139,6 +139,7 @@ impl Pipeline {
 
         let mailbox = self.mailbox();
         let (confirmations, error) = self.session.change_subscriptions(command, args);
+        // Confirm a subscription only when the other nodes know of it, so that their messages are not missed.
         if is_subscribe(command) {
             self.shared().node.pubsub().known().await;
         } else if let Some(mailbox) = mailbox {

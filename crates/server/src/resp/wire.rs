@@ -488,8 +488,8 @@ impl ClientSocket {
         Ok(())
     }
 
-    /// Reads available input into `room`. Success without any bytes means that the client has closed its
-    /// side.
+    /// Reads available input into `room`. Success without any bytes means that the client has closed its side. Input
+    /// that was received ahead, during an earlier wait, is returned first.
     pub(crate) fn poll_receive(
         &mut self,
         context: &mut Context<'_>,

@@ -133,8 +133,10 @@ fn about_replica(service: &Service, node: &SentinelNode, Address { host, port }:
     }
 }
 
-/// Runs until the server ends. Returns at once if there is no Sentinel listener, or if the node does not know the address
-/// that its events would have to name.
+/// Periodically compares the primaries with those that were last announced, and sends Sentinel events about the
+/// changes. If the node has had no majority for `ISOLATED_MAX`, it disconnects its clients. Runs until the server ends.
+/// Returns at once if there is no Sentinel listener, or if the node does not know the address that its events would
+/// have to name.
 pub(crate) async fn watch(shared: Arc<Shared>) {
     let has_address = shared.node.is_clustered() || shared.advertised_address().is_some();
     if shared.settings().sentinel.is_none() || !has_address {
@@ -156,6 +158,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
                 announced.update(services, &state, &shared.sentinel_failover.end_standing_in(&state));
 
             if !events.is_empty() {
+                // ioredis 5 never reconnects if it gets `+switch-master` while it is still connecting.
                 if was_lost {
                     tokio::time::sleep(AFTER_REPLIES).await;
                 }

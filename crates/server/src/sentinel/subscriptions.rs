@@ -74,7 +74,7 @@ impl Subscriptions {
 
         let direct = self.channels.contains(channel).then(|| vec![Reply::text("message")]);
         let patterns = self.patterns.iter().filter(|pattern| pattern_matches(pattern, channel));
-        let heads = patterns.map(|pattern| vec![Reply::text("pmessage"), Reply::Bulk(pattern.clone())]);
-        direct.into_iter().chain(heads).map(|head| head.into_iter().chain(content()).collect()).collect()
+        let beginnings = patterns.map(|pattern| vec![Reply::text("pmessage"), Reply::Bulk(pattern.clone())]);
+        direct.into_iter().chain(beginnings).map(|beginning| beginning.into_iter().chain(content()).collect()).collect()
     }
 }

@@ -90,6 +90,8 @@ impl Session {
             return self.admit_queued(spec, args);
         }
 
+        // The session itself executes a `COPY` to another database, a `SCAN` that must hide keys, and a flush that must
+        // drop indexes.
         let spec = cross_database_spec(spec, args).unwrap_or(spec);
         match spec.run {
             Run::Keyspace(Keyspace::Scan) if self.scans_hidden_keys(spec, args) => {

@@ -181,9 +181,9 @@ impl Session {
         }
     }
 
-    /// Returns the context that a command changes, and whether the connection has what it asks for anyway. That is so
-    /// for clients that send `SELECT 0` without the permission, or a password to a server that needs none. Returns
-    /// `None` if the command changes no context.
+    /// Returns the context (a part of the connection's state, such as its namespace or user) that a command changes,
+    /// and whether the connection has what it asks for anyway. That is so for clients that send `SELECT 0` without the
+    /// permission, or a password to a server that needs none. Returns `None` if the command changes no context.
     fn requested_context(&self, command: SessionCommand, args: Args<'_>) -> Option<(Context, bool)> {
         use SessionCommand as C;
         let is = |index: usize, word: &str| args.at(index).eq_ignore_ascii_case(word.as_bytes());

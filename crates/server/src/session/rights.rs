@@ -106,6 +106,8 @@ impl Session {
     /// Reloads the user's current permissions, and recomputes whether the connection may run commands. A client that is
     /// not logged in becomes the user that its certificate names. If the user has been deleted, the connection is
     /// marked for closing.
+    ///
+    /// `is_early` means that the connection was opened while the node's copy of the users may have been out of date.
     pub(super) fn reload_rights(&mut self) {
         let table = self.shared.acl.table();
         let login = &mut self.login;
@@ -114,7 +116,7 @@ impl Session {
         // A client that presents a certificate is either the user that it names or must authenticate.
         login.is_open = table.is_open(&self.settings) && certificate.is_none();
         if !login.is_logged_in
-            && let Some(rights) = certificate.and_then(|names| table.named(names))
+            && let Some(rights) = certificate.and_then(|names| table.rights_by_certificate(names))
         {
             self.client.set_user(rights.identity());
             login.rights = rights;
@@ -221,6 +223,7 @@ impl Session {
         self.settings();
         let table = self.shared.acl.table();
         if let Some(rights) = table.log_in(&self.settings, user, password) {
+            // A seat is a place under `max-connections`. The same user keeps the one that it has.
             if rights.user() != self.login.rights.user() || self.login.seat.is_none() {
                 self.login.seat = self.seat_for(&rights)?;
             }
@@ -268,6 +271,7 @@ impl Session {
         }
 
         let rights = &self.login.rights;
+        // A limit has already interrupted this pipeline, so its rest is refused without using up the user's rate.
         if self.is_throttled {
             return self.shared.acl.usages.refuse_request(rights.user(), rights.limits);
         }
@@ -314,6 +318,8 @@ impl Session {
             return Ok(());
         }
 
+        // Either the node's credentials are still to be applied, or the connection was opened before the node had
+        // caught up with the cluster's users.
         let lacks_users = self.shared.acl.is_awaited() || self.login.is_early && !is_health_check(spec);
         if lacks_users && !(frames_writes(spec.run) && self.is_authenticated()) {
             return Err(ErrorReply::new(NO_USERS));

@@ -170,6 +170,7 @@ pub(crate) fn invalidations(
             return vec![Publication::any_written()];
         }
 
+        // The reply may be the stored one of an earlier attempt, which carries no invalidations.
         if has_client_request_id {
             let name = shared.name_of(request.namespace);
             let keys = request.spec.keys_of(request.args);

@@ -236,13 +236,14 @@ fn stats(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
         write!(out, "{name}:{}\r\n", read(counter))?;
     }
 
-    let found = shared.command_stats.found();
-    write!(out, "keyspace_hits:{}\r\nkeyspace_misses:{}\r\n", found.hits, found.misses)?;
+    let totals = shared.command_stats.totals();
+    write!(out, "keyspace_hits:{}\r\nkeyspace_misses:{}\r\n", totals.hits, totals.misses)?;
     write!(out, "total_error_replies:{}\r\n", shared.command_stats.errors().values().sum::<u64>())?;
 
     let pubsub = shared.node.pubsub().stats();
     write!(out, "pubsub_channels:{}\r\npubsub_patterns:{}\r\n", pubsub.channels, pubsub.patterns)?;
     write!(out, "pubsubshard_channels:{}\r\n", pubsub.shard_channels)?;
+    // `counts` returns the number of tracking clients, and then that of the tracked keys.
     write!(out, "tracking_total_keys:{}\r\n", shared.tracking_table.counts()[1])?;
     let [items, prefixes] = shared.tracking_table.entries();
     write!(out, "tracking_total_items:{items}\r\ntracking_total_prefixes:{prefixes}\r\n")?;

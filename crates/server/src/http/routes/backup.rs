@@ -15,7 +15,8 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode};
 use kvorum_node::backup::Held;
 
-/// Creates a backup and sends it.
+/// Creates a backup and streams it. The body lists the hashes of the files that the client already has, whose contents
+/// are left out. The status is 409 while another backup of this node is in progress.
 pub(crate) async fn take(
     shared: &Shared,
     query: &Query,

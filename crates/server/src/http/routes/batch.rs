@@ -69,6 +69,7 @@ pub(crate) async fn batch(
     let expected: Vec<_> =
         operations.iter().filter_map(|operation| Some((operation.key(), operation.if_version?))).collect();
     let request_id = request_id(headers)?;
+    // Reserve the idempotency key, if any, for these commands. That fails if a different request has used it.
     claim(shared, request_id, namespace, &commands, &expected).await?;
 
     for _ in 0..TRIES_MAX {
@@ -80,6 +81,7 @@ pub(crate) async fn batch(
             return results(&operations, replies, reservation);
         }
 
+        // A version did not match. If all match by now, the keys have changed again, and the batch is retried.
         let conflicts = conflicts(shared, namespace, consistency, &operations).await?;
         if !conflicts.is_empty() {
             let body =

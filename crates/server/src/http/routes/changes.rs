@@ -90,7 +90,8 @@ pub(crate) async fn of_key(
     Ok(text.into_response(reservation))
 }
 
-/// Serves the feed as a long poll, or as server-sent events.
+/// Serves the feed as a long poll, or as server-sent events. The feed lists the changes of a namespace's keys after a
+/// cursor.
 pub(crate) async fn feed(
     shared: &Arc<Shared>,
     caller: &Caller<'_>,
@@ -105,6 +106,7 @@ pub(crate) async fn feed(
     let is_stream = headers.get_all(ACCEPT).iter().any(accepts);
 
     let from = match start(shared, namespace, query, headers) {
+        // A browser's `EventSource` would give up for good after an error status. An empty stream makes it reconnect.
         Err(refused) if is_stream && refused.status == StatusCode::SERVICE_UNAVAILABLE => {
             return Ok(stream(shared, None, None));
         }
@@ -151,7 +153,9 @@ fn stream(shared: &Arc<Shared>, feed: Option<Feed>, page: Option<&ChangePage>) -
     response
 }
 
-/// Returns where the feed starts. `Last-Event-ID` takes precedence, because a browser reconnects to the same URL.
+/// Returns where the change feed starts: at a cursor, at the time `since`, at the oldest change (cursor `0`), or at the
+/// present (cursor `$`, and by default). `Last-Event-ID` takes precedence, because a browser reconnects to the same
+/// URL.
 fn start(
     shared: &Shared,
     namespace: NamespaceId,

@@ -47,6 +47,8 @@ pub(crate) async fn one(
 /// `GET /v0/entities?start=A[&end=B]`: entries from `start`, inclusive, to `end`, exclusive, one
 /// chunk per entry. They are those of this node, or with `&scope=cluster[&ack=A&from=F]` those of
 /// the cluster.
+///
+/// `from` is the number of replicas that store an entry, and `ack` of them must answer.
 pub(crate) async fn range(shared: &Shared, query: &Query) -> Result<Response<Body>, ShortResponse> {
     let start = parameter(query, "start")?;
     let end = query.get("end");

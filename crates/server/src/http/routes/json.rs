@@ -28,9 +28,9 @@ pub(crate) async fn get(
     reservation: Reservation,
 ) -> Result<Response<Body>, ShortResponse> {
     let key = parameter(query, "key")?;
-    let reply = run_one(shared, zero(shared), &[b"GETV", key]).await?;
+    let reply = run_one(shared, job_in_database_zero(shared), &[b"GETV", key]).await?;
     let Reply::Array(parts) = reply else {
-        return Err(error_response_for_key(shared, zero(shared), key, &reply).await);
+        return Err(error_response_for_key(shared, job_in_database_zero(shared), key, &reply).await);
     };
     let [Reply::Bulk(value), Reply::Bulk(version), ..] = parts.as_slice() else {
         return Err(ShortResponse::json(StatusCode::NOT_FOUND, &json!({"error": "not_found"})));
@@ -49,7 +49,7 @@ fn database(shared: &Shared) -> NamespaceId {
     shared.node.current(NamespaceId::ZERO)
 }
 
-fn zero(shared: &Shared) -> Job<'static> {
+fn job_in_database_zero(shared: &Shared) -> Job<'static> {
     Job::in_order(database(shared), Consistency::default())
 }
 
@@ -83,9 +83,10 @@ pub(crate) async fn set(
     // covers the request. Otherwise each key is set separately.
     let atomically = id.is_some() || !shared.node.is_clustered() || shards.all(|shard| Some(shard) == first);
     let whole = Job { request_id: id, ..Job::atomically(database, Consistency::default()) };
+    // Reserve the idempotency key, if any, for these commands. That fails if a different request has used it.
     claim(shared, id, database, &commands, &[]).await?;
     let replies =
-        run(shared, if atomically { whole } else { zero(shared) }, &commands).await?.unwrap_or_default();
+        run(shared, if atomically { whole } else { job_in_database_zero(shared) }, &commands).await?.unwrap_or_default();
     let (mut versions, mut errors) = (Map::new(), Map::new());
     for ((key, _), reply) in entries.iter().zip(&replies) {
         match reply {

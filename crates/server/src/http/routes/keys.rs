@@ -85,6 +85,8 @@ pub(crate) async fn one(
 /// Responds to `GET` of a key with its value. The version becomes the entity tag, and headers give the time to live and
 /// the label of the read. The status is 412 if `If-Match` fails, 404 for a missing key, and 304 if `If-None-Match`
 /// names the version.
+///
+/// The label says whether a write of the key was in flight, or the read was stale.
 async fn get(
     shared: &Shared,
     job: Job<'_>,
@@ -108,11 +110,12 @@ async fn get(
     };
 
     let version = text(version);
+    // For the conditions, an absent key has version 0.
     let number = if matches!(value, Reply::Bulk(_)) { parse_u64(version.as_bytes()).unwrap_or(0) } else { 0 };
-    if !conditions.is_matched(number) {
+    if !conditions.satisfies_if_match(number) {
         return Err(conflict(&version));
     }
-    let is_unchanged = !conditions.is_changed(number);
+    let is_unchanged = !conditions.satisfies_if_none_match(number);
     let Reply::Bulk(value) = value else {
         return Err(ShortResponse::json(StatusCode::NOT_FOUND, &json!({ "error": "not found" })));
     };

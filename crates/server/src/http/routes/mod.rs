@@ -146,7 +146,8 @@ static ROUTES: &[Route] = &[
     for_probes("/metrics", Handler::Metrics),
 ];
 
-/// Finds the handler of a request and checks its method, parameters and permissions.
+/// Finds the handler of a request and checks its method, parameters and permissions. It also records the user, the
+/// route and the namespace for `CLIENT LIST`.
 async fn admit(caller: &Caller<'_>, head: &Parts) -> Result<Target, ShortResponse> {
     let path = head.uri.path();
     let (route, names) = find(path).ok_or_else(|| no_such(path))?;
@@ -160,6 +161,7 @@ async fn admit(caller: &Caller<'_>, head: &Parts) -> Result<Target, ShortRespons
     let namespace_name = if path.starts_with("/v1/ns/") { names.first() } else { None };
     let is_listing =
         matches!(route.to, Handler::Namespaces | Handler::Namespace) && head.method == Method::GET;
+    // This node may not know yet of a namespace that was created through another node.
     if is_listing || namespace_name.is_some_and(|name| node.namespace(name).is_none()) {
         node.namespaces().refresh().await.map_err(|error| ShortResponse::of(&error))?;
     }
@@ -204,6 +206,7 @@ pub(super) async fn answer(
     let reads_only = login.is_some_and(|login| login.reads_only);
 
     let socket = head.extensions.get::<ConnectionAuth>().and_then(|connection| connection.socket);
+    // A connection that is reserved for probes has no socket details.
     let (descriptor, local_address) = socket.unwrap_or((-1, (Ipv4Addr::UNSPECIFIED, 0).into()));
     let client = shared.clients.make(Arc::clone(body.account()), descriptor, local_address, Endpoint::Http);
     let caller = Caller { shared, rights, client: &client, reads_only };

@@ -64,7 +64,7 @@ pub(crate) async fn one(
 
     let conditions = Conditions::of(&head.headers)?;
     let version = |known: Option<&NamespaceInfo>| if known.is_some() { UNTAGGED } else { 0 };
-    let is_matched = conditions.is_matched(version(known.as_ref()));
+    let is_matched = conditions.satisfies_if_match(version(known.as_ref()));
     // A numbered database always exists. If its mode or number of shards differs, try to recreate it, unless
     // `If-Match` shows that the client wants to modify the existing one.
     let is_retained = |known: &NamespaceInfo| {
@@ -72,7 +72,7 @@ pub(crate) async fn one(
     };
     let known = known.filter(is_retained);
 
-    if !is_matched || !conditions.is_changed(version(known.as_ref())) {
+    if !is_matched || !conditions.satisfies_if_none_match(version(known.as_ref())) {
         let name = name.clone();
         let error = if known.is_some() { Error::Exists(name) } else { Error::NoNamespace(name) };
         return Err(ShortResponse::text(StatusCode::PRECONDITION_FAILED, error.to_string()));

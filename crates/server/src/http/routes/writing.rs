@@ -42,9 +42,9 @@ impl Write<'_> {
         change: &Change<'_>,
         conditions: &Conditions,
     ) -> Result<Reply, ShortResponse> {
-        let demand = conditions.demand();
-        if demand != WriteCondition::Compared {
-            return self.change(change, demand).await?.map_err(|version| conflict(&version));
+        let write_condition = conditions.write_condition();
+        if write_condition != WriteCondition::Compared {
+            return self.change(change, write_condition).await?.map_err(|version| conflict(&version));
         }
 
         if self.id.is_some() {
@@ -61,7 +61,7 @@ impl Write<'_> {
 
             let version = version_in(&found)?;
             let number = parse_u64(version.as_bytes()).unwrap_or(0);
-            if !conditions.is_matched(number) || !conditions.is_changed(number) {
+            if !conditions.satisfies_if_match(number) || !conditions.satisfies_if_none_match(number) {
                 return Err(conflict(&version));
             }
 
@@ -80,9 +80,9 @@ impl Write<'_> {
     async fn change(
         &self,
         change: &Change<'_>,
-        demand: WriteCondition,
+        write_condition: WriteCondition,
     ) -> Result<Result<Reply, String>, ShortResponse> {
-        let version = match demand {
+        let version = match write_condition {
             WriteCondition::Version(version) => Some(version.to_string()),
             _ => None,
         };
@@ -99,15 +99,17 @@ impl Write<'_> {
             if let Some(expiry) = expiry {
                 words.extend([&b"PX"[..], expiry.as_bytes()]);
             }
-            if demand == WriteCondition::Exists {
+            if write_condition == WriteCondition::Exists {
                 words.push(&b"XX"[..]);
             }
         }
 
+        // Reserve the idempotency key, if any, for this command. That fails if a different request has used it.
         claim(self.shared, self.id, self.namespace, &[&words], &[]).await?;
         let job = Job { request_id: self.id, ..Job::in_order(self.namespace, self.consistency) };
         match run_one(self.shared, job, &words).await? {
-            Reply::Nil | Reply::Integer(0) if demand == WriteCondition::Exists => Ok(Err("0".to_owned())),
+            // The key is absent, which is reported as version 0.
+            Reply::Nil | Reply::Integer(0) if write_condition == WriteCondition::Exists => Ok(Err("0".to_owned())),
             Reply::Error(error) if error.code() == Code::Conflict => Ok(Err(error.message().to_owned())),
             error @ Reply::Error(_) => Err(error_response(&error)),
             reply => Ok(Ok(reply)),

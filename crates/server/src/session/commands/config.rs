@@ -22,9 +22,9 @@ impl Session {
         let node_entries = configuration::TABLE.iter().filter(|entry| matches(entry.name)).filter(is_shown);
         let mut pairs: Vec<_> = node_entries.map(|entry| (entry.name, (entry.get)(&self.shared))).collect();
 
-        for pair in self.settings_of_namespaces().into_iter().filter(|(name, _)| matches(name)) {
-            let index = pairs.iter().take_while(|(name, _)| *name < pair.0).count();
-            pairs.insert(index, pair);
+        for (name, value) in self.settings_of_namespaces().into_iter().filter(|(name, _)| matches(name)) {
+            let index = pairs.iter().take_while(|(other, _)| *other < name).count();
+            pairs.insert(index, (name, value));
         }
         Reply::Map(pairs.into_iter().map(|(name, value)| (Reply::text(name), Reply::bulk(value))).collect())
     }

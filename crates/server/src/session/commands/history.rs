@@ -132,7 +132,8 @@ impl Session {
         Ok(Reply::Ok)
     }
 
-    /// Refuses a command that cannot run while the connection reads the past.
+    /// Refuses a command that cannot run while the connection reads an earlier state of the data (`ASOF`): `WATCH`,
+    /// `CLIENT TRACKING`, and writes other than scripts.
     pub(in crate::session) fn check_in_past(spec: &CommandSpec) -> Result<(), ErrorReply> {
         match spec.run {
             Run::Session(SessionCommand::Watch | SessionCommand::ClientTracking) => Err(ErrorReply::new(

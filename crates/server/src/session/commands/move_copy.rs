@@ -96,11 +96,13 @@ impl Transfer<'_> {
             return Err(ErrorReply::new("ERR source and destination objects are the same"));
         }
 
-        let delete: &[&[u8]] = &[b"DEL", from.1];
+        let (source_database, source_key) = from;
+        let (target_database, target_key) = to;
+        let delete: &[&[u8]] = &[b"DEL", source_key];
         let nothing: &[&[u8]] = &[b"ECHO", b""];
         let option: &[&[u8]] = if mode.replaces { &[b"REPLACE"] } else { &[] };
-        if from.0 == to.0 {
-            let replies = self.transaction(&[(to.0, &[&[b"COPY", from.1, to.1], option].concat())]).await?;
+        if source_database == target_database {
+            let replies = self.transaction(&[(target_database, &[&[b"COPY", source_key, target_key], option].concat())]).await?;
             // A retry can find an idempotency record of release 0.3.0, whose reply is `OK` instead of 1.
             let is_copied = matches!(replies.first(), Some(Reply::Integer(1) | Reply::Ok));
             return Ok(Reply::Integer(i64::from(is_copied)));
@@ -111,13 +113,13 @@ impl Transfer<'_> {
 
         // In this mode the node completes `RESTORE` from the preceding replies.
         self.execution.session.transaction_mode = TransactionMode::Transfer;
-        let restore = [&[b"RESTORE", to.1, b"0", b"", b"ABSTTL"], option].concat();
+        let restore = [&[b"RESTORE", target_key, b"0", b"", b"ABSTTL"], option].concat();
         let commands: [(_, &[&[u8]]); 5] = [
-            (to.0, &[b"EXISTS", to.1]),
-            (from.0, &[b"DUMP", from.1]),
-            (from.0, &[b"PEXPIRETIME", from.1]),
-            (to.0, &restore),
-            (from.0, if mode.moves { delete } else { nothing }),
+            (target_database, &[b"EXISTS", target_key]),
+            (source_database, &[b"DUMP", source_key]),
+            (source_database, &[b"PEXPIRETIME", source_key]),
+            (target_database, &restore),
+            (source_database, if mode.moves { delete } else { nothing }),
         ];
 
         // The node replaces the reply to `EXISTS` with `OK` if it has run `RESTORE`.

@@ -48,8 +48,9 @@ fn text(word: &[u8]) -> Result<&str, Error> {
 }
 
 impl Session {
-    /// `CONSISTENCY [READ mode] [ACK n] [FROM n] [DURABILITY class]`. Applies all options or none, and
-    /// returns the effective settings for the namespace.
+    /// `CONSISTENCY [READ mode] [ACK n] [FROM n] [DURABILITY class]`. Applies all options or none, and returns the
+    /// effective settings for the namespace. `ACK` and `FROM` are the quorum of an available (leaderless) namespace:
+    /// `ACK` replicas must answer, of the `FROM` that store an entry.
     pub(crate) fn consistency(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let mut requested = self.node.consistency;
         let (pairs, rest) = args.from(1).as_chunks::<2>();
@@ -81,7 +82,8 @@ impl Session {
     }
 }
 
-/// Applies one option; `default` returns to the setting of the namespace.
+/// Applies one option of `CONSISTENCY`; the value `default` returns to the setting of the namespace. In an available
+/// (leaderless) namespace, `ACK` replicas must answer, of the `FROM` that store an entry.
 fn apply_option(requested: &mut Consistency, option: &[u8], value: &[u8]) -> Result<(), ErrorReply> {
     let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
     let word = std::str::from_utf8(value).map_err(|_| ErrorReply::syntax())?;

@@ -14,7 +14,9 @@ struct WaitArgs {
 }
 
 impl WaitArgs {
-    /// Parses the arguments, with Redis' error texts.
+    /// Parses `WAIT numreplicas timeout` or `WAITAOF numlocal numreplicas timeout`, with Redis' error texts. `Held`
+    /// says who must have synced the connection's writes: the leader or standalone node (`local`), and how many other
+    /// replicas. A timeout of 0 means none.
     fn parse(command: SessionCommand, args: Args<'_>) -> Result<WaitArgs, ErrorReply> {
         let no_integer = || ErrorReply::new("ERR value is not an integer or out of range");
         let (held, timeout) = if command == SessionCommand::Wait {

@@ -114,7 +114,8 @@ impl Session {
     }
 
     /// Executes a `STANDBY` subcommand on the link of the selected namespace. Except for `STATUS`, it is refused if it
-    /// can only have been meant for the link of the whole cluster.
+    /// can only have been meant for the link of the whole cluster. A link is the relation between a source and the
+    /// standby that asynchronously follows it.
     async fn act_on_namespace(&mut self, site: &Site, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let action = Action::parse(args.from(1)).ok_or_else(ErrorReply::syntax)?;
         if matches!(action, Action::Verify { .. }) {
@@ -127,7 +128,8 @@ impl Session {
     }
 
     /// Executes `STANDBY CLUSTER …` on the link of the whole cluster, which a namespace of its own holds. `ADD` and
-    /// `FOLLOW` create that namespace if necessary, and drop it again if they have definitely failed.
+    /// `FOLLOW` create that namespace if necessary, and drop it again if they have definitely failed. A link is the
+    /// relation between a source and the standby that asynchronously follows it.
     async fn act_on_cluster(&mut self, site: &Site, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let action = Action::parse(args.from(2)).ok_or_else(ErrorReply::syntax)?;
         if let Some(holder) = site.cluster_holder().await? {
@@ -154,7 +156,8 @@ impl Session {
     }
 
     /// Executes a `STANDBY` subcommand on the link that the namespace `holder` stores. A change is audited if it has
-    /// succeeded or its outcome is unknown.
+    /// succeeded or its outcome is unknown. A link is the relation between a source and the standby that asynchronously
+    /// follows it.
     async fn act(
         &self,
         site: &Site,

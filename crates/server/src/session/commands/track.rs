@@ -38,6 +38,7 @@ impl Session {
             let former = self.tracking.as_mut().and_then(|former| former.prefixes.take());
             let mut all = former.unwrap_or_default();
             all.extend(options.prefixes.iter().cloned());
+            // The empty prefix matches all keys.
             if all.is_empty() {
                 all.push(Bytes::new());
             }

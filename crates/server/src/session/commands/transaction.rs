@@ -40,6 +40,7 @@ where
     session.client.progress.set_batch(&requests);
     session.client.progress.activity.advance();
 
+    // A queued `WAIT` or `WAITAOF` reports which replicas had the connection's writes before the transaction.
     let held =
         if queue.asks_for_replicas() { shared.node.held_now(&session.node).await } else { Held::default() };
     let Transaction { outcome, commit } = shared.node.run_transaction(caller, &requests, &watched).await?;
@@ -149,6 +150,8 @@ impl Session {
     /// Returns the error for `EXEC` if the transaction must not run: its `WATCH` was refused, a command was refused
     /// while it was queued, it was meant for another context, or a queued `SELECT` or `PUBLISH` would fail. Commands
     /// that the user may no longer run are only marked as denied.
+    ///
+    /// The context is the state that an earlier command of the pipeline, such as `SELECT`, has failed to change.
     fn check_executable(&mut self, queue: &mut Queue) -> Result<(), ErrorReply> {
         if let Some(refusal) = self.watched.refusal.take() {
             self.node.request_id = None;
@@ -207,8 +210,9 @@ impl Session {
         }
     }
 
-    /// Builds the reply to `EXEC`. Merges the replies of the transaction's data commands with those of its
-    /// connection commands, such as `SELECT`, which are executed here.
+    /// Builds the reply to `EXEC`. Merges the replies of the transaction's data commands with those of its connection
+    /// commands, such as `SELECT`, which are executed here. `held` says which replicas had the connection's writes
+    /// before the transaction, for a queued `WAIT`.
     fn merge_replies(
         &mut self,
         queue: &Queue,

@@ -79,8 +79,9 @@ impl LatestPoint {
 }
 
 impl History {
-    /// Adds a point from a reading of each series and the operation counts of the namespaces. Missed steps
-    /// become gaps.
+    /// Adds a point (one value for each time series) from the change between the previous readings and these, and
+    /// updates the operation rates of the namespaces. The first call only stores the readings. Missed steps become
+    /// gaps.
     pub(super) fn add(
         &self,
         readings: Vec<Reading>,

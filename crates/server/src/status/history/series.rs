@@ -20,7 +20,7 @@ pub(crate) struct SeriesSnapshot<'s> {
     measures: NodeMetrics,
     /// The latencies of all commands combined.
     commands: Durations,
-    found: NamespaceCounts,
+    totals: NamespaceCounts,
 }
 
 impl SeriesSnapshot<'_> {
@@ -37,7 +37,7 @@ impl SeriesSnapshot<'_> {
             shared,
             measures: shared.node.measures(),
             commands,
-            found: shared.command_stats.found(),
+            totals: shared.command_stats.totals(),
         }
     }
 
@@ -75,16 +75,16 @@ pub(crate) fn last(latest: &LatestPoint, name: &str) -> Option<f64> {
 pub(crate) const SERIES: [Series; SERIES_COUNT] = [
     // The following series are rates per second.
     series("commands", |snapshot| total(read(&snapshot.shared.counters.commands))),
-    series("reads", |snapshot| total(snapshot.found.reads)),
-    series("writes", |snapshot| total(snapshot.found.writes)),
+    series("reads", |snapshot| total(snapshot.totals.reads)),
+    series("writes", |snapshot| total(snapshot.totals.writes)),
     series("errors", |snapshot| total(snapshot.shared.command_stats.errors().values().sum())),
     series("http_requests", |snapshot| total(read(&snapshot.shared.counters.requests))),
     series("input_bytes", |snapshot| total(read(&snapshot.shared.counters.input_bytes))),
     series("output_bytes", |snapshot| total(read(&snapshot.shared.counters.output_bytes))),
     series("disk_reads", |snapshot| total(snapshot.measures.disk_read_times.count())),
     series("cache_misses", |snapshot| total(snapshot.measures.store.cache_misses)),
-    series("keyspace_hits", |snapshot| total(snapshot.found.hits)),
-    series("keyspace_misses", |snapshot| total(snapshot.found.misses)),
+    series("keyspace_hits", |snapshot| total(snapshot.totals.hits)),
+    series("keyspace_misses", |snapshot| total(snapshot.totals.misses)),
     series("flushes", |snapshot| total(snapshot.measures.store.flushes)),
     series("compaction_read_bytes", |snapshot| total(snapshot.measures.store.compaction.read_bytes)),
     series("compaction_written_bytes", |snapshot| total(snapshot.measures.store.compaction.written_bytes)),
