@@ -28,7 +28,7 @@ const USED_FOR: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(crate) struct Ballast {
     is_wanted: AtomicBool,
-    given_up: Mutex<Duration>,
+    last_released_at: Mutex<Duration>,
 }
 
 impl Ballast {
@@ -53,11 +53,11 @@ impl Ballast {
     /// `USED_FOR` has passed since the last removal.
     pub(crate) fn adjust(&self, fs: &dyn Fs, path: &Path, reserve_bytes: u64, free: u64, now: Duration) {
         if free < reserve_bytes / PART {
-            let mut given_up = self.given_up.lock();
+            let mut last_released_at = self.last_released_at.lock();
             if self.is_wanted.swap(false, Relaxed) {
-                *given_up = now;
+                *last_released_at = now;
                 release_if_short(fs, path, reserve_bytes);
-            } else if free > 0 && now.saturating_sub(*given_up) >= USED_FOR {
+            } else if free > 0 && now.saturating_sub(*last_released_at) >= USED_FOR {
                 allocate_ballast(fs, path, reserve_bytes, free);
             }
         } else if free / REFILL_RESERVES > reserve_bytes {

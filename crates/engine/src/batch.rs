@@ -224,6 +224,7 @@ impl Batch {
         let operation = Operation { tree: tree.id(), space, kind, version, expires_at, tag, key, payload };
         let bytes = key.len() as u64 + payload.len() as u64;
         match kind {
+            // The 1 makes a clear count as a deletion, although it has no key.
             Kind::Tombstone | Kind::Clear => self.deleted_bytes += bytes + 1,
             _ => self.added_bytes += bytes,
         }

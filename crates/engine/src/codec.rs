@@ -81,6 +81,7 @@ impl<'a> Reader<'a> {
         for shift in (7..64).step_by(7) {
             let byte = self.u8()?;
             let bits = u64::from(byte & 0x7f);
+            // The tenth byte has room for only one bit of a `u64`.
             if shift == 63 && bits > 1 {
                 return None;
             }

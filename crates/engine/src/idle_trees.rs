@@ -57,6 +57,7 @@ impl IdleTracker {
             observed.written_at = now;
         }
 
+        // Unflushed writes from before the newest log segment keep an older segment from being freed.
         let pins_log = sources.first_unflushed().is_some_and(|first| first < log.newest);
         observed.pins_since = pins_log.then(|| observed.pins_since.unwrap_or(now));
 

@@ -92,6 +92,7 @@ impl Pacer {
         let mut excess_bytes = lead.bytes - self.tolerance_bytes;
         if (bytes as f64) < lead.batches.small_bytes() {
             let small_excess_bytes = lead.small_bytes - self.tolerance_bytes / SMALL_TOLERANCE_PART;
+            // The lead of small writes is made up at half of the rate, so it takes twice as long.
             excess_bytes = excess_bytes.min(2.0 * small_excess_bytes);
         }
         (excess_bytes > 0.0).then(|| limit.time_for(excess_bytes))

@@ -201,6 +201,7 @@ fn get_long_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut value = 0_u64;
     for (index, &byte) in bytes.iter().enumerate().take(10) {
         let bits = u64::from(byte & 0x7f);
+        // The tenth byte has room for only one bit of a `u64`.
         if index == 9 && bits > 1 {
             return None;
         }

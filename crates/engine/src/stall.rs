@@ -269,6 +269,7 @@ impl Stall {
     /// syncs.
     pub(crate) fn flushed(&self, bytes: u64, took: Duration) {
         let former = self.flush_bytes_per_second.load(Relaxed) as f64;
+        // Average this flush with an imaginary one of this size at the former rate. The estimate at most doubles.
         let former_bytes = self.flush_from as f64 / 2.0;
         self.flush_begun.store(u64::MAX, Relaxed);
 

@@ -130,7 +130,7 @@ impl Store {
     /// Returns the current statistics of the store.
     pub fn stats(&self) -> StoreStats {
         let shared = &self.shared;
-        let mut stats = figures(shared);
+        let mut stats = store_wide_stats(shared);
 
         let mut weighted_sources = 0_u128;
         for tree in shared.tree_states() {
@@ -148,7 +148,7 @@ impl Store {
 
 /// Returns the statistics that are kept for the store as a whole. Those that are summed over the trees are left at
 /// their defaults.
-fn figures(shared: &Shared) -> StoreStats {
+fn store_wide_stats(shared: &Shared) -> StoreStats {
     let usage = shared.log.usage();
     let now = shared.parts.clock.monotonic();
     let cache = shared.files.cache.stats();
@@ -208,7 +208,7 @@ fn add_tree(stats: &mut StoreStats, tree: &TreeState) -> u64 {
     stats.settled_bytes += past_bytes;
     stats.skipped_entries += sources.skipped.load(Relaxed);
 
-    let lookup_sources = sources_asked(&sources);
+    let lookup_sources = lookup_sources_max(&sources);
     stats.sources_max = stats.sources_max.max(lookup_sources);
 
     let deepest = sources.levels.iter().filter(|tables| !tables.is_empty()).last();
@@ -228,7 +228,7 @@ fn add_tree(stats: &mut StoreStats, tree: &TreeState) -> u64 {
     lookup_sources
 }
 
-fn sources_asked(sources: &Sources) -> u64 {
+fn lookup_sources_max(sources: &Sources) -> u64 {
     let deeper = sources.levels.iter().skip(1).filter(|tables| !tables.is_empty()).count();
     (sources.memtables().count() + sources.levels.level(0).len() + deeper) as u64
 }

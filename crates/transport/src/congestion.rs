@@ -53,6 +53,7 @@ impl DelayMeter {
         let waited = if self.is_waiting { elapsed } else { Duration::ZERO };
         let is_current = self.is_waiting || elapsed <= VALID_FOR;
 
+        // The last completed ping was slow, and so was the one before it or the outstanding one.
         let is_delayed_twice = later.min(earlier.max(waited)) >= REPEATED_DELAY;
         waited >= SINGLE_DELAY || is_current && is_delayed_twice
     }

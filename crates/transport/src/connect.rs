@@ -103,6 +103,7 @@ async fn dial_once(
     let mut answer_bytes = [0; GREETING_BYTES];
     stream.read_exact(&mut answer_bytes).await.map_err(ended)?;
     let answer = Answer::decode(&answer_bytes)?;
+    // This fails if the other node has rejected the greeting.
     answer.reason(answer.versions)?;
 
     let mut io: Box<dyn Io> = match &rules.tls {
@@ -158,6 +159,7 @@ pub(super) async fn accept(
     let answer = Answer::to(&greeting, rules.tls.is_some());
     let answer_bytes = answer.encode();
     stream.write_all(&answer_bytes).await.map_err(ended)?;
+    // This fails if the answer has rejected the greeting.
     answer.reason(greeting.versions)?;
 
     let mut io: Box<dyn Io> = match &rules.tls {
@@ -166,6 +168,8 @@ pub(super) async fn accept(
     };
 
     let (hello, peer_hello) = read_hello(&mut *io).await?;
+    // The candidates are the current secret and the previous one, either of which may be "no secret". Only those
+    // remain that agree with the other node on whether there is one; its proof then shows which it has.
     let secrets = std::iter::once(rules.secret).chain(rules.previous_secret);
     let mut secrets = secrets.filter(|secret| secret.is_some() == hello.secret);
     rules.secret = secrets.clone().next().unwrap_or(rules.secret);
@@ -206,8 +210,8 @@ impl SessionRules<'_> {
     /// Checks the other node's hello. Fails if that node is in another cluster, if only one side has a cluster secret, if
     /// it has this node's store id (except for a one-off call), or if it is not the `expected` node.
     fn judge(&self, hello: &Hello, expected: Option<StoreId>) -> Result<(), String> {
-        let judge = if hello.purpose == Purpose::Ask { check_same_cluster } else { judge };
-        judge(&self.identity, &hello.identity)?;
+        let check_identity = if hello.purpose == Purpose::Ask { check_same_cluster } else { judge };
+        check_identity(&self.identity, &hello.identity)?;
         check_secret_presence(self.secret.is_some(), hello.secret)?;
 
         match expected {

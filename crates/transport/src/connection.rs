@@ -64,7 +64,7 @@ struct PingState {
     /// How long nothing has been received.
     silent: Duration,
     /// The number of pings skipped since the last one.
-    spared: u32,
+    skipped: u32,
 }
 
 impl PingState {
@@ -72,9 +72,9 @@ impl PingState {
     /// received in the interval.
     fn needs_ping(&mut self, is_heard: bool, interval: Duration) -> bool {
         self.silent = if is_heard { Duration::ZERO } else { self.silent + interval };
-        let is_spared = is_heard && self.spared < PINGS_SKIPPED_MAX;
-        self.spared = if is_spared { self.spared + 1 } else { 0 };
-        !is_spared
+        let is_skipped = is_heard && self.skipped < PINGS_SKIPPED_MAX;
+        self.skipped = if is_skipped { self.skipped + 1 } else { 0 };
+        !is_skipped
     }
 }
 
@@ -114,7 +114,7 @@ impl Connection {
         let mut ticks = tokio::time::interval_at(first, pings.ping_every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
-        let mut state = PingState { silent: Duration::ZERO, spared: PINGS_SKIPPED_MAX };
+        let mut state = PingState { silent: Duration::ZERO, skipped: PINGS_SKIPPED_MAX };
         loop {
             let is_heard = self.last_heard.swap(false, Relaxed);
             if state.needs_ping(is_heard, pings.ping_every) {
@@ -186,6 +186,8 @@ impl Connection {
             }
 
             buffer.make_space(missing_bytes);
+            // If no input is ready at once, a data connection first tells the handler, and only then waits for
+            // more.
             let read = tokio::select! {
                 biased;
                 read = from.read_buf(buffer.bytes()) => read,
@@ -294,7 +296,7 @@ mod tests {
 
     #[test]
     fn an_active_peer_is_pinged_rarely_and_a_silent_one_every_interval() {
-        let mut pulse = PingState { silent: Duration::ZERO, spared: PINGS_SKIPPED_MAX };
+        let mut pulse = PingState { silent: Duration::ZERO, skipped: PINGS_SKIPPED_MAX };
         let every = Duration::from_millis(300);
         let heard = [true, true, true, true, true, true, false, false, true, true];
         let pinged = heard.map(|is_heard| pulse.needs_ping(is_heard, every));

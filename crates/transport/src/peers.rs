@@ -88,6 +88,8 @@ const DUPLICATE_STORE: &str =
 /// Returns whether two different processes present the same permanent node id (store id), in which case the
 /// existing session is kept. A restarted node is refused for this reason only until its previous session has
 /// ended.
+///
+/// `life` is a random number for each run of a process. It is 0, and so unknown, for a node of an earlier release.
 fn is_duplicate_store(before: &Identity, now: &Identity) -> bool {
     before.life != now.life && before.life != 0 && now.life != 0
 }

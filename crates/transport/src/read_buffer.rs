@@ -34,6 +34,7 @@ impl ReadBuffer {
     /// Reserves space for some of the `wanted_bytes` that the next frame is missing. Releases the memory of a
     /// large frame that has been split off.
     pub(super) fn make_space(&mut self, wanted_bytes: usize) {
+        // Splitting a frame off the front reduces the capacity, but the rest keeps the whole allocation alive.
         let is_split = self.bytes.capacity() < self.allocated_bytes;
         if is_split && self.allocated_bytes > KEPT_BYTES_MAX {
             let unread = std::mem::take(&mut self.bytes);

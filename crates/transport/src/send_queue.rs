@@ -158,6 +158,7 @@ impl Link {
                 return;
             }
             self.wake.notified().await;
+            // Let the thread's other tasks add their frames to the same write. Control frames are not delayed.
             if self.lane != Lane::Control {
                 gather(|| self.queued_bytes()).await;
             }

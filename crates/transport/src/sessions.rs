@@ -47,11 +47,14 @@ pub(super) struct Sessions {
 }
 
 /// A guard that reports why a connection ended, even if its task was aborted.
-struct ConnectionEndGuard<F: FnMut(&str)>(F, String);
+struct ConnectionEndGuard<F: FnMut(&str)> {
+    on_end: F,
+    reason: String,
+}
 
 impl<F: FnMut(&str)> Drop for ConnectionEndGuard<F> {
     fn drop(&mut self) {
-        (self.0)(&self.1);
+        (self.on_end)(&self.reason);
     }
 }
 
@@ -261,7 +264,7 @@ impl Sessions {
     /// Runs a session's control connection until it ends.
     async fn run_session(self: &Arc<Self>, session: &Arc<Session>, io: Box<dyn Io>) {
         let on_end = |reason: &str| self.peers.end(session, reason);
-        let mut end_guard = ConnectionEndGuard(on_end, "closed by this node".to_owned());
+        let mut end_guard = ConnectionEndGuard { on_end, reason: "closed by this node".to_owned() };
 
         let sessions = Arc::clone(self);
         let this_session = Arc::clone(session);
@@ -274,8 +277,8 @@ impl Sessions {
 
         let name = session.identity.lock().name.clone();
         tracing::info!(event = "peer_connected", peer = name, "session with {name} is up");
-        end_guard.1 = connection.run(io, Some(pings)).await;
-        tracing::info!(event = "peer_lost", peer = name, "session with {name} ended: {}", end_guard.1);
+        end_guard.reason = connection.run(io, Some(pings)).await;
+        tracing::info!(event = "peer_lost", peer = name, "session with {name} ended: {}", end_guard.reason);
     }
 
     /// Runs one data connection (lane) of a session with `peer` until it ends.
@@ -286,10 +289,10 @@ impl Sessions {
         }
 
         let on_end = |reason: &str| self.peers.detach(peer, &link, reason);
-        let mut end_guard = ConnectionEndGuard(on_end, "closed by this node".to_owned());
+        let mut end_guard = ConnectionEndGuard { on_end, reason: "closed by this node".to_owned() };
         let no_identity = Arc::new(|_: &[u8]| Err("received an identity on a data lane".to_owned()));
         let connection = Connection::new(peer, Arc::clone(&link), Arc::clone(&self.handler), no_identity);
-        end_guard.1 = connection.run(io, None).await;
+        end_guard.reason = connection.run(io, None).await;
     }
 
     /// Stores the changed identity that a session's peer has sent. Fails if it is malformed, has another store id, or

@@ -46,6 +46,9 @@ impl Usage {
 /// largest share of dead bytes come first, and more than one is chosen only if their values fit into `moved_bytes_max`.
 ///
 /// If space is short, `dead_min` is the share in thousandths that makes a file worth collecting.
+///
+/// Only values that the levels (the present) refer to can be moved. Those of the past, which holds old entries for
+/// reads of earlier states, count as live but stay where they are.
 pub(crate) fn victims(sources: &Sources, dead_min: Option<u64>, moved_bytes_max: u64) -> Vec<u64> {
     let present = live_bytes(sources.levels.tables().map(|table| &table.meta));
     let past = live_bytes(sources.past.tables().map(|table| &table.meta));

@@ -155,6 +155,9 @@ impl Registry {
     }
 
     /// Evicts parts if `bytes` more would exceed the limit.
+    ///
+    /// The parts are the indexes and filters of open tables. Those that save the least work for their size go
+    /// first, and somewhat more is freed than necessary, so that evictions are rare.
     pub(super) fn make_room(&self, bytes: u64, limit_bytes: u64) {
         let fits = || self.loaded_bytes() + bytes <= limit_bytes;
         if fits() {
@@ -188,6 +191,7 @@ impl Registry {
 
         for usage in candidates.iter().filter_map(|candidate| candidate.owner.usage(candidate.kind)) {
             let uses = usage.uses.load(Relaxed);
+            // Forget an eighth of the uses, so that recent ones count most.
             usage.uses.store(uses - uses.div_ceil(8), Relaxed);
         }
 

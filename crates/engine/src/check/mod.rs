@@ -283,7 +283,7 @@ impl Source {
 fn state_around_damage(fs: &dyn Fs, path: &Path) -> Result<(StoreState, Option<Error>)> {
     let read = || match recovery::read_format(fs, path)? {
         None => Err(recovery::format_is_missing(path)),
-        Some(_) => Ok(recovery::read_state(fs, path, false)?.1),
+        Some(_) => recovery::read_state(fs, path, false).map(|(_, state)| state),
     };
     match read() {
         Ok(state) => Ok((state, None)),

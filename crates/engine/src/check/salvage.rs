@@ -112,6 +112,9 @@ struct Saver<'a> {
 
 impl Saver<'_> {
     /// Copies the tables of a tree, oldest first.
+    ///
+    /// Unreadable entries are counted as lost, and their damage is recorded. In a table that was ingested from
+    /// another store (`foreign`), the entries above its version ceiling were never visible, and are left out.
     fn tables(&mut self, source: &Source, record: &TreeRecord, tree: &Tree) -> Result<()> {
         let blobs = BlobSet::new(&source.files, record.blobs.values().copied());
         let mut checked = std::mem::take(&mut self.salvaged.checked);
@@ -223,9 +226,9 @@ impl Saver<'_> {
     ) {
         self.salvaged.operations += 1;
         let purge = self.store.settings().purge.filter(|purge| tree.name().starts_with(purge.trees));
-        let of_purge =
+        let is_purge_key =
             |purge: PurgeKeys| key.starts_with(&[purge.marker]) || key.starts_with(&[purge.covered]);
-        self.has_purges |= space == Space::Data && purge.is_some_and(of_purge);
+        self.has_purges |= space == Space::Data && purge.is_some_and(is_purge_key);
 
         let batch = &mut self.batch;
         match (space, kind) {

@@ -68,7 +68,9 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    fn left(&self) -> TreeBacklog {
+    /// Returns the tree's backlog minus what its running compaction has done. It is empty after a failed
+    /// compaction, because slowing down writes would not help.
+    fn remaining(&self) -> TreeBacklog {
         if self.has_failed {
             return TreeBacklog::default();
         }
@@ -115,7 +117,7 @@ impl Backlog {
     ) {
         let mut totals = self.totals.lock();
         let mut entry = totals.trees.remove(&tree).unwrap_or_default();
-        let former = entry.left();
+        let former = entry.remaining();
         totals.bytes -= former.bytes;
         totals.base_bytes -= former.base_bytes;
         totals.raw_bytes -= former.raw_bytes;
@@ -124,13 +126,13 @@ impl Backlog {
 
         change(&mut entry);
         if entry != Entry::default() {
-            let left = entry.left();
+            let remaining = entry.remaining();
             totals.trees.insert(tree, entry);
-            totals.bytes += left.bytes;
-            totals.base_bytes += left.base_bytes;
-            totals.raw_bytes += left.raw_bytes;
-            totals.by_depth.insert((left.depth, tree));
-            totals.by_bytes.insert((left.bytes, tree));
+            totals.bytes += remaining.bytes;
+            totals.base_bytes += remaining.base_bytes;
+            totals.raw_bytes += remaining.raw_bytes;
+            totals.by_depth.insert((remaining.depth, tree));
+            totals.by_bytes.insert((remaining.bytes, tree));
         }
 
         publish(self.bytes_per_second(self.pressure(&totals)));

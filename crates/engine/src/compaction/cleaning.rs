@@ -33,6 +33,7 @@ pub(super) fn clean(
         if seeks_overwrites { most_overwriting(shape, gc_limits, sizes.garbage_min) } else { None };
     let for_space = overwriting
         .or_else(|| points_into(shape, &demands.victims))
+        // The threshold falls to 0 when the disk is full.
         .or_else(|| if sizes.garbage_min == 0 { gc_limits.any_expired(shape) } else { None });
 
     match for_space {
@@ -63,10 +64,14 @@ fn remove_garbage(
     }
 }
 
-/// Returns a compaction that costs less than scans have already spent on the garbage of its table.
+/// Returns a compaction that removes dead entries which slow down scans, if scans have already spent more on
+/// skipping those of one table than the compaction costs. Both are measured in skipped entries. `base` is the level
+/// into which level 0 is merged.
 fn for_scans(shape: &Shape<'_>, gc_limits: &GcLimits<'_>, demands: &Demands, base: usize) -> Option<Choice> {
     shape.tables().find_map(|(level, table)| {
         let skipped = *demands.skipped.get(&table.id)?;
+        // Garbage that the table already had when it was written would survive again, unless the table can be
+        // merged with deeper ones.
         let excused = if level > 0 && shape.is_bottom(level, table) { gc_limits.excused(table) } else { 0 };
         if !gc_limits.may_have_garbage(&table.properties, excused) {
             return None;
@@ -103,11 +108,13 @@ fn most_overwriting<'a>(
 
         let entries =
             |tables: &[&TableMeta]| tables.iter().map(|table| table.properties.entries).sum::<u64>();
+        // Assume that keys overlap as much as they can, so that only as many remain as the largest input has. The
+        // lower tables count as one input.
         let distinct = upper.iter().map(|table| table.properties.entries).fold(entries(&lower), u64::max);
         let values = entries(&all) - all.iter().map(|table| table.properties.tombstones).sum::<u64>();
-        let value_bytes = all.iter().map(|table| table.bytes_with_blobs()).sum::<u64>() / values.max(1);
+        let bytes_per_value = all.iter().map(|table| table.bytes_with_blobs()).sum::<u64>() / values.max(1);
 
-        let freed_bytes = (entries(&all) - distinct) * value_bytes;
+        let freed_bytes = (entries(&all) - distinct) * bytes_per_value;
         let thousandths = freed_bytes.saturating_mul(1000) / bytes_of(&all).max(1);
         (freed_bytes > 0 && thousandths >= garbage_min).then_some((thousandths, level, table))
     };
@@ -119,8 +126,9 @@ fn with_older_of_level_0<'a>(shape: &Shape<'a>, table: &TableMeta) -> Vec<&'a Ta
     shape.levels[0].iter().copied().skip_while(|other| other.id != table.id).collect()
 }
 
-/// Chooses a compaction that merges a table with garbage into the next level that overlaps it, or rewrites it
-/// in place if none does.
+/// Chooses a compaction that brings a table with garbage together with the older data that it overlaps. A table of
+/// level 0 is merged into the level `base`. Any other is merged into the next level if that overlaps it, only moved
+/// if the first overlap is deeper, and rewritten in place if there is none.
 fn rewrite(shape: &Shape<'_>, level: usize, table: &TableMeta, base: usize) -> Choice {
     if level == 0 {
         // Include all older tables, because the garbage shadows their entries or is shadowed by them.

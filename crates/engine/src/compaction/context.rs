@@ -147,12 +147,15 @@ impl CompactionContext {
         victims(&self.sources, sizes.is_short().then_some(sizes.garbage_min), sizes.step_bytes / 2)
     }
 
-    /// Returns the version to which the GC floor must rise before the compaction `choice`: an upper bound on the
-    /// versions of the deletions that it would drop. A merge in a tree with history raises the floor afterwards, by
-    /// what it has really dropped.
+    /// Returns the version to which the GC floor (the watermark of dropped tombstones) must rise before the
+    /// compaction `choice`: an upper bound on the versions of the deletions that it would drop. Those are
+    /// tombstones, expired values, clears of the whole tree, and purge markers (range deletions). Returns 0 for a
+    /// move, and for a merge in a tree with history, which raises the floor afterwards by what it has really
+    /// dropped.
     pub(super) fn collects(&self, choice: &Choice, baseline: &HashMap<u64, Baseline>) -> Version {
         let inputs = match choice {
             Choice::Drop { collects, .. } => return *collects,
+            // Only a tree without history has no history floor.
             Choice::Merge { inputs, .. } | Choice::Split { inputs, .. } if self.rules.floor.is_none() => {
                 inputs
             }
@@ -161,6 +164,7 @@ impl CompactionContext {
 
         let GcLimits { settled_clear, expiry_floor, .. } =
             self.rules.gc_limits(self.tombstone_floor, baseline);
+        // The rules as they will be once the GC floor has risen.
         let future_rules = Rules { drop_upto: self.tombstone_floor, ..self.rules.clone() };
         let purges = purges_for(&self.sources, &future_rules, &inputs.iter().copied().collect());
         let tables = self.sources.levels.tables().filter(|file| inputs.contains(&file.id()));

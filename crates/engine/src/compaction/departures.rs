@@ -47,17 +47,19 @@ impl Departures {
         pair: &[(usize, InternalEntry)],
         key: &KeyRules<'_>,
     ) -> Option<Departure> {
-        let (oldest_view, version) = pair.last().map(|(stripe, entry)| (*stripe, entry.version))?;
+        let (oldest_view, version) = pair.last().map(|(view, entry)| (*view, entry.version))?;
         if version > self.present.floor {
             return None;
         }
 
+        // The version is shadowed if a clear of the whole tree hides it, or if every view that sees it also sees a
+        // higher version of the key.
         let is_shadowed = version < self.cleared_below
             || self
                 .shadowed_from
                 .is_some_and(|from| from <= oldest_view || is_mutated(Mutation::MovedUnseen));
         let standing = pair.iter().take_while(|(_, entry)| entry.kind != Kind::Retract);
-        self.shadowed_from = standing.map(|(stripe, _)| *stripe).chain(self.shadowed_from).min();
+        self.shadowed_from = standing.map(|(view, _)| *view).chain(self.shadowed_from).min();
 
         if is_shadowed {
             // Only a late entry can have its version in an older table too.
@@ -66,6 +68,7 @@ impl Departures {
             return (!is_elsewhere || is_mutated(Mutation::MovedInPart)).then_some(Departure::Shadowed);
         }
 
+        // A version that is not shadowed moves only if it is a single dead entry that even the oldest view sees.
         let [(0, entry)] = pair else { return None };
         let hides_nothing =
             || !key.others_may_be_below(version) || is_mutated(Mutation::TombstoneMovedTooEarly);

@@ -71,8 +71,10 @@ impl Shared {
 fn backlog(bytes: &[u64; LEVELS], depth: u64, level_0_bytes: u64) -> TreeBacklog {
     let targets = Targets::of(bytes, level_0_bytes);
     let base_bytes = bytes[targets.base];
+    // Data is rewritten once for each level below its own. Level 0 skips the empty levels above the base level.
     let levels_to_pass = |level: usize| (LEVELS - level.max(targets.base - 1) - 1) as u64;
 
+    // A level 0 that is small compared with the base level is not worth merging, so that much does not count.
     let mut waiting = bytes[0].saturating_sub(base_bytes / SETTLED_PART) * levels_to_pass(0);
     for (level, (bytes, target)) in bytes.iter().zip(targets.bytes).enumerate().skip(1) {
         // The strategy compares sizes in thousandths.
@@ -82,6 +84,9 @@ fn backlog(bytes: &[u64; LEVELS], depth: u64, level_0_bytes: u64) -> TreeBacklog
 }
 
 /// Returns what merging `inputs` into the level `to` will remove from the backlog.
+///
+/// The backlog has two measures: the bytes that must still move down, and the depth of level 0 (how many of its
+/// tables a lookup may have to search, where `TABLE` stands for one).
 pub(super) fn relief(shape: &Shape<'_>, inputs: &[u64], to: usize, level_0_bytes: u64) -> Relief {
     let mut bytes = shape.level_bytes();
     let before = backlog(&bytes, depth(&shape.levels[0]), level_0_bytes);
@@ -123,5 +128,6 @@ fn depth(tables: &[&TableMeta]) -> u64 {
         covering = if is_end { covering - 1 } else { covering + 1 };
         deepest = deepest.max(covering);
     }
+    // Many tables slow down lookups even if they do not overlap, so their number sets a minimum.
     (deepest * TABLE).max(tables.len() as u64 * TABLE / TABLES_PER_DEPTH)
 }

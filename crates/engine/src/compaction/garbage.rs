@@ -86,7 +86,8 @@ impl GcLimits<'_> {
         self.floor.is_none_or(|floor| p.largest_version <= floor) && p.largest_sequence <= self.oldest_view
     }
 
-    /// Returns the baseline of a table that was written to `level` under these limits.
+    /// Returns the baseline of a table that was just written to `level` under these limits: its estimated garbage,
+    /// which the compaction could not drop and which therefore does not justify another rewrite.
     pub(crate) fn baseline_of(&self, p: &Properties, level: usize) -> Baseline {
         let mut garbage = self.garbage(p);
         if level == 0 && p.largest_tombstone.is_some_and(|largest| largest <= self.deleted_upto()) {
@@ -125,7 +126,8 @@ impl GcLimits<'_> {
         passed.into_iter().filter(|has_passed| *has_passed).count()
     }
 
-    /// Returns all tables that contain only garbage.
+    /// Returns all tables that contain only garbage and can be dropped without being read, or `None` if there are
+    /// none.
     pub(crate) fn unread(&self, shape: &Shape<'_>) -> Option<DroppableTables> {
         let mut disposal = DroppableTables { tables: Vec::new(), collects: 0 };
         for (level, tables) in shape.levels.iter().enumerate() {
@@ -172,6 +174,9 @@ impl GcLimits<'_> {
     }
 
     /// Returns whether all entries have expired, and the tombstones that they would become shadow nothing.
+    ///
+    /// `index` is the table's level and its position there; a greater pair means an older table. No snapshot may be
+    /// older than the table, and no memtable or table of old history may hold a version that its entries hide.
     fn is_fully_expired(&self, shape: &Shape<'_>, index: (usize, usize), table: &TableMeta) -> bool {
         let p = &table.properties;
         let expired = p.expiry.is_some_and(|(_, latest)| latest <= self.expiry_floor)
@@ -192,6 +197,10 @@ impl GcLimits<'_> {
     }
 
     /// Returns the table with the largest share of garbage, if that is at least `garbage_min` thousandths.
+    ///
+    /// The result includes the table's level. Garbage that the table already had when a compaction wrote it is
+    /// "excused", and does not count. Clears (tombstones for the whole tree) that cover nothing count too, but
+    /// against the fixed threshold `GARBAGE_MIN`.
     pub(crate) fn worst<'t>(&self, shape: &Shape<'t>, garbage_min: u64) -> Option<(usize, &'t TableMeta)> {
         let share = |(level, table): (usize, &'t TableMeta)| {
             let p = &table.properties;
@@ -278,12 +287,15 @@ impl GcLimits<'_> {
         }
 
         let below = |upto: Version| part_of(p.smallest_version, p.largest_version, upto);
+        // Expiring entries with this first byte serve only reads of earlier states, so they leave the levels like
+        // shadowed ones.
         let past_keys = self.present.and_then(|present| p.first_bytes.of(present.past_keys?));
         let superseded = p.shadowed + past_keys.unwrap_or(0).min(p.expiring);
         let cleared =
             self.present_clear.or(self.settled_clear).map_or(0, |clear| scale(p.entries, below(clear)));
         let notes_upto = self.notes_floor.saturating_sub(1);
 
+        // A tombstone must stay while a memtable may undo it, or may hold a lower version that it hides.
         let tombstones_wait = self.memory.has_retracts || self.memory.smallest_version <= p.smallest_version;
         let largest_tombstone = p.largest_tombstone.unwrap_or(p.largest_version);
         let tombstones =

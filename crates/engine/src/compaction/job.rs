@@ -119,13 +119,14 @@ impl Shared {
         let sizes = self.sizes(tree, job);
         let choice_inputs = ChoiceInputs::of(self, tree, &sizes);
         let is_empty = choice_inputs.tables + choice_inputs.runs == 0;
+        // `in_order` summarizes the tree as it was when it last needed no compaction.
         if is_empty || tree.dropped.load(Acquire) || state.in_order.as_deref() == Some(&choice_inputs) {
             return Ok(Outcome::NotNeeded);
         }
 
-        let of_past = self.compact_past(tree, job)?;
-        if of_past != Outcome::NotNeeded {
-            return Ok(of_past);
+        let past_outcome = self.compact_past(tree, job)?;
+        if past_outcome != Outcome::NotNeeded {
+            return Ok(past_outcome);
         }
 
         let mut context = CompactionContext::of(self, tree, &[])?;
@@ -147,6 +148,7 @@ impl Shared {
             context = CompactionContext::of(self, tree, &[])?;
         }
 
+        // The victims are the blob files whose live values this compaction moves into new ones.
         let mut victims = context.victims(&sizes);
         // A damaged value must not keep the tables around it from being merged.
         if victims.is_empty() && !sizes.is_short() && self.damage_of(tree).is_none() {
@@ -166,10 +168,10 @@ impl Shared {
 
         match &choice {
             Choice::Drop { .. } => return self.drop_unread(state, tree, &context, &sizes),
-            Choice::Move { table, to } => self.shift(tree, *table, *to)?,
+            Choice::Move { table, to } => self.move_table(tree, *table, *to)?,
             Choice::Merge { inputs, to } => {
                 let tables = self.merge(state, tree, &context, inputs, layout(*to))?;
-                remember(state, &context, &tables, *to);
+                record_baselines(state, &context, &tables, *to);
             }
             Choice::Split { inputs, level, cuts, table_bytes } => {
                 let layout = Layout { cuts, table_bytes: *table_bytes, victims: &[], ..layout(*level) };
@@ -192,7 +194,9 @@ impl Shared {
         self.edit(vec![Change::Floor { tree: tree.id, floor: FloorKind::Gc, value }], || ())
     }
 
-    /// Drops the tables that contain only garbage by the limits of `context`.
+    /// Drops the tables that contain only garbage by the limits of `context`, without rewriting anything. The
+    /// tables are chosen anew, because `context` may be newer than the caller's choice. Returns `NotNeeded` if none
+    /// qualify.
     fn drop_unread(
         &self,
         state: &mut TreeCompactions,
@@ -212,7 +216,7 @@ impl Shared {
     }
 
     /// Moves a table to the level `to` without rewriting it.
-    fn shift(&self, tree: &TreeState, table: u64, to: usize) -> Result<()> {
+    fn move_table(&self, tree: &TreeState, table: u64, to: usize) -> Result<()> {
         let edit = vec![Change::TableMoved { tree: tree.id, table, level: to as u8 }];
         self.edit(edit, || {
             tree.sources.rcu(|sources| {
@@ -228,7 +232,9 @@ impl Shared {
         Ok(())
     }
 
-    /// Rewrites the tables `inputs`, and returns the new tables of the present.
+    /// Merges the tables `inputs` into new ones as `layout` describes, and replaces them in the tree and the
+    /// manifest. Returns the new tables of the levels, without those of the past (old entries that only reads of
+    /// earlier states need). May sleep for the limit on background I/O.
     fn merge(
         &self,
         state: &mut TreeCompactions,
@@ -243,6 +249,7 @@ impl Shared {
         let sequences = input_files.iter().map(|file| file.meta.properties.largest_sequence);
         layout.largest_sequence = sequences.max().unwrap_or(0);
 
+        // The loan accounts for the disk space of the outputs. The relief is what this merge takes off the backlog.
         let mut loan = self.disk.lend_to_compaction();
         let relief = relief(&context.shape(), inputs, layout.level, self.settings.level_0_bytes());
         let mut throttle = Throttle::new(self, tree, &input_files, relief);
@@ -284,6 +291,8 @@ fn cursors(levels: &Levels, inputs: &[u64], space: Space) -> Result<Vec<Box<dyn 
     for level in 0..LEVELS {
         let chosen: Vec<_> =
             levels.level(level).iter().filter(|file| inputs.contains(&file.id())).cloned().collect();
+        // Below level 0, the tables of a level have disjoint keys, so one cursor reads them in turn. Notes and
+        // clears are not divided by key, and need a cursor for each table.
         if level > 0 && space == Space::Data {
             cursors.push(Box::new(LevelCursor::new(
                 &Arc::new(chosen),
@@ -303,11 +312,12 @@ fn cursors(levels: &Levels, inputs: &[u64], space: Space) -> Result<Vec<Box<dyn 
 
 /// Records the estimated garbage in a compaction's output tables as their baseline. The compaction could not
 /// drop this garbage, so it must not trigger another compaction.
-fn remember(state: &mut TreeCompactions, context: &CompactionContext, tables: &[TableMeta], level: usize) {
+fn record_baselines(state: &mut TreeCompactions, context: &CompactionContext, tables: &[TableMeta], level: usize) {
     let no_baselines = HashMap::new();
     let gc_limits = context.rules.gc_limits(context.tombstone_floor, &no_baselines);
     for table in tables {
         let baseline = gc_limits.baseline_of(&table.properties, level);
+        // In level 0, even an empty baseline shows that the table comes from a compaction and not from a flush.
         if baseline.entries > 0 || level == 0 {
             state.baseline.insert(table.id, baseline);
         }

@@ -53,6 +53,8 @@ impl Shared {
 /// because a later write shadows them.
 fn merged(memtables: &[Arc<dyn Memtable>], space: Space, rules: &Rules) -> Result<Merge> {
     let may_be_retracted = rules.memory.has_retracts || memory_of(memtables.iter()).has_retracts;
+    // An entry hides the lower versions of its key for good if nothing can undo it, no history is kept below it,
+    // and even the oldest snapshot (index 0) sees it.
     let hides =
         |head: &Head| !may_be_retracted && rules.shadows(head.version) && rules.stripe(head.sequence) == 0;
     let cursor = |memtable: &Arc<dyn Memtable>| {

@@ -57,6 +57,7 @@ impl Shared {
 
     fn drop_runs(&self, tree: &TreeState, runs: &[Arc<Run>]) -> Result<()> {
         let mut nothing = Rewritten::nothing(&self.files);
+        // Any entry of the runs may be a deletion, so the watermark of dropped tombstones must cover all of them.
         nothing.dropped.tombstone = runs.iter().map(|run| run.largest_version).max();
         self.replace(tree, Removed::Runs(runs), nothing, PAST_LEVEL)?;
 

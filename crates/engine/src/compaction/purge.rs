@@ -180,6 +180,8 @@ impl<'r> PurgeCollector<'r> {
     /// Returns the purge markers (range deletions) that compaction may apply, and the version up to which no
     /// other marker exists in tables or memtables.
     pub(crate) fn finish(mut self) -> (Purges, Version) {
+        // Give each marker the largest end of its own range and all earlier ones, so that a backward search knows
+        // when to stop. The outer `None` means that there was no marker yet, and the inner one an unbounded end.
         let mut reach: Option<Option<Bytes>> = None;
         for purge in &mut self.found.acting {
             let end = match reach {
@@ -214,6 +216,9 @@ impl Purges {
 
     /// Determines for each purge marker (range deletion) whether the marker itself may be dropped, given that
     /// the tables in `others` are not rewritten.
+    ///
+    /// A marker must stay while its version is above the limit for dropping tombstones, while a memtable may hold
+    /// entries that it covers, or while one of `others` overlaps its range and was written without applying it.
     pub(crate) fn judged(mut self, rules: &Rules, others: &[Span]) -> Purges {
         let all = &mut self.acting;
         for purge in all.iter_mut() {
@@ -231,6 +236,8 @@ impl Purges {
         for other in others.iter().filter(|other| other.has_data) {
             let end = all.partition_point(|purge| *purge.start <= *other.largest_key);
             for purge in all.get_mut(..end).expect_or_default().iter_mut().rev() {
+                // `reach` is the largest end of this range and all earlier ones, so none of them overlaps the
+                // table.
                 if !is_before(&other.smallest_key, purge.reach.as_ref()) {
                     break;
                 }
@@ -243,6 +250,7 @@ impl Purges {
 
     /// Returns whether the purge marker (range deletion) with this key and version may itself be dropped.
     pub(crate) fn marker_may_go(&self, key: &[u8], version: Version) -> bool {
+        // Markers are sorted by key and then by descending version, which the bitwise `!` expresses.
         let before = |purge: &Purge| (&purge.marker[..], !purge.version) < (key, !version);
         let index = self.acting.partition_point(before);
         self.acting.get(index).is_some_and(|p| *p.marker == *key && p.version == version && p.may_go)

@@ -51,6 +51,9 @@ impl Removed<'_> {
 impl Shared {
     /// Commits and publishes the manifest edit that replaces the inputs with the outputs, whose tables of the present
     /// belong to the level `to`. The edit also removes blob files that no table refers to any more.
+    ///
+    /// The present is the tree's levels. Outputs may also form a run of the past, which holds old entries that only
+    /// reads of earlier states need. The inputs are deleted once their last reader is done.
     pub(super) fn replace(
         &self,
         tree: &TreeState,
@@ -77,6 +80,7 @@ impl Shared {
 
         let unreferenced = unreferenced_blobs(&tree.sources.load(), &inputs, &written);
         let edited = self.commit_replacement(tree, removed, &written, &added, &unreferenced, to);
+        // A failed edit may still have reached the disk, so the new files must stay in that case too.
         if edited.is_ok() || self.versions.has_failed() {
             written.keep();
         }

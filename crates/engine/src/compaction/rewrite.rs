@@ -246,6 +246,9 @@ pub(super) fn current_entry(merge: &Merge) -> Result<Option<InternalEntry>> {
 
 impl Shared {
     /// Writes the entries that must be kept of those that `inputs` returns for each key space.
+    ///
+    /// This is the common part of flushes and compactions. Kept entries go to ordinary tables, or to a run of the
+    /// past if only reads of earlier states need them. The new files are not yet part of the tree.
     pub(super) fn rewrite<'f>(
         &self,
         tree: &TreeState,
@@ -260,6 +263,7 @@ impl Shared {
             dropped.add(dropped_in_space);
         }
 
+        // Readers at or above this version, and past this expiry time, do not need the new run.
         let version = rules.present.map_or(0, |present| present.floor);
         sink.finish(Until { version, time: dropped.moved_expiry }, dropped)
     }

@@ -55,6 +55,8 @@ impl Shared {
     /// Runs one compaction in the tree with the most urgent backlog that no other thread is compacting. Returns
     /// whether there was one.
     fn compact_most_urgent(&self) -> Result<bool> {
+        // Merging a backlog downwards takes one of these permits. A thread without one only keeps level 0 shallow
+        // while the backlog is large.
         let long_merge = self.compactions.long_merges.iter().find_map(Mutex::try_lock);
         // The other threads, and a caller of `Store::compact`, may be busy with the first of these.
         let urgent = self.compactions.backlog.most_urgent(self.jobs + 1, long_merge.is_none());

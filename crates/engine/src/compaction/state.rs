@@ -34,17 +34,20 @@ pub(super) struct Rotation {
     pub(super) last_tree: TreeId,
     /// The number of compactions that were chosen for their urgency since this search last had its turn.
     pub(super) urgent_turns: u32,
-    /// The last observed sequence, and the time when it was first observed.
-    last_write: (Sequence, Duration),
+    /// The last observed sequence.
+    last_sequence: Sequence,
+    /// The time when `last_sequence` was first observed.
+    last_sequence_since: Duration,
 }
 
 impl Rotation {
     /// Returns whether there have been no writes for a while.
     pub(super) fn is_quiet(&mut self, published: Sequence, now: Duration) -> bool {
-        if self.last_write.0 != published {
-            self.last_write = (published, now);
+        if self.last_sequence != published {
+            self.last_sequence = published;
+            self.last_sequence_since = now;
         }
-        now.saturating_sub(self.last_write.1) >= QUIET_AFTER
+        now.saturating_sub(self.last_sequence_since) >= QUIET_AFTER
     }
 }
 

@@ -39,6 +39,10 @@ pub(super) fn within_step(shape: &Shape<'_>, choice: Choice, step_bytes: u64, ba
 }
 
 /// Returns the first step of merging the tables `upper` of `level`, given newest first, into the level `to`.
+///
+/// That is a merge of as many of the oldest tables as fit into `step_bytes` together with what they overlap. If not
+/// even the oldest fits, it is moved if it overlaps nothing, and merged anyway if it is small or has one key, and
+/// overlaps one table. Otherwise it is split into pieces that later steps merge.
 fn first_step(shape: &Shape<'_>, level: usize, upper: &[&TableMeta], to: usize, step_bytes: u64) -> Choice {
     let overlapped_by = |tables: &[&TableMeta]| overlapping(&shape.levels[to], tables);
     let merge = |tables: &[&TableMeta]| Choice::Merge {

@@ -184,6 +184,10 @@ pub(super) struct Targets {
 
 impl Targets {
     /// Returns the targets of a tree whose levels have the sizes `actual`.
+    ///
+    /// The last level's target is the size of the largest level below level 0, and at least `level_0_bytes`. Each
+    /// level above gets `LEVEL_FACTOR` times less, as long as that is at least `level_0_bytes`. The uppermost such
+    /// level is the base, into which level 0 is merged, unless a level above it still holds data.
     pub(super) fn of(actual: &[u64; LEVELS], level_0_bytes: u64) -> Targets {
         let largest = actual[1..].iter().copied().max().unwrap_or(0);
         let mut bytes = [0; LEVELS];
@@ -212,6 +216,7 @@ impl Targets {
         };
 
         let last = LEVELS - 1;
+        // Among equal scores, the upper level wins.
         let most =
             (0..last).map(|level| (score(level), level)).max_by_key(|&(score, level)| (score, last - level));
         most.filter(|&(score, level)| score > 1000 || level == 0 && score >= 1000).map(|(_, level)| level)

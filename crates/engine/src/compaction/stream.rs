@@ -147,13 +147,15 @@ impl<'r> Stream<'r> {
             entry.version < version || entry.version == version && entry.sequence < batch
         });
         let released = self.space == Space::Notes && entry.version < self.rules.notes_floor;
+        // The stripe is the index of the oldest snapshot that sees the entry. If that one also sees a newer entry
+        // of this key and version, no reader needs this one.
         let stripe = self.rules.stripe(entry.sequence);
         let hidden = self.pair.last().is_some_and(|(newer, _)| *newer <= stripe);
         let purged = entry.version < self.garbage_below;
 
         let cleared = self.clear.filter(|_| under_clear && self.space == Space::Data);
         if let Some((version, _)) = cleared {
-            self.forgot(version);
+            self.record_dropped_deletion(version);
         }
 
         if hidden || released || purged || cleared.is_some() {
@@ -175,6 +177,9 @@ impl<'r> Stream<'r> {
     }
 
     /// Decides about the buffered entries of the current key and version, and appends those that stay to `out`.
+    ///
+    /// `pair` holds them newest first, each with its stripe: the index of the oldest snapshot that sees it, where 0
+    /// means that every reader does. `is_past` marks entries that only reads of earlier states need.
     fn close_pair(&mut self, out: &mut Vec<KeptEntry>) {
         let Some(version) = self.pair.first().map(|(_, entry)| entry.version) else { return };
         let count_before = self.pair.len();
@@ -195,6 +200,8 @@ impl<'r> Stream<'r> {
 
         let is_past = self.departs(version, is_newest);
         for (stripe, mut entry) in self.pair.drain(..) {
+            // The late flag makes lookups search older tables too. It stays only if those may have this or a higher
+            // version of the key.
             entry.late = entry.late
                 && self.key_rules.older_may_reach(version)
                 && !is_mutated(Mutation::LateBitCleared);
@@ -241,6 +248,8 @@ impl<'r> Stream<'r> {
         covered.clone_from(&self.covered);
 
         if self.rules.shadows(version) && !self.key_rules.newer_may_retract() {
+            // Each entry is the newest for the views from the oldest that sees it (`stripe`) up to the first that
+            // sees the next newer entry (`end`).
             let mut end = covered.len();
             for (stripe, entry) in &self.pair {
                 if entry.kind != Kind::Retract {
@@ -256,6 +265,8 @@ impl<'r> Stream<'r> {
     /// Drops the entries of the current key and version that a higher version shadows for every reader.
     /// Retract markers, which undo a write, are handled separately.
     fn drop_covered(&mut self) {
+        // An entry is read by the views from the oldest that sees it (`stripe`) up to the first that sees the next
+        // newer entry (`end`). `covered` says for each view whether it sees a higher version of the key.
         let mut end = self.covered.len();
         let covered = &self.covered;
         self.pair.retain(|(stripe, entry)| {
@@ -282,30 +293,32 @@ impl<'r> Stream<'r> {
 
     /// Drops the current key's tombstone at `version` if it no longer hides anything from any reader.
     fn drop_tombstone(&mut self, version: Version) {
+        // The tombstone must be the only entry of its version, and the oldest snapshot (index 0) must see it.
         if let [(0, entry)] = &self.pair[..]
             && entry.kind == Kind::Tombstone
             && self.rules.shadows(version)
             && (self.key_rules.tombstone_may_go(version) || is_mutated(Mutation::TombstoneDroppedTooEarly))
         {
             self.pair.clear();
-            self.forgot(version);
+            self.record_dropped_deletion(version);
         }
     }
 
     /// Drops the current entry, a purge marker (a range deletion that only compaction applies), if it no
     /// longer covers anything for any reader.
     fn drop_purge_marker(&mut self, version: Version) {
+        // The marker must be the only entry of its version, and the oldest snapshot (index 0) must see it.
         if let [(0, entry)] = &self.pair[..]
             && entry.kind != Kind::Retract
             && self.rules.purges.marker_may_go(&entry.key, version)
         {
             self.pair.clear();
-            self.forgot(version);
+            self.record_dropped_deletion(version);
         }
     }
 
     /// Records that a deletion at `version` was dropped.
-    fn forgot(&mut self, version: Version) {
+    fn record_dropped_deletion(&mut self, version: Version) {
         self.dropped.tombstone = self.dropped.tombstone.max(Some(version));
     }
 
@@ -338,6 +351,7 @@ impl<'r> Stream<'r> {
         };
         retained.extend(markers.into_iter().filter(stands));
 
+        // Sort by descending version, and then by descending sequence.
         retained.sort_by_key(|entry| (!entry.version, !entry.sequence));
         self.dropped.entries += dropped.len() as u64;
         self.dropped.clears.append(&mut dropped);
@@ -369,7 +383,7 @@ impl<'r> Stream<'r> {
         let Some((settled, _)) = self.clear else { return false };
         let goes = clear.version == settled && stripe == 0 && self.rules.clear_may_go(clear.version);
         if goes {
-            self.forgot(clear.version);
+            self.record_dropped_deletion(clear.version);
         }
         goes
     }

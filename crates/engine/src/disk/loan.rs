@@ -44,6 +44,7 @@ impl Loan<'_> {
         let mut measurement = self.disk.measurement.lock();
         measurement.lent_bytes += bytes;
         let interval = self.interval_bytes();
+        // Measure the free space whenever the total passes a multiple of the interval.
         let is_due = (self.bytes + bytes) / interval > self.bytes / interval;
         self.bytes += bytes;
 

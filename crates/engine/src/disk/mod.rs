@@ -164,8 +164,10 @@ impl Disk {
         }
 
         let available = self.available.load(Relaxed);
+        // The reserve itself covers a small amount of unflushed data.
         let needed_for =
             |bytes: u64| self.reserve.saturating_add(bytes.saturating_sub(self.reserve / UNFLUSHED_PART));
+        // The write takes its space twice: in the log, and then in a table.
         let needed = needed_for(2 * bytes + unflushed);
         if available >= needed {
             return Ok(());

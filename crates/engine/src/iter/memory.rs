@@ -29,6 +29,8 @@ enum RemainingEntries {
 impl MemoryCursor {
     /// Creates a cursor at the first entry in its direction. `bounds` limits the keys, so it does not apply
     /// to notes and clears.
+    ///
+    /// Fails with `WouldRead` if the keys in `bounds` need more sorting than `access` allows.
     pub(crate) fn new(
         memtable: Arc<dyn Memtable>,
         space: Space,

@@ -329,7 +329,8 @@ impl Scan {
         Ok(())
     }
 
-    /// Records the end of the scan if `next` implies it. Returns `None` if the scan needs disk I/O.
+    /// Passes on the result of a step, and remembers in `ended` if the scan is over: at its last key, or after an
+    /// error. The error `WouldRead` (the scan needs disk I/O) becomes `Ok(None)`.
     fn note_end<E>(&mut self, next: Result<Next<E>>) -> Result<Option<Next<E>>> {
         match next {
             Ok(Next::Entry(_) | Next::LimitReached) => {}

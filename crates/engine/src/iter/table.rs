@@ -58,6 +58,8 @@ impl TableCursor {
         match &self.bounds.low {
             Bound::Unbounded => self.iter.seek_first(),
             Bound::Included(key) => self.iter.seek(key, Version::MAX),
+            // Versions descend, so version 0 is the last possible one of the key. The loop skips entries that have
+            // it.
             Bound::Excluded(key) => {
                 self.iter.seek(key, 0)?;
                 while self.iter.head().is_some() && self.iter.key() == &key[..] {
@@ -73,6 +75,7 @@ impl TableCursor {
         match &self.bounds.high {
             Bound::Unbounded => self.iter.seek_last(),
             Bound::Excluded(key) => self.iter.seek_before(key, Version::MAX),
+            // Move past all entries of the key, whose last possible version is 0, and then one step back.
             Bound::Included(key) => {
                 self.iter.seek(key, 0)?;
                 while self.iter.head().is_some() && self.iter.key() == &key[..] {
@@ -101,6 +104,7 @@ impl TableCursor {
                 return Ok(());
             }
 
+            // Tell readers that an older table may have a higher version of this key.
             head.late = true;
             let Some(ceiling) = self.ceiling else { return Ok(()) };
             if head.version <= ceiling {
@@ -242,6 +246,7 @@ impl Cursor for LevelCursor {
             && current.head().is_some()
         {
             current.run(visit)?;
+            // The table has entries left, so `visit` has stopped the run.
             if current.head().is_some() {
                 break;
             }

@@ -107,6 +107,8 @@ impl Bounds {
 
     /// Returns the bounds of the keys that begin with `prefix`.
     pub(crate) fn prefix(prefix: &[u8]) -> Bounds {
+        // The exclusive end is the prefix with its last byte incremented. A byte of 0xFF cannot be, so it is
+        // dropped.
         let mut end = prefix.to_vec();
         while end.last() == Some(&u8::MAX) {
             end.pop();

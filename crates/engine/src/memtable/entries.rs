@@ -159,9 +159,13 @@ enum EntryLocation {
 }
 
 /// Returns where the entry with this index is stored.
+///
+/// The list consists of chunks ("pieces"). The first ones double in size. The later ones have a fixed size, and are
+/// kept in arrays ("shelves"), of which shelf `n` holds `2^n` pieces.
 fn locate(index: u32) -> EntryLocation {
     let index = index as usize;
     let Some(large) = index.checked_sub(SMALL_ENTRIES) else {
+        // The pieces before piece `n` hold `FIRST_PIECE_ENTRIES * (2^n - 1)` entries together.
         let piece = (index / FIRST_PIECE_ENTRIES + 1).ilog2() as usize;
         return EntryLocation::Small { piece, offset: index - FIRST_PIECE_ENTRIES * ((1 << piece) - 1) };
     };

@@ -22,6 +22,7 @@ impl FirstBytes {
     #[inline]
     pub(super) fn count(&self, key: &[u8]) {
         let Some(&first) = key.first() else { return };
+        // A slot holds this mark above `COUNT_BITS`, and the count below. Adding 1 lets 0 mean an unused slot.
         let mark = u64::from(first) + 1;
         for count in &self.counts {
             let value = count.load(Relaxed);

@@ -65,6 +65,7 @@ pub(crate) struct HashMemtable {
 type SideMap = BTreeMap<(u64, u64), (Head, Bytes)>;
 
 fn side_key(version: Version, sequence: Sequence) -> (u64, u64) {
+    // Inverting the bits makes the map's ascending order a descending one.
     (!version, !sequence)
 }
 

@@ -75,11 +75,13 @@ impl Order {
                 return None;
             }
             unplaced.group_new(entries, self.rule, len);
+            // These sections have no unsorted entries.
             if !unplaced.exceeds(&sections, 0) {
                 return Some(len);
             }
         }
 
+        // This lock lets one thread sort at a time.
         let mut sorted_count = lock(&self.growing, access)?;
         if is_brief && self.unplaced.lock().exceeds(&sections, BRIEF_ENTRIES) {
             return None;
@@ -118,6 +120,7 @@ impl Order {
         let scattered = self.splice_adjacent(entries, &fresh);
 
         let placed_count = sorted_count + fresh.len() - scattered.len();
+        // Merging everything anew is cheaper than so many single insertions.
         if scattered.len() > placed_count / REBUILD_DIVISOR {
             let rebuilt = self.pieces.read().merged_with(entries, &scattered);
             *self.change() = rebuilt;

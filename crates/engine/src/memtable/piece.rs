@@ -52,7 +52,9 @@ impl Piece {
         self.placed.first().map(|first| first.index)
     }
 
-    /// Inserts an entry and returns its position.
+    /// Inserts the entry `new`, which has this `index` in `entries`, into this sorted run, and returns its
+    /// position. Each element caches a digest: the four key bytes after the prefix that all keys share. If the new
+    /// key shortens that prefix, all digests are computed again.
     pub(super) fn insert(&mut self, entries: &Entries, index: u32, new: &Entry) -> usize {
         let first_key = self.first().and_then(|first| entries.get(first)).map_or(new.key(), Entry::key);
         let common = common_prefix(first_key, new.key());

@@ -48,6 +48,8 @@ impl Group {
         let Some(piece) = self.pieces.get_mut(piece_index) else { return };
 
         let offset = piece.insert(entries, index, new);
+        // `firsts` lists the first entry of each run. Only the group's first run can get a new first entry, because
+        // any other run is chosen only for entries that sort after its first.
         if offset == 0 {
             self.firsts.remove_first();
             self.firsts.insert(entries, index, new);

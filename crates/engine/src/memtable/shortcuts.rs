@@ -42,6 +42,9 @@ impl Shortcuts {
 
     /// Like [`Shortcuts::start`], for a version that is more than `STEP` entries down the list. First extends the key's
     /// shortcuts over the entries that were added since they were last used.
+    ///
+    /// The shortcuts are the indexes of every `STEP`-th entry of the key, oldest first. The result is the oldest of
+    /// them whose version is above `at`, or `first` if there is none.
     #[cold]
     fn far_start(&self, entries: &Entries, hash: u64, first: u32, at: Version) -> u32 {
         let version = |index: &u32| entries.get(*index).expect("a shortcut refers to an entry").version();

@@ -38,6 +38,8 @@ pub(super) fn sort<'s>(entries: &Entries, sections: impl Iterator<Item = &'s [u3
 /// Sorts entries, given in insertion order, by the eight key bytes after their common prefix, and then
 /// recursively sorts ties by the following bytes. This avoids most reads of keys, which would dominate the
 /// time. The keys are known to share their first `known_shared` bytes.
+///
+/// Each element of `part` is a digest, which this function fills with those eight bytes, and the index of an entry.
 fn sort_part(entries: &Entries, part: &mut [(u64, u32)], known_shared: usize, depth: usize) {
     let key = |index: u32| entries.get(index).map_or(&[][..], Entry::key);
     let suffix = |index: u32, offset: usize| key(index).get(offset..).unwrap_or_default();
@@ -66,7 +68,7 @@ fn sort_part(entries: &Entries, part: &mut [(u64, u32)], known_shared: usize, de
     let is_stuck = depth > 0 && shared == known_shared;
     let is_decided = is_uniform && length - shared <= 8;
     if !is_decided && (part.len() <= FEW_ENTRIES || is_stuck || depth == SORTED_BY_BYTES_MAX) {
-        part.sort_unstable_by(|a, b| internal_order(entries, a.1, b.1));
+        part.sort_unstable_by(|&(_, one), &(_, other)| internal_order(entries, one, other));
         return;
     }
 
@@ -81,7 +83,8 @@ fn sort_part(entries: &Entries, part: &mut [(u64, u32)], known_shared: usize, de
     }
 
     part.sort_unstable();
-    for ties in part.chunk_by_mut(|a, b| a.0 == b.0).filter(|ties| ties.len() > 1) {
+    let have_same_digest = |(one, _): &(u64, u32), (other, _): &(u64, u32)| one == other;
+    for ties in part.chunk_by_mut(have_same_digest).filter(|ties| ties.len() > 1) {
         sort_part(entries, ties, shared, depth + 1);
     }
 }

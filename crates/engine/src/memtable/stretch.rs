@@ -91,8 +91,12 @@ impl RangeCursor {
     }
 
     /// Fetches the next entries from the memtable's sorted order into `portion`.
+    ///
+    /// `portion` holds them in reverse, so that they can be popped. Entries beyond the key range, and those added
+    /// after the scan began, are left out. Each fetch is larger than the last, up to a maximum.
     fn take_portion(&mut self, entries: &Entries, order: &Order) {
         let (pieces, changes) = order.read();
+        // The saved position is valid only if the sorted order has not changed since.
         let mut place = match self.place {
             Some((place, saved_changes)) if saved_changes == changes => place,
             _ => self.find(entries, &pieces),
@@ -155,7 +159,8 @@ impl RangeCursor {
             return pieces.place(entries, last.key(), |entry| entry.internal_order(last) <= highest_before);
         }
 
-        match (self.backward, &self.keys.0, &self.keys.1) {
+        let (low_bound, high_bound) = &self.keys;
+        match (self.backward, low_bound, high_bound) {
             (false, Bound::Unbounded, _) => SortedPosition::default(),
             (false, Bound::Included(low), _) => pieces.place(entries, low, |entry| entry.key() < &low[..]),
             (false, Bound::Excluded(low), _) => pieces.place(entries, low, |entry| entry.key() <= &low[..]),
@@ -167,7 +172,8 @@ impl RangeCursor {
 
     fn is_below(&self, entries: &Entries, index: u32) -> bool {
         let key = entries.get(index).map_or(&[][..], Entry::key);
-        match &self.keys.0 {
+        let (low_bound, _) = &self.keys;
+        match low_bound {
             Bound::Included(low) => key < &low[..],
             Bound::Excluded(low) => key <= &low[..],
             Bound::Unbounded => false,
@@ -176,7 +182,8 @@ impl RangeCursor {
 
     fn is_above(&self, entries: &Entries, index: u32) -> bool {
         let key = entries.get(index).map_or(&[][..], Entry::key);
-        match &self.keys.1 {
+        let (_, high_bound) = &self.keys;
+        match high_bound {
             Bound::Included(high) => key > &high[..],
             Bound::Excluded(high) => key >= &high[..],
             Bound::Unbounded => false,

@@ -14,6 +14,8 @@ const CHUNK_BYTES: usize = 16 << 10;
 const CLASSES: usize = class_of(HEADER_BYTES + CONTENT_BYTES_MAX) as usize + 1;
 const _: () = assert!(HEADER_BYTES > 32, "no object is too small for the first class");
 
+/// Returns the smallest size class whose cells hold `bytes`, which must be above 32. There are four classes for
+/// each doubling: 40, 48, 56, 64, 80 and so on.
 #[inline]
 const fn class_of(bytes: usize) -> u8 {
     let doublings = (bytes - 1).ilog2() - 5;
@@ -95,6 +97,8 @@ impl Cells {
     }
 
     /// Frees a cell. If another cell has taken its place, returns the former address of that one.
+    ///
+    /// A size class has no gaps, so its last cell is copied into the freed one, unless that was itself the last.
     pub(super) fn remove(&mut self, address: Address) -> Option<Address> {
         let chunks = &mut self.classes[usize::from(address.class)];
         let (last, earlier) = chunks.split_last_mut().expect("an address refers to a cell");

@@ -16,6 +16,10 @@ const VISITED_PART: usize = 32;
 
 impl Shared {
     /// Frees discarded tables, and evicts objects if they exceed their limit or others are waiting for room.
+    ///
+    /// Hot objects are the cached newest entries of keys, which each tree keeps in a hash table. The trees take
+    /// turns, starting after the one that was visited last, and each gives up the unused objects in a part of its
+    /// slots.
     pub(crate) fn evict_objects(&self) {
         let cache = &self.files.cache;
         let discarded = std::mem::take(&mut *self.eviction.discarded.lock());

@@ -43,9 +43,9 @@ impl Superseding {
 }
 
 impl LockedTree<'_> {
-    /// Applies an operation of the batch that begins at the sequence `first`. With `may_defer`, the operation may stay out
-    /// of the memtable. Returns whether it was late: its version was not above all versions in the tree's sealed memtables
-    /// and tables.
+    /// Applies an operation of the batch that begins at the sequence `first`. With `may_defer`, a write may change
+    /// only the key's hot object (its cached newest entry), and reach the memtable later. Returns whether it was a
+    /// late write of a key: its version was not above all versions in the tree's sealed memtables and tables.
     #[inline]
     pub(crate) fn apply(
         &mut self,

@@ -28,6 +28,7 @@ pub(crate) fn first_bytes_of(bounds: &Bounds) -> FirstBytes {
         Bound::Unbounded => 0,
     };
     let high = match &bounds.high {
+        // Every key below a key of one byte begins with a lower byte.
         Bound::Excluded(key) if key.len() == 1 => first_byte(key).saturating_sub(1),
         Bound::Included(key) | Bound::Excluded(key) => first_byte(key),
         Bound::Unbounded => u8::MAX,
@@ -59,10 +60,12 @@ impl Shared {
 }
 
 impl LockedTree<'_> {
-    /// Writes back the objects of `keys` piece by piece, and lets other threads have the lock in between. No object
-    /// becomes dirty until [`LockedTree::end_drain`].
+    /// Copies the dirty hot objects (cached entries that are not yet in the memtable) whose keys begin with a byte
+    /// in `keys` into the memtable. Works piece by piece, and lets other threads have the lock in between. No
+    /// object becomes dirty until [`LockedTree::end_drain`].
     pub(crate) fn begin_drain(&mut self, keys: &FirstBytes) {
         self.memory.drains += 1;
+        // A test that controls the interleaving of threads gets a chance to switch after each object.
         if let Some(switch) = crate::schedule::scheduler() {
             while self.write_back_listed(keys, 1) {
                 MutexGuard::unlocked(&mut self.memory, switch);

@@ -50,6 +50,8 @@ impl Block {
         let tail = bytes.len().checked_sub(TAIL_BYTES).ok_or(malformed(0, "a block's tail"))?;
 
         let mut reader = Reader::at(&bytes, tail);
+        // The tail holds the base version, the number of restart points (groups), and the two bytes of the number
+        // of hash buckets.
         let mut read_tail = || {
             Some((
                 reader.u64()?,

@@ -73,6 +73,7 @@ impl ExpirySampler {
             let distance = 1_u64 << self.doublings;
             self.next_sample += distance.div_ceil(2) + hash % distance;
             self.samples.push(expires_at);
+            // Keep every other sample, and sample half as often from now on.
             if self.samples.len() == SAMPLES_MAX {
                 self.samples = self.samples.iter().copied().step_by(2).collect();
                 self.doublings += 1;

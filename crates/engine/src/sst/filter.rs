@@ -33,6 +33,7 @@ impl Filter {
             let index = filter.line_of(hash);
             let line = filter.lines.get_mut(index).expect("every hash maps to a line of the filter");
             for bit in bits_of(hash, filter.probes) {
+                // A line has eight words of 64 bits: `bit >> 6` selects the word, and `bit & 63` the bit in it.
                 if let Some(word) = line.0.get_mut((bit >> 6) as usize) {
                     *word |= 1 << (bit & 63);
                 }

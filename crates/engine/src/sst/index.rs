@@ -25,6 +25,9 @@ pub(crate) struct IndexBuilder {
 impl IndexBuilder {
     /// Adds a block whose last entry is `(key, version)`. `next` is the key of the following entry, if there
     /// is one.
+    ///
+    /// The index stores a separator for it: a short key that no entry of the block is above. It is
+    /// prefix-compressed against the previous separator.
     pub(crate) fn add(&mut self, key: &[u8], version: Version, next: Option<&[u8]>, handle: BlockHandle) {
         if self.blocks == 0 {
             self.first_offset = handle.offset;
@@ -32,6 +35,7 @@ impl IndexBuilder {
         self.blocks += 1;
 
         let separator = next.map_or(key, |next| separator(key, next));
+        // If the key continues in the next block, only the version can tell the two blocks apart.
         let continues = next == Some(key);
         let shared = common_prefix(&self.last, separator);
 
@@ -109,6 +113,8 @@ impl Index {
         offsets.push(offset);
 
         for _ in 0..blocks {
+            // The lowest bit says whether the block's last key continues in the next block. The other bits are the
+            // length of the prefix that its separator key shares with the previous one.
             let word = reader.varint()?;
             let shared = usize::try_from(word >> 1).ok().filter(|&shared| shared <= last.len())?;
             last.truncate(shared);
@@ -167,6 +173,9 @@ impl Index {
 
     /// Returns the first block that may hold an entry at or after `(key, version)`, or [`Index::len`] if
     /// there is none.
+    ///
+    /// Each block has a separator key that none of its entries is above. The search first compares only the eight
+    /// bytes after the separators' common prefix, as numbers, and whole separators only among the ties.
     #[inline]
     pub(crate) fn find(&self, key: &[u8], version: Version) -> usize {
         let Some(rest) = key.strip_prefix(&*self.common) else {
@@ -175,15 +184,15 @@ impl Index {
 
         let prefix = prefix_of(rest);
         let low = self.prefixes.partition_point(|&p| p < prefix);
-        let equal = self.prefixes.get(low..).expect_or_default();
-        if equal.first() != Some(&prefix) {
+        let from_low = self.prefixes.get(low..).expect_or_default();
+        if from_low.first() != Some(&prefix) {
             return low;
         }
 
-        let equal = equal.partition_point(|&p| p == prefix);
+        let ties = from_low.partition_point(|&p| p == prefix);
         let before = |i: usize| compare(self.key(i), self.continues(i).unwrap_or(0), rest, version).is_lt();
         let mut first = low;
-        let mut end = low + equal;
+        let mut end = low + ties;
         while first < end {
             let middle = first + (end - first) / 2;
             if before(middle) { first = middle + 1 } else { end = middle }

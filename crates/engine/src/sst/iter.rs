@@ -254,6 +254,7 @@ impl TableIter {
             return Ok(block);
         }
 
+        // Several cache misses on adjacent blocks indicate a scan, for which reading ahead pays off.
         let backward = self.last_missed == index + 1;
         let is_consecutive = backward || self.last_missed.wrapping_add(1) == index;
         self.consecutive_misses = if is_consecutive { self.consecutive_misses + 1 } else { 0 };

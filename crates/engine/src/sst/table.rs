@@ -144,6 +144,7 @@ impl Table {
     pub(crate) fn filter_admits(&self, hash: u64) -> bool {
         let Some(slot) = &self.filter else { return true };
         let admits = slot.get().as_ref().is_none_or(|filter| filter.may_contain(hash));
+        // The filter has saved a search, which counts towards keeping it in memory.
         if !admits {
             slot.note_use();
         }
@@ -404,6 +405,7 @@ impl TableMeta {
         let (file_bytes, hash) = hash_file(&*file, path)?;
 
         let parts = Parts::read(&*file, path, file_bytes)?;
+        // These are read only to verify them.
         parts.read_filter(&*file, path)?;
         parts.read_indexes(&*file, path)?;
         Ok(TableMeta { id, file_bytes, hash, properties: parts.properties })

@@ -149,6 +149,7 @@ impl TableWriter {
         }
 
         let Some((key, version, sequence)) = &self.last else { return Ok(true) };
+        // Versions and sequences must descend, so they are compared with their bits inverted.
         let position = |key: &[u8], version: Version, sequence: Sequence| (key.to_vec(), !version, !sequence);
         let keys = key[..].cmp(&entry.key);
         let ordered = space > self.space

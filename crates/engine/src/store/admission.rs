@@ -148,6 +148,8 @@ impl Store {
 
 impl Shared {
     /// Checks whether a write of `bytes` would be accepted now, without reserving anything.
+    ///
+    /// `frees` means that the write removes data, and may therefore use the reserve of a full disk.
     fn admission(&self, bytes: u64, frees: bool) -> Result<()> {
         self.check_open()?;
         self.check_space(0, frees)?;

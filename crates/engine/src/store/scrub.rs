@@ -34,6 +34,7 @@ impl Store {
                     return;
                 }
 
+                // A file that a compaction has removed meanwhile is not damage.
                 let is_live =
                     |tree: Arc<TreeState>| shared.files_of(&tree).iter().any(|live| live.path == file.path);
                 match checked {

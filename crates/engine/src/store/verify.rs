@@ -110,6 +110,7 @@ impl Shared {
 
 /// Finds versions that were used for two values of a key without a retract in between.
 fn verify_entries(mut merge: Merge, verified: &mut Verified) -> Result<()> {
+    // The key, version, kind and payload of the previous entry. Values in blob files are not compared.
     let mut newer: Option<(Bytes, Version, Kind, Bytes)> = None;
     while let Some(head) = merge.head().copied() {
         verified.entries += 1;

@@ -148,6 +148,8 @@ fn check_tree(tree: &BatchTree, takes_over: bool) -> Result<()> {
     tree.state.check_exists()?;
 
     let floor = tree.state.write_floor();
+    // A batch with data copied from another replica (`takes_over`) may write below the floor, but only in a tree
+    // without history.
     let enforces_floor = !takes_over || !tree.state.settings.newest_only;
     if enforces_floor && floor > 0 && tree.lowest <= floor {
         return Err(Error::BelowFloor { version: tree.lowest, floor });

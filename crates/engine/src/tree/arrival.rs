@@ -73,8 +73,10 @@ impl Shared {
         Ok(())
     }
 
-    /// Returns whether the rules of the past would hold for the runs. They would not if the ceiling hid what shadows
-    /// their entries, or if their tombstones had to hide entries of the tree.
+    /// Returns whether the ingested runs of the past (tables of old entries that reads of the newest state skip)
+    /// can stay runs. The store's format must support them, and the tree must keep history. The tree must also be
+    /// empty, because their tombstones could not hide its entries, and the ceiling of the ingestion must not hide
+    /// the newer versions that shadow their entries.
     fn can_take_runs(&self, tree: &TreeState, foreign: &IngestedFiles) -> bool {
         let sources = tree.sources.load();
         let is_empty = sources.memtables().next().is_none() && sources.tables().next().is_none();
@@ -165,7 +167,7 @@ fn leading_disjoint(tables: &[Arc<TableFile>]) -> &[Arc<TableFile>] {
         let overlaps = following.is_some_and(|(_, smallest)| *smallest <= properties.largest_key);
         let notes_overlap = properties
             .note_versions
-            .is_some_and(|(first, last)| notes.iter().any(|other| other.0 <= last && first <= other.1));
+            .is_some_and(|(first, last)| notes.iter().any(|&(low, high)| low <= last && first <= high));
         if overlaps || notes_overlap || properties.clears > 0 {
             return &tables[..index];
         }

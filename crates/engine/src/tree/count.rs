@@ -62,7 +62,8 @@ impl Tree {
         Ok(0)
     }
 
-    /// Scans the keys of the present as if the tree lacked some tables.
+    /// Starts a forward scan of the keys in `bounds` as if the tree lacked `tables`. It reads neither blob files
+    /// nor the past (tables of old entries that only reads of earlier states need).
     fn scan_without(
         &self,
         tables: &[Arc<TableFile>],
@@ -84,7 +85,7 @@ impl Tree {
             access: Access::Wait,
             pin,
             bounds,
-            wanted: Wanted::All,
+            wanted: Wanted::Present,
             reading: Reading::Cache,
             waste: Waste::new(true, self.state.expired_by()),
         };
@@ -142,6 +143,7 @@ fn count_beneath(
     let mut scan = scan.with_tombstones();
     while let Scanned::Entry(key, found) = scan.step()? {
         match lookups.version_of(&key)? {
+            // The table's entry is the newer one, and is already counted.
             Some(version) if version > found.version => continue,
             Some(_) => count -= 1,
             None => {}

@@ -104,6 +104,9 @@ impl Tree {
     /// Returns a key's value as [`Scan::visit_sizes`](crate::Scan::visit_sizes) passes it, with its size, or `None` if
     /// the key has no value. May wait for the disk, but reads no blob files.
     ///
+    /// The size includes the key and a fixed overhead. A value that is in a blob file counts in full, but is
+    /// returned empty.
+    ///
     /// # Errors
     /// As [`Tree::get`].
     pub fn get_with_size(&self, key: &[u8], view: &View<'_>) -> Result<Option<(Found, u64)>> {
@@ -148,6 +151,9 @@ impl Tree {
     }
 
     /// Passes the key's hot object to `read` if the view sees it, and otherwise prepares the search of the sources.
+    ///
+    /// A hot object is the newest entry of a recently used key, which the tree keeps in a hash table in front of
+    /// its sources (memtables and tables). With a ticket, the entry that the search finds may become one.
     #[inline]
     fn begin_lookup<'k, T>(
         &self,
@@ -189,6 +195,9 @@ impl Tree {
     /// Searches the memtables, the tables and, if the view needs it, the past for the entry that the view sees.
     /// Returns it with its payload, which may be a blob pointer, and makes it a hot object if the request allows
     /// that. Returns `WouldRead` if the search needs disk I/O that `access` forbids.
+    ///
+    /// The past consists of tables with old entries that only reads of earlier states need. A hot object is a key's
+    /// newest entry, kept in memory so that later lookups need no search.
     fn find(
         &self,
         request: &LookupRequest<'_>,

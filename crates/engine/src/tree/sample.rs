@@ -38,7 +38,8 @@ impl Tree {
         let (sources, _) = self.pin_keys(&(first..=first), view, self.access()).ok_or(Error::WouldRead)?;
         let weighted = weighted_sources(&sources, first);
         let total: u64 = weighted.iter().map(|(weight, _)| weight).sum();
-        if total == 0 || !matches!(self.wanted_by(&sources, view), Wanted::All) {
+        // Entries are drawn only from the memtables and levels, so a view that needs older ones would miss keys.
+        if total == 0 || !matches!(self.wanted_by(&sources, view), Wanted::Present) {
             return Ok(None);
         }
 
@@ -54,6 +55,7 @@ impl Tree {
             }
 
             let Some((key, version)) = drawn else { continue };
+            // Only a key's current entry is accepted, so that keys with many versions are not more likely.
             if let Some(found) = self.version_of(&key, view)?
                 && found.version == version
                 && found.kind == FoundKind::Value

@@ -109,7 +109,7 @@ impl Tree {
         let merge = Merge::new(cursors, Space::Data, backward);
 
         // A reader of the past wants entries that are dead in the present, so cleaning would not help it.
-        let reads_present = matches!(wanted, Wanted::All) && self.past_since.is_none();
+        let reads_present = matches!(wanted, Wanted::Present) && self.past_since.is_none();
         let waste = Waste::new(reads_present, self.state.expired_by());
 
         let parts = ScanParts { merge, view, cleared, backward, access, pin, bounds, wanted, reading, waste };

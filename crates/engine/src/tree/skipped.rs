@@ -9,6 +9,9 @@ use std::sync::atomic::Ordering::Relaxed;
 impl Sources {
     /// Records that a scan has skipped this many entries within `keys`. Entries that expired by the time `expired_by`
     /// are dead.
+    ///
+    /// It is unknown which source held them, so the active memtable and each table that overlaps `keys` are charged
+    /// with as many as they may hold. Enough such charges cause a flush or a compaction.
     pub(crate) fn record_skipped(&self, keys: &Bounds, entries: u64, expired_by: u64) {
         self.skipped.fetch_add(entries, Relaxed);
         if let Some(active) = &self.active {
@@ -19,6 +22,7 @@ impl Sources {
             let candidates = if level == 0 { 0..tables.len() } else { keys.within(tables) };
             for table in tables.get(candidates).unwrap_or_default() {
                 let properties = &table.meta.properties;
+                // A clear (a tombstone for the whole tree) may have deleted any entry.
                 let dead = if self.clears.is_some() {
                     properties.entries
                 } else {

@@ -68,8 +68,8 @@ pub(crate) struct TreeState {
 /// The entries that a reader needs, so that sources without any can be skipped.
 #[derive(Clone, Copy)]
 pub(crate) enum Wanted {
-    /// All entries of the present.
-    All,
+    /// All entries of the present, that is, of the memtables and levels. The past is left out.
+    Present,
     /// The same, and those up to the version `at` in the runs of the past from this index on.
     WithPast { first_run: usize, at: Version },
     /// The entries of the present and the past with a higher version.
@@ -110,18 +110,26 @@ impl Sources {
             && self.levels.level(0).len() < GARBAGE_FLUSH_TABLES_MAX
     }
 
-    /// Returns cursors over the tree's memtables and tables, the newest first.
+    /// Returns cursors over the tree's memtables and the tables of its levels, the newest first. The past (tables
+    /// of old entries that only reads of earlier states need) is left out.
     pub(crate) fn cursors(
         &self,
         space: Space,
         bounds: &Bounds,
         backward: bool,
     ) -> Result<Vec<Box<dyn Cursor>>> {
-        self.cursors_of(space, bounds, backward, Wanted::All, Reading::Cache)
+        self.cursors_of(space, bounds, backward, Wanted::Present, Reading::Cache)
     }
 
-    /// Returns cursors over the tree's memtables, tables and runs of the past, the newest first. Skips the sources
-    /// that have no `wanted` entry.
+    /// Returns cursors over the entries of `space`, the newest source first: the memtables, the tables of the
+    /// levels, and the runs of the past. The past holds old entries that only reads of earlier states need, and a
+    /// run is a list of its tables with disjoint keys.
+    ///
+    /// `wanted` selects whole sources, so the cursors may also return unwanted entries. Tables and runs are skipped
+    /// if their metadata rules out a wanted entry. Memtables are not examined: `FlushedAbove` skips all of them,
+    /// and the other variants none. With `Reading::Memory`, this fails with `WouldRead` instead of waiting.
+    ///
+    /// Only `WithPast` and `VersionsAbove` include the past.
     pub(crate) fn cursors_of(
         &self,
         space: Space,
@@ -130,9 +138,10 @@ impl Sources {
         wanted: Wanted,
         reading: Reading,
     ) -> Result<Vec<Box<dyn Cursor>>> {
+        // A memtable needs no disk, but sorts its entries on demand. `Access::Cached` refuses a long sort.
         let access = if reading == Reading::Memory { Access::Cached } else { Access::Wait };
         let has_wanted = |table: &&Arc<TableFile>| match wanted {
-            Wanted::All | Wanted::WithPast { .. } => true,
+            Wanted::Present | Wanted::WithPast { .. } => true,
             Wanted::VersionsAbove(version) => table.meta.properties.largest_version > version,
             Wanted::FlushedAbove(sequence) => table.meta.properties.largest_sequence > sequence,
         };
@@ -147,9 +156,12 @@ impl Sources {
 
         for (level, tables) in self.levels.iter().enumerate().filter(|(_, tables)| !tables.is_empty()) {
             let tables = match wanted {
-                Wanted::All | Wanted::WithPast { .. } => Cow::Borrowed(tables),
+                Wanted::Present | Wanted::WithPast { .. } => Cow::Borrowed(tables),
                 _ => Cow::Owned(Arc::new(tables.iter().filter(has_wanted).cloned().collect())),
             };
+            // Below level 0, the tables of a level have disjoint keys and are sorted by them, so one cursor reads
+            // them in turn. That order does not hold for the other spaces (notes and clears), which need a cursor
+            // for each table.
             if level > 0 && space == Space::Data {
                 if !tables.is_empty() {
                     cursors.push(Box::new(LevelCursor::new(&tables, bounds, backward, reading)?));
@@ -168,6 +180,7 @@ impl Sources {
             }
         }
 
+        // The past has only data entries.
         if space == Space::Data {
             for run in self.runs_with(wanted) {
                 cursors.push(Box::new(LevelCursor::new(&run.tables, bounds, backward, reading)?));
@@ -176,11 +189,13 @@ impl Sources {
         Ok(cursors)
     }
 
-    /// Returns the runs of the past that may have a `wanted` entry, the newest first.
+    /// Returns the runs of the past (sorted lists of tables with old entries, which only reads of earlier states
+    /// need) that may have a `wanted` entry, the newest first.
     pub(super) fn runs_with(&self, wanted: Wanted) -> impl Iterator<Item = &Arc<Run>> {
         let runs = self.past.runs();
         let (first_run, above, at) = match wanted {
-            Wanted::All | Wanted::FlushedAbove(_) => (runs.len(), None, 0),
+            // Starting after the last run selects none.
+            Wanted::Present | Wanted::FlushedAbove(_) => (runs.len(), None, 0),
             Wanted::WithPast { first_run, at } => (first_run, None, at),
             Wanted::VersionsAbove(version) => (0, Some(version), Version::MAX),
         };
@@ -274,6 +289,7 @@ impl TreeState {
         let floor_before = self.floors[FloorKind::Expiry as usize - 1].swap(floor, Release);
         let expired_by_before = self.expired_by.swap(expired_by, Release);
 
+        // A lower limit can change what existing snapshots see, although nothing was written to the log.
         if floor_before > floor || expired_by_before > expired_by {
             self.unlogged_changes.fetch_add(1, Release);
         }
@@ -351,6 +367,7 @@ impl TreeState {
         if at < floor { Err(Error::HistoryGone { asked: at, floor }) } else { Ok(()) }
     }
 
+    /// Fails if the tree was dropped: with `Dropped` if its reads fail so too, and otherwise with `Invalid`.
     pub(crate) fn check_exists(&self) -> Result<()> {
         if self.dropped.load(Acquire) {
             self.check_readable(Version::MAX)?;
@@ -372,6 +389,8 @@ impl TreeState {
     }
 }
 
+/// Returns `clears` (the tombstones for the whole tree) with one more operation applied. `head` is either a clear,
+/// whose payload is the first sequence of its batch, or a marker that undoes the earlier clears of its version.
 pub(crate) fn with_operation(clears: &Clears, head: &Head, payload: &[u8]) -> Clears {
     if head.kind == Kind::Clear {
         clears.with(Cleared {

@@ -63,7 +63,8 @@ fn verify(record: &mut TreeRecord, level: usize, index: usize) {
     let is_suspect =
         foreign.is_some() || older.any(|(older, _)| may_hide_newer(&meta.properties, &older.properties));
 
-    let properties = &mut record.levels[level][index].0.properties;
+    let (meta, _) = &mut record.levels[level][index];
+    let properties = &mut meta.properties;
     if is_suspect {
         properties.ignore_late_bits();
     } else {
@@ -71,7 +72,9 @@ fn verify(record: &mut TreeRecord, level: usize, index: usize) {
     }
 }
 
-/// Returns whether a rewritten table precedes a table that was ingested with it and has later versions.
+/// Returns whether level 0 shows a fault of release 0.2.0 or earlier: a table that it rewrote ranks as newer than
+/// an overlapping table that was ingested with it and has later versions. Tables of one ingestion are recognized by
+/// their equal largest sequence. `foreign` is set for a table that was ingested and not rewritten since.
 fn is_visibly_misordered(record: &TreeRecord) -> bool {
     let level_0 = &record.levels[0];
     level_0.iter().enumerate().any(|(index, (meta, foreign))| {

@@ -210,6 +210,7 @@ impl Levels {
     /// it.
     pub(crate) fn keeps_order(&self, inputs: &[u64], to: usize) -> bool {
         let is_input = |table: &&Arc<TableFile>| inputs.contains(&table.id());
+        // Level 0 is ordered newest first, so these are the tables after the first group of adjacent inputs.
         let mut older = self.level(0).iter().skip_while(|table| !is_input(table)).skip_while(is_input);
         if to == 0 { !older.any(|table| is_input(&table)) } else { older.next().is_none() }
     }

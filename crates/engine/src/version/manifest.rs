@@ -97,11 +97,13 @@ impl Manifest {
     /// On error nothing was written, and further edits are still allowed.
     pub(crate) fn prepare(&mut self, changes: &[Change]) -> Result<Vec<u8>> {
         let mut frame = framed(self.number, self.serial, changes)?;
+        // Each edit is stored twice in a row, so that one copy survives damage.
         frame.extend_from_within(..);
 
         let end = self.end + frame.len() as u64;
         if end > self.reserved {
             let reserve = |bytes| self.file.allocate(bytes).map(|()| bytes);
+            // Reserve room for later edits too, or on a nearly full disk only for this one.
             let reserved = reserve(end + ROOM_BYTES).or_else(|_| reserve(end));
             self.reserved = reserved.map_err(|e| Error::io("reserve space for", &self.path, e))?;
             self.has_grown = true;
@@ -223,8 +225,8 @@ pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<StoredManifest>> {
 
     let content = read_whole(fs, &current, 1 << 10)?;
     let line = String::from_utf8_lossy(&content);
-    let named = line.split(' ').next().filter(|name| line == current_line(name)).and_then(number_of);
-    let number = named.ok_or_else(|| {
+    let valid_number = line.split(' ').next().filter(|name| line == current_line(name)).and_then(number_of);
+    let number = valid_number.ok_or_else(|| {
         Error::damaged(&current, 0, "a manifest's name and its checksum", format!("{line:?}"))
     })?;
 
@@ -276,6 +278,7 @@ fn parse(path: &Path, number: u64, bytes: &[u8]) -> Result<Vec<Change>> {
         previous = bytes.get(frame_at..at).expect_or_default();
         // The releases that did not preallocate space wrote no copy of the first edit either.
         is_preallocated |= serial == 1 && bytes.get(at..at + EDIT_HEAD_BYTES) == bytes.get(frame_at..body_at);
+        // Skip the second copy of this edit.
         if edit_at(bytes, at, number, Some(serial)).is_some() {
             at += EDIT_HEAD_BYTES + body.len();
         }
@@ -302,6 +305,9 @@ fn is_cut_short(tail: &[u8], previous: &[u8], serial: u64) -> bool {
 
 /// Returns the edit with this serial from its expected offset or, if that is damaged, from its copy, which
 /// must be the next intact edit. Returns `None` at a torn tail.
+///
+/// The result is the offset at which the edit was found, and its body. `number` is that of the manifest, which is
+/// part of each checksum. An edit that is lost although a later one is intact is an error.
 fn next_edit<'b>(
     path: &Path,
     number: u64,

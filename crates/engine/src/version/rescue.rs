@@ -25,6 +25,7 @@ pub(crate) fn rescue(fs: &dyn Fs, dir: &Path) -> Result<Option<StoreState>> {
         Some((number, rescued(&bytes, number)))
     });
 
+    // Prefer the state with the most trees, then with the most tables, and then that of the newest manifest.
     let worth = |(number, state): &(u64, StoreState)| (state.trees.len(), state.tables().count(), *number);
     let knows_trees = |state: &StoreState| !state.trees.is_empty();
     let fullest = states.max_by_key(worth).map(|(_, state)| state).filter(knows_trees);

@@ -236,7 +236,9 @@ impl Core {
         self.next - 1
     }
 
-    /// Returns `Some` once `sequence` has reached `durability`, or never will.
+    /// Returns `Some(Ok)` once `sequence` has reached `durability`, `Some(Err)` if it never will because the log
+    /// has failed ("poisoned"), and otherwise `None`. `Buffered` needs no wait unless the log has failed. A success
+    /// also advances `acknowledged`, the sequence up to which readers still see writes after a failure.
     pub(super) fn outcome(&mut self, sequence: Sequence, durability: Durability) -> Option<Result<()>> {
         let reached = match durability {
             Durability::Buffered => self.acknowledged.max(self.written),
@@ -256,6 +258,9 @@ impl Core {
     /// Polls for a waiting caller, which is either done, told to lead, or registered to be woken. A caller
     /// that must lead is running or about to poll again, so it needs no waiter slot. If it already has one it
     /// keeps it, so that [`Core::forget`] can pass the leadership on.
+    ///
+    /// To lead means to write or sync the log for all waiting callers. `ticket` identifies the caller's waiter
+    /// slot; it is set when the caller first has to wait, and cleared when it is done.
     pub(super) fn look(
         &mut self,
         sequence: Sequence,

@@ -91,6 +91,7 @@ impl SegmentHeader {
             return HeaderPage::Bad(format!("checksum {computed:08x}, stored {:08x}", stored.unwrap_or(0)));
         }
 
+        // The magic number, the format (at 8) and the checksum (at 12) are followed by five numbers of 8 bytes.
         let number = |offset| u64_at(used, offset).unwrap_or(0);
         match u32_at(used, 8) {
             Some(FORMAT) => HeaderPage::Valid(SegmentHeader {

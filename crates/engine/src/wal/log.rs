@@ -130,6 +130,7 @@ impl Log {
 
         let sealed: Vec<_> = chain.older.iter().map(SealedSegment::unneeded).chain(stored.sealed()).collect();
         let last = stored.next_sequence() - 1;
+        // The header of the next segment records the id and the end offset of this one, or zeros if there is none.
         let previous = sealed.last().map_or((0, 0), |segment| (segment.id, segment.end));
 
         let log = Arc::new(Log {

@@ -330,6 +330,8 @@ struct Unproven {
 }
 
 impl Unproven {
+    /// Appends a group of records, after removing the earlier groups that its header proves to have been synced.
+    /// `next_sequence` is the sequence after its last operation.
     fn add(&mut self, group: Group, next_sequence: Sequence) {
         while self.groups.front().is_some_and(|&(_, next)| next <= group.header.durable_seq.saturating_add(1))
         {

@@ -114,7 +114,9 @@ pub(super) fn all_valid(fs: &dyn Fs, dir: &Path) -> Result<Vec<Segment>> {
     Ok(valid.into_values().collect())
 }
 
-/// Removes from `valid` and returns the segments from the one that holds `needed_from` to the newest.
+/// Removes from `valid` and returns the log segments from the one that holds the sequence `needed_from` to the one
+/// with the id `newest`, oldest first. They are found by following each header's link to the previous segment.
+/// Fails with `Damaged` if one of them is missing.
 fn link(
     dir: &Path,
     valid: &mut BTreeMap<u64, Segment>,

@@ -89,6 +89,8 @@ impl Disk {
         next.total_bytes = self.total_bytes;
         next.cold_one_in = self.cold_one_in;
         next.elapsed = self.elapsed;
+        // Copy only the files that a name still refers to, each once however many names it has, and number them
+        // anew.
         let mut numbers = BTreeMap::new();
         let inodes = &mut next.inodes;
         next.names.renumber(&mut |old| {
@@ -122,7 +124,7 @@ impl Disk {
     }
 
     /// For an atomic operation, returns whether it takes effect and the result that it reports.
-    pub(super) fn whole(&mut self, operation: Operation, path: &Path) -> io::Result<(bool, io::Result<()>)> {
+    pub(super) fn decide_atomic(&mut self, operation: Operation, path: &Path) -> io::Result<(bool, io::Result<()>)> {
         Ok(match self.gate(operation, path)? {
             Verdict::Go => (true, Ok(())),
             Verdict::Fail(kind) => (false, Err(error_of(kind))),
@@ -131,8 +133,9 @@ impl Disk {
     }
 
     /// Counts a read-only operation, and fails it if an injected fault or a power failure strikes it.
-    pub(super) fn look(&mut self, operation: Operation, path: &Path) -> io::Result<()> {
-        self.whole(operation, path)?.1
+    pub(super) fn check_read_only(&mut self, operation: Operation, path: &Path) -> io::Result<()> {
+        let (_, result) = self.decide_atomic(operation, path)?;
+        result
     }
 
     pub(super) fn file(&self, path: &Path) -> io::Result<usize> {

@@ -190,12 +190,12 @@ impl SimFs {
 impl Fs for SimFs {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let mut disk = self.disk.lock();
-        let (happens, answer) = disk.whole(Operation::Create, path)?;
+        let (takes_effect, answer) = disk.decide_atomic(Operation::Create, path)?;
         if disk.names.get(path).is_some() {
             return Err(ErrorKind::AlreadyExists.into());
         }
         disk.check_parent(path)?;
-        if happens {
+        if takes_effect {
             let inode = disk.add_file(path);
             drop(disk);
             return answer.map(|()| self.handle(inode, path));
@@ -205,7 +205,7 @@ impl Fs for SimFs {
 
     fn open(&self, path: &Path, _writable: bool) -> io::Result<Arc<dyn File>> {
         let mut disk = self.disk.lock();
-        disk.look(Operation::Open, path)?;
+        disk.check_read_only(Operation::Open, path)?;
         let inode = disk.file(path)?;
         drop(disk);
         Ok(self.handle(inode, path))
@@ -213,7 +213,7 @@ impl Fs for SimFs {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut disk = self.disk.lock();
-        let (happens, answer) = disk.whole(Operation::Name, to)?;
+        let (takes_effect, answer) = disk.decide_atomic(Operation::Name, to)?;
         if disk.names.get(from).is_none() {
             return Err(ErrorKind::NotFound.into());
         }
@@ -223,7 +223,7 @@ impl Fs for SimFs {
             Some(Node::File(inode)) => Some(inode),
             None => None,
         };
-        if happens && from != to {
+        if takes_effect && from != to {
             disk.names.rename(from, to);
             replaced.into_iter().for_each(|inode| disk.unlink(inode));
         }
@@ -232,13 +232,13 @@ impl Fs for SimFs {
 
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut disk = self.disk.lock();
-        let (happens, answer) = disk.whole(Operation::Name, to)?;
+        let (takes_effect, answer) = disk.decide_atomic(Operation::Name, to)?;
         let inode = disk.file(from)?;
         if disk.names.get(to).is_some() {
             return Err(ErrorKind::AlreadyExists.into());
         }
         disk.check_parent(to)?;
-        if happens {
+        if takes_effect {
             disk.names.add(to, Node::File(inode));
             disk.link(inode);
         }
@@ -247,9 +247,9 @@ impl Fs for SimFs {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut disk = self.disk.lock();
-        let (happens, answer) = disk.whole(Operation::Name, path)?;
+        let (takes_effect, answer) = disk.decide_atomic(Operation::Name, path)?;
         let inode = disk.file(path)?;
-        if happens {
+        if takes_effect {
             disk.names.remove(path);
             disk.unlink(inode);
         }
@@ -258,7 +258,7 @@ impl Fs for SimFs {
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
         let mut disk = self.disk.lock();
-        let (happens, answer) = disk.whole(Operation::Name, path)?;
+        let (takes_effect, answer) = disk.decide_atomic(Operation::Name, path)?;
         match disk.names.get(path) {
             None => return Err(ErrorKind::NotFound.into()),
             Some(Node::File(_)) => return Err(ErrorKind::NotADirectory.into()),
@@ -267,7 +267,7 @@ impl Fs for SimFs {
             }
             Some(Node::Dir) => {}
         }
-        if happens {
+        if takes_effect {
             disk.names.remove(path);
         }
         answer
@@ -275,11 +275,11 @@ impl Fs for SimFs {
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut disk = self.disk.lock();
-        let (happens, answer) = disk.whole(Operation::Name, path)?;
+        let (takes_effect, answer) = disk.decide_atomic(Operation::Name, path)?;
         let mut missing: Vec<&Path> =
             path.ancestors().take_while(|folder| disk.names.get(folder).is_none()).collect();
         missing.reverse();
-        if happens {
+        if takes_effect {
             missing.into_iter().for_each(|folder| disk.names.add(folder, Node::Dir));
         }
         answer
@@ -287,7 +287,7 @@ impl Fs for SimFs {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         let mut disk = self.disk.lock();
-        disk.look(Operation::Look, dir)?;
+        disk.check_read_only(Operation::Look, dir)?;
         if disk.names.get(dir) != Some(Node::Dir) {
             return Err(ErrorKind::NotFound.into());
         }
@@ -300,17 +300,17 @@ impl Fs for SimFs {
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
         let mut disk = self.disk.lock();
-        disk.look(Operation::Look, path)?;
+        disk.check_read_only(Operation::Look, path)?;
         Ok(disk.names.get(path).is_some())
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut disk = self.disk.lock();
-        let (happens, answer) = disk.whole(Operation::SyncDir, dir)?;
+        let (takes_effect, answer) = disk.decide_atomic(Operation::SyncDir, dir)?;
         if disk.names.get(dir) != Some(Node::Dir) {
             return Err(ErrorKind::NotFound.into());
         }
-        if happens {
+        if takes_effect {
             disk.names.sync_dir(dir);
         }
         answer
@@ -318,7 +318,7 @@ impl Fs for SimFs {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         let mut disk = self.disk.lock();
-        disk.look(Operation::Look, path)?;
+        disk.check_read_only(Operation::Look, path)?;
         disk.check_parent(path)?;
         if disk.names.get(path).is_none() {
             disk.add_file(path);
@@ -331,7 +331,7 @@ impl Fs for SimFs {
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         let mut disk = self.disk.lock();
-        disk.look(Operation::Look, path)?;
+        disk.check_read_only(Operation::Look, path)?;
         Ok(disk.free_bytes())
     }
 
@@ -398,8 +398,8 @@ impl SimFile {
     fn change_len(&self, len: u64, shrink: bool) -> io::Result<()> {
         let len = usize::try_from(len).map_err(|_| full())?;
         let mut disk = self.disk.lock();
-        let (happens, answer) = disk.whole(Operation::Allocate, &self.path)?;
-        if happens {
+        let (takes_effect, answer) = disk.decide_atomic(Operation::Allocate, &self.path)?;
+        if takes_effect {
             let now = disk.inodes[self.inode].len();
             if len > now {
                 disk.claim(self.inode, len)?;
@@ -457,7 +457,7 @@ impl File for SimFile {
             let Disk { inodes, dice, .. } = &mut *disk;
             inodes[self.inode].fail_sync(dice);
         }
-        let begun_with = disk.inodes[self.inode].unsynced();
+        let changes_at_start = disk.inodes[self.inode].unsynced();
         if verdict != Verdict::Off
             && let Some(slow) =
                 disk.slow.take_if(|slow| self.path.to_string_lossy().contains(&slow.path_contains))
@@ -472,7 +472,7 @@ impl File for SimFile {
         let inode = &mut disk.inodes[self.inode];
         match verdict {
             Verdict::Go => {
-                inode.sync_first(begun_with);
+                inode.sync_first(changes_at_start);
                 Ok(())
             }
             Verdict::Off => {
@@ -487,7 +487,7 @@ impl File for SimFile {
 
     fn len(&self) -> io::Result<u64> {
         let mut disk = self.disk.lock();
-        disk.look(Operation::Look, &self.path)?;
+        disk.check_read_only(Operation::Look, &self.path)?;
         Ok(disk.inodes[self.inode].len() as u64)
     }
 
@@ -501,8 +501,8 @@ impl File for SimFile {
 
     fn discard(&self, offsets: Range<u64>) -> io::Result<()> {
         let mut disk = self.disk.lock();
-        let (happens, answer) = disk.whole(Operation::Allocate, &self.path)?;
-        if happens {
+        let (takes_effect, answer) = disk.decide_atomic(Operation::Allocate, &self.path)?;
+        if takes_effect {
             disk.discard(self.inode, offsets.start as usize..offsets.end as usize);
         }
         answer

@@ -87,16 +87,17 @@ impl Names {
     /// arbitrary subset of the unsynced changes. A directory whose own entry is lost loses all its contents.
     pub(super) fn after_power_loss(&self, dice: &mut Dice) -> Names {
         let mut map = self.durable.clone();
+        // Each directory draws a style, which keeps none of its changes, all, a prefix, or a random subset.
         let mut plans: BTreeMap<&Path, (u64, bool)> = BTreeMap::new();
         for change in &self.pending {
-            let plan = plans.entry(change.folder()).or_insert_with(|| (dice.below(4), true));
-            let kept = match plan.0 {
+            let (style, is_in_prefix) = plans.entry(change.folder()).or_insert_with(|| (dice.below(4), true));
+            let kept = match *style {
                 0 => false,
                 1 => true,
                 // Only a prefix of this directory's unsynced changes survives the power failure.
                 2 => {
-                    plan.1 &= !dice.one_in(4);
-                    plan.1
+                    *is_in_prefix &= !dice.one_in(4);
+                    *is_in_prefix
                 }
                 _ => dice.coin(),
             };

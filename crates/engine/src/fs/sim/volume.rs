@@ -37,13 +37,14 @@ struct Extent {
 #[derive(Debug, Default, Clone, Copy)]
 struct Size {
     len: u64,
-    /// The start and the end of the part that was discarded.
-    hole: (u64, u64),
+    /// The start and the end of the part that was discarded. Both are 0 if there is none.
+    hole_start: u64,
+    hole_end: u64,
 }
 
 impl Size {
     fn bytes(self) -> u64 {
-        self.len - (self.hole.1.min(self.len) - self.hole.0.min(self.len))
+        self.len - (self.hole_end.min(self.len) - self.hole_start.min(self.len))
     }
 }
 
@@ -230,8 +231,8 @@ impl File for VolumeFile {
     fn discard(&self, offsets: Range<u64>) -> io::Result<()> {
         self.file.write_at(&vec![0; (offsets.end - offsets.start) as usize], offsets.start)?;
         self.extent.resize(|size| {
-            let start = if size.hole.1 == 0 { offsets.start } else { size.hole.0.min(offsets.start) };
-            Size { hole: (start, size.hole.1.max(offsets.end)), ..size }
+            let start = if size.hole_end == 0 { offsets.start } else { size.hole_start.min(offsets.start) };
+            Size { hole_start: start, hole_end: size.hole_end.max(offsets.end), ..size }
         })
     }
 }

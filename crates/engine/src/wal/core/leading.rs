@@ -87,6 +87,9 @@ impl Core {
 
     /// Makes the calling thread a leader and returns its I/O, if there is any that it can do now. That includes a
     /// sync only if `durability` is `Synced`.
+    ///
+    /// A leader writes the buffered records as one group, or syncs the log, on behalf of all waiting callers.
+    /// Writing and syncing are two roles, each with one holder at a time.
     pub(in crate::wal) fn begin(&mut self, durability: Durability) -> Option<Work> {
         if durability == Durability::Synced && self.can_sync() {
             let has_group = !self.is_writing && self.forming.len() > GROUP_HEADER_BYTES;
@@ -161,6 +164,7 @@ impl Core {
         wakers: &mut Vec<Waker>,
     ) {
         self.is_writing = false;
+        // A switch to a new segment has also held the role of syncing. Release it, unless this leader syncs next.
         self.is_syncing &= !write.switch || write.is_followed_by_sync;
         if self.has_failed(result, wakers) {
             return;
@@ -168,7 +172,9 @@ impl Core {
 
         self.marker_due |= write.last > self.written;
         self.written = write.last;
+        // The records that asked only for `Written` durability now have it.
         self.acknowledged = self.acknowledged.max(write.content_with_written);
+        // The switch has synced the previous segment, which holds all earlier records.
         if write.switch {
             self.synced = self.synced.max(write.first - 1);
         }

@@ -99,6 +99,7 @@ impl Log {
         if let Some(prepared) = write.segment.take() {
             let bytes = prepared.bytes;
             let sealed = writer.switch(prepared, write.first)?;
+            // The switch has synced all earlier records.
             write.durable_seq = write.first - 1;
             let mut segments = self.segments.lock();
             segments.sealed.extend(sealed);
