@@ -145,6 +145,7 @@ impl BloomFilter {
         // Replies report the totals as signed integers, and the number of items must have room to grow.
         let are_totals_valid = total(|layer| layer.items).max(total(|layer| layer.capacity)) < 1 << 62;
         let can_grow = growth > 0 || options & NOT_SCALING != 0;
+        // Only the lowest four bits are options.
         if options > 0xf
             || layers.is_empty()
             || !layers.iter().all(Layer::is_valid)

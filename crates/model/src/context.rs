@@ -86,7 +86,8 @@ pub fn evaluate_at<'r>(
 }
 
 /// Runs a data command in a new context, and stores the last of the elements that it has staged. Discards its effects
-/// if it fails or replies with an error, except that a script keeps them after an error reply.
+/// if it fails or replies with an error, except that a script keeps them after an error reply. Only a long command (one
+/// on the slow path) stages elements: it stores them in pieces before any key refers to them.
 #[inline]
 fn run_command<'r>(
     pace: Pace<'_>,
@@ -367,10 +368,10 @@ impl<'r> Context<'_, 'r> {
     }
 
     /// Changes the expiry of an existing key; its value is written again, with the new version.
-    pub(crate) fn keep_value(&mut self, key: &'r [u8], expires_at: Option<u64>) -> Result<(), Stop> {
+    pub(crate) fn set_expiry(&mut self, key: &'r [u8], expires_at: Option<u64>) -> Result<(), Stop> {
         let Some(record) = self.record(key)? else { return Ok(()) };
         if let Some(all) = self.hash_with_times(key) {
-            return self.keep_hash(key, &all, expires_at);
+            return self.set_hash_expiry(key, &all, expires_at);
         }
 
         self.put_value(key, Value::Owned(record.value), expires_at, record.value_type);
@@ -384,7 +385,7 @@ impl<'r> Context<'_, 'r> {
         // Only a key that is not a plain string needs a second lookup, to purge its separately stored
         // elements.
         if meta.value_type != ValueType::String {
-            self.replace(key)?;
+            self.prepare_overwrite(key)?;
         }
 
         self.delete(key);

@@ -25,6 +25,7 @@ pub fn duration_ms(text: &str) -> Option<u64> {
         let (_, unit_ms) = UNITS_MS.into_iter().find(|(name, _)| unit.trim().eq_ignore_ascii_case(name))?;
 
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        // Read the digits without the point, and divide afterwards, so that no floating-point error arises.
         let scaled = format!("{whole}{fraction}").parse::<u128>().ok()?.checked_mul(unit_ms.into())?;
         let part = scaled.div_ceil(10_u128.checked_pow(fraction.len().try_into().ok()?)?);
 

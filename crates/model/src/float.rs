@@ -95,6 +95,7 @@ pub(crate) fn hex(whole: &[u8], fraction: &[u8], exponent: i64) -> (u128, i64, b
     let mut has_more = false;
     for (index, byte) in whole.iter().chain(fraction).enumerate() {
         let digit = char::from(*byte).to_digit(16).unwrap_or(0);
+        // Take digits as long as four more bits fit. Later ones only affect the exponent and the flag.
         if value >> 124 == 0 {
             value = value << 4 | u128::from(digit);
             power -= if index < whole.len() { 0 } else { 4 };
@@ -179,6 +180,8 @@ pub fn double_text(number: f64) -> String {
     let digits = digits.replace('.', "");
 
     let decimals = i32::try_from(digits.len()).unwrap_or(0) - 1 - power;
+    // As in Redis, an exponent is used only for many trailing zeros, or for many decimals of a number that is far from
+    // 1.
     let is_plain = if decimals <= 0 {
         power.unsigned_abs() as usize <= digits.len() + 6
     } else {

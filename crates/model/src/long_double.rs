@@ -65,14 +65,18 @@ impl LongDouble {
     /// Returns the sum, rounded to 64 bits. If an operand is infinite, that operand is returned.
     pub(crate) fn plus(self, other: LongDouble) -> LongDouble {
         let (
-            LongDouble::Finite { exponent: left, mantissa: a, .. },
-            LongDouble::Finite { exponent: right, mantissa: b, .. },
+            LongDouble::Finite { exponent: own_exponent, mantissa: own_mantissa, .. },
+            LongDouble::Finite { exponent: other_exponent, mantissa: other_mantissa, .. },
         ) = (self, other)
         else {
             return if self.is_finite() { other } else { self };
         };
 
-        let (large, small) = if (left, a) >= (right, b) { (self, other) } else { (other, self) };
+        let (large, small) = if (own_exponent, own_mantissa) >= (other_exponent, other_mantissa) {
+            (self, other)
+        } else {
+            (other, self)
+        };
         let (is_negative, large_mantissa, large_exponent) = large.parts();
         let (is_small_negative, small_mantissa, small_exponent) = small.parts();
 
@@ -82,6 +86,8 @@ impl LongDouble {
         let wide = u128::from(small_mantissa) << SPARE_BITS;
         let gap = (large_exponent - small_exponent).unsigned_abs();
         let low = wide.checked_shr(gap).unwrap_or(0);
+        // Whether aligning the smaller number has dropped any bits. A subtraction then borrows 1, so that the exact
+        // result is always slightly greater than `sum`.
         let has_more = low.checked_shl(gap).unwrap_or(0) != wide;
 
         let sum =
@@ -134,11 +140,12 @@ fn round_off(value: u128, bits: u32, has_more: bool) -> u128 {
 /// Returns `value` × 2^`exponent`, rounded to a mantissa of 64 bits, or infinity if that is too large. `has_more` says
 /// that the exact value is slightly greater than `value`.
 fn rounded(is_negative: bool, value: u128, exponent: i32, has_more: bool) -> LongDouble {
-    let spare = (u128::BITS - value.leading_zeros()).saturating_sub(u64::BITS);
+    let excess_bits = (u128::BITS - value.leading_zeros()).saturating_sub(u64::BITS);
     let too_small = u32::try_from(EXPONENT_MIN.saturating_sub(exponent)).unwrap_or(0);
-    let dropped = spare.max(too_small);
+    let dropped = excess_bits.max(too_small);
     let mut retained = round_off(value, dropped, has_more);
     let mut exponent = exponent.saturating_add_unsigned(dropped);
+    // Rounding up may carry into a 65th bit.
     if retained >> u64::BITS != 0 {
         retained >>= 1;
         exponent += 1;
@@ -149,6 +156,7 @@ fn rounded(is_negative: bool, value: u128, exponent: i32, has_more: bool) -> Lon
         return LongDouble::ZERO;
     }
 
+    // Shift the highest set bit to the top, as far as the smallest exponent allows.
     let room = u32::try_from(exponent.saturating_sub(EXPONENT_MIN)).unwrap_or(0);
     let shift = mantissa.leading_zeros().min(room);
     let mantissa = mantissa << shift;

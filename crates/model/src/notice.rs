@@ -188,6 +188,7 @@ fn in_order<'e, 'r>(order: EventOrder, args: Args<'_>, effects: &'e Effects<'r>)
 /// Returns the events for one effect: first the events recorded during evaluation, then the events from the
 /// command's specification.
 fn events_of(spec: &CommandSpec, args: Args<'_>, effect: &Effect<'_>, effects: &Effects<'_>) -> Vec<Event> {
+    // Only the commands on streams and on hashes record events.
     let class = if spec.group == Group::Stream { EventClasses::STREAM } else { EventClasses::HASH };
     let mut events: Vec<Event> = effects.recorded_events(effect.key()).map(|name| (class, name)).collect();
     let change = KeyChange {
@@ -230,5 +231,6 @@ fn reports_key_misses(spec: &CommandSpec, args: Args<'_>) -> bool {
     let reads = spec.flags.has(Flags::READONLY) || spec.flags.has(Flags::REPORTS_MISSES);
     let returns_old_value =
         spec.name == "set" && args.from(3).iter().any(|word| word.eq_ignore_ascii_case(b"GET"));
+    // A name with `|` is that of a subcommand or of an internal command.
     (reads || returns_old_value) && !spec.runs_scripts() && !spec.name.contains('|')
 }

@@ -131,7 +131,9 @@ impl<'r> Context<'_, 'r> {
         }
     }
 
-    /// Stores the staged entries. [`check_staging`](Self::check_staging) reports a failure.
+    /// Stores the pending entries of the collections that a long command (one on the slow path) is staging, and removes
+    /// them from its effects. No key refers to them until the command commits. [`check_staging`](Self::check_staging)
+    /// reports a failure, after which further entries are dropped.
     pub(crate) fn store_piece(&mut self) {
         let (Pace::Long(staging), Some(mut staged)) = (self.pace, self.staged.take()) else { return };
         for (key, incarnation) in &staged.collections {

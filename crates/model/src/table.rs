@@ -175,6 +175,7 @@ pub fn place(name: &[u8]) -> Option<usize> {
     let ending = ending(name);
     let mut slot = first_slot(ending);
     loop {
+        // The search ends at an empty slot, whose marker is beyond the end of `ENDINGS`.
         let place = usize::from(*INDEX.get(slot)?);
         if *ENDINGS.get(place)? == ending {
             let candidate = TABLE[place].name.as_bytes();

@@ -103,6 +103,7 @@ fn setbit<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
     };
 
     let text = context.text(key)?;
+    // The closure gets only the byte with the bit, and returns the former bit and whether it has changed.
     let (former, _) = context.change_text(key, text, byte_of(bit)..byte_of(bit) + 1, |bytes| {
         let former = is_set(bytes, bit % 8);
         if let Some(byte) = bytes.first_mut() {
@@ -221,6 +222,7 @@ fn bitpos<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
     };
 
     let text = context.text(args.at(1))?;
+    // A missing key counts as an endless sequence of zeros.
     if !text.exists() {
         return Ok(Reply::Integer(if wanted { -1 } else { 0 }));
     }
@@ -229,6 +231,7 @@ fn bitpos<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
         return Ok(Reply::Integer(-1));
     };
 
+    // Search in growing steps, so that an early match reads few pages of a long string.
     let mut step = SEARCHED_FIRST_BITS;
     while !remaining.is_empty() {
         let part = remaining.start..remaining.end.min(remaining.start + step);

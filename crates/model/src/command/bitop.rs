@@ -101,6 +101,7 @@ fn combine(context: &Context<'_, '_>, operation: Operation, sources: &[&[u8]]) -
     }
     context.view().settings().write_limits.check_value(length as u64)?;
 
+    // `AND` begins with all bits set, and so does `NOT`, which is an XOR with them.
     let mut result =
         vec![if matches!(operation, Operation::And | Operation::Not) { u8::MAX } else { 0 }; length];
     // For `ONE`, the bits that are set in more than one source.

@@ -56,8 +56,9 @@ pub(crate) fn find(args: Args<'_>) -> Option<&'static CommandSpec> {
     SPECS.iter().find(|spec| spec.name.as_bytes() == args.name() && spec.takes(args.len()))
 }
 
-/// Returns the function of a command that may be part of a block. It must name all keys that it uses, and must not
-/// depend on its version, which it shares with others.
+/// Returns the function of a command if it may be part of a block (a small `MULTI` transaction that is sent as one
+/// internal command). It must name all keys that it uses, and must not depend on its version, which it shares with
+/// others.
 pub(super) fn function_in_block(spec: &CommandSpec, args: Args<'_>) -> Option<DataFn> {
     let Run::Data(run) = spec.run else { return None };
     let is_plain = !spec.runs_scripts()
@@ -84,7 +85,9 @@ pub fn can_be_block<'r>(commands: impl Iterator<Item = (&'static CommandSpec, Ar
     words > 0
 }
 
-/// Returns the command that stands for `commands`, which must pass [`can_be_block`].
+/// Returns the command that stands for `commands`, which must pass [`can_be_block`]. It is an internal command for a
+/// whole small transaction. Its words are its name, the number of keys, the keys, and then for each command its number
+/// of words and the words.
 pub fn as_block<'r>(
     commands: &(impl Iterator<Item = (&'static CommandSpec, Args<'r>)> + Clone),
 ) -> (&'static CommandSpec, Vec<&'r [u8]>) {
@@ -116,7 +119,8 @@ pub fn as_block_of_pops<'r>(
     count: usize,
 ) -> (&'static CommandSpec, Vec<&'r [u8]>) {
     let [.., growing, writing] = &SPECS;
-    let spec = if pop.0.needs_space() { growing } else { writing };
+    let (pop_spec, _) = pop;
+    let spec = if pop_spec.needs_space() { growing } else { writing };
     let (_, mut words) = as_block(&std::iter::repeat_n(pop, count));
     words.splice(..1, [spec.name.as_bytes()]);
     (spec, words)

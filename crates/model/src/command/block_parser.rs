@@ -7,7 +7,8 @@ use crate::number::parse_u64;
 use crate::resolve;
 use crate::spec::{CommandSpec, DataFn};
 
-/// Returns the commands of a block.
+/// Returns the commands of a block (the internal command for a whole small transaction), each with its specification,
+/// its function and its words.
 ///
 /// # Errors
 /// Fails if the words were not built by [`as_block`](crate::as_block).

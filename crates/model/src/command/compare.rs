@@ -121,6 +121,7 @@ fn delex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
         [] => context.meta(key)?.is_some(),
         [option, version] if option.eq_ignore_ascii_case(b"IFVERSION") => {
             let wanted = number::parse_u64(version).ok_or_else(ErrorReply::not_an_integer)?;
+            // A missing key has the version 0.
             let current = context.meta(key)?.map_or(0, |meta| meta.version);
             if current != wanted {
                 return Err(ErrorReply::conflict(current).into());

@@ -95,6 +95,7 @@ pub(super) fn without<'v>(
     mut drops: impl FnMut(&'v [u8]) -> bool,
 ) -> Option<Packer> {
     let mut rest = Packer::new(all.bytes());
+    // The elements between the dropped ones are copied in whole stretches. This is the start of the next one.
     let mut uncopied = all.iter();
     let mut cursor = all.iter();
 

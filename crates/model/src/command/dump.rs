@@ -147,7 +147,8 @@ fn options(mut words: &[&[u8]]) -> Result<Options, ErrorReply> {
 }
 
 /// Decodes the payload of `RESTORE` within the command's limits. If it is too large for a short evaluation, the command
-/// stops so that it is evaluated again as a long one.
+/// stops so that it is evaluated again as a long one. A short evaluation runs on a network thread with a budget; a long
+/// one runs on a thread that may block, and stages the elements (stores them in pieces).
 fn load(context: &Context<'_, '_>, payload: &[u8]) -> Result<Loaded, Stop> {
     if !is_string(payload) {
         context.expect_work(payload.len() / PAYLOAD_BYTES_PER_ELEMENT)?;
@@ -186,7 +187,7 @@ fn restore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
         return Ok(Reply::Ok);
     }
 
-    context.replace(key)?;
+    context.prepare_overwrite(key)?;
     if let Some(dumped) = loaded.stream {
         stream::restore(context, key, &dumped, expires_at)?;
     } else if let Some(filter) = loaded.filter {
@@ -196,6 +197,7 @@ fn restore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
     } else if matches!(loaded.value_type, ValueType::String | ValueType::Json) {
         context.put_value(key, Value::Owned(loaded.value), expires_at, loaded.value_type);
     } else {
+        // This record only serves to decode the packed elements, so its version does not matter.
         let record = Record { version: 0, value: loaded.value, expires_at, value_type: loaded.value_type };
         let elements = context.elements_of(key, record)?;
         if loaded.times.is_empty() {

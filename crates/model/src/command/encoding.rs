@@ -28,19 +28,19 @@ fn of_string(value: &[u8]) -> &'static str {
 
 /// Returns the encoding that Redis 7.2 uses for a collection by default.
 fn of_collection(all: &Packed, value_type: ValueType) -> &'static str {
-    let in_one = |size: usize, size_max: usize, otherwise: &'static str| {
+    let listpack_or = |size: usize, size_max: usize, otherwise: &'static str| {
         let fits = size <= size_max && all.iter().all(|element| element.len() <= SHORT_BYTES_MAX);
         if fits { "listpack" } else { otherwise }
     };
     match value_type {
-        ValueType::Hash => in_one(all.len() / 2, FIELDS_MAX, "hashtable"),
+        ValueType::Hash => listpack_or(all.len() / 2, FIELDS_MAX, "hashtable"),
         ValueType::Set
             if all.len() <= INTEGERS_MAX && all.iter().all(|member| parse_i64(member).is_some()) =>
         {
             "intset"
         }
-        ValueType::Set => in_one(all.len(), MEMBERS_MAX, "hashtable"),
-        ValueType::SortedSet => in_one(all.len() / 2, MEMBERS_MAX, "skiplist"),
+        ValueType::Set => listpack_or(all.len(), MEMBERS_MAX, "hashtable"),
+        ValueType::SortedSet => listpack_or(all.len() / 2, MEMBERS_MAX, "skiplist"),
         _ if all.bytes() <= LIST_BYTES_MAX => "listpack",
         _ => "quicklist",
     }
@@ -60,7 +60,8 @@ pub(super) fn name_of(context: &Context<'_, '_>, key: &[u8], record: Record) -> 
                 // takes at least one byte.
                 _ => (LIST_BYTES_MAX, "quicklist"),
             };
-            if context.size(key, value_type)?.0 > size_max {
+            let (size, _) = context.size(key, value_type)?;
+            if size > size_max {
                 return Ok(large_encoding);
             }
 

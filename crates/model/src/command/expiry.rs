@@ -282,10 +282,10 @@ fn expire_at<'r>(
     let expires_at = u64::try_from(wanted).unwrap_or(0);
     if context.is_past(Some(expires_at)) {
         // Reading the key makes the deletion purge the elements of an expanded collection too.
-        context.replace(key)?;
+        context.prepare_overwrite(key)?;
         context.delete(key);
     } else {
-        context.keep_value(key, Some(expires_at))?;
+        context.set_expiry(key, Some(expires_at))?;
     }
     Ok(Reply::Integer(1))
 }
@@ -311,7 +311,7 @@ fn pexpireat<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply,
 fn persist<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let expires = context.expiry(args.at(1))?.flatten().is_some();
     if expires {
-        context.keep_value(args.at(1), None)?;
+        context.set_expiry(args.at(1), None)?;
     }
     Ok(Reply::Integer(i64::from(expires)))
 }

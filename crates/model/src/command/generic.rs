@@ -84,6 +84,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
 fn del<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let mut deleted = 0;
     for key in args.from(1) {
+        // A command does not read its own writes, so a repeated key would otherwise count twice.
         if !context.has_changed(key) && context.delete_present(key)? {
             deleted += 1;
         }

@@ -73,6 +73,7 @@ pub(super) fn chosen<T: Copy>(
         }
         Count::Any(count) => {
             room.take_items(count)?;
+            // Drawing uniformly from a mere sample would repeat elements too often.
             if all.len() < population {
                 return Ok(with_repeats(all, population, count, random));
             }

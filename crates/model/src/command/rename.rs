@@ -80,28 +80,30 @@ pub fn cross_database_spec(spec: &CommandSpec, args: Args<'_>) -> Option<&'stati
     names_database.then_some(&COPY_TO_DATABASE)
 }
 
-/// Copies the value of `from` to `to`, and returns whether `from` exists. If `with_elements` is set and both
+/// Copies the value of `from` to `to`, and returns whether `from` exists. If `may_transfer` is set and both
 /// keys are in one shard, elements that are stored as separate entries (an expanded collection) are
 /// transferred instead of copied, in constant time.
-fn give<'r>(
+fn copy_value<'r>(
     context: &mut Context<'_, 'r>,
     from: &'r [u8],
     to: &'r [u8],
-    with_elements: bool,
+    may_transfer: bool,
 ) -> Result<bool, Stop> {
     let Some(record) = context.record(from)? else { return Ok(false) };
-    context.replace(to)?;
+    context.prepare_overwrite(to)?;
     let value_type = record.value_type;
     let expires_at = record.expires_at;
 
     match Expanded::incarnation(&record.value).filter(|_| value_type != ValueType::String) {
         None => context.put_value(to, Value::Owned(record.value), expires_at, value_type),
-        Some(incarnation) if with_elements && context.view().shard(from) == context.view().shard(to) => {
+        Some(incarnation) if may_transfer && context.view().shard(from) == context.view().shard(to) => {
             context.keep_elements(from);
             context.put_value(to, Value::Owned(record.value), expires_at, value_type);
             context.set_owner(to, incarnation);
         }
         Some(_) if value_type == ValueType::Stream => stream::copy(context, from, to)?,
+        // A long command (one on the slow path) copies entry by entry, which needs little memory. A Bloom filter has no
+        // other form.
         Some(_) if context.is_long() || value_type == ValueType::Bloom => {
             context.copy_entries(from, to, &record)?;
         }
@@ -124,7 +126,7 @@ pub fn restage<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Repl
     match context.pace {
         Pace::Short(_) => Err(Stop::TooLong),
         Pace::Unlimited => Ok(Reply::Ok),
-        Pace::Long(_) => give(context, args.at(1), args.at(1), false).map(|_| Reply::Ok),
+        Pace::Long(_) => copy_value(context, args.at(1), args.at(1), false).map(|_| Reply::Ok),
     }
 }
 
@@ -135,7 +137,7 @@ fn no_such_key() -> Stop {
 fn rename<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let from = args.at(1);
     let to = args.at(2);
-    let exists = if from == to { context.meta(from)?.is_some() } else { give(context, from, to, true)? };
+    let exists = if from == to { context.meta(from)?.is_some() } else { copy_value(context, from, to, true)? };
     if !exists {
         return Err(no_such_key());
     }
@@ -195,5 +197,5 @@ fn copy<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
     if !replaces && context.meta(to)?.is_some() {
         return Ok(Reply::Integer(0));
     }
-    Ok(Reply::Integer(i64::from(give(context, from, to, false)?)))
+    Ok(Reply::Integer(i64::from(copy_value(context, from, to, false)?)))
 }

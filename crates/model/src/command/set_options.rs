@@ -137,13 +137,13 @@ impl<'r> SetOptions<'r> {
             return Ok(Done { former, written: true });
         }
 
-        let present = context.meta(key)?;
+        let existing = context.meta(key)?;
         let is_satisfied = match self.condition {
             Condition::Always => true,
-            Condition::IfAbsent => present.is_none(),
-            Condition::IfPresent => present.is_some(),
+            Condition::IfAbsent => existing.is_none(),
+            Condition::IfPresent => existing.is_some(),
             Condition::IfVersion(wanted) => {
-                let current = present.map_or(0, |meta| meta.version);
+                let current = existing.map_or(0, |meta| meta.version);
                 if current != wanted {
                     return Err(ErrorReply::conflict(current).into());
                 }

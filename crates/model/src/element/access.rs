@@ -123,11 +123,12 @@ impl<'r> Context<'_, 'r> {
         marker.push(space.0);
         marker.extend_from_slice(from);
 
-        let (last, rest) = match end {
+        // Without an end, the range extends to the start of the next space.
+        let (end_space, end_suffix) = match end {
             Some(end) => (space.0, end),
             None => (space.0 + 1, &[][..]),
         };
-        self.mark(key, &marker, count, &[incarnation.as_bytes(), &[last], rest]);
+        self.mark(key, &marker, count, &[incarnation.as_bytes(), &[end_space], end_suffix]);
     }
 
     /// Writes a purge marker (range deletion) under the tree key `marker`. Its value is the number of covered entries

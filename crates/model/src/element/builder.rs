@@ -42,11 +42,13 @@ impl<'r> Builder<'r> {
     /// the collection may still fit into a single value, and are written as separate entries after that.
     pub(crate) fn add(&mut self, context: &mut Context<'_, 'r>, element: Member) -> Result<(), Stop> {
         self.count += 1;
-        self.buffered_bytes += element.0.len() + element.1.len();
+        let (name, value) = &element;
+        self.buffered_bytes += name.len() + value.len();
         self.buffered.push(element);
 
         let members = match self.members {
             Some(members) => members,
+            // `INTEGERS_MAX` is the size of the largest set that Redis keeps as a sorted array of integers.
             None if self.buffered.len() <= INTEGERS_MAX && self.buffered_bytes <= BUFFERED_BYTES_MAX => {
                 return Ok(());
             }
@@ -92,7 +94,7 @@ impl<'r> Builder<'r> {
         expires_at: Option<u64>,
     ) -> Result<usize, Stop> {
         let Builder { key, shape, count, .. } = self;
-        context.replace(key)?;
+        context.prepare_overwrite(key)?;
 
         match self.members {
             Some(Members { incarnation, .. }) => {

@@ -38,15 +38,16 @@ impl Context<'_, '_> {
         value_type: ValueType,
         names: impl IntoIterator<Item = &'n [u8]>,
     ) -> Result<ByName<'k>, Stop> {
-        match self.open_whole(key, value_type)? {
+        match self.open_without_part(key, value_type)? {
             Some(opened) => Ok(opened),
             None => self.part(key, value_type, &Part::Named(&Vec::from_iter(names))).map(ByName::Packed),
         }
     }
 
-    /// Opens a hash, set or sorted set for access by name. Returns `None` if the command has to read a part of it
-    /// instead: the collection is expanded, and either its fields have expiry times or the command is long.
-    fn open_whole<'k>(&self, key: &'k [u8], value_type: ValueType) -> Result<Option<ByName<'k>>, Stop> {
+    /// Opens a hash, set or sorted set for access by name. Returns `None` if the command has to read the named elements
+    /// with [`Context::part`] instead: the collection is expanded (separate entries for each element), and either its
+    /// fields have expiry times (its `state` is not empty) or the command is long (runs on the slow path).
+    fn open_without_part<'k>(&self, key: &'k [u8], value_type: ValueType) -> Result<Option<ByName<'k>>, Stop> {
         let found = self.record(key)?;
         let record = found.as_ref().filter(|record| record.value_type == value_type);
         let all = record.and_then(|record| Expanded::read(&record.value, record.expires_at));

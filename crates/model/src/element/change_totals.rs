@@ -44,7 +44,9 @@ struct Bucket {
 pub(super) struct ChangeTotals(Mutex<Vec<Bucket>>);
 
 impl ChangeTotals {
-    /// Returns the totals of the changes below `end`. `changes_from` lists the changes in order, from a key on.
+    /// Returns the totals of the changes below `end`. `changes_from` lists the changes in order, from a key on. The
+    /// totals of whole buckets (groups of adjacent changes) are cached, so only the bucket that contains `end` is
+    /// visited, after splitting it if it has grown too large.
     pub(super) fn before<'c, I>(&self, end: &[u8], changes_from: impl Fn(&[u8]) -> I) -> Totals
     where
         I: Iterator<Item = (&'c TreeKey, Totals)>,
@@ -62,9 +64,9 @@ impl ChangeTotals {
         }
 
         let (earlier, rest) = buckets.split_at(place_of(&buckets, end));
-        let whole = earlier.iter().fold(Totals::default(), |sum, bucket| sum + bucket.totals);
+        let earlier_totals = earlier.iter().fold(Totals::default(), |sum, bucket| sum + bucket.totals);
         let first = rest.first().map_or(end, |bucket| &bucket.first);
-        changes_from(first).take_while(|(key, _)| key.as_slice() < end).fold(whole, |sum, (_, one)| sum + one)
+        changes_from(first).take_while(|(key, _)| key.as_slice() < end).fold(earlier_totals, |sum, (_, one)| sum + one)
     }
 
     /// Records that the totals of `key` have changed by `difference`.

@@ -87,6 +87,8 @@ impl<'r> ElementChanges<'r> {
         }
         self.batch_bytes += change.batch_bytes(key_bytes);
 
+        // The changes are either all in the map `many` or all in the sorted vector `few`. In both, a change that
+        // replaces another inherits `was_there`, which describes the state before any of them.
         if !self.many.is_empty() {
             match self.many.entry(key) {
                 Entry::Vacant(place) => {
@@ -265,9 +267,9 @@ impl<'r> ElementChanges<'r> {
         })
     }
 
-    /// Returns an element at or before `rank` in a range of a sorted set's by-score entries, as a starting
-    /// point for a scan, with these changes applied. `below` performs the same lookup on the state before the
-    /// changes.
+    /// Returns an element at or before `rank` in a range of a sorted set's by-score entries, as a starting point for a
+    /// scan, with these changes applied. `below` performs the same lookup on the state before the changes. The result
+    /// (an anchor) is the element's key suffix and its rank.
     ///
     /// # Errors
     /// Returns the error of `below`.
@@ -285,25 +287,29 @@ impl<'r> ElementChanges<'r> {
         let changed = self.totals_in(shard, range).changes.unsigned_abs();
         let Some((rest, before)) = below(rank.saturating_sub(changed))? else { return Ok(None) };
         let anchor_rank = rank_after(&rest, before);
-        let mut best = (rest, anchor_rank);
+        let mut best_rest = rest;
+        let mut best_rank = anchor_rank;
 
         // The shifts of many changes mostly cancel, so a few corrected guesses come much closer.
         let near = 2 * BUCKET_CHANGES.unsigned_abs();
         let mut guess = rank.saturating_sub(near / 2);
         for _ in 0..ANCHOR_GUESSES_MAX {
-            if changed <= near || best.1 + near >= rank {
+            if changed <= near || best_rank + near >= rank {
                 break;
             }
 
             let Some((rest, before)) = below(guess)? else { break };
             let anchor_rank = rank_after(&rest, before);
-            if (best.1..=rank).contains(&anchor_rank) {
-                best = (rest, anchor_rank);
+            if (best_rank..=rank).contains(&anchor_rank) {
+                best_rest = rest;
+                best_rank = anchor_rank;
             }
+            // The changes have shifted this member by `anchor_rank - before`. Assume the same shift near `rank`, and
+            // aim a little below it.
             guess = (before + rank).saturating_sub(anchor_rank + near / 2);
         }
 
-        Ok(Some(best))
+        Ok(Some((best_rest, best_rank)))
     }
 
     /// Number of changed entries.
@@ -390,6 +396,7 @@ impl<'r> ElementChanges<'r> {
     /// that `settle` returns. `settle` also receives the user key.
     pub(crate) fn settle(&mut self, settle: impl Fn(&[u8], Incarnation) -> Incarnation) {
         let mut changes = Vec::from_iter(self.take());
+        // Group the changes whose keys agree in the shard, the kind byte and the id, and that have the same user key.
         let collections = changes.chunk_by_mut(|(key, change), (next_key, next_change)| {
             let prefix = ..=SHARD_BYTES + INCARNATION_BYTES;
             key.get(prefix) == next_key.get(prefix) && change.owner == next_change.owner
@@ -481,6 +488,8 @@ pub fn covered(marker: &[u8], value: &[u8]) -> (TreeKey, TreeKey) {
     };
 
     let low = key(marker.get(1..).unwrap_or_default());
+    // The value is a count and then the end of the range. Without an end, the marker covers all keys that begin with
+    // `low`.
     let high = match varint(value) {
         Some((_, end)) if !end.is_empty() => key(end),
         _ => prefix_end(low.clone()),

@@ -33,7 +33,7 @@ impl<'k> Cursor<'k> {
         Cursor { unread, page: VecDeque::new(), page_bytes }
     }
 
-    /// Returns the next element without advancing.
+    /// Returns the next element without advancing. Reads the next page if the current one is used up.
     pub(super) fn peek(&mut self, context: &Context<'_, '_>) -> Result<Option<&StoredElement>, Stop> {
         if let Some(range) = self.unread.take_if(|_| self.page.is_empty()) {
             let mut bytes = 0;
@@ -43,6 +43,7 @@ impl<'k> Cursor<'k> {
                 if bytes < self.page_bytes { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             })?;
 
+            // A page that is not full has reached the end of the range.
             let last = self.page.back().filter(|_| bytes >= self.page_bytes);
             self.unread = last.map(|(rest, _)| range.beyond(rest));
         }

@@ -32,9 +32,14 @@ pub struct Difference {
 }
 
 impl EntryChange {
-    /// Returns the name of a field or member, and its new value or else the deleted one.
-    pub(super) fn named(&self) -> Option<(&[u8], &[u8])> {
-        split(self.name.get(1 + HASH_BYTES..)?, self.value.as_ref().or(self.deleted.as_ref())?)
+    /// Returns the name of a field or member, and the value that the commit has written to its entry or, if the commit
+    /// has deleted the entry, the value that it had. Only for entries that are keyed by the hash of a name. Returns
+    /// `None` if the entry has neither value, or cannot be decoded.
+    pub(super) fn name_and_new_or_deleted_value(&self) -> Option<(&[u8], &[u8])> {
+        // The name follows one byte for the kind of entry, and its hash.
+        let name_in_key = self.name.get(1 + HASH_BYTES..)?;
+        let new_or_deleted = self.value.as_ref().or(self.deleted.as_ref())?;
+        split(name_in_key, new_or_deleted)
     }
 }
 
@@ -66,21 +71,24 @@ impl Difference {
         let Some(old) = &self.old else { return false };
         let Some(new) = &self.new else { return expired_since(old.expires_at, now_ms).is_some() };
 
-        let was_due = |entry: &&EntryChange| {
+        // The value of an entry in `FIELD_TIMES` is the last millisecond in which its field exists.
+        let has_past_time = |entry: &&EntryChange| {
             entry
-                .named()
+                .name_and_new_or_deleted_value()
                 .and_then(|(_, time)| time.try_into().ok())
                 .is_some_and(|time| u64::from_be_bytes(time) < now_ms)
         };
 
+        // Compare the key's own expiry. That of the record also depends on when the last field expires.
         let [old_expiry, new_expiry] =
             [old, new].map(|record| super::key_expiry(record.value_type, &record.value, record.expires_at));
-        let due = self.entries_in(Space::FIELD_TIMES).filter(was_due).count();
+        let expired_fields = self.entries_in(Space::FIELD_TIMES).filter(has_past_time).count();
 
-        // Each expired field has three entries.
+        // Removing an expired field deletes three entries: its value (`FIELDS`), its expiry time (`FIELD_TIMES`), and
+        // its place in the index by time (`DUE_FIELDS`). Any further entry means that something else has changed too.
         new.value_type == ValueType::Hash
-            && due > 0
-            && self.entries.len() == 3 * due
+            && expired_fields > 0
+            && self.entries.len() == 3 * expired_fields
             && old_expiry == new_expiry
             && self.entries.iter().all(|entry| entry.value.is_none())
     }

@@ -30,6 +30,8 @@ impl Difference {
         let old_packed = old.and_then(packed);
         let new_packed = packed(new);
         let mut edits = Edits(Vec::new());
+        // Start from an empty key, unless the same expanded collection (one entry per element) has been changed, or
+        // both states are packed (single values) and can be compared.
         if !self.is_update() && (old_packed.is_none() || new_packed.is_none()) {
             edits.add("DEL", &[]);
         }
@@ -121,7 +123,7 @@ impl Edits {
     fn members(&mut self, difference: &Difference, value_type: ValueType) -> Option<()> {
         let space = if value_type == ValueType::Hash { Space::FIELDS } else { Space::MEMBERS };
         for entry in difference.entries_in(space) {
-            let (name, value) = entry.named()?;
+            let (name, value) = entry.name_and_new_or_deleted_value()?;
             let score = if value_type == ValueType::SortedSet {
                 Some(float::score_bytes(name::score(value)?))
             } else {
@@ -135,7 +137,7 @@ impl Edits {
         }
 
         for entry in difference.entries_in(Space::FIELD_TIMES) {
-            let (name, time) = entry.named()?;
+            let (name, time) = entry.name_and_new_or_deleted_value()?;
             match entry.value {
                 Some(_) => {
                     self.add("HPEXPIREAT", &[number(time)?.to_string().as_bytes(), b"FIELDS", b"1", name]);
@@ -159,12 +161,14 @@ impl Edits {
             (first..).zip(&new).filter(|(position, element)| !is_unchanged(*position, *element))
         };
 
+        // Each alignment is given as the position at which the new list begins. At `old.len()`, both lists end at the
+        // same position.
         let popped =
             old.iter().position(|element| Some(element) == new.first()).map(|count| new.len() + count);
         let pushed =
             new.iter().position(|element| Some(element) == old.first()).map(|count| new.len() - count);
-        let shifts = [new.len(), old.len()].into_iter().chain(popped).chain(pushed);
-        let first = shifts.min_by_key(|first| changed(*first).count()).unwrap_or_default();
+        let candidate_starts = [new.len(), old.len()].into_iter().chain(popped).chain(pushed);
+        let first = candidate_starts.min_by_key(|first| changed(*first).count()).unwrap_or_default();
 
         let written: Vec<_> = changed(first).map(|(position, element)| (position as u64, *element)).collect();
         let range = |first: usize, count: usize| first as u64..(first + count) as u64;
@@ -178,6 +182,7 @@ impl Edits {
             Some((number(entry.name.get(1..)?)?, entry.value.as_deref()?))
         }
 
+        // A list that replaces another value is compared with an empty one.
         let old = difference.old.as_ref().filter(|_| difference.is_update()).map_or(Some(0..0), positions)?;
         let new = positions(new)?;
 

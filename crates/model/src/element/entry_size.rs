@@ -20,13 +20,13 @@ pub(super) const SORTED_MEMBER_BYTES: u64 = 2 * ENTRY_BYTES + (HASH_BYTES + SCOR
 /// Returns a lower bound for the bytes that storing a collection of type `value_type` with separate entries writes.
 pub(crate) fn expanded_bytes_min(value_type: ValueType, elements: &Packed) -> u64 {
     let strings = elements.len() as u64;
-    let by_name = ENTRY_BYTES + HASH_BYTES as u64;
+    let named_entry_bytes = ENTRY_BYTES + HASH_BYTES as u64;
     let contents: u64 = elements.iter().map(|string| string.len() as u64).sum();
 
     match value_type {
         ValueType::List => contents + strings * LIST_ENTRY_BYTES,
-        ValueType::Set => contents + strings * by_name,
-        ValueType::Hash => contents + strings / 2 * by_name,
+        ValueType::Set => contents + strings * named_entry_bytes,
+        ValueType::Hash => contents + strings / 2 * named_entry_bytes,
         // A member of a sorted set has a second entry, which is ordered by score.
         _ => contents + strings / 2 * SORTED_MEMBER_BYTES,
     }

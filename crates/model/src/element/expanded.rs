@@ -104,7 +104,8 @@ fn low_byte(number: u64) -> u8 {
     low
 }
 
-/// Decodes the varint at the start of `bytes` and returns it with the remaining bytes.
+/// Decodes the varint at the start of `bytes` and returns it with the remaining bytes. Returns `None` if it is
+/// truncated or does not fit into 64 bits.
 pub(crate) fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut number = 0u64;
     for (index, byte) in (0u32..).zip(bytes) {

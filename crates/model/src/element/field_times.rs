@@ -143,7 +143,8 @@ impl<'r> Context<'_, 'r> {
             .filter(|time_ms| *time_ms < self.expiry_ms()))
     }
 
-    /// Returns up to `limit` fields that have expired but are still stored, ordered by expiry time.
+    /// Returns up to `limit` fields that have expired but are still stored, ordered by expiry time. Each is a name with
+    /// its expiry time. No field of the hash expires before `earliest`.
     fn due_fields(
         &self,
         key: &[u8],
@@ -159,7 +160,8 @@ impl<'r> Context<'_, 'r> {
         self.elements(&range, &mut |rest, value| {
             let parts = rest.split_at_checked(TIME_BYTES);
             let field = parts.and_then(|(time_bytes, in_key)| {
-                Some((name::split(in_key, value)?.0.to_vec(), time(time_bytes)?))
+                let (name, _) = name::split(in_key, value)?;
+                Some((name.to_vec(), time(time_bytes)?))
             });
             is_damaged |= field.is_none();
             found.extend(field);
@@ -170,6 +172,7 @@ impl<'r> Context<'_, 'r> {
             return Err(damaged(key, "is damaged"));
         }
 
+        // Tell the view that the reply depends on this time having passed.
         if let Some((_, last)) = found.last() {
             self.view().note_expired(*last);
         }
@@ -238,6 +241,7 @@ impl<'r> Context<'_, 'r> {
             })?;
         }
 
+        // Tell the view that the reply depends on this time having passed.
         if let Some(last) = last {
             self.view().note_expired(last);
         }
@@ -300,6 +304,8 @@ impl<'r> Context<'_, 'r> {
     /// means that the key does not exist.
     pub(crate) fn expiry(&self, key: &[u8]) -> Result<Option<Option<u64>>, Stop> {
         let Some(meta) = self.meta(key)? else { return Ok(None) };
+        // Only such a hash can have an entry that expires at another time than its key. `hash_with_times` finds the
+        // metadata only after `record` has read it.
         if meta.value_type == ValueType::Hash
             && meta.expires_at.is_some()
             && self.record(key)?.is_some()
@@ -320,14 +326,14 @@ impl<'r> Context<'_, 'r> {
         expires_at: Option<u64>,
         due: &Due<'_>,
     ) -> Result<(), Stop> {
-        let seen = self.hash_with_times(key);
-        if seen.is_none() && !matches!(due, Due::Each(_)) {
+        let timed_metadata = self.hash_with_times(key);
+        if timed_metadata.is_none() && !matches!(due, Due::Each(_)) {
             return self.put_collection(key, ValueType::Hash, fields, expires_at);
         }
 
         let new = fields.into_packed(expires_at)?;
         if let Some((old, incarnation, count)) = self.part_of(key) {
-            let hash = if let Some(all) = &seen
+            let hash = if let Some(all) = &timed_metadata
                 && let Some(times) = self.field_times(key, all)?
             {
                 TimedHash::stored(key, all, times)
@@ -342,6 +348,7 @@ impl<'r> Context<'_, 'r> {
             return Ok(());
         }
 
+        // The hash is written from scratch, so it has no expired fields to remove.
         let incarnation = self.new_incarnation(key)?;
         let hash = TimedHash::new(key, incarnation, 0, FieldTimes::none(expires_at));
         hash.write(self, &Packed::default(), &new, due, 0)
@@ -357,7 +364,7 @@ impl<'r> Context<'_, 'r> {
 
     /// Changes the key expiry of a hash with field expiry times. The hash may still expire earlier, with its
     /// last field.
-    pub(crate) fn keep_hash(
+    pub(crate) fn set_hash_expiry(
         &mut self,
         key: &'r [u8],
         all: &Expanded,
@@ -394,6 +401,7 @@ impl<'r> Context<'_, 'r> {
         };
 
         let removed = self.due_fields(key, all.incarnation, times.earliest, limit)?.len();
+        // A write that changes no field still removes expired ones.
         let none = Packed::default();
         TimedHash::stored(key, &all, times).write(self, &none, &none, &Due::Kept, limit)?;
         Ok(removed)

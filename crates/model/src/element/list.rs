@@ -136,8 +136,9 @@ impl<'k> LongList<'k> {
         Entries { key: self.key, incarnation: self.all.incarnation }
     }
 
-    /// Returns the key ranges that contain the list elements of `ranks`, which must not be empty. Removed
-    /// elements that compaction has not dropped yet may still be stored before and after these ranges.
+    /// Returns the key ranges that contain the list elements of `ranks`, which must not be empty. Removed elements that
+    /// compaction has not dropped yet may still be stored before and after these ranges. There are several only if the
+    /// list is sparse, that is, its positions are not consecutive.
     pub(super) fn places(
         &self,
         context: &Context<'_, '_>,
@@ -325,6 +326,8 @@ impl<'r> LongList<'r> {
         let mut bytes = added as u64 * LIST_ENTRY_BYTES;
         context.expect_work(added)?;
 
+        // A long command (one on the slow path) that adds very much copies the list to a new id. The elements are then
+        // stored in pieces, and do not count towards the limit for one write.
         if context.should_rebuild(added as u64, self.all.count, bytes) {
             self = self.rebuilt(context, self.key, &[])?;
             bytes = 0;
@@ -461,6 +464,7 @@ impl<'r> LongList<'r> {
             return Ok(());
         }
 
+        // If few elements remain of a sparse list (one with gaps between its positions), write them as a new list.
         if matches!(self.layout, Layout::Sparse(_)) && retained.len() <= MOVED_MAX {
             let remaining = self.range(context, retained.clone())?;
             return self.rewrite(context, remaining.iter());
@@ -535,6 +539,7 @@ impl<'r> LongList<'r> {
             }
         };
 
+        // Move the shorter side outwards by one position.
         let is_left = rank <= length / 2;
         let moved = self.range(context, if is_left { 0..rank } else { rank..length })?;
         let first = if is_left { first.wrapping_sub(1) } else { first };
@@ -556,18 +561,20 @@ impl<'r> LongList<'r> {
     /// them and the nearer end, those are moved to close the gaps; otherwise the list switches to
     /// non-consecutive (sparse) positions.
     pub(crate) fn remove(mut self, context: &mut Context<'_, 'r>, ranks: &[usize]) -> Result<(), Stop> {
-        let (Some(first), Some(last)) = (ranks.first(), ranks.last()) else { return Ok(()) };
+        let (Some(first_rank), Some(last_rank)) = (ranks.first(), ranks.last()) else { return Ok(()) };
         if ranks.len() == self.len() {
             context.delete(self.key);
             return Ok(());
         }
 
-        let is_left = *last < self.len() - first;
-        let changed = if is_left { 0..last + 1 } else { *first..self.len() };
+        // `changed` spans the removed ranks and everything between them and the nearer end.
+        let is_left = *last_rank < self.len() - first_rank;
+        let changed = if is_left { 0..last_rank + 1 } else { *first_rank..self.len() };
         let moved_max = MOVED_MAX.max(ranks.len().saturating_mul(CLOSE));
         let moves_few = changed.len() - ranks.len() <= moved_max;
         let written = if moves_few { changed.len() } else { ranks.len() } as u64;
 
+        // A long command (one on the slow path) that would write very much copies the rest of the list instead.
         if context.should_rebuild(written, self.all.count, written * LIST_ENTRY_BYTES) {
             self.rebuilt(context, self.key, ranks)?.store(context);
             return Ok(());
@@ -578,8 +585,8 @@ impl<'r> LongList<'r> {
         let mut removed = ranks.iter().copied().peekable();
         let mut is_retained = |rank: usize| removed.next_if_eq(&rank).is_none();
 
-        let start = match self.layout {
-            Layout::Dense(start) if moves_few => start,
+        let first_position = match self.layout {
+            Layout::Dense(first_position) if moves_few => first_position,
             Layout::Sparse(_) if remaining <= MOVED_MAX => {
                 let all = self.range(context, 0..self.len())?;
                 let remaining = all.iter().enumerate().filter(|(rank, _)| is_retained(*rank));
@@ -597,12 +604,13 @@ impl<'r> LongList<'r> {
             }
         };
 
+        // Shift the retained elements away from the nearer end, and then cut off the positions that this frees.
         let all = (changed.start..).zip(self.range(context, changed.clone())?);
         let retained = all.filter(|(rank, _)| is_retained(*rank));
         let first_target = if is_left { ranks.len() } else { changed.start };
         for (to, (from, element)) in (first_target..).zip(retained) {
             if to != from {
-                context.set_element(&entries.at(start.wrapping_add(to as u64)), Value::Owned(element));
+                context.set_element(&entries.at(first_position.wrapping_add(to as u64)), Value::Owned(element));
             }
         }
 

@@ -96,15 +96,15 @@ impl Context<'_, '_> {
         let all = found.and_then(|record| Expanded::read(&record.value, record.expires_at));
         let (Some(all), Some(shape)) = (all, Shape::of(value_type)) else { return Ok(None) };
 
-        let due = self.count_expired_fields(key, value_type, &all)?;
+        let expired_fields = self.count_expired_fields(key, value_type, &all)?;
         let members = Members { key, shape, incarnation: all.incarnation };
         // A small set of integers is returned sorted, which needs all members at once.
         if self.is_expanded_intset(&members, all.count)? {
             return Ok(None);
         }
 
-        let reply = LongReply::new(&members.by_name(), items, size(all.count.saturating_sub(due)));
-        Ok(Some(LongReply { timed: (due > 0).then_some(all), ..reply }))
+        let reply = LongReply::new(&members.by_name(), items, size(all.count.saturating_sub(expired_fields)));
+        Ok(Some(LongReply { timed: (expired_fields > 0).then_some(all), ..reply }))
     }
 
     /// Prepares a paged reply with a part of a sorted set that is stored with one entry per member. Returns
@@ -130,6 +130,7 @@ impl Context<'_, '_> {
             }
         };
 
+        // A paged reply scans past the skipped members, whereas normal evaluation can use the index of ranks.
         if passed > SKIPPED_MIN.max(count.saturating_mul(SKIPPED_PER_RETURNED)) {
             return Ok(None);
         }
@@ -206,17 +207,19 @@ impl LongReply {
         // Expired hash fields are still stored but do not count towards the reply's remaining elements, so
         // that number cannot limit the read.
         let count_max = if self.timed.is_some() { usize::MAX } else { self.left };
-        let passed = &mut self.passed;
+        let to_skip = &mut self.passed;
         let is_sorted = matches!(self.items, PageItems::Sorted { .. });
         let mut range = ElementRange {
             owner: &self.key,
             low: self.low.clone(),
             high: self.high.clone(),
             is_backward: self.is_backward,
-            limit: count_max.saturating_add(*passed),
+            limit: count_max.saturating_add(*to_skip),
         };
 
         view.elements(&range, &mut |rest, stored| {
+            // Members are tied if they have the same score and long names that begin alike. A page that ends among them
+            // has to read them all to find their order, so it may grow instead.
             let is_tied = is_sorted && tied_prefix(rest).is_some() && tied_prefix(rest) == tied_prefix(&last);
             let may_grow = is_tied && bytes < reply_bytes_max / TIED_PAGE_DIVISOR;
             if bytes > reply_bytes_max || bytes >= bytes_max && !may_grow {
@@ -225,8 +228,8 @@ impl LongReply {
 
             last.clear();
             last.extend_from_slice(rest);
-            if *passed > 0 {
-                *passed -= 1;
+            if *to_skip > 0 {
+                *to_skip -= 1;
                 return ControlFlow::Continue(());
             }
 
@@ -322,8 +325,9 @@ impl LongReply {
     /// Returns `None` if an entry is damaged.
     fn sorted(&self, found: &[(Bytes, Bytes)], has_scores: bool) -> Option<Reply> {
         let named = |(rest, stored): &(Bytes, Bytes)| {
-            let place = rest.first_chunk::<SCORE_BYTES>().copied()?;
-            Some((place, named(rest, stored, SCORE_BYTES)?.0))
+            let encoded_score = rest.first_chunk::<SCORE_BYTES>().copied()?;
+            let (name, _) = named(rest, stored, SCORE_BYTES)?;
+            Some((encoded_score, name))
         };
         let mut all: Vec<([u8; SCORE_BYTES], Bytes)> = found.iter().map(named).collect::<Option<_>>()?;
 
@@ -336,8 +340,8 @@ impl LongReply {
             }
         }
 
-        let scored = |(place, name): ([u8; SCORE_BYTES], Bytes)| {
-            Some((Reply::Bulk(name), Reply::Double(score(&place)?)))
+        let scored = |(encoded_score, name): ([u8; SCORE_BYTES], Bytes)| {
+            Some((Reply::Bulk(name), Reply::Double(score(&encoded_score)?)))
         };
         Some(match has_scores {
             true => Reply::Pairs(all.into_iter().map(scored).collect::<Option<_>>()?),

@@ -86,13 +86,15 @@ impl Shape {
 
 /// Sorts the members of a sorted set by their scores, and then by their names.
 pub(super) fn sort_by_score(members: &mut [Member]) {
-    let place = |(_, value): &Member| u64::from_be_bytes(name::ordered(score(value)));
+    let score_order = |(_, value): &Member| u64::from_be_bytes(name::ordered(score(value)));
     // The members of a backward scan would be the worst case for sorting a short slice.
-    if members.first().map(place) > members.last().map(place) {
+    if members.first().map(score_order) > members.last().map(score_order) {
         members.reverse();
     }
 
-    members.sort_by(|one, other| place(one).cmp(&place(other)).then_with(|| one.0.cmp(&other.0)));
+    members.sort_by(|one @ (one_name, _), other @ (other_name, _)| {
+        score_order(one).cmp(&score_order(other)).then_with(|| one_name.cmp(other_name))
+    });
 }
 
 /// The location of the elements of an expanded hash, set or sorted set.
@@ -153,6 +155,7 @@ impl<'k> Members<'k> {
         stored: &[u8],
         then: impl FnOnce(&[u8], &[u8]) -> T,
     ) -> Option<T> {
+        // The key of a by-score entry is the score and the name. Any other is the name's hash and the name.
         if range.space() == Some(Space::SCORES) {
             let (score, in_key) = rest.split_at_checked(name::SCORE_BYTES)?;
             let (name, _) = name::split(in_key, stored)?;

@@ -36,7 +36,10 @@ pub fn merge_changes(
     let high = in_shard(shard, high);
     match changes.range(&low, &high).take(COUNTED_MAX).count() {
         0 => below(range, each),
+        // With few changes, read enough extra elements to make up for all of them being deletions.
         changed @ ..COUNTED_MAX => merge(shard, range, changes, changed + 1, each, &mut below),
+        // With many, skip the start of the range if it is known to be empty. Afterwards, remember that nothing precedes
+        // the first element found, so that repeated pops do not read the deleted ones again.
         _ => {
             let (from, to) = changes.empty_ranges.skip(&low, &high, range.is_backward());
 
@@ -61,8 +64,9 @@ pub fn merge_changes(
     }
 }
 
-/// Merges the changes in `range` with the stored elements. Changes may delete stored elements, so the first
-/// read asks for `extra` more than the range wants, and each further read for four times as many.
+/// Merges the changes in `range` with the stored elements. Changes may delete stored elements, so the first read asks
+/// for `extra` more than the range wants, and each further read for four times as many. `below` visits the stored
+/// elements, without the changes.
 fn merge(
     shard: u16,
     range: &ElementRange<'_>,
@@ -83,15 +87,16 @@ fn merge(
     loop {
         let limit = visitor.left.saturating_add(extra);
         let mut read_count = 0;
-        let mut last = None;
+        let mut last_of_full_read = None;
         unread = unread.limit(limit);
 
         below(&unread, &mut |rest, value| {
             read_count += 1;
             if read_count == limit {
-                last = Some(TreeKey::from_slice(rest));
+                last_of_full_read = Some(TreeKey::from_slice(rest));
             }
 
+            // First pass on the changes up to this stored element. A change of the same key replaces it.
             while let Some((key, change)) = next {
                 let order = rest_of(tree_key(key)).cmp(rest);
                 let order = if range.is_backward() { order.reverse() } else { order };
@@ -111,12 +116,12 @@ fn merge(
             visitor.give(rest, value)
         })?;
 
-        let Some(last) = last else { break };
+        let Some(last_of_full_read) = last_of_full_read else { break };
         if visitor.left == 0 {
             break;
         }
 
-        unread = unread.beyond(&last);
+        unread = unread.beyond(&last_of_full_read);
         extra = extra.saturating_mul(4);
     }
 

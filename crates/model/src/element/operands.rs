@@ -53,8 +53,10 @@ pub(crate) struct Operand {
 }
 
 impl Context<'_, '_> {
-    /// Reads the sets under `keys`, which must have one of `value_types`. `admit` is called with each operand after
-    /// it has been read, and can abort by returning an error.
+    /// Reads the sets under `keys`, which must have one of `value_types`. `admit` is called with each operand after it
+    /// has been read, and can abort by returning an error. `within` says which operand, if any, contains the whole
+    /// result. That one is read first; of a much larger expanded set (one entry per member), only the members that it
+    /// also has are read.
     pub(crate) fn operands(
         &self,
         keys: &[&[u8]],
@@ -62,7 +64,10 @@ impl Context<'_, '_> {
         within: ResultBound,
         admit: &mut dyn FnMut(&Operand) -> Result<(), ErrorReply>,
     ) -> Result<Vec<Operand>, Stop> {
-        let mut all = keys.iter().map(|key| self.unread(key, value_types)).collect::<Result<Vec<_>, _>>()?;
+        let mut all = keys
+            .iter()
+            .map(|key| self.operand_without_members(key, value_types))
+            .collect::<Result<Vec<_>, _>>()?;
         let bound = within.index_in(&all);
 
         let mut bounding = None;
@@ -79,9 +84,9 @@ impl Context<'_, '_> {
                 continue;
             }
 
-            let few =
+            let names_to_look_up =
                 names.as_ref().filter(|names| names.len().saturating_mul(LOOKUP_MEMBERS) < operand.size);
-            operand.elements = match few.zip(operand.value_type).filter(|_| operand.is_expanded) {
+            operand.elements = match names_to_look_up.zip(operand.value_type).filter(|_| operand.is_expanded) {
                 Some((names, value_type)) => self.part(key, value_type, &Part::Named(names))?,
                 None => self.all_members(key, operand)?,
             };
@@ -91,14 +96,15 @@ impl Context<'_, '_> {
     }
 
     /// Returns whether a search of part of the smallest set finds `wanted` members that are in all the sets under
-    /// `keys`. Gives up and returns false once reading the whole sets is cheaper than further lookups.
+    /// `keys`. Gives up and returns false once reading the whole sets is cheaper than further lookups. So false does
+    /// not mean that there are fewer.
     pub(crate) fn finds_common_members(
         &self,
         keys: &[&[u8]],
         value_types: &[ValueType],
         wanted: usize,
     ) -> Result<bool, Stop> {
-        let sets = keys.iter().map(|key| Ok((*key, self.unread(key, value_types)?)));
+        let sets = keys.iter().map(|key| Ok((*key, self.operand_without_members(key, value_types)?)));
         let mut sets = sets.collect::<Result<Vec<_>, Stop>>()?;
         sets.sort_by_key(|(_, set)| set.size);
         let [(key, Operand { value_type: Some(value_type), size, .. }), others @ ..] = &sets[..] else {
@@ -129,7 +135,7 @@ impl Context<'_, '_> {
     }
 
     /// Returns the type and size of the set under `key`, which must have one of `value_types`, without its members.
-    pub(crate) fn unread(&self, key: &[u8], value_types: &[ValueType]) -> Result<Operand, Stop> {
+    pub(crate) fn operand_without_members(&self, key: &[u8], value_types: &[ValueType]) -> Result<Operand, Stop> {
         let Some(value_type) = self.record(key)?.map(|record| record.value_type) else {
             return Ok(Operand::default());
         };

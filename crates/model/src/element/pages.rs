@@ -124,6 +124,7 @@ impl<'r> Context<'_, 'r> {
             let begin =
                 rest.try_into().ok().and_then(|number| usize::try_from(u32::from_be_bytes(number)).ok());
             let begin = begin.and_then(|number| number.checked_mul(PAGE_BYTES));
+            // Copy the overlap of this page and `bytes`. What no page covers stays zero.
             let is_placed = begin.filter(|_| page.len() <= PAGE_BYTES).is_some_and(|begin| {
                 let from = begin.max(bytes.start);
                 let to = (begin + page.len()).min(bytes.end);
@@ -169,13 +170,15 @@ impl<'r> Context<'_, 'r> {
         }
 
         let gap = bytes.start.saturating_sub(text.length);
-        let is_short =
+        // A string in one value is converted to pages only if it is long, or the change leaves a long gap of zeros, and
+        // the view supports separate entries.
+        let stays_whole =
             text.length.max(gap) <= WHOLE_BYTES_MAX || self.view().settings().packed_limits.is_none();
 
         // A short string is read whole. Of a long one, read only the pages that contain the byte range, up to
         // the end of the string.
         let window = match &text.kept {
-            StringLayout::Absent | StringLayout::Whole(_) if is_short => 0..length,
+            StringLayout::Absent | StringLayout::Whole(_) if stays_whole => 0..length,
             _ => {
                 let pages = pages(&bytes);
                 pages.start * PAGE_BYTES..(pages.end * PAGE_BYTES).min(length)
@@ -195,7 +198,7 @@ impl<'r> Context<'_, 'r> {
 
         let new = new.freeze();
         let incarnation = match text.kept {
-            StringLayout::Absent | StringLayout::Whole(_) if is_short => {
+            StringLayout::Absent | StringLayout::Whole(_) if stays_whole => {
                 self.put_owned(key, new, text.expires_at);
                 return Ok((outcome, length));
             }

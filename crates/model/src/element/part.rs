@@ -157,7 +157,7 @@ impl<'r> Context<'_, 'r> {
         let named = if let Part::Named(names) = part { Some(*names) } else { None };
         let expired = self.expired_field_names(&members, &all, named)?;
         let mut elements = match part {
-            Part::Named(names) => self.named(&members, names)?,
+            Part::Named(names) => self.look_up_names(&members, names)?,
             Part::Random(1) => self.pop_window(&members, all.count)?,
             Part::Random(count) => self.draw(&members, *count, all.count)?,
             Part::Ranks { start, stop, is_reversed } => {
@@ -214,6 +214,7 @@ impl<'r> Context<'_, 'r> {
         let all = found.and_then(|record| Expanded::read(&record.value, record.expires_at));
         let (Some(all), Some(shape)) = (all, Shape::of(value_type)) else { return Ok(None) };
         let members = Members { key, shape, incarnation: all.incarnation };
+        // Hashes have 32 bits, so a larger cursor is past the end.
         let Ok(from) = u32::try_from(cursor) else { return Ok(Some((Packed::default(), 0))) };
 
         let count = if self.is_scanned_whole(&members, all.count)? { usize::MAX } else { count };
@@ -281,7 +282,7 @@ impl<'r> Context<'_, 'r> {
     }
 
     /// Looks up `names` in an expanded collection, and returns those that exist with their values, each once.
-    fn named(&self, members: &Members<'_>, names: &[&[u8]]) -> Result<Vec<Member>, Stop> {
+    fn look_up_names(&self, members: &Members<'_>, names: &[&[u8]]) -> Result<Vec<Member>, Stop> {
         let mut found = Vec::new();
         let mut is_cold = false;
         // An element that is named twice must appear only once.
@@ -307,28 +308,31 @@ impl<'r> Context<'_, 'r> {
         if is_cold { Err(Stop::WouldRead) } else { Ok(found) }
     }
 
-    /// Returns the members of a set among which a single pop chooses: those whose name hashes
-    /// fall in a random range. Taking the successors of a random hash instead would make most pops hit the
-    /// end of the longest gap left by earlier pops, and lengthen it.
-    fn pop_window(&self, members: &Members<'_>, all: u64) -> Result<Vec<Member>, Stop> {
-        if all > INDEPENDENT_POPS_MEMBERS_MAX
-            && let Some(name) = self.candidate(members, all)?
+    /// Returns the members of a set among which a single pop chooses: those whose name hashes fall in a random range.
+    /// Taking the successors of a random hash instead would make most pops hit the end of the longest gap left by
+    /// earlier pops, and lengthen it. `total` is the size of the set.
+    fn pop_window(&self, members: &Members<'_>, total: u64) -> Result<Vec<Member>, Stop> {
+        // For a large set, the view may offer a random member, from a range that successive pops share.
+        if total > INDEPENDENT_POPS_MEMBERS_MAX
+            && let Some(name) = self.candidate(members, total)?
         {
             return Ok(vec![(name, Vec::new())]);
         }
 
         let by_name = || members.by_name();
         let mut random = self.random();
-        let before = self.view().read_part(&by_name());
-        let expected = if before.is_some() { SHARED_WINDOW_MEMBERS } else { WINDOW_MEMBERS };
-        let Ok(mut width) = u32::try_from((HASHES / all.max(1)).saturating_mul(expected as u64)) else {
+        // Prefer a range that an earlier command of the same pipeline has read, because it needs no I/O.
+        let previous_window = self.view().read_part(&by_name());
+        let expected = if previous_window.is_some() { SHARED_WINDOW_MEMBERS } else { WINDOW_MEMBERS };
+        // If the window would span all hashes, the set is tiny and is read whole.
+        let Ok(mut width) = u32::try_from((HASHES / total.max(1)).saturating_mul(expected as u64)) else {
             return self.members(members, &by_name(), 0, usize::MAX);
         };
 
         // Limit the read: if names were chosen so that their hashes collide, a range of hashes can contain
         // any number of elements.
         let mut limit = expected.saturating_mul(8);
-        if let Some((low, high)) = before {
+        if let Some((low, high)) = previous_window {
             let found = self.members(members, &by_name().within(&low, &high), 0, limit)?;
             if !found.is_empty() {
                 return Ok(found);
@@ -363,11 +367,11 @@ impl<'r> Context<'_, 'r> {
 
     /// Returns a random member of a large set for a pop, or `None` if the storage layer offers none and the
     /// command has to pick one itself.
-    fn candidate(&self, members: &Members<'_>, all: u64) -> Result<Option<Vec<u8>>, Stop> {
+    fn candidate(&self, members: &Members<'_>, total: u64) -> Result<Option<Vec<u8>>, Stop> {
         let window = |expected: usize| {
             // Pick a random range of name hashes. It may begin before the lowest hash, so that every hash is
             // equally likely to be in it.
-            let width = (HASHES / all).max(1).saturating_mul(expected as u64);
+            let width = (HASHES / total).max(1).saturating_mul(expected as u64);
             let to = self.random().u64(1..HASHES.saturating_add(width));
             let from = u32::try_from(to.saturating_sub(width)).unwrap_or(u32::MAX);
             let window = members.by_name().from(&from.to_be_bytes());
@@ -448,8 +452,9 @@ impl<'r> Context<'_, 'r> {
         Err(ErrorReply::new(text).because_of(crate::Cause::TooLarge))
     }
 
-    /// Stores the difference between the subset of a collection's elements that the command read (`old`) and
-    /// the subset that it produced (`new`).
+    /// Stores the difference between the subset of a collection's elements that the command read (`old`) and the subset
+    /// that it produced (`new`). `incarnation` and `count` are the id and the size of the whole collection. Deletes the
+    /// key if no element remains.
     pub(super) fn put_part(
         &mut self,
         (key, shape, value_type): (&'r [u8], Shape, ValueType),
@@ -463,6 +468,7 @@ impl<'r> Context<'_, 'r> {
 
         let size = |part: &Packed| (part.len() / shape.width()) as u64;
         let bytes = || expanded_bytes_min(value_type, old).max(expanded_bytes_min(value_type, new));
+        // A long command (one on the slow path) that changes very much builds the collection anew instead.
         if self.is_long() && self.should_rebuild(size(old).max(size(new)), count, bytes()) {
             let is_retained = |name: &[u8]| former.binary_search_by_key(&name, |(name, _)| *name).is_err();
             return self.rebuild(&members, count, is_retained, new);
@@ -471,7 +477,8 @@ impl<'r> Context<'_, 'r> {
         let count = count + size(new) - size(old);
         for (name, value) in shape.unpack(new) {
             let place = former.binary_search_by_key(&name, |(name, _)| *name).ok();
-            let before = place.and_then(|place| former.get_mut(place)?.1.take());
+            // Taking the old value leaves values in `former` only for the elements that the command has removed.
+            let before = place.and_then(|place| former.get_mut(place).and_then(|(_, value)| value.take()));
             if before != Some(value) {
                 members.set(self, new, name, value, before);
                 self.check_written(0)?;

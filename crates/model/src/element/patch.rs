@@ -107,6 +107,8 @@ impl<'p> Patch<'p> {
     /// `end`, it covers only the elements before that name. The digests of the parts of a collection add up to that of
     /// the whole. Returns `None` if the patch is malformed, or does anything but write elements.
     pub fn digest(self, end: Option<&[u8]>) -> Option<u64> {
+        // The head (type, expiry and value) counts only in the patch that replaces the key, and not in the updates that
+        // continue it.
         let mut digest = if self.kind == PatchKind::Replace { self.digest_of_head() } else { 0 };
 
         let mut entries = self.entries;
@@ -188,7 +190,8 @@ impl PatchBuilder {
 }
 
 impl<'r> Context<'_, 'r> {
-    /// Applies an encoded patch to `key`.
+    /// Applies an encoded patch to `key`. A patch is the change of a key in its stored form, which a standby repeats:
+    /// it deletes the key, replaces its value, or updates entries of its expanded collection.
     pub(crate) fn apply_patch(&mut self, key: &'r [u8], patch: &'r [u8]) -> Result<(), Stop> {
         let malformed = || damaged(key, "has a malformed patch");
         let Patch { kind, expires_at, value_type, value, mut entries } =
@@ -197,7 +200,7 @@ impl<'r> Context<'_, 'r> {
         // Like `SET`, a string is written without a read, and leaves a former collection to the orphan sweep.
         let is_blind = value_type == ValueType::String && kind == PatchKind::Replace;
         if !is_blind {
-            self.replace(key)?;
+            self.prepare_overwrite(key)?;
         }
 
         if kind == PatchKind::Delete {
@@ -205,6 +208,7 @@ impl<'r> Context<'_, 'r> {
             return Ok(());
         }
 
+        // A value that refers to no separate entries is complete.
         if incarnation_of_value(value_type, value).is_none() {
             self.put_value(key, Value::Borrowed(value), expires_at, value_type);
             return Ok(());
@@ -219,6 +223,7 @@ impl<'r> Context<'_, 'r> {
             self.apply_entry(key, incarnation, &mut entries).ok_or_else(malformed)?;
         }
 
+        // The metadata has the source's collection id, which is replaced with the local one.
         let all = Expanded::read(&Bytes::copy_from_slice(value), expires_at).ok_or_else(malformed)?;
         self.put_expanded(key, value_type, &Expanded { incarnation, ..all });
         Ok(())
@@ -248,6 +253,7 @@ impl<'r> Context<'_, 'r> {
             DELETE => self.delete_element(&element),
             PURGE => {
                 let (count, end) = varint(take_counted(entries)?)?;
+                // Skip the source's collection id. An end in another space means that the range has no upper bound.
                 let end = end.get(INCARNATION_BYTES..)?.strip_prefix(&[*space]);
                 self.purge_range(key, incarnation, Space(*space), rest, end, count);
             }
@@ -256,7 +262,8 @@ impl<'r> Context<'_, 'r> {
         Some(())
     }
 
-    /// Gives the value of `from` to the key `to` of the same shard, with another expiry time.
+    /// Moves the value of `from` to the key `to` of the same shard, with another expiry time. Elements in separate
+    /// entries change their owner, and are not copied. Fails with `NOBASE` if `from` does not exist.
     pub(crate) fn publish_staged(
         &mut self,
         from: &'r [u8],
@@ -264,7 +271,7 @@ impl<'r> Context<'_, 'r> {
         expires_at: Option<u64>,
     ) -> Result<(), Stop> {
         let record = self.record(from)?.ok_or_else(no_base)?;
-        self.replace(to)?;
+        self.prepare_overwrite(to)?;
 
         if let Some((incarnation, _)) = self.seen(from) {
             self.keep_elements(from);

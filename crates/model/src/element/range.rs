@@ -56,17 +56,17 @@ impl Context<'_, '_> {
         range.map(|range| Ok(size(self.view().count(&range)?))).transpose()
     }
 
-    /// Returns the key range that contains a part of a sorted set of `all` members, and which members of that
+    /// Returns the key range that contains a part of a sorted set of `total` members, and which members of that
     /// range belong to the part. Returns `None` if the part is not a range of keys.
     pub(super) fn selection<'k>(
         &self,
         members: &Members<'k>,
-        all: u64,
+        total: u64,
         part: &Part<'_>,
     ) -> Result<Option<(ElementRange<'k>, Selection)>, Stop> {
         Ok(match *part {
             Part::Ranks { start, stop, is_reversed } => {
-                let ranks = places(start, stop, size(all));
+                let ranks = places(start, stop, size(total));
                 Some((members.by_score(), Selection { is_reversed, skip: ranks.start, count: ranks.len() }))
             }
             Part::Scores { scores, is_reversed, skip, count } => {
@@ -79,8 +79,9 @@ impl Context<'_, '_> {
         })
     }
 
-    /// Returns the key range of the members with names in `names`. Returns `None` if the scores differ. Among
-    /// [tied](super::ties) members, the range has the keys with their ranks.
+    /// Returns the key range of the sorted set's members with names in `names`. Returns `None` unless all scores are
+    /// equal. Long names that begin alike are not stored in their order ([ties](super::ties)); among those, the range
+    /// has the keys with the ranks of the wanted members.
     pub(super) fn of_names<'k>(
         &self,
         members: &Members<'k>,
@@ -89,12 +90,14 @@ impl Context<'_, '_> {
         let all = members.by_score();
         let lowest = self.members(members, &all, 0, 1)?;
         let highest = self.members(members, &all.clone().backward(), 0, 1)?;
-        let (Some((_, first)), Some((_, last))) = (lowest.first(), highest.first()) else { return Ok(None) };
-        if first != last {
+        let (Some((_, lowest_score)), Some((_, highest_score))) = (lowest.first(), highest.first()) else {
+            return Ok(None);
+        };
+        if lowest_score != highest_score {
             return Ok(None);
         }
 
-        let boundary = |name, includes_name| self.boundary(members, score(first), name, includes_name);
+        let boundary = |name, includes_name| self.boundary(members, score(lowest_score), name, includes_name);
         let range = match names.min {
             NameLimit::Open => all,
             NameLimit::With(name) => all.from(&boundary(name, false)?),
@@ -134,14 +137,14 @@ impl Context<'_, '_> {
         if is_cold { Err(Stop::WouldRead) } else { Ok(found) }
     }
 
-    /// Returns up to `count` members of the by-score `range` after its first `skip`, in a sorted set of `all` members.
-    /// A large offset is converted to ranks, so that the skipped members need not be read.
+    /// Returns up to `count` members of the by-score `range` after its first `skip`, in a sorted set of `total`
+    /// members. A large offset is converted to ranks, so that the skipped members need not be read.
     pub(super) fn selected(
         &self,
         members: &Members<'_>,
         range: ElementRange<'_>,
         Selection { is_reversed, skip, count }: Selection,
-        all: u64,
+        total: u64,
     ) -> Result<Vec<Member>, Stop> {
         if !self.is_far(skip) {
             let range = if is_reversed { range.backward() } else { range };
@@ -149,45 +152,47 @@ impl Context<'_, '_> {
         }
 
         let whole = members.by_score();
+        let (set_start, _) = whole.bounds();
         let (low, _) = range.bounds();
-        let before = size(self.view().count(&whole.within(whole.bounds().0, low))?);
-        let behind = before.saturating_add(size(self.view().count(&range)?));
+        let first_rank = size(self.view().count(&whole.within(set_start, low))?);
+        let end_rank = first_rank.saturating_add(size(self.view().count(&range)?));
 
         let ranks = if is_reversed {
-            let end = behind.saturating_sub(skip).max(before);
-            end.saturating_sub(count).max(before)..end
+            let end = end_rank.saturating_sub(skip).max(first_rank);
+            end.saturating_sub(count).max(first_rank)..end
         } else {
-            let start = before.saturating_add(skip).min(behind);
-            start..start.saturating_add(count).min(behind)
+            let start = first_rank.saturating_add(skip).min(end_rank);
+            start..start.saturating_add(count).min(end_rank)
         };
-        self.ranked(members, &ranks, size(all))
+        self.ranked(members, &ranks, size(total))
     }
 
-    /// Returns the members at `ranks` in a sorted set of `all` members, in no particular order. The scan starts at the
-    /// nearer end, or at an anchor from the rank index if both ends are far.
+    /// Returns the members at `ranks` in a sorted set of `total` members, in no particular order. The scan starts at
+    /// the nearer end, or at a nearby member from the rank index (an anchor) if both ends are far. An anchor comes with
+    /// the number of members before it.
     pub(super) fn ranked(
         &self,
         members: &Members<'_>,
         ranks: &Range<usize>,
-        all: usize,
+        total: usize,
     ) -> Result<Vec<Member>, Stop> {
         if ranks.is_empty() {
             return Ok(Vec::new());
         }
 
         let range = members.by_score();
-        let behind = all.saturating_sub(ranks.end);
-        if self.is_far(ranks.start.min(behind))
+        let members_after = total.saturating_sub(ranks.end);
+        if self.is_far(ranks.start.min(members_after))
             && let Some((from, before)) = self.view().anchor(&range, ranks.start as u64)?
         {
             let skip = ranks.start.saturating_sub(size(before));
             return self.adjacent(members, &range.from(&from), skip, ranks.len());
         }
 
-        if ranks.start <= behind {
+        if ranks.start <= members_after {
             self.adjacent(members, &range, ranks.start, ranks.len())
         } else {
-            self.adjacent(members, &range.backward(), behind, ranks.len())
+            self.adjacent(members, &range.backward(), members_after, ranks.len())
         }
     }
 

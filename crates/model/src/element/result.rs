@@ -27,14 +27,15 @@ impl ChangedMembers {
 }
 
 impl<'r> Context<'_, 'r> {
-    /// Replaces any value of `key`, and its expiry, with a set or sorted set that is not empty.
+    /// Replaces any value of `key`, and its expiry, with a set or sorted set that is not empty. If the key holds a
+    /// large set of the same type with mostly the same members, only the difference is written.
     pub(crate) fn put_result(
         &mut self,
         key: &'r [u8],
         value_type: ValueType,
         result: Packer,
     ) -> Result<(), Stop> {
-        self.replace(key)?;
+        self.prepare_overwrite(key)?;
         let Some((former, count)) = self.set_of_similar_size(key, value_type, &result)? else {
             return self.put_collection(key, value_type, result, None);
         };

@@ -135,6 +135,7 @@ pub(super) fn encode(runs: &[Run]) -> Vec<u8> {
     let mut end = MIDDLE;
     for run in runs {
         let step = run.start.wrapping_sub(end).cast_signed();
+        // Zigzag encoding keeps a small negative distance from the previous run short.
         put_varint(&mut bytes, (step << 1 ^ step >> 63).cast_unsigned());
 
         let before = if run.is_free_before { FREE_BEFORE } else { 0 };
@@ -152,6 +153,7 @@ pub(super) fn decode(mut bytes: &[u8]) -> Option<Vec<Run>> {
     while !bytes.is_empty() {
         let (step, rest) = varint(bytes)?;
         let (number, rest) = varint(rest)?;
+        // `step` is the zigzag-encoded distance from the end of the previous run.
         let start = end.wrapping_add(step >> 1 ^ (step & 1).wrapping_neg());
         let count = number >> FLAG_BITS;
         if count == 0 || start.checked_add(count).is_none() {
@@ -235,8 +237,9 @@ pub(super) fn take_off(runs: &mut Vec<Run>, end: End, count: u64) -> Vec<Run> {
     }
 }
 
-/// Allocates and returns a position for a list element inserted before the one at `rank`: next to a
-/// neighbour, or in a new area (block of positions).
+/// Allocates and returns a position for a list element inserted before the one at `rank`: next to a neighbour, or in a
+/// new area (block of positions). `runs` are the list's ranges of consecutive positions, and are updated. `new_area`
+/// allocates the number of an unused area.
 pub(super) fn make_room(runs: &mut Vec<Run>, rank: u64, new_area: impl FnOnce() -> u64) -> u64 {
     let mut index = 0;
     let mut before = 0;

@@ -55,6 +55,7 @@ impl Context<'_, '_> {
             let mut drawn = self.draw(&members, wanted, all.count)?;
             self.retain_unexpired(&members, &all, &mut drawn)?;
             if drawn.len() >= count || wanted == stored {
+                // Estimate the number of unexpired elements from their share of the draw.
                 let population = stored.saturating_mul(drawn.len()).checked_div(wanted).unwrap_or(stored);
                 return Ok(Sample { elements: shape.pack(drawn).into_packed(all.expires_at)?, population });
             }
@@ -62,34 +63,34 @@ impl Context<'_, '_> {
         }
     }
 
-    /// Returns `count` distinct random elements of the `all` that are stored, or all if there are fewer.
-    pub(super) fn draw(&self, members: &Members<'_>, count: usize, all: u64) -> Result<Vec<Member>, Stop> {
+    /// Returns `count` distinct random elements of the `total` that are stored, or all if there are fewer.
+    pub(super) fn draw(&self, members: &Members<'_>, count: usize, total: u64) -> Result<Vec<Member>, Stop> {
         // The command's own choice among the result must not use the same random numbers.
         let mut random = self.random().fork();
-        if (count as u64).saturating_mul(ELEMENTS_PER_DRAW) < all
-            && let Some(drawn) = self.draw_from_windows(members, count, all, random.fork())?
+        if (count as u64).saturating_mul(ELEMENTS_PER_DRAW) < total
+            && let Some(drawn) = self.draw_from_windows(members, count, total, random.fork())?
         {
             return Ok(drawn);
         }
-        self.draw_from_all(members, count, all, random)
+        self.draw_from_all(members, count, total, random)
     }
 
-    /// Draws `count` distinct random elements of the `all` that are stored, each from a random range (window) of name
+    /// Draws `count` distinct random elements of the `total` that are stored, each from a random range (window) of name
     /// hashes. Returns `None` once a scan would have been cheaper, which happens if the hashes are very uneven.
     fn draw_from_windows(
         &self,
         members: &Members<'_>,
         count: usize,
-        all: u64,
+        total: u64,
         mut random: Rng,
     ) -> Result<Option<Vec<Member>>, Stop> {
-        let width = u32::try_from((HASHES * WINDOW_ELEMENTS).div_ceil(all)).unwrap_or(u32::MAX);
+        let width = u32::try_from((HASHES * WINDOW_ELEMENTS).div_ceil(total)).unwrap_or(u32::MAX);
         let mut drawn = Vec::new();
         let mut names = HashSet::new();
         let mut bytes = 0;
         let mut cold_windows = 0;
 
-        for tried in 0..usize::try_from(all / WINDOW_ELEMENTS).unwrap_or(usize::MAX) {
+        for tried in 0..usize::try_from(total / WINDOW_ELEMENTS).unwrap_or(usize::MAX) {
             // Continue after a cache miss until the windows to be fetched will probably complete the draw.
             let windows_per_element = 2.max((tried - cold_windows) / (drawn.len() + 1));
             if drawn.len() == count || cold_windows > (count - drawn.len()) * windows_per_element {
@@ -98,10 +99,10 @@ impl Context<'_, '_> {
 
             // With a generator for each window, the next evaluation asks for the same windows.
             match self.draw_from_window(members, width, random.fork()) {
-                Ok(Some(member)) if names.insert(member.0.clone()) => {
-                    bytes += size_of::<Member>() + member.0.len() + member.1.len();
+                Ok(Some((name, value))) if names.insert(name.clone()) => {
+                    bytes += size_of::<Member>() + name.len() + value.len();
                     self.check_read(bytes as u64)?;
-                    drawn.push(member);
+                    drawn.push((name, value));
                 }
                 Ok(_) => {}
                 Err(Stop::WouldRead) => cold_windows += 1,
@@ -138,6 +139,7 @@ impl Context<'_, '_> {
         let mut outcome = Ok(());
         for range in ranges.iter().flatten() {
             outcome = outcome.and(self.elements(range, &mut |rest, stored| {
+                // Beyond `SLOTS` elements, this is reservoir sampling.
                 if seen == slot || seen >= SLOTS && random.usize(..=seen) == 0 {
                     chosen = Some(members.read(range, rest, stored));
                 }

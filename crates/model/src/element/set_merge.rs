@@ -29,7 +29,7 @@ pub(crate) struct SetMerge<'k> {
     /// The index of the input that contains the whole result, unless the result is a union.
     first: usize,
     /// For a union, the next key of each input that has one.
-    heads: BinaryHeap<Reverse<(TreeKey, usize)>>,
+    next_keys: BinaryHeap<Reverse<(TreeKey, usize)>>,
 }
 
 enum Input<'k> {
@@ -41,26 +41,31 @@ enum Input<'k> {
 }
 
 impl<'k> SetMerge<'k> {
-    /// Opens the sets under `keys`, which must have one of `value_types`.
+    /// Opens the sets under `keys`, which must have one of `value_types`. `bound` says which of them, if any, contains
+    /// the whole result. Sets that are much larger than that one are not scanned; its members are looked up in them.
     pub(crate) fn new(
         context: &Context<'_, '_>,
         keys: &[&'k [u8]],
         value_types: &[ValueType],
         bound: ResultBound,
     ) -> Result<SetMerge<'k>, Stop> {
-        let sets = keys.iter().map(|key| context.unread(key, value_types)).collect::<Result<Vec<_>, _>>()?;
+        let sets = keys
+            .iter()
+            .map(|key| context.operand_without_members(key, value_types))
+            .collect::<Result<Vec<_>, _>>()?;
         let first = bound.index_in(&sets);
         let scanned_max =
             first.and_then(|index| sets.get(index)).map(|set| set.size.saturating_mul(LOOKUP_MEMBERS));
+        // Many inputs share the memory of `WHOLE_PAGES_MAX` pages.
         let page_bytes = PAGE_BYTES * WHOLE_PAGES_MAX / keys.len().max(WHOLE_PAGES_MAX);
 
         let mut merge =
-            SetMerge { inputs: Vec::new(), bound, first: first.unwrap_or(0), heads: BinaryHeap::new() };
+            SetMerge { inputs: Vec::new(), bound, first: first.unwrap_or(0), next_keys: BinaryHeap::new() };
         for (index, (key, set)) in keys.iter().zip(&sets).enumerate() {
             let is_scanned = scanned_max.is_none_or(|size| set.size <= size);
             let mut input = Input::open(context, key, is_scanned.then_some(page_bytes))?;
             if first.is_none() {
-                merge.heads.extend(input.next_key(context)?.map(|key| Reverse((key, index))));
+                merge.next_keys.extend(input.next_key(context)?.map(|key| Reverse((key, index))));
             }
             merge.inputs.push(input);
         }
@@ -84,6 +89,7 @@ impl<'k> SetMerge<'k> {
                     continue;
                 }
                 match (input.find(context, &key, &name)?, self.bound) {
+                    // `Smallest` stands for an intersection, and `First` for a difference.
                     (Some(value), ResultBound::Smallest) => scores.push((index, score_of(&value))),
                     (None, ResultBound::First) => {}
                     _ => continue 'members,
@@ -103,20 +109,22 @@ impl<'k> SetMerge<'k> {
         Ok(count)
     }
 
-    /// Returns the member with the lowest key among the heads of all inputs, with its score in each input that has it,
+    /// Returns the member with the lowest key that any input has next, with its score in each input that has it,
     /// and advances those inputs.
     fn next_of_union(&mut self, context: &Context<'_, '_>) -> Result<Option<MergedMember>, Stop> {
-        let Some(Reverse((lowest, _))) = self.heads.peek().cloned() else { return Ok(None) };
+        let Some(Reverse((lowest, _))) = self.next_keys.peek().cloned() else { return Ok(None) };
 
         let mut member = MergedMember { name: Vec::new(), scores: Vec::new() };
-        while let Some(index) = self.heads.peek().filter(|head| head.0.0 == lowest).map(|head| head.0.1) {
-            self.heads.pop();
+        while let Some(index) =
+            self.next_keys.peek().and_then(|Reverse((key, index))| (*key == lowest).then_some(*index))
+        {
+            self.next_keys.pop();
             let Some(input) = self.inputs.get_mut(index) else { continue };
             if let Some((_, (name, value))) = input.take(context)? {
                 member.name = name;
                 member.scores.push((index, score_of(&value)));
             }
-            self.heads.extend(input.next_key(context)?.map(|key| Reverse((key, index))));
+            self.next_keys.extend(input.next_key(context)?.map(|key| Reverse((key, index))));
         }
         Ok(Some(member))
     }
@@ -127,7 +135,8 @@ fn score_of(value: &[u8]) -> f64 {
 }
 
 impl<'k> Input<'k> {
-    /// Opens the set under `key`. An expanded set is scanned in pages of `page_bytes`, if that is given.
+    /// Opens the set under `key`. An expanded set is scanned in pages of `page_bytes`, if that is given. Otherwise its
+    /// members are looked up one by one.
     fn open(context: &Context<'_, '_>, key: &'k [u8], page_bytes: Option<usize>) -> Result<Input<'k>, Stop> {
         let Some(record) = context.record(key)? else { return Ok(Input::Packed(Vec::new())) };
         let shape = Shape::of(record.value_type).ok_or_else(|| damaged(key, "is damaged"))?;
@@ -151,7 +160,8 @@ impl<'k> Input<'k> {
 
         let mut all: Vec<(TreeKey, Member)> =
             shape.unpack(&context.elements_of(key, record)?).map(with_key).collect();
-        all.sort_unstable_by(|one, other| other.0.cmp(&one.0));
+        // The order is descending, so that `pop` yields the lowest key.
+        all.sort_unstable_by(|(one_key, _), (other_key, _)| other_key.cmp(one_key));
         Ok(Input::Packed(all))
     }
 

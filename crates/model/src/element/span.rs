@@ -22,8 +22,9 @@ pub(crate) struct Span<'r> {
 }
 
 impl<'r> Context<'_, 'r> {
-    /// Locates a part of the sorted set under `key`. Returns `None` unless the command is long, the set is
-    /// expanded, and the part is a range of its keys with at least one member.
+    /// Locates a part of the sorted set under `key`, without keeping its members in memory. Returns `None` unless the
+    /// command is long (runs on the slow path), the set is expanded (has separate entries for each member), and the
+    /// part is a range of its keys with at least one member.
     pub(crate) fn span(&self, key: &'r [u8], part: &Part<'_>) -> Result<Option<Span<'r>>, Stop> {
         if !self.is_long() {
             return Ok(None);
@@ -89,6 +90,8 @@ impl<'r> Span<'r> {
         let mut builder = Builder::sorted_set(self.members.key);
         let (lowest, highest) = whole.bounds();
         let (low, high) = self.slice.range.bounds();
+        // Count all members of the old set, to detect lost ones. The range also has members to retain if it begins or
+        // ends among long names with the same score and beginning, which are not stored in order.
         let mut count = if self.slice.splits_run() {
             let is_retained = |member: &_| !self.slice.contains(member);
             builder.add_range(context, &self.members, &self.slice.range, is_retained)?

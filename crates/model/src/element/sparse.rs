@@ -177,6 +177,7 @@ impl Sparse {
                     let last = first + (to - from - 1);
                     let count = usize::try_from(to - from).unwrap_or(usize::MAX);
                     match found.last_mut() {
+                        // Later positions in the same area (block of positions) extend the previous scan.
                         Some(former) if run.follows(former.last) => {
                             former.last = last;
                             former.count += count;
@@ -251,7 +252,7 @@ impl Sparse {
         count: u64,
     ) -> Result<(), Stop> {
         let mut remaining = count;
-        let mut removed = BTreeMap::<u64, Vec<Run>>::new();
+        let mut removed_by_area = BTreeMap::<u64, Vec<Run>>::new();
         while remaining > 0 && !self.leaves.is_empty() {
             let leaf_index = if end == End::Left { 0 } else { self.leaves.len() - 1 };
             let taken =
@@ -259,14 +260,15 @@ impl Sparse {
             remaining -= runs::count(&taken);
             self.drop_empty();
             for run in taken {
-                removed.entry(runs::area(run.start)).or_default().push(run);
+                removed_by_area.entry(runs::area(run.start)).or_default().push(run);
             }
         }
 
-        for (area, mut runs) in removed {
+        for (area, mut runs) in removed_by_area {
             runs.sort_unstable_by_key(|run| run.start);
             let count = runs::count(&runs);
             let (Some(first), Some(last)) = (runs.first(), runs.last()) else { continue };
+            // A few elements get a tombstone each, and more share one range deletion.
             if count < PURGED_MIN as u64 {
                 for position in runs.iter().flat_map(|run| run.start..run.end()) {
                     context.delete_element(&entries.at(position));
@@ -416,6 +418,7 @@ impl Sparse {
     /// key. If the list has no gaps any more, the layout for consecutive positions is returned.
     pub(super) fn store<'r>(mut self, context: &mut Context<'_, 'r>, entries: Entries<'r>) -> Bytes {
         let mut unused_leaves = std::mem::take(&mut self.emptied);
+        // A single changed leaf (stored group of ranges) with one range in the main block of positions has no gaps.
         let dense = match &self.leaves[..] {
             [Leaf { changed: Some(runs), number, .. }] => match runs[..] {
                 [run] if run.is_main() => Some((run.start, *number)),
@@ -442,6 +445,7 @@ impl Sparse {
                 continue;
             };
 
+            // A leaf with too many ranges is split into half-full ones.
             let size = if runs.len() > RUNS_MAX { RUNS_MAX / 2 } else { RUNS_MAX };
             for (part, runs) in runs.chunks(size).enumerate() {
                 let number = if part == 0 { number } else { take_number(&mut self.next) };

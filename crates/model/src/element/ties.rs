@@ -82,8 +82,10 @@ struct Tie<'k> {
 }
 
 impl Context<'_, '_> {
-    /// Returns the members that have the ranks of the keys between two existing key suffixes, inclusive and in
-    /// either order. `set` is any by-score range of the sorted set. Reads nothing if both names are short.
+    /// Returns the members that have the ranks of the keys between two existing key suffixes, inclusive and in either
+    /// order. `set` is any by-score range of the sorted set. Reads nothing if both names are short. Members with the
+    /// same score and long names that begin alike form a run, whose keys are not in the order of the names. If an end
+    /// falls inside a run, the slice covers the whole run, and records the name at which it really ends.
     pub(super) fn slice<'k>(
         &self,
         set: &ElementRange<'k>,
@@ -137,7 +139,8 @@ impl Context<'_, '_> {
         mut found: Vec<Member>,
     ) -> Result<Vec<Member>, Stop> {
         let Some((first, last)) = found.first().zip(found.last()) else { return Ok(found) };
-        if first.0.len().max(last.0.len()) <= NAME_BYTES_MAX {
+        let ((first_name, _), (last_name, _)) = (first, last);
+        if first_name.len().max(last_name.len()) <= NAME_BYTES_MAX {
             return Ok(found);
         }
 
@@ -166,11 +169,14 @@ impl Context<'_, '_> {
         let mut rest = [&ordered(score)[..], name].concat();
         let Some(prefix) = tied_prefix(&rest) else {
             if includes_name {
+                // Appending a zero byte gives the lowest key after this one.
                 rest.push(0);
             }
             return Ok(rest);
         };
 
+        // Long names with the same score and beginning are not stored in their order. So count the lower names among
+        // them, and then return the suffix that follows that many of their keys.
         let run = run_of(&members.by_score(), prefix);
         let mut below = 0_usize;
         self.visit_by_score(&run, |entry| {
@@ -241,16 +247,16 @@ impl Context<'_, '_> {
                 ControlFlow::Continue(())
             })?;
 
-            for (pivot, count) in pivots.into_iter().zip(counts) {
+            for ((score, name), count) in pivots.into_iter().zip(counts) {
                 if rank + 1 == count {
-                    return Ok(pivot);
+                    return Ok((score, name));
                 }
                 if rank < count {
-                    high = Bound::Excluded(pivot.1);
+                    high = Bound::Excluded(name);
                     break;
                 }
                 rank -= count;
-                low = Bound::Excluded(pivot.1);
+                low = Bound::Excluded(name);
             }
         }
     }

@@ -117,6 +117,7 @@ impl<'r> Context<'_, 'r> {
                 && !(value_type == ValueType::Hash && self.is_small_hash(&elements, limits))
         });
 
+        // A collection that has already expired is not expanded, because `put_value` deletes its key.
         if is_large && expired_since(expires_at, self.expiry_ms()).is_none() {
             return self.expand(key, value_type, &elements.into_packed(expires_at)?);
         }
@@ -136,6 +137,7 @@ impl<'r> Context<'_, 'r> {
         elements: &Packed,
     ) -> Result<(), Stop> {
         self.expect_work(elements.len() / Shape::of(value_type).map_or(1, Shape::width))?;
+        // A long command (one on the slow path) stores the entries in pieces, so they need not fit into one write.
         if !self.is_long() {
             self.check_written(expanded_bytes_min(value_type, elements))?;
         }
@@ -209,9 +211,9 @@ impl<'r> Context<'_, 'r> {
         Ok((usize::try_from(count).unwrap_or(usize::MAX), bytes / sampled.max(1)))
     }
 
-    /// Reads a key that the command is about to overwrite or delete, so that, if it holds a collection whose
-    /// elements are stored as separate entries, those entries are purged too.
-    pub(crate) fn replace(&self, key: &[u8]) -> Result<(), Stop> {
+    /// Reads a key that the command is about to overwrite or delete, and writes nothing itself. If the key holds a
+    /// collection whose elements are stored as separate entries, the later write then purges those entries too.
+    pub(crate) fn prepare_overwrite(&self, key: &[u8]) -> Result<(), Stop> {
         if self.meta(key)?.is_some_and(|meta| meta.value_type != ValueType::String) {
             self.record(key)?;
             self.forget_part(key);

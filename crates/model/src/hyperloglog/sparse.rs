@@ -115,13 +115,13 @@ pub(super) fn raise(runs: &mut Vec<u8>, register: usize, rank: u8, bytes_max: us
         return Some(Raised::NoRoom);
     }
 
-    let mut first = 0;
-    let mut before = 0;
+    let mut first_register = 0;
+    let mut previous_offset = 0;
     let (offset, run) = walk(runs).find(|(offset, run)| {
-        let found = register < first + run.registers;
+        let found = register < first_register + run.registers;
         if !found {
-            first += run.registers;
-            before = *offset;
+            first_register += run.registers;
+            previous_offset = *offset;
         }
         found
     })?;
@@ -131,15 +131,15 @@ pub(super) fn raise(runs: &mut Vec<u8>, register: usize, rank: u8, bytes_max: us
 
     // Split the run in three: the registers before this one, the register itself, and those after it.
     let mut parts = Vec::with_capacity(5);
-    Run::write(&mut parts, run.rank, register - first);
+    Run::write(&mut parts, run.rank, register - first_register);
     Run::write(&mut parts, rank, 1);
-    Run::write(&mut parts, run.rank, first + run.registers - register - 1);
+    Run::write(&mut parts, run.rank, first_register + run.registers - register - 1);
     if parts.len() > run.bytes && runs.len() + parts.len() - run.bytes > bytes_max {
         return Some(Raised::NoRoom);
     }
 
     runs.splice(offset..offset + run.bytes, parts);
-    join(runs, before);
+    join(runs, previous_offset);
     Some(Raised::Yes)
 }
 

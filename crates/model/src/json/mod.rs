@@ -128,7 +128,9 @@ impl<'t> Json<'t> {
             }
             (Json::Object(one), Json::Object(other)) if one.len() == other.len() => {
                 let mut pairs = by_name(one).into_iter().zip(by_name(other));
-                pairs.all(|(one, other)| one.0 == other.0 && one.1.equals(&other.1, same_number))
+                pairs.all(|((name, value), (other_name, other_value))| {
+                    name == other_name && value.equals(other_value, same_number)
+                })
             }
             _ => false,
         }

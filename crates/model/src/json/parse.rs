@@ -34,7 +34,7 @@ pub(super) fn without_repeated_names(members: Vec<Member<'_>>) -> Vec<Member<'_>
     for (name, value) in members {
         let index = *indexes.entry(name.clone()).or_insert(distinct.len());
         match distinct.get_mut(index) {
-            Some(earlier) => earlier.1 = value,
+            Some((_, earlier_value)) => *earlier_value = value,
             None => distinct.push((name, value)),
         }
     }

@@ -84,6 +84,7 @@ pub fn read_value(
         return foreign::skip(kind, version, from).map(Decoded::Unsupported);
     };
 
+    // The words of a hash or sorted set alternate between a name and its value or score.
     let mut name = Vec::new();
     let mut has_name = false;
     collection(kind, from, &mut |word| {

@@ -259,7 +259,7 @@ fn sorted(all: &Packed) -> Read<Bytes> {
         return Err(Unreadable::Damaged);
     }
 
-    entries.sort_unstable_by(Entry::place);
+    entries.sort_unstable_by(Entry::compare);
     let mut set = Packer::new(all.bytes());
     for entry in &entries {
         entry.pack(&mut set);

@@ -216,6 +216,7 @@ fn piece(entries: &[StreamEntry]) -> Vec<u8> {
     let count = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
 
     let fields: Vec<&Vec<u8>> = words.iter().step_by(2).collect();
+    // The header: the numbers of entries, of deleted entries and of field names, then those names and a 0.
     for number in [count(entries.len()), 0, count(fields.len())] {
         integer(&mut piece, number);
     }
@@ -231,6 +232,7 @@ fn piece(entries: &[StreamEntry]) -> Vec<u8> {
             integer(&mut piece, half.wrapping_sub(base).cast_signed());
         }
 
+        // An entry ends with the number of its listpack elements, including the flags and both halves of the id.
         if has_same_fields {
             for value in words.iter().skip(1).step_by(2) {
                 piece.push(value);
@@ -267,18 +269,18 @@ pub(super) fn stream(kind: u8, from: &mut Reader<'_>) -> Read<DumpedStream> {
 pub(super) fn read(kind: u8, from: &mut Reader<'_>, each: EachEntry<'_>) -> Read<DumpedStream> {
     let mut seen = 0;
     let mut top_id = 0;
-    let mut in_order = |entry: StreamEntry| {
-        if entry.0 <= top_id {
+    let mut check_order_and_pass = |(id, words): StreamEntry| {
+        if id <= top_id {
             return Err(Unreadable::Damaged);
         }
         seen += 1;
-        top_id = entry.0;
-        each(entry)
+        top_id = id;
+        each((id, words))
     };
 
     for _ in 0..from.length()? {
         let first = from.string()?.as_ref().try_into().map_err(|_| Unreadable::Damaged)?;
-        read_piece(EntryId::from_be_bytes(first), &from.string()?, &mut in_order)?;
+        read_piece(EntryId::from_be_bytes(first), &from.string()?, &mut check_order_and_pass)?;
     }
 
     let count = from.length()?;

@@ -113,16 +113,19 @@ impl<'r> BlockingCall<'r> {
         Some([Bytes::from_static(command.as_bytes()), key.clone()].into_iter().chain(arguments).collect())
     }
 
-    /// Returns the words of the same command, restricted to one of its keys.
+    /// Returns the words of the same command, restricted to one of its keys. Not for `BLMOVE` and `BRPOPLPUSH`, whose
+    /// words have another shape.
     pub fn only(&self, key: &'r [u8]) -> Vec<&'r [u8]> {
         let args = self.args;
         if self.value_type == ValueType::Stream {
+            // The words are `options… keys… ids…`.
             let options = args.len().saturating_sub(2 * self.keys.len());
             let key_index = self.keys.iter().position(|listed| *listed == key).unwrap_or(0);
             let id = args.at(options + self.keys.len() + key_index);
             return args.words().iter().take(options).copied().chain([key, id]).collect();
         }
 
+        // The words are `name timeout numkeys keys… options…`, or else `name keys… timeout`.
         let is_counted = args.len() > self.keys.len() + 2;
         if is_counted {
             let head = [args.name(), args.at(1), b"1", key];

@@ -21,6 +21,8 @@ fn chunk_reply(iterator: u64, chunk: Vec<u8>) -> Reply {
     Reply::Array(vec![Reply::Integer(iterator.cast_signed()), Reply::Bulk(chunk.into())])
 }
 
+/// Implements `BF.SCANDUMP`. The iterator 0 returns the header. Any other is 1 more than the offset of the next chunk
+/// among the bytes of the filter's bits. A reply with the iterator 0 marks the end.
 pub(super) fn scandump<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let stored = StoredFilter::open(context, args.at(1))?.ok_or_else(not_found)?;
     let iterator = iterator(args.at(2))?;
@@ -34,6 +36,8 @@ pub(super) fn scandump<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Res
     Ok(chunk_reply(end + 1, stored.read_bytes(context, start..end)?))
 }
 
+/// Implements `BF.LOADCHUNK`. A missing key is created from the header, whose iterator is 1. The iterator of any other
+/// chunk is 1 more than the offset of its end among the bytes of the filter's bits.
 pub(super) fn loadchunk<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let iterator = iterator(args.at(2))?;

@@ -57,6 +57,7 @@ impl Area {
             return None;
         }
 
+        // A box's width is measured at the latitude of the position.
         if metres_east.is_finite() {
             let abeam = Position { longitude: self.centre.longitude, latitude: position.latitude };
             if distance(position, abeam) > metres_east {

@@ -20,7 +20,7 @@ const EDGES: Range<u64> = 1 << (2 * STEPS_MAX)..1 << (2 * STEPS_MAX + 2);
 /// are always included.
 pub(super) fn scores(area: &Area) -> Vec<Range<u64>> {
     let (east, north) = area.degrees_max();
-    let lines = |steps: u32| {
+    let columns_and_rows = |steps: u32| {
         let last = (1 << steps) - 1;
         let columns = fields(area.centre.longitude, east, LONGITUDE_MAX, steps);
         let rows = fields(area.centre.latitude, north, LATITUDE_MAX, steps);
@@ -31,11 +31,13 @@ pub(super) fn scores(area: &Area) -> Vec<Range<u64>> {
 
     let are_few = |lines: &RangeInclusive<i64>| lines.end() - lines.start() < FIELDS_MAX;
     let fits = |steps: &u32| {
-        let (columns, rows) = lines(*steps);
+        let (columns, rows) = columns_and_rows(*steps);
         are_few(&columns) && are_few(&rows)
     };
+    // `steps` is how often the map is halved in each direction.
     let steps = (1..=STEPS_MAX).rfind(fits).unwrap_or(1);
-    let (columns, rows) = lines(steps);
+    let (columns, rows) = columns_and_rows(steps);
+    // The bits of a cell are the leading bits of all scores in it.
     let shift = 2 * (STEPS_MAX - steps);
 
     let cell =

@@ -34,8 +34,8 @@ impl Cell {
     /// Returns the cell that contains a position. `latitude_max` is the northern and southern limit of the
     /// map. Positions on the easternmost and northernmost edges get cells of their own, after the last ones.
     pub(super) fn of(position: Position, steps: u32, latitude_max: f64) -> Cell {
-        let fields = f64::from(1u32 << steps);
-        let place = |degrees: f64, max: f64| ((degrees + max) / (max + max) * fields) as u32;
+        let cells_per_side = f64::from(1u32 << steps);
+        let place = |degrees: f64, max: f64| ((degrees + max) / (max + max) * cells_per_side) as u32;
         Cell {
             column: place(position.longitude, LONGITUDE_MAX),
             row: place(position.latitude, latitude_max),
@@ -50,8 +50,8 @@ impl Cell {
 
     /// Returns the west, east, south and north edges, in degrees.
     pub(super) fn edges(self) -> [f64; 4] {
-        let fields = f64::from(1u32 << self.steps);
-        let degrees = |place: f64, max: f64| place / fields * (max + max) - max;
+        let cells_per_side = f64::from(1u32 << self.steps);
+        let degrees = |place: f64, max: f64| place / cells_per_side * (max + max) - max;
         let column = f64::from(self.column);
         let row = f64::from(self.row);
         [

@@ -40,7 +40,14 @@ impl CoveringCells {
     fn reach_over(&self, area: &Area) -> bool {
         let [_, north, south, east, west, ..] = self.0.map(Cell::edges);
         let [area_west, area_east, area_south, area_north] = area.edges();
-        north[3] >= area_north && south[2] <= area_south && east[1] >= area_east && west[0] <= area_west
+        let [.., north_edge] = north;
+        let [_, _, south_edge, _] = south;
+        let [_, east_edge, ..] = east;
+        let [west_edge, ..] = west;
+        north_edge >= area_north
+            && south_edge <= area_south
+            && east_edge >= area_east
+            && west_edge <= area_west
     }
 
     /// Returns the index, in Redis' search order, of the geohash cell that contains the position with this

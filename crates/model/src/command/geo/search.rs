@@ -163,6 +163,7 @@ struct Found<'v> {
 /// has a destination. Of an expanded set, it reads only the centre member and the score ranges that cover the area.
 fn run<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, form: Form) -> Result<Reply, Stop> {
     let source = if form == Form::SearchStore { args.at(2) } else { args.at(1) };
+    // Of an expanded set (one entry per member), this reads only the possible centres. A packed set is read whole.
     let named = context.part(source, ValueType::SortedSet, &Part::Named(&centres(args, form)))?;
     let is_expanded = context.is_part(source);
     let known = Source { is_empty: named.is_empty() && !is_expanded, named };
@@ -185,7 +186,7 @@ fn run<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, form: Form) -> Result<
     };
     let mut entries: Vec<_> =
         found.iter().map(|found| Entry { score: score(found), member: found.entry.member }).collect();
-    entries.sort_unstable_by(Entry::place);
+    entries.sort_unstable_by(Entry::compare);
     store(context, destination.key, &entries)
 }
 
@@ -202,8 +203,8 @@ fn search<'v>(set: &'v Packed, request: &Request<'_>) -> Vec<Found<'v>> {
         Some(Found { entry, position, distance: area.distance_inside(position)? })
     };
     let mut found: Vec<_> = entries(set).filter_map(inside).collect();
-    let fields = CoveringCells::around(&area);
-    found.sort_by_cached_key(|found| fields.place(found.entry.score));
+    let cells = CoveringCells::around(&area);
+    found.sort_by_cached_key(|found| cells.place(found.entry.score));
     let count = request.count.unwrap_or(usize::MAX);
     if request.takes_any {
         found.truncate(count);

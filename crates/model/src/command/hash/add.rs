@@ -17,8 +17,8 @@ use smallvec::SmallVec;
 /// The estimated overhead of a short packed element, in bytes.
 const LENGTH_BYTES: usize = 2;
 
-/// Writes the fields and values in `pairs` to the hash. If a field repeats, the last value wins. Returns the
-/// number of new fields.
+/// Writes the fields and values in `pairs` to the hash. If a field repeats, the last value wins. Returns the number of
+/// new fields. `hash` is the whole hash, or the part of it with these fields. `due` says how their expiry times change.
 pub(super) fn set<'r>(
     context: &mut Context<'_, 'r>,
     key: &'r [u8],
@@ -26,6 +26,7 @@ pub(super) fn set<'r>(
     pairs: &[&[u8]],
     due: &Due<'_>,
 ) -> Result<usize, Stop> {
+    // Fast path: replace the value of one existing field.
     if let [field, value] = pairs
         && let Some(mut rest) = hash.after_field(field)
     {

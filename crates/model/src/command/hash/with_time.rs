@@ -29,7 +29,7 @@ enum Lifetime {
 
 /// Parses an expiry option of `HGETEX` or `HSETEX` into `lifetime`: `EX`, `PX`, `EXAT`, `PXAT`, or the option `other`,
 /// which takes no time and stands for `other_lifetime`. Returns `false` if the word is none of these.
-fn take<'r>(
+fn take_lifetime<'r>(
     lifetime: &mut Option<Lifetime>,
     word: &[u8],
     rest: &mut std::slice::Iter<'r, &'r [u8]>,
@@ -45,6 +45,7 @@ fn take<'r>(
         () if is(b"EXAT") => (Unit::Seconds, None),
         () if is(b"PXAT") => (Unit::Milliseconds, None),
         () if !is(other.as_bytes()) => return Ok(false),
+        // The option `other` has no time, so this pair is not used.
         () => (Unit::Seconds, None),
     };
 
@@ -67,7 +68,7 @@ pub(super) fn hgetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     let mut lifetime = None;
     let now_ms = context.now_ms();
     let fields = fields_among(args.from(2), 1, BAD_COUNT, |word, rest| {
-        take(&mut lifetime, word, rest, "PERSIST", Lifetime::Endless, now_ms, "hgetex")
+        take_lifetime(&mut lifetime, word, rest, "PERSIST", Lifetime::Endless, now_ms, "hgetex")
     })?;
 
     let hash = context.part(key, ValueType::Hash, &Part::Named(fields))?;
@@ -114,7 +115,7 @@ pub(super) fn hsetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
             }
             return Ok(true);
         }
-        take(&mut lifetime, word, rest, "KEEPTTL", Lifetime::Kept, now_ms, "hsetex")
+        take_lifetime(&mut lifetime, word, rest, "KEEPTTL", Lifetime::Kept, now_ms, "hsetex")
     })?;
 
     let names = fields_of(pairs);

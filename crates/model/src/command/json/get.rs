@@ -49,6 +49,8 @@ impl<'r> GetOptions<'r> {
     }
 }
 
+/// Implements `JSON.GET`. One path yields the JSON text of what it selects, and several yield an object with a member
+/// for each distinct path. With `FORMAT EXPAND` or `EXPAND1`, the reply is an array of values for each path instead.
 pub(super) fn get<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let budget = &context.json_budget();
@@ -71,6 +73,7 @@ pub(super) fn get<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<R
 
     let mut texts = HashSet::default();
     paths.retain(|path| texts.insert(path.text));
+    // Only if all paths are legacy ones (without `$`) does each yield its first value instead of an array.
     let are_legacy = paths.iter().all(|path| path.is_legacy);
     let write = |writer: &mut Writer<'_>, path: &Path<'_>| {
         write_values(writer, &path.values(&root, budget)?, are_legacy)
@@ -94,7 +97,8 @@ pub(super) fn mget<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     })
 }
 
-/// Returns the text of what a path selects, or `None` if a legacy path selects nothing.
+/// Returns the text of what a path selects, or `None` if a legacy path selects nothing. A legacy path (one without `$`)
+/// yields its first value, and any other an array of all values.
 fn text_at(
     key: &[u8],
     record: &Record,

@@ -94,6 +94,8 @@ pub(super) fn set<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<R
 }
 
 /// Replaces the values that a path selects, or adds the member that it names. Returns whether anything was set.
+/// `condition` is `NX` (`Absent`), which only adds, or `XX` (`Present`), which only replaces. A selected value within
+/// another selected one is skipped.
 fn assign<'t>(
     root: &mut Json<'t>,
     path: &Path<'t>,
@@ -106,6 +108,7 @@ fn assign<'t>(
         return add_member(root, path, value, !places.is_empty(), budget);
     }
 
+    // The last place takes the value itself, which saves one copy.
     let Some((last, others)) = places.split_last() else { return Ok(false) };
     budget.copy(value.memory_bytes(), others.len())?;
     for place in others {
@@ -159,8 +162,8 @@ pub(super) fn mset<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     // A command does not see its own writes, so all changes of a key are made together.
     let mut indexes = HashMap::default();
     let mut changes_by_key: Vec<Vec<&[&[u8]; 3]>> = Vec::new();
-    for triple in triples {
-        let index = *indexes.entry(triple[0]).or_insert(changes_by_key.len());
+    for triple @ [key, _, _] in triples {
+        let index = *indexes.entry(*key).or_insert(changes_by_key.len());
         match changes_by_key.get_mut(index) {
             Some(changes) => changes.push(triple),
             None => changes_by_key.push(vec![triple]),
@@ -174,13 +177,14 @@ pub(super) fn mset<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     Ok(Reply::Ok)
 }
 
-/// Applies triples of key, path and value that all have the same key. Returns the size of the document that was written.
+/// Applies triples of key, path and value that all have the same key. Returns the size of the document that was
+/// written. That is 0 if nothing has changed.
 fn set_all<'r>(
     context: &mut Context<'_, 'r>,
     changes: &[&[&'r [u8]; 3]],
     budget: &Budget,
 ) -> Result<usize, Stop> {
-    let key = changes[0][0];
+    let [key, _, first_text] = *changes[0];
     let record = context.document(key)?;
 
     let mut document = None;
@@ -203,7 +207,7 @@ fn set_all<'r>(
 
     let Some(root) = document.filter(|_| is_changed) else { return Ok(0) };
     let expires_at = record.as_ref().and_then(|record| record.expires_at);
-    context.put_document(key, &root, changes[0][2].len(), expires_at, budget)
+    context.put_document(key, &root, first_text.len(), expires_at, budget)
 }
 
 pub(super) fn merge<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
@@ -241,6 +245,7 @@ pub(super) fn merge<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result
 type NamedStep<'t> = (usize, Option<Cow<'t, str>>);
 
 /// Merges a patch into each place in turn. A merge can remove members, so later places are found again by their names.
+/// A place is the list of child indexes that lead from the root to a value.
 fn merge_at<'t>(
     root: &mut Json<'t>,
     places: &[Place],

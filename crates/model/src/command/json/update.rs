@@ -52,7 +52,7 @@ struct Update<'u, 'r> {
 impl<'u, 'r> Update<'u, 'r> {
     /// Applies `change` to each value that the path selects. `change` returns `None` for a value of the wrong type, and
     /// the document is stored unless it does so for all. `reported` chooses the one result that a legacy path replies
-    /// with.
+    /// with. A legacy path is one without `$`.
     fn apply<T>(
         &self,
         context: &mut Context<'_, 'r>,
@@ -66,8 +66,8 @@ impl<'u, 'r> Update<'u, 'r> {
         // A change can move the values within its own, so the deeper places come first.
         let mut order = Vec::from_iter(0..places.len());
         order.sort_by_key(|index| Reverse(places[*index].len()));
-        let by_moves = match reported {
-            Reported::LastMoved if self.path.is_legacy => Some(ranks_of_moves(&root, &places)),
+        let indexes_by_moves = match reported {
+            Reported::LastMoved if self.path.is_legacy => Some(indexes_in_order_of_moves(&root, &places)),
             _ => None,
         };
 
@@ -78,7 +78,7 @@ impl<'u, 'r> Update<'u, 'r> {
             }
         }
 
-        let reported = match by_moves {
+        let reported = match indexes_by_moves {
             Some(indexes) => indexes.into_iter().rfind(|index| all[*index].is_some()),
             None => all.iter().rposition(Option::is_some),
         };
@@ -90,7 +90,7 @@ impl<'u, 'r> Update<'u, 'r> {
 }
 
 /// Returns the indexes of `places`, sorted by [`order_of_moves`].
-fn ranks_of_moves(root: &Json<'_>, places: &[Place]) -> Vec<usize> {
+fn indexes_in_order_of_moves(root: &Json<'_>, places: &[Place]) -> Vec<usize> {
     let mut indexes = Vec::from_iter(0..places.len());
     indexes.sort_by(|one, other| order_of_moves(root, &places[*one], &places[*other]));
     indexes
@@ -171,6 +171,7 @@ pub(super) fn toggle<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
 pub(super) fn strappend<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let budget = &context.json_budget();
+    // The path is optional, and precedes the text.
     let path = &if args.len() > 3 { Path::parse(args.at(2), budget)? } else { Path::root() };
     let record = &context.document(key)?.ok_or_else(no_key)?;
     let Json::String(suffix) = parse(args.get(3).unwrap_or(args.at(2)), budget)? else {

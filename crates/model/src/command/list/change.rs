@@ -113,6 +113,7 @@ pub(super) fn lrem<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
 
     // With a negative count, `LREM` removes the last matches, so skip this many matches first.
     let first = if count < 0 { match_count - removed } else { 0 };
+    // Copy the elements between the removed ones in whole stretches. `uncopied` is the start of the next one.
     let mut remaining = Packer::new(list.bytes());
     let mut uncopied = list.iter();
     let mut cursor = list.iter();

@@ -229,6 +229,7 @@ pub(super) fn move_between<'r>(
         return Ok(Reply::Bulk(element));
     }
 
+    // From here on, the source is also the destination. Taking and pushing at the same end changes nothing.
     let list = match list {
         List::Packed(list) => list,
         List::Long(list) if source_end == destination_end => {

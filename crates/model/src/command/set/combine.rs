@@ -94,7 +94,7 @@ fn difference(sets: &[Packed]) -> Vec<Found<'_>> {
 }
 
 /// Implements `SINTER`, `SUNION` and `SDIFF`. A long command merges the sets page by page instead of reading them
-/// whole.
+/// whole. Long means that it runs on the slow path, because it has exceeded the budget of a network thread.
 fn reply(context: &Context<'_, '_>, args: Args<'_>, (combine, within): Combine) -> Result<Reply, Stop> {
     if context.is_long() {
         let mut merge = SetMerge::new(context, args.from(1), &[ValueType::Set], within)?;

@@ -51,16 +51,19 @@ pub(super) fn srandmember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> 
 /// Reads the members to pop from. Returns the whole set, which causes it to be rewritten, once skipping
 /// previously popped members costs more than rewriting the remaining ones.
 fn part_to_pop(context: &Context<'_, '_>, key: &[u8], wanted: usize) -> Result<Packed, Stop> {
+    // `crossed` counts the deleted elements that scans have skipped.
     let before = context.view().crossed();
     let part = context.part(key, ValueType::Set, &Part::Random(wanted));
-    let crossed = context.view().crossed() - before;
+    let skipped = context.view().crossed() - before;
 
+    // `whole_read` is `None` unless the set is expanded and has at most that many members. Otherwise it tells whether a
+    // read of the whole set has not begun, is awaited, or is done.
     let should_rewrite = match context.whole_read(key, REWRITTEN_MAX) {
         None => false,
         Some(WholeRead::None) => {
-            crossed >= CROSSED_MIN || context.whole_read(key, crossed / CROSSED_FOR_MEMBER_MIN).is_some()
+            skipped >= CROSSED_MIN || context.whole_read(key, skipped / CROSSED_FOR_MEMBER_MIN).is_some()
         }
-        Some(WholeRead::Awaited) => crossed >= CROSSED_TO_JOIN_MIN,
+        Some(WholeRead::Awaited) => skipped >= CROSSED_TO_JOIN_MIN,
         Some(WholeRead::Done) => true,
     };
 

@@ -159,7 +159,7 @@ fn store<'r>(
     if length == 0 {
         context.delete_present(key)?;
     } else {
-        context.replace(key)?;
+        context.prepare_overwrite(key)?;
         context.put_collection(key, ValueType::List, list, None)?;
     }
     Ok(Reply::count(length))

@@ -84,8 +84,9 @@ impl<'r> Options<'r> {
     /// Returns the indexes that `LIMIT` selects from `length` elements.
     pub(super) fn chosen(&self, length: usize) -> Range<usize> {
         let at_most = |number: i64| usize::try_from(number).unwrap_or(usize::MAX).min(length);
-        let first = at_most(self.limit.0.max(0));
-        let count = if self.limit.1 < 0 { length } else { at_most(self.limit.1) };
+        let (offset, count) = self.limit;
+        let first = at_most(offset.max(0));
+        let count = if count < 0 { length } else { at_most(count) };
         first..(first + count).min(length)
     }
 }

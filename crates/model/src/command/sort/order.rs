@@ -53,8 +53,8 @@ pub(super) fn ordered<'l>(
         weighed.push((weight?, element));
     }
 
-    sort(&mut weighed, is_descending, |left, right| {
-        left.0.partial_cmp(&right.0).unwrap_or(Ordering::Equal).then_with(|| left.1.cmp(right.1))
+    sort(&mut weighed, is_descending, |(left_weight, left), (right_weight, right)| {
+        left_weight.partial_cmp(right_weight).unwrap_or(Ordering::Equal).then_with(|| left.cmp(right))
     });
     Ok(weighed.into_iter().map(|(_, element)| element).collect())
 }

@@ -16,6 +16,7 @@ pub(super) fn rewritten(old: &Packed, new: &[Entry<'_>], is_removed: impl Fn(&[u
     let mut packer = Packer::new(old.bytes().saturating_add(added));
     let mut new = new.iter().peekable();
     let mut elements = old.iter();
+    // Unchanged members are copied in whole stretches. This is the start of the next one.
     let mut uncopied = elements.clone();
 
     loop {
@@ -28,7 +29,7 @@ pub(super) fn rewritten(old: &Packed, new: &[Entry<'_>], is_removed: impl Fn(&[u
         }
 
         let entry = Entry::read((score, member));
-        let is_before = |next: &&Entry<'_>| next.place(&entry).is_lt();
+        let is_before = |next: &&Entry<'_>| next.compare(&entry).is_lt();
         if new.peek().is_some_and(is_before) {
             packer.run(uncopied.until(&before));
             uncopied = before;

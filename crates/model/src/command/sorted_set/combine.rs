@@ -246,13 +246,14 @@ impl<'r> Request<'r> {
             |(index, score): &(usize, f64)| self.inputs.get(*index).map_or(1.0, |input| input.weight) * score;
         let mut scores = member.scores.iter().map(weighted);
         let first = number_or_zero(scores.next().unwrap_or_default());
+        // As in `combine`, only a union replaces a later NaN (0 · ∞) with 0 before it is aggregated.
         let is_union = operation == Operation::Union;
         scores.fold(first, |total, next| {
             self.aggregate.join(total, if is_union { number_or_zero(next) } else { next })
         })
     }
 
-    /// Computes the result, sorted by score and member.
+    /// Computes the result, sorted by score and member. Each member comes with the input whose buffer holds its name.
     fn combine(&mut self, operation: Operation) -> Vec<(&Packed, Entry<'_>)> {
         self.order_inputs(operation);
         let Some((first, others)) = self.inputs.split_first() else { return Vec::new() };
@@ -290,13 +291,14 @@ impl<'r> Request<'r> {
             }
         }
 
+        // Only an intersection counts `also_in`, so for the other operations every member passes.
         let in_all = if operation == Operation::Inter { others.len() } else { 0 };
         let mut result: Vec<_> = found
             .into_iter()
             .filter(|(_, found)| found.also_in == in_all)
             .map(|(member, found)| (found.from, Entry { score: found.score, member }))
             .collect();
-        result.sort_unstable_by(|(_, one), (_, other)| one.place(other));
+        result.sort_unstable_by(|(_, one), (_, other)| one.compare(other));
         result
     }
 }
@@ -322,7 +324,10 @@ fn read_inputs<'r>(
     operation: Operation,
 ) -> Result<Vec<Input<'r>>, Stop> {
     if context.is_long() {
-        return keys.iter().map(|key| Ok(Input::of(key, context.unread(key, OPERAND_TYPES)?))).collect();
+        return keys
+            .iter()
+            .map(|key| Ok(Input::of(key, context.operand_without_members(key, OPERAND_TYPES)?)))
+            .collect();
     }
 
     let mut bytes = 0u64;
@@ -359,7 +364,7 @@ fn answer<'r>(context: &Context<'_, 'r>, args: Args<'r>, operation: Operation) -
 
     let result = result.into_packed(None)?;
     let mut sorted: Vec<_> = entries(&result).collect();
-    sorted.sort_unstable_by(Entry::place);
+    sorted.sort_unstable_by(Entry::compare);
     Ok(reply(sorted.into_iter().map(|entry| (&result, entry)), has_scores))
 }
 

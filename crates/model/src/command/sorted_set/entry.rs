@@ -22,7 +22,7 @@ impl<'v> Entry<'v> {
     }
 
     /// Compares two entries by score, then by the bytes of the member.
-    pub(crate) fn place(&self, other: &Entry<'_>) -> Ordering {
+    pub(crate) fn compare(&self, other: &Entry<'_>) -> Ordering {
         let by_score = self.score.partial_cmp(&other.score).unwrap_or(Ordering::Equal);
         by_score.then_with(|| self.member.cmp(other.member))
     }

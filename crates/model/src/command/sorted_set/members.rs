@@ -100,8 +100,8 @@ fn rank_of<'r>(
     Ok(match locate(context, args.at(1), args.at(2))? {
         None if has_score => Reply::NilArray,
         None => Reply::Nil,
-        Some((below, score, all)) => {
-            let rank = Reply::count(rank(below, all));
+        Some((below, score, total)) => {
+            let rank = Reply::count(rank(below, total));
             if has_score { Reply::Array(vec![rank, Reply::Double(score)]) } else { rank }
         }
     })
@@ -111,6 +111,7 @@ fn rank_of<'r>(
 fn locate(context: &Context<'_, '_>, key: &[u8], member: &[u8]) -> Result<Option<(usize, f64, usize)>, Stop> {
     let score = match context.by_name(key, ValueType::SortedSet, [member])? {
         ByName::Expanded(set) => set.score(context, member)?,
+        // Only this member of a larger set has been read, so its rank has to be looked up.
         ByName::Packed(part) if context.is_part(key) => entries(&part).next().map(|entry| entry.score),
         ByName::Packed(set) => {
             let found = entries(&set).enumerate().find(|(_, entry)| is_same(entry.member, member));

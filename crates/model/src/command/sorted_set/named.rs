@@ -62,7 +62,7 @@ impl<'r> Named<'r> {
 
         let mut new: Vec<_> =
             changes.filter_map(|((member, _), new)| Some(Entry { score: new?, member })).collect();
-        new.sort_unstable_by(Entry::place);
+        new.sort_unstable_by(Entry::compare);
         let is_removed_or_moved =
             |member: &[u8]| members.place(member).is_some_and(|index| scores.get(index) != former.get(index));
         let changed = rewritten(&set, &new, is_removed_or_moved);

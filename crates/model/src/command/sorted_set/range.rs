@@ -143,7 +143,8 @@ impl<'r> Query<'r> {
 
         let by = by.unwrap_or(By::Rank);
         let is_reversed = is_reversed.unwrap_or(false);
-        if limit.1 != -1 && by == By::Rank {
+        let (_, limit_count) = limit;
+        if limit_count != -1 && by == By::Rank {
             return Err(ErrorReply::new(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             ));
@@ -156,6 +157,7 @@ impl<'r> Query<'r> {
 
         let first = args.at(key + 1);
         let second = args.at(key + 2);
+        // A reversed range of scores or names has its upper bound first. Ranks keep their order.
         let (min, max) = if is_reversed { (second, first) } else { (first, second) };
 
         let bounds = match by {
@@ -169,7 +171,8 @@ impl<'r> Query<'r> {
     /// Returns a description of the members that the query has to read from the sorted set.
     fn part(&self) -> Part<'r> {
         let size = |number: i64| usize::try_from(number).unwrap_or(usize::MAX);
-        self.bounds.part(self.is_reversed, (size(self.limit.0), size(self.limit.1)))
+        let (offset, count) = self.limit;
+        self.bounds.part(self.is_reversed, (size(offset), size(count)))
     }
 
     /// Returns the selected members in ascending order, even if the reply is reversed. If `is_part` is set,
@@ -187,9 +190,10 @@ impl<'r> Query<'r> {
 
     /// Narrows the indexes of the members within the bounds to those that `LIMIT` selects.
     fn limited(&self, in_bounds: &Range<usize>) -> Range<usize> {
+        let (offset, count) = self.limit;
         // A negative offset skips all members, as in Redis.
-        let offset = usize::try_from(self.limit.0).unwrap_or(usize::MAX).min(in_bounds.len());
-        let count = usize::try_from(self.limit.1).unwrap_or(usize::MAX).min(in_bounds.len() - offset);
+        let offset = usize::try_from(offset).unwrap_or(usize::MAX).min(in_bounds.len());
+        let count = usize::try_from(count).unwrap_or(usize::MAX).min(in_bounds.len() - offset);
         if self.is_reversed {
             in_bounds.end - offset - count..in_bounds.end - offset
         } else {

@@ -95,6 +95,7 @@ impl<'r> Claim<'r> {
             return Ok(Claimed::No);
         }
 
+        // A forced entry starts with one delivery. `JUSTID` does not count as another.
         let former_deliveries = former.as_ref().map_or(1, |former| former.deliveries);
         let deliveries =
             self.deliveries.unwrap_or(former_deliveries.saturating_add(u64::from(!self.only_ids)));
@@ -195,6 +196,7 @@ fn auto_options(mut words: &[&[u8]]) -> Result<(usize, bool), ErrorReply> {
             && let Some((number, rest)) = rest.split_first()
         {
             let number = parse_i64(number).and_then(|number| usize::try_from(number).ok());
+            // The upper limit keeps multiples of the count from overflowing.
             let number = number.filter(|number| (1..=usize::MAX / 32).contains(number));
             count = number.ok_or_else(|| ErrorReply::new("ERR COUNT must be > 0"))?;
             words = rest;

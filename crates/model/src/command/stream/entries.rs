@@ -217,7 +217,10 @@ impl<'r> Stream<'r> {
         let count = usize::try_from(count).unwrap_or(usize::MAX).min(wanted.limit);
 
         let entry =
-            |rest: &[u8], fields: &Bytes| Some(entry_reply(StreamId::read(rest)?.0, words(&fields.into())?));
+            |rest: &[u8], fields: &Bytes| {
+                let (id, _) = StreamId::read(rest)?;
+                Some(entry_reply(id, words(&fields.into())?))
+            };
         Ok((count > 0).then(|| LongReply::new(&range, PageItems::Each(entry), count)))
     }
 
@@ -329,7 +332,7 @@ impl<'r> Stream<'r> {
         let number = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
         let all = EntrySelection::from(StreamId::ZERO);
 
-        let first = if remaining == 0 && count >= PURGED_MIN {
+        let new_first_id = if remaining == 0 && count >= PURGED_MIN {
             None
         } else if remaining < count && count >= PURGED_MIN {
             // Fewer entries remain than are removed, so find the new first entry by scanning from the end.
@@ -346,14 +349,14 @@ impl<'r> Stream<'r> {
         };
 
         if count >= PURGED_MIN {
-            let end = first.map(StreamId::to_bytes);
+            let end = new_first_id.map(StreamId::to_bytes);
             let end = end.as_ref().map(<[u8; ID_BYTES]>::as_slice);
             context.purge_range(self.key, self.incarnation, ENTRIES, &[], end, count);
         }
 
         let state = self.state_mut();
         state.length = remaining;
-        state.first_id = first.unwrap_or(StreamId::ZERO);
+        state.first_id = new_first_id.unwrap_or(StreamId::ZERO);
         Ok(())
     }
 

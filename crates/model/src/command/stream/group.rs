@@ -259,6 +259,7 @@ impl<'r> Stream<'r> {
             };
 
             consumer.pending = consumer.pending.saturating_add_signed(change.pending);
+            // Active: entries have become pending for the consumer. Served: it has received any. Seen: it has tried to.
             if change.is_active {
                 consumer.active_at = Some(now_ms);
             }
@@ -370,10 +371,12 @@ impl<'r> Stream<'r> {
         let mut found = Vec::new();
         self.visit(context, &range, |rest, value| {
             let id = rest.get(prefix.len()..).filter(|id| id.len() == ID_BYTES).and_then(StreamId::read);
-            found.push((id.ok_or_else(|| self.damaged())?.0, value.to_bytes()));
+            let (id, _) = id.ok_or_else(|| self.damaged())?;
+            found.push((id, value.to_bytes()));
             Ok(ControlFlow::Continue(()))
         })?;
 
+        // The index by consumer has only ids, so their delivery states are looked up in the group.
         let read = |(id, value): (StreamId, Bytes)| {
             let pending = match consumer {
                 None => Pending::read(&value),

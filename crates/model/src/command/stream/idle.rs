@@ -93,6 +93,7 @@ fn claimable<'r>(
         if ids.len() == limit || oldest.len() < candidates_max {
             return Ok(ids);
         }
+        // Too many candidates have been deleted from the stream, so scan again for more.
         candidates_max = candidates_max.saturating_mul(8);
     }
 }

@@ -51,6 +51,7 @@ pub(super) fn stream<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     };
 
     let state = stream.state;
+    // Kvorum has no radix tree, so report about as many nodes as Redis would have.
     let nodes = state.length.div_ceil(NODE_ENTRIES);
     let mut fields = vec![
         field("length", number(state.length)),
@@ -103,6 +104,7 @@ fn whole_group<'r>(
         Reply::Array(parts)
     };
     let pending = stream.all_pending(context, group, None, StreamId::ZERO, StreamId::MAX, limit)?;
+    // Each pending entry counts as five items: an array and its four parts.
     room.take_items(5 * pending.len())?;
 
     let consumers = stream.consumers(context, group)?.into_iter();

@@ -76,14 +76,14 @@ impl<'r> Stream<'r> {
         // The entries before the first pending one are removed as a range, and the `later` ones one by one.
         let mut leading = 0;
         let mut later = Vec::new();
-        let mut skipped = 0;
+        let mut still_pending = 0;
         let mut next = Some(StreamId::ZERO);
         while let Some(first) = next {
             let remaining = usize::try_from(count - leading).unwrap_or(usize::MAX) - later.len();
             if remaining == 0 {
                 break;
             }
-            let page = remaining.saturating_add(skipped).min(READ_TOGETHER);
+            let page = remaining.saturating_add(still_pending).min(READ_TOGETHER);
             let ids =
                 self.ids(context, EntrySelection { last, ..EntrySelection::from(first).limit(page) })?;
             next = ids.last().and_then(|id| id.next());
@@ -92,8 +92,8 @@ impl<'r> Stream<'r> {
                 if leading + later.len() as u64 == count {
                     break;
                 } else if self.is_pending(context, &groups, id)? {
-                    skipped += 1;
-                } else if skipped == 0 {
+                    still_pending += 1;
+                } else if still_pending == 0 {
                     leading += 1;
                 } else {
                     later.push(id);

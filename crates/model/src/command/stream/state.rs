@@ -66,6 +66,7 @@ impl State {
             return Some(self.entries_added);
         }
 
+        // Counting back from the length works only up to the first entry, and only if none was deleted after it.
         let has_gap = self.max_deleted_id > StreamId::ZERO && self.max_deleted_id >= self.first_id;
         if id > self.first_id || id > self.last_id || has_gap {
             return None;

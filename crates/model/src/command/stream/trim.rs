@@ -135,7 +135,9 @@ fn check_limit(options: &mut Options, limit: Option<u64>, is_add: bool) -> Resul
 }
 
 impl Trim {
-    /// Removes entries from the start of a stream. Returns how many.
+    /// Removes entries from the start of a stream. Returns how many. Approximate trimming (`~`) with the default policy
+    /// removes only multiples of `REMOVED_AT_ONCE`, unless it empties the stream. With `ACKED`, entries that a group
+    /// still needs stay.
     pub(super) fn apply<'r>(
         self,
         context: &mut Context<'_, 'r>,

@@ -43,8 +43,9 @@ impl<'r> TimedHash<'r> {
         }
     }
 
-    /// Stores the difference between the fields that the command read (`old`) and those that it produced
-    /// (`new`), and removes up to `removed_max` expired fields.
+    /// Stores the difference between the fields that the command read (`old`) and those that it produced (`new`), and
+    /// removes up to `removed_max` expired fields. `due` says how the expiry times of the fields in `new` change. Also
+    /// writes the hash's metadata, or deletes the key if no field remains.
     pub(super) fn write(
         mut self,
         context: &mut Context<'_, 'r>,
@@ -53,7 +54,7 @@ impl<'r> TimedHash<'r> {
         due: &Due<'_>,
         removed_max: usize,
     ) -> Result<(), Stop> {
-        let mut former: HashMap<&[u8], &[u8]> = old.pairs().collect();
+        let mut unmatched_old: HashMap<&[u8], &[u8]> = old.pairs().collect();
         let mut times = DueTimes::new();
         let mut expired = BTreeMap::new();
 
@@ -67,7 +68,7 @@ impl<'r> TimedHash<'r> {
         }
 
         for (name, value) in new.pairs() {
-            let before = former.remove(name);
+            let before = unmatched_old.remove(name);
             let mut time_ms = times.remove(name);
             if before.is_none() {
                 // A hash field that has expired but is still stored is already in the field count. When it is
@@ -91,7 +92,8 @@ impl<'r> TimedHash<'r> {
             expired.remove(name);
         }
 
-        for name in former.into_keys() {
+        // The command has deleted the fields that are missing from `new`.
+        for name in unmatched_old.into_keys() {
             self.remove(context, name, times.get(name).copied());
         }
 
@@ -154,7 +156,7 @@ impl<'r> TimedHash<'r> {
     }
 
     /// Returns the earliest expiry time, or the latest if `is_backward`, including this command's changes.
-    fn first_time(&self, context: &Context<'_, 'r>, is_backward: bool) -> Result<u64, Stop> {
+    fn outermost_time(&self, context: &Context<'_, 'r>, is_backward: bool) -> Result<u64, Stop> {
         let Members { key, incarnation, .. } = self.members;
         let end = self.latest.saturating_add(1).to_be_bytes();
         let range = by_time_from(key, incarnation, self.times.earliest).before(&end).limit(1);
@@ -188,9 +190,9 @@ impl<'r> TimedHash<'r> {
         let mut expires_at = self.times.key_expires_at;
         let mut state = Bytes::new();
         if self.times.count > 0 {
-            self.times.earliest = self.first_time(context, false)?;
+            self.times.earliest = self.outermost_time(context, false)?;
             if self.times.count == self.count {
-                let last = self.first_time(context, true)?;
+                let last = self.outermost_time(context, true)?;
                 expires_at = Some(expires_at.map_or(last, |time_ms| time_ms.min(last)));
             }
             state = self.times.to_bytes();
