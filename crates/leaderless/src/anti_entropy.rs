@@ -108,13 +108,14 @@ impl ShardRepair {
             }
             ReplicaResponse::List { listed, more } => self.compare(&listed, more, me, placement)?,
             ReplicaResponse::Fetched(entries) => {
-                let missing = self.fetch.len();
+                let requested_keys = self.fetch.len();
                 let reason =
                     if self.mode.accepts_old_entries { WriteReason::Move } else { WriteReason::Repair };
                 for (key, entry) in entries {
                     self.fetch.retain(|wanted| *wanted != key);
                     let write = ReplicaRequest::Write { key, entry, reason };
                     match me.handle(self.peer, &write, placement, ceiling) {
+                        // The sequence 0 means that the replica did not need the entry.
                         Ok((_, sequence)) => self.moved += usize::from(sequence > 0),
                         // The entry's version comes from a clock that is too far ahead. Skip it, so that it
                         // does not block the repair of other entries.
@@ -123,7 +124,7 @@ impl ShardRepair {
                     }
                 }
 
-                if self.fetch.len() == missing {
+                if self.fetch.len() == requested_keys {
                     // The peer returned none of the requested keys, so it no longer has them. Leave them to
                     // the next repair.
                     self.fetch.clear();
@@ -227,6 +228,9 @@ impl ShardRepair {
 
     /// Decides what to do about one key, given the local version and the peer's: push it, fetch it, or remove
     /// the local copy.
+    ///
+    /// A node should store an entry if it is among the first `from` nodes of the key's preference list, where `from` is
+    /// the entry's number of copies.
     fn reconcile(
         &mut self,
         local: Option<&KeyVersion>,
@@ -258,10 +262,12 @@ impl ShardRepair {
                     && should_store(self.peer, local)
                     && should_store(me.store_id(), remote)
                 {
+                    // The concurrently written values (siblings) differ, so both sides merge those of the other.
                     self.push.push_back(local.key.clone());
                     self.fetch.push(remote.key.clone());
                 }
             }
+            // The peer lacks an entry so old that its tombstone may have been purged there, so it counts as deleted.
             (Some(local), None)
                 if should_store(self.peer, local) && local.version <= self.mode.deleted_upto =>
             {

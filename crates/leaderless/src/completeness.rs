@@ -82,6 +82,8 @@ impl LeaderlessService {
     /// Opens the replica of a namespace if any node has trees for it. Otherwise returns the nodes that have not
     /// responded, and records the replica as complete if there are none. The result is also empty if the replica is open,
     /// or is already known to be complete.
+    ///
+    /// A node without trees for the namespace has never stored any of its entries.
     async fn check_closed(
         self: &Arc<Self>,
         host: &Arc<dyn Host>,
@@ -95,9 +97,9 @@ impl LeaderlessService {
         if is_unused(host, namespace) {
             let service = Arc::clone(self);
             let roster = placement.roster().clone();
-            let never = LeaseTime { now_ms: 0, lease_ms: u64::MAX };
+            let never_expires = LeaseTime { now_ms: 0, lease_ms: u64::MAX };
             let state =
-                blocking(move || service.rebuild_state.start_state(namespace, &roster, never)).await?;
+                blocking(move || service.rebuild_state.start_state(namespace, &roster, never_expires)).await?;
             if !state.is_incomplete {
                 return Ok(Vec::new());
             }

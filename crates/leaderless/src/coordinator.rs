@@ -141,6 +141,8 @@ impl Coordinator {
             CoordinatorEvent::Failed(store) => self.receive(store, Reply::Failed),
             CoordinatorEvent::Answered(store, ReplicaResponse::Stored { newer, wider }) => {
                 self.receive(store, Reply::Stored { newer });
+                // `newer` is 0 unless the replica has a newer entry. `wider` is the number of copies of the replaced
+                // entry if it had more, and those further replicas must remove theirs.
                 let is_newest = newer == 0;
                 if is_newest && matches!(self.operation, Operation::Write(_)) {
                     self.ask_up_to(wider, &mut actions);
@@ -198,6 +200,9 @@ impl Coordinator {
     }
 
     /// Emits the outcome as soon as it is known, and ends the request once no reply is pending.
+    ///
+    /// The request succeeds once `ack` of the first `from` replicas, which are those that store the key, have answered.
+    /// It fails as soon as that has become impossible.
     fn decide(&mut self, actions: &mut Vec<CoordinatorAction>) {
         let counted = || self.replies.iter().take(usize::from(self.from()));
         let answered = counted()
@@ -226,7 +231,7 @@ impl Coordinator {
         if self.replies.iter().all(|reply| *reply != Reply::Pending) {
             assert!(self.is_answered, "a request has its outcome before it ends");
             self.over = true;
-            self.read_repair(actions);
+            self.emit_hints_or_repairs(actions);
         }
     }
 
@@ -255,12 +260,16 @@ impl Coordinator {
 
         let found =
             found.filter(|entry| entry.value.is_some() || !is_mutated(Mutation::ReadIgnoresTombstones));
+        // At the same version, the real entry wins over a shadow (the marker of a removed copy).
         found.max_by_key(|entry| (entry.version, !entry.shadow)).cloned()
     }
 
     /// Runs after all replicas have responded or failed. Emits hints for replicas that missed a write, or
     /// repairs for replicas that returned outdated data to a read.
-    fn read_repair(&self, actions: &mut Vec<CoordinatorAction>) {
+    ///
+    /// A hint is a write that is kept for later delivery. A replica should store an entry if its rank in the preference
+    /// list is below the entry's `from`, its number of copies.
+    fn emit_hints_or_repairs(&self, actions: &mut Vec<CoordinatorAction>) {
         let ranked_replies = || self.placement.iter().zip(&self.replies).zip(0_u8..);
         match &self.operation {
             Operation::Write(entry) => {

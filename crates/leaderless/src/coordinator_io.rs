@@ -100,10 +100,10 @@ impl LeaderlessService {
             };
             tokio::select! {
                 () = next => {}
-                () = self.lost_connections.1.notified() => {}
+                () = self.lost_connections.added.notified() => {}
             }
 
-            let lost = std::mem::take(&mut *self.lost_connections.0.lock());
+            let lost = std::mem::take(&mut *self.lost_connections.stores.lock());
             for store in lost {
                 for request in self.in_flight.waiting_for_peer(store) {
                     self.handle_disconnected(&request, store);
@@ -155,12 +155,12 @@ impl LeaderlessService {
 
     /// Reports a broken connection to `store`. Requests sent over it may have been lost.
     pub fn connection_lost(&self, store: StoreId) {
-        let mut lost = self.lost_connections.0.lock();
+        let mut lost = self.lost_connections.stores.lock();
         if !lost.contains(&store) {
             lost.push(store);
         }
         drop(lost);
-        self.lost_connections.1.notify_one();
+        self.lost_connections.added.notify_one();
     }
 
     /// Processes a batch of responses from the replica `from`.
@@ -334,13 +334,13 @@ impl LeaderlessService {
         }
     }
 
-    /// Calls a replica from a separate task, retrying while it cannot answer yet. If `later` is set, waits
+    /// Calls a replica from a separate task, retrying while it cannot answer yet. If `waits_first` is set, waits
     /// before the first attempt.
-    fn retry_later(self: &Arc<Self>, request: &Arc<Request>, to: StoreId, later: bool) {
+    fn retry_later(self: &Arc<Self>, request: &Arc<Request>, to: StoreId, waits_first: bool) {
         let service = Arc::clone(self);
         let request = Arc::clone(request);
         tokio::spawn(async move {
-            if later {
+            if waits_first {
                 tokio::time::sleep(RETRY_AFTER).await;
             }
 

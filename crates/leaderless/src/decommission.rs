@@ -18,21 +18,21 @@ pub(super) type HandedOff = BTreeSet<(u16, u16)>;
 
 impl LeaderlessService {
     /// On a node that is being removed, moves the entries of up to `SHARDS_AT_ONCE` shards to their new owners, and adds
-    /// the finished shards to `handed_off`. Each round (`next`) starts at different shards, so that a shard that cannot
+    /// the finished shards to `handed_off`. Each `round` starts at different shards, so that a shard that cannot
     /// be handed off right now does not delay the others.
     pub(super) async fn hand_off_shards(
         self: &Arc<Self>,
         open: &[(u16, Arc<LeaderlessReplica>)],
         handed_off: &mut HandedOff,
-        next: usize,
+        round: usize,
     ) {
         let shards = open
             .iter()
             .flat_map(|(id, replica)| (0..replica.shards()).map(move |index| (*id, index, replica)));
         let mut remaining: Vec<_> =
             shards.filter(|(id, index, _)| !handed_off.contains(&(*id, *index))).collect();
-        let from = (next * SHARDS_AT_ONCE).checked_rem(remaining.len()).unwrap_or_default();
-        remaining.rotate_left(from);
+        let first = (round * SHARDS_AT_ONCE).checked_rem(remaining.len()).unwrap_or_default();
+        remaining.rotate_left(first);
 
         let start_handoff = |(id, index, replica)| -> Boxed<'_, _> {
             Box::pin(async move { ((id, index), self.hand_off(replica, index).await) })

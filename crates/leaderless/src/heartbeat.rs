@@ -34,17 +34,19 @@ impl LeaderlessService {
         }
     }
 
-    /// Like [`LeaderlessService::check_lease`], but without the rate limit.
+    /// Marks each open replica as stale, and has it rebuilt, if its liveness lease has expired or the process was
+    /// paused for longer than the timeout. Other nodes may then have purged tombstones that it has not seen. Unlike
+    /// [`LeaderlessService::check_lease`], this has no rate limit.
     fn check_lease_now(&self, host: &Arc<dyn Host>) {
         let _changing = self.changing_placement.lock();
         let now_ms = host.hybrid_clock().now_ms(host.now_ms());
-        let before_ms = self.checked_ms.swap(now_ms, AcqRel);
+        let previous_check_ms = self.checked_ms.swap(now_ms, AcqRel);
         let placement = self.placement();
         let others = self.others(&placement);
 
         for (namespace, replica) in self.opened() {
             let local = self.local(host, namespace);
-            let was_paused = before_ms > 0 && now_ms.saturating_sub(before_ms) > local.timeout_ms();
+            let was_paused = previous_check_ms > 0 && now_ms.saturating_sub(previous_check_ms) > local.timeout_ms();
 
             let mut leases = self.leases.lock();
             let Some(lease) = leases.get_mut(&namespace) else { continue };
@@ -111,7 +113,7 @@ impl LeaderlessService {
             return;
         }
 
-        let mut missed = vec![self.heartbeats.lock().suspected(namespace, &others, begun)];
+        let mut suspected_by_each = vec![self.heartbeats.lock().suspected(namespace, &others, begun)];
         let send = |(store, seen_ms)| -> Boxed<'_, _> {
             let ask = ReplicaRequest::Heartbeat { now_ms: begun.now_ms, seen_ms };
             let context = &context;
@@ -135,15 +137,16 @@ impl LeaderlessService {
                 let heartbeat = PeerHeartbeat { now_ms, seen_ms: begun.now_ms, after_ms: begun.uptime_ms };
                 self.heartbeats.lock().record(namespace, store, heartbeat);
             }
-            missed.push(suspected);
+            suspected_by_each.push(suspected);
         }
 
         let local = self.local(host, namespace);
+        // The lists of silent nodes may be combined only if they were all made at nearly the same time.
         if replica.is_stale() || local.uptime_ms - begun.uptime_ms > local.clock_margin_ms() {
             return;
         }
 
-        let unresponsive = unresponsive(others.len() + 1, &missed);
+        let unresponsive = unresponsive(others.len() + 1, &suspected_by_each);
         let Some(purge_upto_ms) =
             self.heartbeats.lock().purge_upto_ms(namespace, &others, &unresponsive, local)
         else {
@@ -240,6 +243,7 @@ impl LeaderlessService {
             let local = self.local(&host, namespace);
             let renewed_ms =
                 self.leases.lock().get(&namespace).and_then(|lease| lease.alive_ms(local, &others));
+            // `None` is the smallest value, so nothing is stored if any lease has not been renewed since the start.
             alive_ms = alive_ms.min(renewed_ms);
         }
 

@@ -61,6 +61,8 @@ impl Hints {
     /// Stores a hint, which is a write kept for an unreachable node, unless there is one for that key that is at least as
     /// new. Returns the log sequence of the stored hint, or `None` if the node's hints are at their size limit or the key
     /// is too long.
+    ///
+    /// If one that is at least as new exists, returns its log sequence.
     pub(crate) fn add(&mut self, hint: &Hint) -> Result<Option<Sequence>> {
         let key = key_of(hint);
         let mut value = BytesMut::new();

@@ -139,16 +139,16 @@ impl InFlight {
     /// Feeds an event to a request's coordinator and returns the actions that the caller must execute.
     pub(super) fn step(&self, request: &Request, event: CoordinatorEvent) -> Vec<CoordinatorAction> {
         let mut state = request.state.lock();
-        let mut answered = Vec::new();
+        let mut no_longer_awaited = Vec::new();
         match &event {
             CoordinatorEvent::Answered(from, _) | CoordinatorEvent::Failed(from) => {
                 if let Some(index) = state.asked.iter().position(|asked| asked == from) {
-                    answered.push(state.asked.swap_remove(index));
+                    no_longer_awaited.push(state.asked.swap_remove(index));
                 }
             }
             CoordinatorEvent::Deadline => {
                 state.timed_out = true;
-                answered = std::mem::take(&mut state.asked);
+                no_longer_awaited = std::mem::take(&mut state.asked);
             }
         }
 
@@ -164,7 +164,7 @@ impl InFlight {
         let is_over = state.coordinator.is_over();
         drop(state);
 
-        self.release(&answered);
+        self.release(&no_longer_awaited);
         if is_over {
             self.end(request);
         }

@@ -16,6 +16,8 @@ use tokio::task::JoinSet;
 impl LeaderlessService {
     /// Returns the siblings of a key's newest entry, newest first. Merges the responses of all replicas, and
     /// fails if fewer than `ack` respond.
+    ///
+    /// Siblings are values that lost against a concurrent write. `from` is the number of replicas that store the key.
     pub async fn conflicts(
         self: &Arc<Self>,
         namespace: u16,
@@ -48,6 +50,9 @@ impl LeaderlessService {
 
     /// Returns the base version for the next write of a key, which is used to detect concurrent writes.
     /// Returns `None` if the namespace does not keep siblings.
+    ///
+    /// The base is the version that a quorum read finds, or 0 if the key has no entry. The read asks `from` replicas
+    /// and needs `ack` responses.
     pub async fn base(
         self: &Arc<Self>,
         namespace: u16,

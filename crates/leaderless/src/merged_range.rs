@@ -109,7 +109,8 @@ impl MergedRange {
     fn unresponsive(&self, pending: &[StoreId]) -> usize {
         let is_missing =
             |store| pending.contains(&store) || self.cursors.iter().all(|cursor| cursor.store != store);
-        self.context.placement.most_replicas_on(self.copies.1, is_missing)
+        let (_, from) = self.copies;
+        self.context.placement.most_replicas_on(from, is_missing)
     }
 
     fn unresponsive_max(&self) -> usize {

@@ -50,6 +50,8 @@ impl LeaderlessService {
     }
 
     /// The nodes from which a replica of this node is rebuilt.
+    ///
+    /// Also counts the nodes that have left the cluster, whose slots this node may own now.
     pub(super) fn sources(&self, map: &Map) -> Sources {
         let others = map.addresses().into_iter().map(|(store, _)| store);
         let name = |store: &StoreId| map.nodes.get(store).map(|row| &row.info.name);

@@ -79,6 +79,7 @@ impl LeaderlessService {
             pause = pause_min.max(since(repair_begun) * PAUSE_FACTOR);
             let is_complete =
                 round.is_checked && self.opened().iter().all(|(_, replica)| replica.is_complete());
+            // An unfinished rebuild is tried again after a pause as long as this whole round took, within limits.
             if placement.has(self.me) && !is_complete {
                 pause = since(begun).clamp(pause_min, REBUILD_PAUSE_MAX);
             }

@@ -99,7 +99,7 @@ pub(crate) struct LeaderlessReplica {
     /// The fingerprint of the set of nodes that this replica uses, once it is set. Requests hold the read
     /// lock while they run, so no request under the old set is still running after a change, and anti-entropy
     /// misses no write.
-    among: RwLock<Option<u64>>,
+    placement_fingerprint: RwLock<Option<u64>>,
     coverage: Coverage,
     keeps_siblings: AtomicBool,
     /// Versions above this one were issued by a clock that was wrongly ahead, so any new write replaces them.
@@ -124,7 +124,7 @@ impl LeaderlessReplica {
         let purged_upto = trees.iter().map(Tree::tombstone_floor).max().unwrap_or(0);
         let tombstone_floor = AtomicU64::new(purged_upto);
         let coverage = Coverage::default();
-        let among = RwLock::new(None);
+        let placement_fingerprint = RwLock::new(None);
         let keeps_siblings = AtomicBool::new(false);
         let stripes = (0..siblings::STRIPES).map(|_| Mutex::default()).collect();
 
@@ -136,7 +136,7 @@ impl LeaderlessReplica {
             changes,
             digests,
             tombstone_floor,
-            among,
+            placement_fingerprint,
             coverage,
             keeps_siblings,
             wrong_above: AtomicU64::new(u64::MAX),
@@ -169,29 +169,29 @@ impl LeaderlessReplica {
         sources: &Sources,
         before: Roster,
     ) {
-        let mut among = self.among.write();
+        let mut placement_fingerprint = self.placement_fingerprint.write();
         self.coverage.begin(start_state, sources, before);
         self.coverage.add_roster(placement.roster());
-        *among = Some(placement.fingerprint());
+        *placement_fingerprint = Some(placement.fingerprint());
     }
 
     /// Returns whether `placement` is the set of nodes that this replica currently uses.
     pub(super) fn has_placement(&self, placement: &Placement) -> bool {
-        *self.among.read() == Some(placement.fingerprint())
+        *self.placement_fingerprint.read() == Some(placement.fingerprint())
     }
 
     /// Like [`LeaderlessReplica::has_placement`], but returns `false` instead of waiting for a change of the
     /// placement, which itself waits for requests that read from disk.
     pub(super) fn is_known_to_have_placement(&self, placement: &Placement) -> bool {
-        self.among.try_read().is_some_and(|among| *among == Some(placement.fingerprint()))
+        self.placement_fingerprint.try_read().is_some_and(|own| *own == Some(placement.fingerprint()))
     }
 
     /// Marks the replica as stale after its lease has expired. It may have entries that were deleted
     /// meanwhile, until it is rebuilt from all `sources`. `placement` is the current placement.
     pub(super) fn mark_stale(&self, placement: &Placement, sources: &Sources) {
         // The write lock waits for running requests to finish.
-        let among = self.among.write();
-        let is_current = *among == Some(placement.fingerprint());
+        let placement_fingerprint = self.placement_fingerprint.write();
+        let is_current = *placement_fingerprint == Some(placement.fingerprint());
         let roster = if is_current { placement.roster().clone() } else { Roster::default() };
         self.coverage.mark_stale(sources, roster);
     }
@@ -229,10 +229,10 @@ impl LeaderlessReplica {
     }
 
     /// Locks the replica's set of nodes against changes, provided that it is `placement`.
-    fn among(&self, placement: &Placement) -> Result<RwLockReadGuard<'_, Option<u64>>, Refusal> {
-        let among = self.among.read();
-        let fits = *among == Some(placement.fingerprint()) || is_mutated(Mutation::PlacementsMix);
-        if fits { Ok(among) } else { Err(Refusal::PlacementMismatch) }
+    fn lock_placement(&self, placement: &Placement) -> Result<RwLockReadGuard<'_, Option<u64>>, Refusal> {
+        let placement_fingerprint = self.placement_fingerprint.read();
+        let fits = *placement_fingerprint == Some(placement.fingerprint()) || is_mutated(Mutation::PlacementsMix);
+        if fits { Ok(placement_fingerprint) } else { Err(Refusal::PlacementMismatch) }
     }
 
     /// Returns a reason to refuse the request that does not depend on the stored data, if there is one.
@@ -299,7 +299,7 @@ impl LeaderlessReplica {
         placement: &Placement,
         ceiling: u64,
     ) -> Result<(ReplicaResponse, Sequence), Refusal> {
-        let _among = self.among(placement)?;
+        let _placement_lock = self.lock_placement(placement)?;
         // The caller uses the same set of nodes as this replica, or the request would have been refused
         // above, so record that.
         self.set_aware(from, false);
@@ -367,8 +367,8 @@ impl LeaderlessReplica {
             return None;
         }
 
-        let _among = match self.among(placement) {
-            Ok(among) => among,
+        let _placement_lock = match self.lock_placement(placement) {
+            Ok(lock) => lock,
             Err(refusal) => return Some(Err(refusal)),
         };
         if let Some(refusal) = self.refusal(ask, placement, ceiling) {
@@ -439,6 +439,7 @@ impl LeaderlessReplica {
             Some(found) if found.version > entry.version => {
                 return Ok((answer(found.version), self.write_siblings(&batch)?.max(found.sequence)));
             }
+            // The entry is here already. Only a shadow (the marker of a removed copy) on an owner is still replaced.
             Some(found) if found.version == entry.version && (!is_owner || found.tag & SHADOW == 0) => {
                 return Ok((answer(0), self.write_siblings(&batch)?.max(found.sequence)));
             }
@@ -463,8 +464,8 @@ impl LeaderlessReplica {
 
         // If the replica still has an older entry, no purged tombstone can have deleted the key since. The
         // new entry is then safe to store even if it is older than purged tombstones.
-        let is_newer = found.is_some();
-        if (reason == WriteReason::Move && !is_mutated(Mutation::MovedAreRefused)) || is_newer {
+        let replaces_older = found.is_some();
+        if (reason == WriteReason::Move && !is_mutated(Mutation::MovedAreRefused)) || replaces_older {
             batch.take_over();
         }
 

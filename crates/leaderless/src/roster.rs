@@ -63,14 +63,17 @@ impl Roster {
     }
 
     /// Returns the names of all nodes in the preference order of `slot`.
+    ///
+    /// Names are hashes. The best node of each zone comes first, then the second best of each zone, and so on. Within
+    /// such a round, the nodes are ordered by descending weight (rendezvous hashing).
     pub(crate) fn preference_list(&self, slot: u16) -> impl Iterator<Item = u64> + use<> {
         let entry = |member: &Member| (0, Reverse(weight(member.name, slot)), *member);
         let mut order: Vec<(usize, Reverse<u64>, Member)> = self.members.iter().map(entry).collect();
         if self.has_zones {
             order.sort_unstable_by_key(|(_, weight, member)| (member.zone, *weight));
-            for zone in order.chunk_by_mut(|one, other| one.2.shares_zone(other.2)) {
-                for (round, entry) in zone.iter_mut().enumerate() {
-                    entry.0 = round;
+            for zone in order.chunk_by_mut(|(_, _, one), (_, _, other)| one.shares_zone(*other)) {
+                for (position, (round, _, _)) in zone.iter_mut().enumerate() {
+                    *round = position;
                 }
             }
         }
@@ -95,6 +98,7 @@ impl Roster {
     pub(crate) fn may_promote(&self, before: &Roster) -> bool {
         let now: Option<Vec<Member>> = before.members.iter().map(|member| self.member(member.name)).collect();
         let Some(now) = now else { return true };
+        // Only which nodes share a zone affects the order, so compare that for every two nodes.
         let pairs = || before.members.iter().zip(&now);
         (self.has_zones || before.has_zones)
             && pairs().enumerate().any(|(index, (was, is))| {

@@ -76,7 +76,7 @@ pub struct LeaderlessService {
     pub(super) durable_replies: DurableReplies,
     pub(super) slow_requests: SlowRequests,
     /// The nodes whose connection has broken since the last check.
-    pub(super) lost_connections: (Mutex<Vec<StoreId>>, Notify),
+    pub(super) lost_connections: LostConnections,
     /// The number of calls in flight to each node.
     calls: Mutex<HashMap<StoreId, usize>>,
     /// The data still to be handed off, if this node is being removed.
@@ -126,7 +126,7 @@ impl LeaderlessService {
             in_flight: InFlight::default(),
             durable_replies: DurableReplies::default(),
             slow_requests: SlowRequests::default(),
-            lost_connections: Default::default(),
+            lost_connections: LostConnections::default(),
             calls: Mutex::default(),
             remaining: Mutex::default(),
             changing_placement: Mutex::default(),
@@ -144,19 +144,21 @@ impl LeaderlessService {
     pub fn placement(&self) -> Arc<Placement> {
         let map = self.control.map();
         let mut known = self.placement.lock();
+        let (known_version, known_placement) = &mut *known;
 
         // Never go back to an older map: another thread may already have installed a newer one.
-        if known.0 < map.version {
+        if *known_version < map.version {
             let placement = Placement::in_zones(
                 map.eligible().map(|(store, row)| (store, &*row.info.name, &*row.info.zone)),
             );
             if let (Some(row), Some(host)) = (map.nodes.get(&self.me), self.host.upgrade()) {
                 host.hybrid_clock().set_node_slot(row.slot);
             }
-            *known = (map.version, Arc::new(placement));
+            *known_version = map.version;
+            *known_placement = Arc::new(placement);
         }
 
-        Arc::clone(&known.1)
+        Arc::clone(known_placement)
     }
 
     /// Returns the number of nodes that store available namespaces, or 0 if this node has no cluster to serve.
@@ -195,6 +197,9 @@ impl LeaderlessService {
     /// Sends a request to a replica, which may be the local one. Returns `None` if the replica does not
     /// respond or refuses. Retries until the deadline while the replica and this node disagree on the set of
     /// nodes that store the namespace.
+    ///
+    /// A client's request is also retried while the replica is being rebuilt. Retries end early once this node's own
+    /// set of nodes has changed.
     pub async fn ask(
         self: &Arc<Self>,
         context: &RequestContext,
@@ -235,6 +240,8 @@ impl LeaderlessService {
     }
 
     /// Advances the hybrid clock past the version in a response, so that later local versions are higher.
+    ///
+    /// Ignores a version that is higher than any correct clock can have issued.
     pub(super) fn observe_version(&self, answer: &ReplicaResponse) {
         let version = match answer {
             ReplicaResponse::Stored { newer, .. } => *newer,
@@ -333,6 +340,7 @@ impl LeaderlessService {
             return Ok(cached_cursor);
         }
 
+        // Answer without opening the replica, which would create trees for a namespace that was never written here.
         if ask == ReplicaRequest::Status
             && is_unused(&host, namespace)
             && !self.replicas.lock().contains_key(&namespace)
@@ -467,6 +475,14 @@ impl LeaderlessService {
         let mut replicas = self.replicas.lock();
         Ok(Arc::clone(replicas.entry(namespace).or_insert_with(|| Arc::new(opened))))
     }
+}
+
+/// The nodes whose connection has broken, until the timeout task handles them.
+#[derive(Default)]
+pub(super) struct LostConnections {
+    pub(super) stores: Mutex<Vec<StoreId>>,
+    /// Notified whenever a broken connection is reported.
+    pub(super) added: Notify,
 }
 
 /// The result of trying to execute a replica request from memory only, without disk reads.

@@ -108,6 +108,7 @@ impl Siblings {
         // replication factor they were written with.
         let from = first.from;
         let others = all.into_iter().skip(1).map(|entry| Entry { from, ..entry });
+        // The winner's writer had read the key at version `base`, so only later entries are concurrent with it.
         let concurrent = others.filter(|entry| entry.version > base && entry.value != value);
         let concurrent = concurrent.take(SIBLINGS_MAX).take_while(|entry| fits(entry)).collect();
         Siblings { winner, base, concurrent }

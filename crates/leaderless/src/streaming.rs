@@ -190,7 +190,7 @@ impl Handoff {
                 }
                 self.end(&current, replica)?;
             } else if let Some((key, version)) = self.found.pop_front() {
-                self.current = take(key, version, replica, placement)?;
+                self.current = prepare_handoff(key, version, replica, placement)?;
                 self.is_all_handed_off &= self.current.is_some();
             } else if self.more {
                 let found = replica.misplaced(self.index, placement, self.after.as_deref())?;
@@ -217,7 +217,7 @@ impl Handoff {
 }
 
 /// Prepares the handoff of a key. Returns `None` if its version has changed, leaving it for the next round.
-fn take(
+fn prepare_handoff(
     key: Bytes,
     version: u64,
     replica: &LeaderlessReplica,

@@ -115,17 +115,17 @@ impl PeerHeartbeats {
         unresponsive: &BTreeSet<StoreId>,
         local: LocalTime,
     ) -> Option<u64> {
-        let mut since_ms = local.now_ms.min(local.begun_ms.saturating_add(local.uptime_ms));
+        let mut seen_by_all_ms = local.now_ms.min(local.begun_ms.saturating_add(local.uptime_ms));
         for store in others.iter().filter(|store| !unresponsive.contains(store)) {
             let heartbeat = self.0.get(&(namespace, *store))?;
             let seen_ms = if is_mutated(Mutation::PurgesUnseen) { u64::MAX } else { heartbeat.seen_ms };
-            since_ms = since_ms.min(heartbeat.now_ms).min(seen_ms);
+            seen_by_all_ms = seen_by_all_ms.min(heartbeat.now_ms).min(seen_ms);
         }
         if is_mutated(Mutation::PurgesByOwnClock) {
-            since_ms = local.now_ms;
+            seen_by_all_ms = local.now_ms;
         }
 
-        let purge_upto_ms = since_ms.saturating_sub(local.grace_ms);
+        let purge_upto_ms = seen_by_all_ms.saturating_sub(local.grace_ms);
         // Round down, so that replicas usually purge the same tombstones.
         Some(purge_upto_ms - purge_upto_ms % FLOOR_STEP_MS.min(local.grace_ms / 4).max(1))
     }

@@ -169,6 +169,8 @@ const REASON_MOVE: u8 = 255;
 const DURABILITIES: [Option<Durability>; 4] =
     [None, Some(Durability::Buffered), Some(Durability::Written), Some(Durability::Synced)];
 
+/// Encodes a request: the header, a byte for its kind, and its fields. The numbers of the kinds must match
+/// `decode_request`.
 pub(crate) fn encode_request(head: &RequestHeader, ask: &ReplicaRequest) -> Bytes {
     let mut to = BytesMut::new();
     to.put_u16_le(head.namespace);
@@ -308,6 +310,7 @@ pub(crate) fn decode_request(mut from: Bytes) -> Read<(RequestHeader, ReplicaReq
     from.is_empty().then_some((head, ask))
 }
 
+/// Encodes a response: a byte for its kind, and its fields. The numbers of the kinds must match `decode_response`.
 pub(crate) fn encode_response(answer: &ReplicaResponse) -> Bytes {
     let mut to = BytesMut::new();
     match answer {
@@ -373,6 +376,8 @@ pub(crate) fn encode_response(answer: &ReplicaResponse) -> Bytes {
 }
 
 /// Decodes a response, or returns `None` if the bytes are malformed.
+///
+/// The number passed to `all`, which reads a list, is the minimum encoded size of an element.
 pub(crate) fn decode_response(mut from: Bytes) -> Read<ReplicaResponse> {
     let answer = match from.try_get_u8().ok()? {
         0 => ReplicaResponse::Stored { newer: from.try_get_u64_le().ok()?, wider: from.try_get_u8().ok()? },

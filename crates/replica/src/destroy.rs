@@ -34,8 +34,8 @@ impl ShardReplica {
         // Looking up the replica's trees also drops obsolete ones, which completes an interrupted removal.
         // Ignore an error: a missing tree is no obstacle to removing the others.
         let trees = own_trees(parts, Some(&row)).ok();
-        let is_discarded = row.replica_state == ReplicaState::Rebuilding { until: OpId::MAX };
-        if is_discarded && trees.is_some_and(|trees| trees.iter().all(|(_, tree)| tree.stats().entries == 0))
+        let is_already_discarded = row.replica_state == ReplicaState::Rebuilding { until: OpId::MAX };
+        if is_already_discarded && trees.is_some_and(|trees| trees.iter().all(|(_, tree)| tree.stats().entries == 0))
         {
             return Ok(false);
         }

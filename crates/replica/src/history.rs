@@ -114,6 +114,9 @@ impl ShardReplica {
     /// Adds the history's entries, such as change records, to the writes of `draft`, which will become the item
     /// `op`. Returns the plan that [`ShardReplica::recorded`] needs once the item has been accepted, or `None` if
     /// no history is kept or being changed.
+    ///
+    /// Also sets the draft's time to that of the plan. Even if it returns `None`, it makes the draft depend on an
+    /// uncommitted item that changes the windows (the extent of the history that the shards keep).
     pub(super) fn record(&mut self, draft: &mut Draft, op: OpId) -> Option<Plan> {
         let history = self.history.as_ref()?;
 

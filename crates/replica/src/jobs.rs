@@ -13,7 +13,11 @@ pub(super) type Repeat = (StoreId, Lane, Message);
 
 /// A unit of blocking disk work.
 #[derive(Debug)]
-pub struct Job(Kind, Arc<()>);
+pub struct Job {
+    kind: Kind,
+    /// Keeps the job counted in [`RunningJobs`].
+    running: Arc<()>,
+}
 
 enum Kind {
     Read { transfer: TransferId, source: Box<Source>, replica_for: Option<StoreId> },
@@ -67,7 +71,7 @@ impl JobDone {
 impl Job {
     /// Returns the receiver if the job reads for a transfer of files or of a delta, as opposed to a few log items.
     pub fn sends_replica_to(&self) -> Option<StoreId> {
-        if let Kind::Read { replica_for, .. } = self.0 { replica_for } else { None }
+        if let Kind::Read { replica_for, .. } = self.kind { replica_for } else { None }
     }
 
     pub(super) fn read(
@@ -76,25 +80,25 @@ impl Job {
         source: Box<Source>,
         replica_for: Option<StoreId>,
     ) -> Job {
-        Job(Kind::Read { transfer, source, replica_for }, Arc::clone(issuer))
+        Job { kind: Kind::Read { transfer, source, replica_for }, running: Arc::clone(issuer) }
     }
 
     pub(super) fn end(issuer: &Arc<()>, source: Source) -> Job {
-        Job(Kind::End(source), Arc::clone(issuer))
+        Job { kind: Kind::End(source), running: Arc::clone(issuer) }
     }
 
     pub(super) fn receive(issuer: &Arc<()>, job: ReceiveJob) -> Job {
-        Job(Kind::Receive(job), Arc::clone(issuer))
+        Job { kind: Kind::Receive(job), running: Arc::clone(issuer) }
     }
 
     pub(super) fn repeat(issuer: &Arc<()>, trees: Trees, writes: Vec<Repeat>) -> Job {
-        Job(Kind::Repeat { trees, writes }, Arc::clone(issuer))
+        Job { kind: Kind::Repeat { trees, writes }, running: Arc::clone(issuer) }
     }
 
     /// Performs the job's disk work on the calling thread, and returns the result to pass back to the
     /// replica.
     pub fn run(self, store: &Store) -> JobDone {
-        let result = match self.0 {
+        let result = match self.kind {
             Kind::Read { transfer, mut source, .. } => {
                 let piece = source.read();
                 JobResult::Read { transfer, source, piece }
@@ -108,12 +112,12 @@ impl Job {
             Kind::Repeat { trees, writes } => JobResult::Repeat(read_again(store, &trees, writes)),
             Kind::Receive(job) => JobResult::Receive(job.run(store)),
         };
-        JobDone { result, _running: self.1 }
+        JobDone { result, _running: self.running }
     }
 
     /// Returns the result for a job that cannot be run now.
     pub fn refuse(self) -> JobDone {
-        let result = match self.0 {
+        let result = match self.kind {
             Kind::Read { transfer, source, .. } => {
                 let why = "transfers were cancelled, or the queue of disk jobs is full".to_owned();
                 let piece = Err(SourceFailed { floor: OpId::ZERO, gc_floor: OpId::ZERO, why });
@@ -123,7 +127,7 @@ impl Job {
             Kind::Repeat { .. } => JobResult::Repeat(Vec::new()),
             Kind::Receive(job) => JobResult::Receive(Received::Refused(job)),
         };
-        JobDone { result, _running: self.1 }
+        JobDone { result, _running: self.running }
     }
 }
 
@@ -168,6 +172,9 @@ fn read_again(store: &Store, trees: &Trees, writes: Vec<Repeat>) -> Vec<(Repeat,
         let note = log_entry::decode(op, notes.get(&op)?).ok()?;
         note.read_back(trees, &snapshot).ok()?
     };
-    let with_payload = |repeat: Repeat| read_payload(&repeat.2).map(|payload| (repeat, payload));
+    let with_payload = |repeat: Repeat| {
+        let (_, _, message) = &repeat;
+        read_payload(message).map(|payload| (repeat, payload))
+    };
     writes.into_iter().filter_map(with_payload).collect()
 }

@@ -59,6 +59,10 @@ impl ShardReplica {
     }
 
     /// Writes `record` in a batch of its own, and halts the replica if that fails.
+    ///
+    /// A record is a change to the replica's durable state, and `payload` has the writes if it is a log item. With
+    /// `is_lazy`, no sync is requested. A record that advances the applied index may also switch the replica to trees
+    /// built from transferred files; the old ones are dropped once the record is durable.
     fn store_record(
         &mut self,
         id: RecordId,
@@ -70,17 +74,17 @@ impl ShardReplica {
         self.row.assert_advances(record);
 
         let mut batch = SpareBatch::take();
-        let mut retired = None;
+        let mut replaced_trees = None;
         match record {
             Record::Item(item) => self.add_item(&mut batch, item, payload),
             Record::Adopt(adoption) => {
-                retired = self.install(adoption.applied.op, out);
+                replaced_trees = self.install(adoption.applied.op, out);
                 if let Err(error) = self.add_adoption(&mut batch, adoption) {
                     self.halt(error, out);
                     return;
                 }
             }
-            Record::Applied(applied) => retired = self.install(applied.op, out),
+            Record::Applied(applied) => replaced_trees = self.install(applied.op, out),
             // Promising a higher epoch makes all data that was being fetched for the previous epoch obsolete.
             Record::Promise(_) => self.receiver.forget(),
             Record::Rebuild | Record::ReplicaState(_) => {}
@@ -105,7 +109,7 @@ impl ShardReplica {
                 self.last_write = sequence;
                 self.records.add(id, Some(sequence), applied);
 
-                if let Some(old) = retired {
+                if let Some(old) = replaced_trees {
                     self.receiver.retire(sequence, old, self.trees.clone());
                 }
                 if !is_lazy {

@@ -54,6 +54,7 @@ impl ShardReplica {
         }
 
         self.replica.capacity()?;
+        // A new leader has not yet read the state of its history from the trees.
         if self.history.is_none() {
             return Err(Refusal::Busy);
         }
@@ -91,12 +92,14 @@ impl ShardReplica {
     ) -> Result<OpId, Refusal> {
         let bytes = draft.writes.bytes();
         self.capacity_for(|| bytes)?;
+        // While the limit on uncommitted bytes is reached, small writes draw on a reserve, which is reset afterwards.
         self.used_reserve_bytes = if self.is_window_full() { self.used_reserve_bytes + bytes } else { 0 };
 
         let op = self.replica.next_op().ok_or(Refusal::SerialsExhausted)?;
         let token = draft.token.unwrap_or(NO_TOKEN);
         let plan = self.record(&mut draft, op);
         let payload = draft.writes.finish();
+        // The draft writes to a shard that is not in this group.
         if !payload.fits(self.group.shards.count) {
             return Err(Refusal::NotLeader(None));
         }

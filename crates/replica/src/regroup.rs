@@ -35,6 +35,7 @@ impl HardStates {
         let mut replaced: Vec<ShardId> = Vec::new();
         for &MappedGroup { group, sealed_in } in groups {
             let former: Vec<_> = stored.iter().filter(|(old, _)| old.shards.overlaps(group.shards)).collect();
+            // The origin is the epoch in which a split or merge created a group, so the higher one is the successor.
             if former.iter().any(|(old, _)| old.origin > group.origin) {
                 outdated.push(group);
             } else if former.iter().any(|(old, _)| old.origin < group.origin) {
@@ -70,6 +71,9 @@ impl HardStates {
 
 /// Returns the first state of a replica of `group`, or `None` unless the `former` replicas hold the final
 /// data of all its shards. All members compute the same state.
+///
+/// `former` are the stored replicas that a split or merge replaces, and `sealed_in` is the epoch in which their groups
+/// stopped accepting writes.
 fn continued(group: Group, sealed_in: Epoch, former: &[&(Group, HardState)]) -> Option<HardState> {
     reach!("regroup/replica-continued");
 

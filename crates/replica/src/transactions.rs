@@ -54,6 +54,8 @@ impl ShardReplica {
     }
 
     /// Releases the locks whose last item has been committed.
+    ///
+    /// Sets `out.unlocked` if the number of locks has fallen. Does nothing unless this replica leads.
     pub(super) fn settle_transactions(&mut self, out: &mut Outbox) {
         if self.leads()
             && let Some(transactions) = self.transactions.as_deref_mut()

@@ -21,8 +21,9 @@ impl ShardReplica {
     /// Raises the GC watermarks, so that compaction may purge overwritten versions, tombstones and expired entries.
     /// Call this about once a second.
     ///
-    /// `history_micros` is how long other replicas can catch up from overwritten values. `passed` is needed
-    /// because the time of an item comes from a single clock.
+    /// `history_micros` is how long other replicas can catch up from overwritten values. `passed` is a time
+    /// that has certainly passed. Expired entries are freed only up to it, because the time of an item comes from a
+    /// single clock, which may be wrong.
     ///
     /// # Errors
     /// Returns `Invalid` if the tree was dropped.

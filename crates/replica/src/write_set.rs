@@ -378,6 +378,7 @@ impl Payload {
     pub(super) fn digest(&self, op: OpId) -> Digest {
         let mut sum = Digest::default();
         for shard in &self.cleared {
+            // The shard's offset goes into the top 16 bits, so that clears of different shards get different hashes.
             let seed = op.version() ^ u64::from(*shard).rotate_right(16);
             sum = sum.with(Digest(xxh3_64_with_seed(b"clear", seed)));
         }

@@ -119,6 +119,7 @@ impl Interpreter {
         self.execute(&job, call, host)
     }
 
+    /// Runs a compiled script or function, and after an error reply discards the Lua state if it is broken.
     fn execute(&mut self, job: &Job<'_>, call: &Call<'_>, host: &mut dyn Host) -> Result<Reply, Ended> {
         let outcome = self.call(job, call, host);
         if matches!(outcome, Ok(Reply::Error(_))) {
@@ -268,6 +269,7 @@ fn run_job(sandbox: &Sandbox, stack: &Stack<'_>, job: &Job<'_>, call: &Call<'_>)
         push_words(call.args, job.is_library)
     })?;
 
+    // This calls the sandbox's `run` with three arguments: the script or function, and its two parameters.
     let has_succeeded = stack.call_protected(3);
     meter.measured(lua, stack, 0, |stack| {
         if has_succeeded {

@@ -145,6 +145,8 @@ impl Meter {
     }
 
     /// Runs `run`, which allocates about `bytes` of Lua memory, or fails if that would exceed the limit.
+    ///
+    /// Lua's own memory limit is lifted during `run`, so only this estimate is checked.
     pub(crate) fn measured<T>(
         &self,
         lua: &Lua,
@@ -190,7 +192,7 @@ impl Meter {
     }
 
     /// Fails if the thread's stack is too small for another level of calls.
-    pub(crate) fn room(&self) -> mlua::Result<()> {
+    pub(crate) fn check_stack(&self) -> mlua::Result<()> {
         self.check()?;
         if stack_position().abs_diff(self.stack_start.get()) > STACK_BYTES_MAX {
             return Err(Raised::text("C stack overflow").into());

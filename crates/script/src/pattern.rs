@@ -142,6 +142,7 @@ impl<'a> Matcher<'a> {
                     None => return Ok(None),
                 },
                 _ => {
+                    // A class that matches one byte, and then its optional quantifier at `end`.
                     let end = self.class_end(item)?;
                     self.count_bytes(end - item)?;
 

@@ -162,11 +162,11 @@ impl<'d> Evaluation<'d> {
         let Some(statistics) = self.statistics else { return Ok(Some(0.0)) };
 
         // The statistics of other groups are from an earlier moment, so they may lack this document.
-        let matches = statistics.matches.get(term).map_or(1, |matches| (*matches).max(1)) as f64;
-        let documents = (statistics.totals.documents as f64).max(matches);
+        let documents_with_term = statistics.matches.get(term).map_or(1, |count| (*count).max(1)) as f64;
+        let documents = (statistics.totals.documents as f64).max(documents_with_term);
         let rarity = match self.query.terms[term].pattern {
             Pattern::Exact(_) | Pattern::Stemmed { .. } => {
-                (1.0 + (documents - matches + 0.5) / (matches + 0.5)).ln()
+                (1.0 + (documents - documents_with_term + 0.5) / (documents_with_term + 0.5)).ln()
             }
             // Counting the documents that match a pattern would need a pass over all of them.
             _ => 1.0,
@@ -193,14 +193,15 @@ impl<'d> Evaluation<'d> {
     /// Returns whether one value of a text field has words that match the query's `terms` consecutively, without
     /// stemming.
     fn has_phrase(&self, terms: &[usize]) -> Result<bool> {
-        let all = &self.query.terms;
-        let fields = &all[terms[0]].fields;
+        let query_terms = &self.query.terms;
+        let fields = &query_terms[terms[0]].fields;
 
         for text in self.texts()?.iter().filter(|text| fields.binary_search(&text.field).is_ok()) {
             let mut rest = text.words.iter();
+            // Try each word at which a phrase of this length can start.
             for _ in terms.len()..=text.words.len() {
                 self.meter.spend(terms.len())?;
-                if rest.clone().zip(terms).all(|(word, term)| all[*term].pattern.matches(word, false)) {
+                if rest.clone().zip(terms).all(|(word, term)| query_terms[*term].pattern.matches(word, false)) {
                     return Ok(true);
                 }
                 rest.next();
@@ -210,6 +211,8 @@ impl<'d> Evaluation<'d> {
     }
 
     /// Returns the distance between a probe and the nearest vector in its field, if there is one.
+    ///
+    /// A probe is a vector of the query, and `probe` is its index. The result is cached.
     pub(crate) fn distance(&self, probe: usize) -> Option<f64> {
         *self.distances[probe].get_or_init(|| {
             let probe = &self.query.probes[probe];

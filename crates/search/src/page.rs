@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 
 /// The hits of a page, without their contents.
 #[derive(Debug)]
-pub struct Outline(Part);
+pub struct Outline {
+    page: Part,
+}
 
 impl Search<'_> {
     /// Returns the options that turn this search into its first round, unless one round is cheaper.
@@ -20,20 +22,20 @@ impl Search<'_> {
     /// Merges the results of the first round.
     pub fn outline(&self, parts: Vec<Part>) -> Outline {
         let (matches, hits) = self.merge(parts);
-        Outline(Part { matches, hits, is_whole: true })
+        Outline { page: Part { matches, hits, is_whole: true } }
     }
 }
 
 impl Outline {
     /// Returns the options that restrict the search to the keys of this page, unless it has none.
     pub fn content_options(&self) -> Option<Vec<Bytes>> {
-        if self.0.hits.is_empty() {
+        if self.page.hits.is_empty() {
             return None;
         }
 
-        let count = Bytes::from(self.0.hits.len().to_string());
+        let count = Bytes::from(self.page.hits.len().to_string());
         let mut options = vec!["LIMIT".into(), "0".into(), count.clone(), "INKEYS".into(), count];
-        options.extend(self.0.hits.iter().map(|hit| hit.key.clone()));
+        options.extend(self.page.hits.iter().map(|hit| hit.key.clone()));
         Some(options)
     }
 
@@ -42,7 +44,7 @@ impl Outline {
         let loaded = parts.into_iter().flat_map(|part| part.hits);
         let mut loaded: BTreeMap<Bytes, Hit> = loaded.map(|hit| (hit.key.clone(), hit)).collect();
 
-        let mut page = self.0;
+        let mut page = self.page;
         for hit in &mut page.hits {
             let later = loaded.remove(&hit.key)?;
             if later.score != hit.score

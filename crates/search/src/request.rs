@@ -103,7 +103,8 @@ impl<'s> Search<'s> {
     }
 }
 
-/// Reads an option that affects the meaning of the query. Returns `false` for any other.
+/// Reads an option that affects the meaning of the query, and returns `true`. For any other option, consumes nothing
+/// and returns `false`.
 fn read_setting<'a>(
     settings: &mut Settings<'a>,
     schema: &Schema,

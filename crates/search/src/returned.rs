@@ -45,6 +45,10 @@ impl Search<'_> {
     }
 
     /// Returns the names and values that the reply has for a hit.
+    ///
+    /// These are the fields that `RETURN` lists and the document has, or all of them without that option. A name can
+    /// also be that of a vector distance. Fails if they exceed `room`, or if parsing a JSON document takes more than
+    /// `parse_bytes_max`.
     pub(crate) fn returned_fields(
         &self,
         hit: &Hit,
@@ -94,6 +98,7 @@ impl Search<'_> {
             && let Some(value) = &hit.sort_value
         {
             let field = &self.schema.fields[field];
+            // Otherwise the fields of the hash, which follow, include the value under this name.
             if self.schema.key_type == KeyType::Json || field.name != field.identifier {
                 room.add(&mut fields, &field.name, Reply::Bulk(value.text()))?;
             }

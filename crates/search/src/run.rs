@@ -75,6 +75,9 @@ pub fn statistics(search: &Search<'_>, sources: &[impl Source], meter: &Meter<'_
 
 /// Finds the matches that can appear in the reply, with at most `bytes_max` of memory. If the search has several parts,
 /// `shared` has the sum of their statistics, which is empty unless the search needs them.
+///
+/// A part is the result of one replica group, and `sources` are its shards. Without `shared`, this is the only part,
+/// and the hits are already reduced to the page that `LIMIT` asks for.
 pub fn find(
     search: &Search<'_>,
     sources: &[impl Source],

@@ -39,6 +39,7 @@ pub(crate) fn head(field: usize, kind: TermKind) -> Vec<u8> {
 /// Returns the start of the terms of all texts that begin with `prefix`.
 pub(crate) fn text_prefix(field: usize, kind: TermKind, prefix: &[u8]) -> Vec<u8> {
     let mut term = head(field, kind);
+    // A zero byte ends a term, so it is stored as 1 within the text.
     term.extend(prefix.iter().take(TEXT_BYTES_MAX).map(|byte| (*byte).max(1)));
     term
 }
@@ -51,6 +52,7 @@ pub(crate) fn text_term(field: usize, kind: TermKind, text: &[u8]) -> Vec<u8> {
 
 pub(crate) fn number_term(field: usize, number: f64) -> Vec<u8> {
     let bits = number.to_bits();
+    // Transform the bits so that their big-endian bytes sort like the numbers.
     let ordered = if number.is_sign_negative() { !bits } else { bits | 1 << 63 };
 
     let mut term = head(field, TermKind::Number);

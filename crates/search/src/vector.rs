@@ -65,14 +65,17 @@ impl VectorField {
         let mut component = None;
         let mut dimensions = None;
         let mut metric = None;
-        let mut graph = [16, 200];
+        // These settings of an HNSW graph are only reported, because every search is exact.
+        let mut max_edges = 16;
+        let mut ef_construction = 200;
         while let Some(option) = options.keyword() {
             match option.as_str() {
                 "TYPE" => component = Some(one_of(&COMPONENTS, &option, &mut options)?),
                 "DISTANCE_METRIC" => metric = Some(one_of(&METRICS, &option, &mut options)?),
                 "DIM" => dimensions = Some(options.count(&option)?),
-                "M" => graph[0] = options.count(&option)?,
-                "EF_CONSTRUCTION" => graph[1] = options.count(&option)?,
+                "M" => max_edges = options.count(&option)?,
+                "EF_CONSTRUCTION" => ef_construction = options.count(&option)?,
+                // These are checked to be numbers that are not negative, and then ignored.
                 "INITIAL_CAP" | "BLOCK_SIZE" | "EF_RUNTIME" | "EPSILON" => _ = options.weight(&option)?,
                 _ => return Err(unsupported(&format!("the option {option} of a vector field"))),
             }
@@ -84,7 +87,7 @@ impl VectorField {
         if !(1..=DIMENSIONS_MAX).contains(&dimensions) {
             return Err(invalid(format!("DIM must be 1 to {DIMENSIONS_MAX}")));
         }
-        Ok(VectorField { algorithm, component, dimensions, metric, graph })
+        Ok(VectorField { algorithm, component, dimensions, metric, graph: [max_edges, ef_construction] })
     }
 
     /// Returns the size of a vector in bytes.
@@ -107,7 +110,8 @@ impl VectorField {
     /// Decodes the little-endian components of a vector.
     fn numbers(&self, blob: &[u8]) -> Vec<f64> {
         fn each<const N: usize>(blob: &[u8], read: impl Fn([u8; N]) -> f64) -> Vec<f64> {
-            blob.as_chunks().0.iter().map(|bytes| read(*bytes)).collect()
+            let (components, _) = blob.as_chunks::<N>();
+            components.iter().map(|bytes| read(*bytes)).collect()
         }
 
         match self.component {
@@ -133,6 +137,8 @@ impl VectorField {
     }
 
     /// Returns the distance between the vector of a query and that of a document.
+    ///
+    /// The result is rounded to `f32` unless the components are `f64`. A NaN becomes infinity.
     pub(crate) fn distance(&self, query: &[f64], blob: &[u8]) -> f64 {
         let other = self.numbers(blob);
         let product = |one: &[f64], other: &[f64]| sum(one, other, |x, y| x * y);

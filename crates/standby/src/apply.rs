@@ -135,6 +135,8 @@ impl Target<'_> {
         let mut steps = vec![step];
         while let Some(step) = steps.pop() {
             let is_long = bytes_of(step.changes) > PAGE_BYTES as usize;
+            // A step that is short or cannot be halved is tried whole. Only a refusal as too large then leads to
+            // halving.
             let [earlier, later] = match step.halves() {
                 Some(halves) if is_long => halves,
                 halves => {
@@ -156,6 +158,7 @@ impl Target<'_> {
         step: Step<'_>,
     ) -> Result<()> {
         let mut parts = step.by_member(members);
+        // A new connection to the source checks that it still has the newest change that was received.
         let points = parts.iter().map(|part| part.at).chain([source.seen]);
         source.seen = points.max_by_key(|point| point.last_change).unwrap_or_default();
 
@@ -192,6 +195,9 @@ impl Target<'_> {
     }
 
     /// Commits the writes of a step together with the states that its members then have.
+    ///
+    /// Members are the replicated namespaces. A link without a roster has only one, whose state is stored in the
+    /// position. If the commit fails, `self.position` and `members` stay as they were.
     async fn commit_step(
         &mut self,
         members: &mut Members,
@@ -235,6 +241,8 @@ impl Target<'_> {
     }
 
     /// Adds the writes that empty the members which end with a step, and returns the roster without them.
+    ///
+    /// Members are the replicated namespaces, and the roster is their stored list. The namespaces are dropped later.
     fn retire(
         &self,
         members: &Members,
@@ -278,6 +286,8 @@ impl Target<'_> {
 
     /// Returns the writes that give `keys` their values at a state of the source. Large values are first staged under
     /// internal keys, in transactions of their own.
+    ///
+    /// Fails as too large if a value needs staging and `may_stage` is false.
     pub(crate) async fn fetch_whole(
         &mut self,
         source: &mut Peer<'_>,
@@ -288,6 +298,7 @@ impl Target<'_> {
     ) -> Result<Vec<Write>> {
         let keys = Vec::from_iter(keys);
         let mut writes = Vec::with_capacity(keys.len());
+        // The element at which the first unfinished key continues, if only a part of it has arrived.
         let mut entry = None::<Vec<u8>>;
         let mut room = PAGE_BYTES as usize;
 

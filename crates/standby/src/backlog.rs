@@ -37,6 +37,9 @@ impl Backlog {
     /// Adds the changes of a page to the backlog, and takes out those that can now be applied, with the barrier that they
     /// reach and the members that end. Removes from `cut.joined` each new member whose name still belongs to a member
     /// that does not end yet.
+    ///
+    /// `cut` is the page, and members are the replicated namespaces. A barrier is a stamp of the source: a standby that
+    /// reaches it has every write that was acknowledged before it.
     pub(crate) fn add(&mut self, cut: &mut Cut, members: &Members) -> Advance {
         self.changes.append(&mut cut.changes);
         // A member that was idle can get a change below the stamps of the others.
@@ -70,6 +73,7 @@ impl Backlog {
     /// the order of time, so an incomplete last millisecond is held back, unless its changes fill a page.
     fn end_of_advance(&self, cut: &Cut) -> Stamp {
         let end = cut.end.completed();
+        // The end of the last millisecond that `end` covers completely.
         let whole_ms = Stamp::first_of(end.next().time_ms()).previous();
         let is_cut_short = end < cut.present;
         if is_cut_short && bytes_of(&self.changes[self.count_until(whole_ms)..]) < PAGE_BYTES as usize {

@@ -96,6 +96,9 @@ impl Site {
     }
 
     /// Executes `STANDBY ADD` for the user `caller`.
+    ///
+    /// Registers the address `standby` in the link of `namespace`. A standby is identified by its lineage, which stays
+    /// the same when a copy replaces its namespace.
     pub fn add<'f>(
         &'f self,
         namespace: NamespaceId,
@@ -148,6 +151,9 @@ impl Site {
     }
 
     /// Executes `STANDBY FOLLOW` for the user `caller`.
+    ///
+    /// Makes `namespace` a standby of `source`. It continues from its position if that is in the source's history, and
+    /// otherwise copies the source. `may_replace` forces a copy, and allows it to overwrite existing keys.
     pub fn follow<'f>(
         &'f self,
         namespace: NamespaceId,
@@ -228,6 +234,8 @@ impl Site {
     }
 
     /// Executes `STANDBY SWITCH`.
+    ///
+    /// Exchanges the roles of this primary and its standby without losing a write, and waits until that is done.
     pub fn switch<'f>(&'f self, namespace: NamespaceId, standby: Option<&'f str>) -> Boxed<'f, Result<()>> {
         Box::pin(async move {
             let info = self.latest(namespace).await?;
@@ -250,6 +258,7 @@ impl Site {
                 Role::Primary if after.id == info.id => {
                     Err(failure("the switch was given up with STANDBY PROMOTE"))
                 }
+                // The id has changed, so a standby within this cluster has replaced the namespace.
                 Role::Primary => self.recreate_as_standby(&info, to).await.map_err(|error| {
                     failure(format!(
                         "the switch is complete, but {to} could not be recreated as a standby: {error}"

@@ -115,10 +115,10 @@ impl Task<'_> {
         self.drop_retired(target, &mut members.roster).await?;
         self.site.stay_above(members.namespaces(), source.epoch).await?;
 
-        if !has_all(target, &source) {
+        if !has_last_write_of_switch(target, &source) {
             self.stream(target, &mut members, peers, backlog, &source).await?;
         }
-        if !has_all(target, &source) {
+        if !has_last_write_of_switch(target, &source) {
             return Ok(Outcome::Changed);
         }
 
@@ -188,10 +188,12 @@ impl Task<'_> {
         note_outdated(target, members, &cut.dropped).await?;
         let Advance { mut changes, end, barrier, retired } = backlog.add(&mut cut, members);
         let has_same_members = retired.is_empty() && cut.joined.is_empty();
+        // Even without changes, the position is stored if a switch or a client may wait for it, or to keep the lag
+        // current.
         let is_awaited = source.last_stamp.is_some()
             || barrier.is_some_and(|barrier| barrier.0 > target.position.source.stamp);
-        let is_due = current_ms.abs_diff(target.position.current_ms) >= WAIT.as_millis() as u64 / 2;
-        if !changes.is_empty() || !has_same_members || is_awaited || is_due {
+        let is_lag_update_due = current_ms.abs_diff(target.position.current_ms) >= WAIT.as_millis() as u64 / 2;
+        if !changes.is_empty() || !has_same_members || is_awaited || is_lag_update_due {
             if is_mutated!("standby-splits-transactions") {
                 let half: Vec<_> = changes.drain(..changes.len() / 2).collect();
                 let step = Step { changes: &half, end, current_ms, barrier: None, retired: &[] };
@@ -222,6 +224,7 @@ impl Task<'_> {
         let node = &self.site.node;
         let revision = source.link.revision;
         let pause = REQUEST_EVERY.max(REQUEST_EVERY_MEMBER * points.len() as u32);
+        // The end of the previous page. Only the first request to a cluster lists the members; later ones continue it.
         let mut after = None;
         let mut bytes = PAGE_BYTES;
 
@@ -286,6 +289,8 @@ async fn note_outdated(target: &mut Target<'_>, members: &mut Members, dropped: 
 /// switch, if members join or end, or if the source has a newer epoch or link than `source` describes.
 fn is_last_page(cut: &Cut, source: &Description) -> bool {
     let end = cut.end.completed();
+    // For a cluster, `source.last_stamp` is a barrier (a stamp of the namespace that holds the link). It counts as
+    // reached once the changes of the members are complete up to the stamp that comes with it.
     let reached = match cut.barrier {
         Some((barrier, stamp)) => (end >= stamp).then_some(barrier),
         None => Some(end),
@@ -296,6 +301,7 @@ fn is_last_page(cut: &Cut, source: &Description) -> bool {
     has_last_write || changes_members || cut.epoch > source.epoch || cut.revision > source.link.revision
 }
 
-fn has_all(target: &Target<'_>, source: &Description) -> bool {
+/// Returns whether the source has stopped its writes for a switch, and the standby has applied all of them.
+fn has_last_write_of_switch(target: &Target<'_>, source: &Description) -> bool {
     source.last_stamp.is_some_and(|last| target.position.source.stamp >= last)
 }

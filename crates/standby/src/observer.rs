@@ -128,6 +128,8 @@ impl Site {
         addresses.map(|address| self.observations.last(&(holder.id.id(), address.clone()))).collect()
     }
 
+    /// Returns the time, in milliseconds, of the oldest position among a link's standbys, or 0 if any is unknown or
+    /// invalid.
     fn oldest_standby_time(&self, holder: &NamespaceInfo) -> u64 {
         let stamps = self
             .observed_standbys(holder)
@@ -205,8 +207,9 @@ impl Site {
                     return Ok(true);
                 }
 
+                let (_, address) = &side;
                 let current = self.namespaces().by_id(holder.id);
-                if !current.is_some_and(|current| current.settings.link().standbys.contains_key(&side.1)) {
+                if !current.is_some_and(|current| current.settings.link().standbys.contains_key(address)) {
                     return Ok(false);
                 }
                 self.observations.await_stamp(&side, stamp.0);

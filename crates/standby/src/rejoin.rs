@@ -128,7 +128,8 @@ impl Task<'_> {
     /// Changes that only removed expired data are undone first.
     pub(crate) async fn rejoin_if_unchanged(&self, successor: &str, fork: Fork) -> Result<()> {
         let mut target = self.claim().await?;
-        match self.examine(&mut target, successor, fork, Divergence::Writes).await?.1 {
+        let (_, divergence) = self.examine(&mut target, successor, fork, Divergence::Writes).await?;
+        match divergence {
             Divergence::None => self.follow_from(target, successor, fork).await,
             // The successor may have renewed what has expired here.
             Divergence::Expiry => {
@@ -141,7 +142,9 @@ impl Task<'_> {
         }
     }
 
-    /// Returns the members to their states at the fork, or has them copied if their histories do not allow that.
+    /// Undoes the changes that the members (replicated namespaces) have had since the fork, which is the last state
+    /// shared with `successor`, and becomes its standby. If the histories do not allow that, or a value is too large,
+    /// takes the role `Copying` instead.
     pub(crate) async fn rewind(&self, successor: &str, fork: Fork) -> Result<()> {
         let mut target = self.claim().await?;
         let (members, divergence) =
@@ -168,6 +171,7 @@ impl Task<'_> {
         target: &mut Target<'_>,
         ForkedMember { info, own }: &ForkedMember,
     ) -> Result<()> {
+        // The old values are fetched like those of a source, from a peer that is this namespace itself.
         let mut own_past = self.peer(&self.info.name)?;
         let last = self.fence(info).await?;
 

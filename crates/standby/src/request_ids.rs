@@ -21,6 +21,9 @@ const PAGE_BYTES: u32 = 1 << 20;
 
 impl Site {
     /// Answers [`Request::IdempotencyRecords`].
+    ///
+    /// Returns, for each of the first `states`, its namespace's number of shards and a page of its request id records.
+    /// The first page begins at `from`. Stops after about `PAGE_BYTES` in total, so the last page can be incomplete.
     pub(crate) async fn read_request_ids(
         &self,
         holder: NamespaceId,
@@ -29,24 +32,24 @@ impl Site {
     ) -> Result<Vec<(u16, RequestPage)>> {
         let mut pages = Vec::new();
         let mut room = PAGE_BYTES;
-        let mut first = (from.shard, Bytes::from(from.key));
+        let mut start = (from.shard, Bytes::from(from.key));
 
         for at in states {
             let (namespace, stamp) = self.closed_state(holder, at, false).await?;
-            let mut all = RequestPage { records: Vec::new(), next: Some(std::mem::take(&mut first)) };
+            let mut collected = RequestPage { records: Vec::new(), next: Some(std::mem::take(&mut start)) };
             while room > 0
-                && let Some(place) = all.next.take().filter(|(shard, _)| *shard < namespace.shards())
+                && let Some(place) = collected.next.take().filter(|(shard, _)| *shard < namespace.shards())
             {
                 let (shard, key) = place;
                 let page = self.node.request_records(namespace, stamp, shard, key, room).await?;
                 let bytes: usize =
                     page.records.iter().map(|record| record.key.len() + record.value.len()).sum();
                 room = room.saturating_sub(u32::try_from(bytes).unwrap_or(u32::MAX));
-                all.records.extend(page.records);
-                all.next = page.next;
+                collected.records.extend(page.records);
+                collected.next = page.next;
             }
 
-            pages.push((namespace.shards(), all));
+            pages.push((namespace.shards(), collected));
             if room == 0 {
                 break;
             }

@@ -189,10 +189,10 @@ impl Site {
 
         let mut after = Position::end_of(stamp.previous());
         while after.completed() < stamp {
-            let page = match self.node.patches(info.id, after, 1).await {
+            let (page, _) = match self.node.patches(info.id, after, 1).await {
                 Err(error) if is_gone(&error) => return Ok(false),
-                other => other?.0,
-            };
+                other => other?,
+                };
             if let Some(first) = page.changes.first() {
                 return Ok(first.position.stamp != stamp);
             }
@@ -201,7 +201,9 @@ impl Site {
         Ok(true)
     }
 
-    /// Returns the member of a link that has the history of `point`, or `None` if a cluster has dropped it.
+    /// Returns the member (replicated namespace) of `holder`'s link that has the history of `point`, or `None` if a
+    /// cluster has dropped it. Fails while the link has no complete data, unless `is_own` says that the link reads its
+    /// own past.
     async fn member_with(
         &self,
         holder: NamespaceId,

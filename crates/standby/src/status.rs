@@ -80,7 +80,7 @@ impl Site {
     /// the last answers of its standbys.
     fn status_of_role(&self, info: &NamespaceInfo) -> LinkStatus {
         let link = info.settings.link();
-        let (until, unreplicated) = match link.role {
+        let (complete_until, unreplicated_after) = match link.role {
             Role::Primary => (link.fork.map(|fork| fork.other), None),
             Role::Superseded { fork, .. } => (Some(fork.own), Some(Position::end_of(Stamp(fork.own.stamp)))),
             _ => (None, None),
@@ -93,8 +93,8 @@ impl Site {
             term: link.term,
             source: link.role.source().map(str::to_owned),
             standbys: link.standbys.keys().cloned().collect(),
-            complete_until: until.filter(|point| point.stamp > 0).map(time_of),
-            unreplicated_after: unreplicated
+            complete_until: complete_until.filter(|point| point.stamp > 0).map(time_of),
+            unreplicated_after: unreplicated_after
                 .filter(|_| !link.covers_cluster)
                 .map(self.node.cursors_of(info.id)),
             ..LinkStatus::default()

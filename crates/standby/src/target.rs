@@ -119,7 +119,8 @@ impl Site {
             .await?;
 
         let mut messages = Vec::new();
-        let has_unnamed_writes = match &mut outcome {
+        // The replies do not name the written keys after a flush, a lost answer or an unknown outcome.
+        let may_have_unreported_writes = match &mut outcome {
             TransactionOutcome::Done(replies) => {
                 for reply in replies {
                     reply.take_messages(&mut messages);
@@ -128,7 +129,7 @@ impl Site {
             }
             other => matches!(other, TransactionOutcome::Error(error) if error.is_unknown()),
         };
-        if has_unnamed_writes && self.node.pubsub().publishes_writes() {
+        if may_have_unreported_writes && self.node.pubsub().publishes_writes() {
             messages.push(Publication::any_written());
         }
         for message in messages {

@@ -167,6 +167,8 @@ impl Site {
 
             for (key, digest) in &page.patches {
                 let digest = u64::from_le_bytes(digest[..].try_into().map_err(|_| unreadable())?);
+                // A collection that continues from the previous page has been counted there. The digest 0 means an
+                // expired key.
                 let is_continued = span.from.entry.is_some() && span.from.key == key;
                 result.keys += u64::from(digest != 0 && !is_continued);
                 if own.remove(key).unwrap_or(0) != digest {
@@ -188,6 +190,7 @@ impl Site {
         span: &Span<'_>,
         time_ms: u64,
     ) -> Result<BTreeMap<Bytes, u64>> {
+        // This id only serves to compute which shard a key has at the source.
         let source_layout = NamespaceId::new(0, Mode::Strong, span.shards);
         let time_ms = self.expiry_time(namespace, time_ms);
         let mut digests = BTreeMap::<Bytes, u64>::new();
@@ -205,6 +208,7 @@ impl Site {
                     }
                     let end =
                         span.end.filter(|end| end.key == start.key).and_then(|end| end.entry.as_deref());
+                    // A large collection arrives in several parts, whose digests add up.
                     let sum = digests.entry(start.key).or_default();
                     *sum = sum.wrapping_add(digest_of(&patch, end, time_ms)?);
                 }

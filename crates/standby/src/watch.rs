@@ -17,6 +17,7 @@ const CONFIRM_WITHIN: Duration = Duration::from_secs(2);
 const STEP_DOWN_WITHIN: Duration = Duration::from_secs(30);
 
 impl Task<'_> {
+    /// Polls all standbys of the link, and ends as soon as one of the polls does, usually by stepping down.
     pub(crate) async fn watch(&self) -> Result<()> {
         let errors = Mutex::default();
         let mut all: Vec<Boxed<'_, _>> = Vec::new();
@@ -94,6 +95,7 @@ impl Task<'_> {
         let own = self.site.point(self.info, 0);
         let link = self.link();
         let term = other.link.term;
+        // The higher term wins, and the lineage breaks a tie.
         let takes_precedence =
             other.link.role == Role::Primary && (term, other.history.lineage) > (link.term, own.lineage);
         // A restored backup has no state in common with the standby of its original.

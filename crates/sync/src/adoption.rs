@@ -48,8 +48,9 @@ impl AdoptionProgress {
             adopt,
         };
 
-        let by_position = adopting.by_position(core);
-        let local_end = if by_position { core.log.prefix_end() } else { core.log.applied.op };
+        let is_prefix_committed = adopting.is_prefix_committed(core);
+        // Unapplied local items need not be fetched again only if they are known to be committed.
+        let local_end = if is_prefix_committed { core.log.prefix_end() } else { core.log.applied.op };
         if local_end < target {
             adopting.final_done = false;
             let doubtful = core.log.tail().iter().map(|item| item.op).filter(|op| *op <= target).collect();
@@ -66,7 +67,7 @@ impl AdoptionProgress {
     /// to be committed without asking another replica. That holds if this replica is in the highest epoch
     /// that was reported to the leader-elect, whose members hold only committed items at or below an applied
     /// index, and the starting index does not belong to the new epoch.
-    fn by_position(&self, core: &Core) -> bool {
+    fn is_prefix_committed(&self, core: &Core) -> bool {
         core.log.epoch == self.adopt.basis_epoch
             && self.adopt.applied.op.epoch() <= self.adopt.basis_epoch
             && core.replica_state == ReplicaState::Complete
@@ -134,6 +135,8 @@ impl AdoptionProgress {
                     core.shipped(done.transfer_kind, upto);
                 }
 
+                // A delta or files carry keys instead of items, so an item that they do not confirm may still be
+                // committed.
                 self.named_all = done.transfer_kind == TransferKind::Items;
                 self.confirmed.extend(done.confirmed);
                 self.confirmed.extend(done.items);
@@ -195,14 +198,14 @@ impl AdoptionProgress {
     /// have a leader, because an epoch that never gets one decides nothing.
     pub(crate) fn adopt(self, core: &mut Core, held: &mut Vec<(OpId, Outcome)>, out: &mut Effects) {
         let target = self.adopt.applied;
-        let by_position = self.by_position(core);
+        let is_prefix_committed = self.is_prefix_committed(core);
 
         let basis: BTreeSet<OpId> = self.adopt.basis.iter().map(|basis| basis.item.op).collect();
         let is_in_new_log = |op: OpId| {
             if op > target.op {
                 basis.contains(&op)
             } else {
-                by_position || self.confirmed.contains(&op) || op <= core.log.applied.op
+                is_prefix_committed || self.confirmed.contains(&op) || op <= core.log.applied.op
             }
         };
         let tail: Vec<OpId> = core.log.tail().iter().map(|item| item.op).collect();
@@ -251,11 +254,11 @@ impl AdoptionProgress {
     /// cancelled if it is known to be absent from the epoch's log.
     fn outcome(&self, core: &Core, op: OpId, in_basis: bool) -> Outcome {
         let target = self.adopt.applied.op;
-        let is_kept_by_position = self.by_position(core) && core.log.has_in_tail(op);
-        if in_basis || (op <= target && (is_kept_by_position || self.confirmed.contains(&op))) {
+        let is_kept_in_prefix = self.is_prefix_committed(core) && core.log.has_in_tail(op);
+        if in_basis || (op <= target && (is_kept_in_prefix || self.confirmed.contains(&op))) {
             Outcome::Kept
         } else if op > target
-            || (self.named_all && !self.by_position(core))
+            || (self.named_all && !self.is_prefix_committed(core))
             || !core.config.holds(Rule::UnknownIsNoRefusal)
         {
             Outcome::Cancelled

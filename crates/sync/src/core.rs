@@ -163,6 +163,7 @@ impl Core {
             return;
         }
 
+        // When passing a commit index that came with the leader's digest, keep the local digest for a comparison.
         let Core { log, compared_at, reached, .. } = self;
         let moved = log.advance(target, |applied| {
             while let Some(&(commit_index, _)) = compared_at.front()

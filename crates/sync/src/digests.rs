@@ -48,7 +48,7 @@ impl Digests {
     }
 
     /// Records the digest of the member at `position` for `commit_index`, and compares it with the other members'
-    /// digests. Reports a member that differs from a majority, which is `need` members, or reports once that all
+    /// digests. Reports a member that differs from at least `majority` members that agree, or reports once that all
     /// `voters` have replied and no majority agrees. `needs_majority` is false only in tests that disable that
     /// rule.
     pub(crate) fn vote(
@@ -57,7 +57,7 @@ impl Digests {
         position: usize,
         digest: Digest,
         voters: usize,
-        need: usize,
+        majority: usize,
         needs_majority: bool,
     ) -> Verdict {
         let Some(vote) = self.announced.iter_mut().find(|vote| vote.commit_index == commit_index) else {
@@ -75,7 +75,7 @@ impl Digests {
             return Verdict::Fine;
         };
 
-        if count(most_common) >= need || !needs_majority {
+        if count(most_common) >= majority || !needs_majority {
             vote.votes.retain(|(position, _)| *position != divergent);
             Verdict::Divergent(divergent)
         } else if vote.votes.len() >= voters && !vote.alarmed {

@@ -5,7 +5,7 @@ use crate::effect::{Ask, Effect, Effects};
 use crate::membership::Membership;
 use crate::message::{Adopt, Gather, Message, Piece, Want};
 use crate::mutations::Rule;
-use crate::node::Replica;
+use crate::node::{CatchUp, Replica};
 use crate::role::Role;
 use crate::role::follower::PromiseVerdict;
 use crate::role::leader::Leader;
@@ -17,6 +17,8 @@ impl Replica {
     /// Handles the control plane's nomination of this store as the manager (leader-elect) of `epoch`. The replica
     /// starts to collect the members' promises. If it has already promised this epoch or a higher one, or is
     /// rebuilding or not a member, it asks for another nomination instead.
+    ///
+    /// A repeated nomination is ignored. A rebuilding replica that is the only member ends its rebuild and accepts.
     pub(crate) fn nominate(&mut self, now: Moment, epoch: Epoch, membership: Membership, out: &mut Effects) {
         let promise = self.own_promise(epoch);
         let is_acting = match &self.role {
@@ -74,8 +76,8 @@ impl Replica {
         if let Some(adopting) = self.adopting.take() {
             adopting.abandon(out);
         }
-        if let Some(filling) = self.filling.take() {
-            out.push(Effect::DropTransfer { transfer: filling.0.id });
+        if let Some(catch_up) = self.catch_up.take() {
+            out.push(Effect::DropTransfer { transfer: catch_up.incoming.id });
         }
     }
 
@@ -113,7 +115,7 @@ impl Replica {
 
     /// Asks all members, including this replica, to adopt the new epoch's initial log (the basis), which has
     /// just been fixed.
-    pub(crate) fn frozen(&mut self, now: Moment, out: &mut Effects) {
+    pub(crate) fn request_adoption(&mut self, now: Moment, out: &mut Effects) {
         let Role::Manager(manager) = &self.role else { return };
         let Some(adopt) = manager.adopt_message() else { return };
 
@@ -165,10 +167,12 @@ impl Replica {
             self.depose(out);
         }
 
+        // Only an established leader names its own epoch as that of the basis. The epoch then has a leader, so the
+        // outcomes of this replica's formerly pending items are final.
         let is_from_leader = adopting.adopt.basis_epoch == adopting.adopt.promise.epoch;
         adopting.adopt(&mut self.core, &mut self.held, out);
         if is_from_leader {
-            self.epoch_leads(self.core.log.epoch, out);
+            self.settle_held_items(self.core.log.epoch, out);
         }
 
         self.reads.new_epoch();
@@ -232,7 +236,7 @@ impl Replica {
         self.role = Role::Leader(Box::new(leader));
         let epoch = self.core.promise.epoch;
         out.push(Effect::Lead { epoch });
-        self.epoch_leads(epoch, out);
+        self.settle_held_items(epoch, out);
     }
 
     /// Handles `Resume`: starts fetching the committed data up to the target that the leader chose within the
@@ -245,18 +249,19 @@ impl Replica {
         sources: &[StoreId],
         out: &mut Effects,
     ) {
-        self.epoch_leads(epoch, out);
+        self.settle_held_items(epoch, out);
 
         // If the source replicas have garbage-collected the history that the running catch-up transfer needs,
         // restart it with the newer target index.
-        let is_outrun = |(incoming, old): &(Incoming, Applied)| incoming.exhausted && upto.op > old.op;
-        if self.filling.as_deref().is_some_and(is_outrun) {
+        let is_outrun = |running: &CatchUp| running.incoming.exhausted && upto.op > running.target.op;
+        if self.catch_up.as_deref().is_some_and(is_outrun) {
             self.abandon(out);
         }
 
-        if !self.core.in_epoch(epoch) || self.adopting.is_some() || self.filling.is_some() {
+        if !self.core.in_epoch(epoch) || self.adopting.is_some() || self.catch_up.is_some() {
             return;
         }
+        // Nothing is missing, so tell the leader what this replica has.
         if upto.op <= self.core.log.applied.op {
             self.core.say_hello(self.core.promise.manager, out);
             return;
@@ -268,7 +273,7 @@ impl Replica {
             doubtful: Vec::new(),
         };
         let incoming = Incoming::begin(&mut self.core, now, want, sources, out);
-        self.filling = Some(Box::new((incoming, upto)));
+        self.catch_up = Some(Box::new(CatchUp { incoming, target: upto }));
     }
 
     /// Passes a received piece (chunk of data) to the transfer that it may belong to: one that fetches data for a
@@ -281,8 +286,8 @@ impl Replica {
         }
 
         self.end_outrun(out);
-        if let Some(filling) = &mut self.filling {
-            filling.0.piece(&self.core, now, piece, out);
+        if let Some(catch_up) = &mut self.catch_up {
+            catch_up.incoming.piece(&self.core, now, piece, out);
         }
     }
 
@@ -293,15 +298,15 @@ impl Replica {
     /// else would end the transfer.
     pub(crate) fn end_outrun(&mut self, out: &mut Effects) {
         let applied = self.core.log.applied.op;
-        if let Some(outrun) = self.filling.take_if(|filling| filling.1.op <= applied) {
-            out.push(Effect::DropTransfer { transfer: outrun.0.id });
+        if let Some(outrun) = self.catch_up.take_if(|catch_up| catch_up.target.op <= applied) {
+            out.push(Effect::DropTransfer { transfer: outrun.incoming.id });
             self.core.say_hello(self.core.promise.manager, out);
         }
     }
 
     pub(crate) fn preparing(&mut self, transfer: TransferId) {
         let adopting = self.adopting.iter_mut().flat_map(|adopting| &mut adopting.incoming);
-        let mut transfers = adopting.chain(self.filling.iter_mut().map(|filling| &mut filling.0));
+        let mut transfers = adopting.chain(self.catch_up.iter_mut().map(|catch_up| &mut catch_up.incoming));
         if let Some(incoming) = transfers.find(|incoming| incoming.id == transfer) {
             incoming.preparing(&self.core);
         }
@@ -313,10 +318,10 @@ impl Replica {
         if let Some(adopting) = &mut self.adopting {
             adopting.cannot_serve(&mut self.core, now, transfer, out);
         }
-        if let Some(filling) = &mut self.filling
-            && filling.0.id == transfer
+        if let Some(catch_up) = &mut self.catch_up
+            && catch_up.incoming.id == transfer
         {
-            filling.0.next_source(&mut self.core, now, out);
+            catch_up.incoming.next_source(&mut self.core, now, out);
         }
     }
 
@@ -329,14 +334,14 @@ impl Replica {
             self.try_adopt(out);
         }
 
-        let Some(filling) = &mut self.filling else { return };
-        if filling.0.id != transfer || !filling.0.ingested(&self.core, now, number, out) {
+        let Some(catch_up) = &mut self.catch_up else { return };
+        if catch_up.incoming.id != transfer || !catch_up.incoming.ingested(&self.core, now, number, out) {
             return;
         }
 
-        let transfer_kind = filling.0.transfer_kind;
-        let upto = filling.1;
-        self.filling = None;
+        let transfer_kind = catch_up.incoming.transfer_kind;
+        let upto = catch_up.target;
+        self.catch_up = None;
         self.core.shipped(transfer_kind, upto.op);
         self.core.install(upto, out);
         self.core.advance_applied(out);

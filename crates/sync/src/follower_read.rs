@@ -83,11 +83,12 @@ impl FollowerReads {
         let read = self.waiting.iter_mut().find(|read| read.id == answer.id && read.epoch == answer.epoch);
         if let Some(read) = read {
             read.answer = Some(answer.keys.clone());
-            self.look(core, out);
+            self.release_ready(core, out);
         }
     }
 
-    pub(crate) fn point_at(&mut self, core: &Core, sent: Moment, committed: OpId) {
+    /// Records the commit index that the leader has confirmed in reply to the request made at the time `sent`.
+    pub(crate) fn commit_index_confirmed(&mut self, core: &Core, sent: Moment, committed: OpId) {
         if self.confirmed.is_none_or(|(last, _)| last < sent) {
             self.confirmed = Some((sent, committed));
         }
@@ -104,7 +105,7 @@ impl FollowerReads {
 
     /// Releases the waiting follower reads that can now be served locally: the leader has reported the last
     /// committed writes of their keys, and this replica stores those.
-    pub(crate) fn look(&mut self, core: &Core, out: &mut Effects) {
+    pub(crate) fn release_ready(&mut self, core: &Core, out: &mut Effects) {
         self.freshen(core);
         if !core.has_history() {
             return;
@@ -124,6 +125,8 @@ impl FollowerReads {
                 return true;
             }
 
+            // Zero in `committed` means that the key is read at the applied index. Only a labelled read (`GETV`)
+            // reports a write that is still in flight.
             let visible: Vec<KeyState> = keys
                 .as_slice()
                 .iter()

@@ -17,6 +17,14 @@ use crate::role::leader::Leader;
 use crate::transfer::{Incoming, Servings};
 use crate::types::{Applied, Epoch, Moment, OpId, Promise, RecordId, ReplicaState, StoreId, Token};
 
+/// A catch-up transfer, which fetches the committed data that a follower lacks within its epoch.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct CatchUp {
+    pub(crate) incoming: Incoming,
+    /// The applied index that the replica has once the transfer is complete.
+    pub(crate) target: Applied,
+}
+
 /// One member of a replica group. See the crate documentation for the requirements on its driver.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Replica {
@@ -24,7 +32,7 @@ pub struct Replica {
     pub(crate) role: Role,
     pub(crate) adopting: Option<Box<AdoptionProgress>>,
     /// The running catch-up transfer within the adopted epoch, with its target.
-    pub(crate) filling: Option<Box<(Incoming, Applied)>>,
+    pub(crate) catch_up: Option<Box<CatchUp>>,
     pub(crate) servings: Servings,
     pub(crate) reads: FollowerReads,
     /// The items that were pending when this replica was deposed and whose clients are waiting. Each has the
@@ -74,7 +82,7 @@ impl Replica {
             core,
             role: Role::Follower,
             adopting: None,
-            filling: None,
+            catch_up: None,
             servings: Servings::default(),
             reads: FollowerReads::default(),
             held: Vec::new(),
@@ -122,7 +130,7 @@ impl Replica {
             }
             Input::Ingested { transfer, number } => self.ingested(now, transfer, number, out),
             Input::StepDown(why) => self.step_down(now, why, out),
-            input @ (Input::PieceRead { .. } | Input::PieceFailed { .. }) => self.servings.driver(input, out),
+            input @ (Input::PieceRead { .. } | Input::PieceFailed { .. }) => self.servings.piece_read(input, out),
         }
 
         self.assert_invariants();
@@ -201,7 +209,7 @@ impl Replica {
 
         let answer = self.core.promised(manager.promise);
         if manager.promised(&self.core, now, self.core.id, answer) {
-            self.frozen(now, out);
+            self.request_adoption(now, out);
         }
     }
 
@@ -227,7 +235,7 @@ impl Replica {
         match message {
             Message::Write { epoch, item, commit_index } => {
                 self.core.write(from, epoch, item, commit_index, out);
-                self.epoch_leads(epoch, out);
+                self.settle_held_items(epoch, out);
                 self.after_applied(out);
             }
             Message::Ack { epoch, first, last, applied } => {
@@ -248,7 +256,7 @@ impl Replica {
                 if let Role::Manager(manager) = &mut self.role
                     && manager.promised(&self.core, now, from, *answer)
                 {
-                    self.frozen(now, out);
+                    self.request_adoption(now, out);
                 }
             }
             Message::Refused { epoch, promised } => self.refused(now, epoch, promised, out),
@@ -274,9 +282,10 @@ impl Replica {
                 }
 
                 self.core.commit_index(epoch, commit_index, out);
-                self.epoch_leads(epoch, out);
+                self.settle_held_items(epoch, out);
                 self.after_applied(out);
 
+                // Acknowledge the whole durable prefix again, in case an earlier acknowledgement was lost.
                 if self.core.in_epoch(epoch) && self.core.counts() {
                     self.core.ack(from, epoch, 1, self.core.log.durable_serial(), out);
                 } else if self.core.promise.epoch > epoch {
@@ -301,7 +310,7 @@ impl Replica {
             }
             Message::CommitIndexAt { epoch, sent, committed } => {
                 if self.core.in_epoch(epoch) {
-                    self.reads.point_at(&self.core, sent, committed);
+                    self.reads.commit_index_confirmed(&self.core, sent, committed);
                 }
             }
             Message::Quarantine { epoch, commit_index } => {
@@ -376,7 +385,7 @@ impl Replica {
                 self.core.log.trim(upto.serial());
             }
             if !self.reads.is_empty() {
-                self.reads.look(&self.core, out);
+                self.reads.release_ready(&self.core, out);
             }
         }
     }
@@ -413,6 +422,8 @@ impl Replica {
         }
     }
 
+    /// Runs the timers of the replica: persists the applied index, drives the incoming and outgoing transfers, and then
+    /// runs the timers of its role.
     fn tick(&mut self, now: Moment, out: &mut Effects) {
         self.core.tick_applied(now, out);
         self.servings.tick(&self.core, now, out);
@@ -423,15 +434,15 @@ impl Replica {
         }
 
         self.end_outrun(out);
-        if let Some(filling) = &mut self.filling {
-            filling.0.tick(&mut self.core, now, out);
+        if let Some(catch_up) = &mut self.catch_up {
+            catch_up.incoming.tick(&mut self.core, now, out);
         }
 
         match &mut self.role {
             Role::Leader(leader) => leader.tick(&mut self.core, now, out),
             Role::Manager(manager) => {
                 if manager.tick(&mut self.core, now, out) {
-                    self.frozen(now, out);
+                    self.request_adoption(now, out);
                 }
             }
             Role::Follower | Role::Candidate => self.tick_follower(now, out),
@@ -452,7 +463,7 @@ impl Replica {
 
         let epoch = self.core.log.epoch;
         let target = if self.core.announced.epoch() == epoch { self.core.announced.serial() } else { 0 };
-        let has_nothing_to_request = self.filling.is_some() || self.core.holes(target).next().is_none();
+        let has_nothing_to_request = self.catch_up.is_some() || self.core.holes(target).next().is_none();
         self.missing = match self.missing {
             _ if has_nothing_to_request => None,
             // Wait before reporting the gap: the missing items may still arrive on other connections.
@@ -513,7 +524,7 @@ impl Replica {
 
     /// Reports the outcomes of a deposed leader's items. They are final once the adopted epoch is known to
     /// have a leader.
-    pub(crate) fn epoch_leads(&mut self, epoch: Epoch, out: &mut Effects) {
+    pub(crate) fn settle_held_items(&mut self, epoch: Epoch, out: &mut Effects) {
         if !self.held.is_empty() && self.core.in_epoch(epoch) {
             for (op, outcome) in self.held.drain(..) {
                 out.push(Effect::Settled { op, outcome });

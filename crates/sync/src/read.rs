@@ -153,12 +153,14 @@ impl Leader {
             return;
         }
 
+        // The leader alone is a majority, so no round has to confirm its leadership.
         if self.need == 1 {
             let position = self.reads.add(Waiting { asker, round: 0, depends_on, next: 0 });
             self.await_dependencies(core, position, out);
             return;
         }
 
+        // A round that is already running began before this read arrived, so only the next one can confirm it.
         let round = if self.reads.started == self.reads.confirmed {
             self.start_round(core, now, out);
             self.reads.started
@@ -282,6 +284,9 @@ impl Leader {
 
     /// Continues a read whose round is confirmed. The read waits for its first uncommitted dependency, or
     /// completes if there is none.
+    ///
+    /// A round is an exchange of pings by which a majority confirms the leadership. `position` is the read's index in
+    /// the slab plus one.
     fn await_dependencies(&mut self, core: &mut Core, position: u32, out: &mut Effects) {
         let unmet = match self.reads.get(position) {
             Some(waiting) if core.config.holds(Rule::ReadAfterDependencies) => {

@@ -148,7 +148,7 @@ impl Replica {
     /// hold only a state that is newer than the applied index.
     #[must_use]
     pub fn is_readable(&self) -> bool {
-        self.filling.is_none()
+        self.catch_up.is_none()
             && self.core.replica_state == ReplicaState::Complete
             && self.core.log.epoch != Epoch::ZERO
             && self.core.has_history()
@@ -167,14 +167,14 @@ impl Replica {
             return durable;
         }
 
-        let filling = self.filling.as_ref().and_then(|filling| filling.0.since());
+        let catch_up = self.catch_up.as_ref().and_then(|catch_up| catch_up.incoming.since());
         let adopting = self.adopting.as_ref().and_then(|adopting| adopting.since());
         // A leader reads the values of resent items from the tree. It keeps at most a window of such items.
         let resent = match &self.role {
             Role::Leader(leader) => leader.lowest_target(&self.core),
             _ => None,
         };
-        filling.into_iter().chain(adopting).chain(resent).fold(durable, OpId::min)
+        catch_up.into_iter().chain(adopting).chain(resent).fold(durable, OpId::min)
     }
 
     /// Returns the applied index for a stale read, and how many microseconds it may lag behind the committed
@@ -257,7 +257,7 @@ impl Replica {
     /// lead only after receiving the missing data.
     #[must_use]
     pub fn is_behind(&self) -> bool {
-        self.filling.is_some() || self.adopting.is_some()
+        self.catch_up.is_some() || self.adopting.is_some()
     }
 
     /// Returns whether no tick is needed until the next input. An idle shard sends no messages.
@@ -284,7 +284,7 @@ impl Replica {
 
         is_role_idle
             && self.adopting.is_none()
-            && self.filling.is_none()
+            && self.catch_up.is_none()
             && self.servings.is_empty()
             && self.core.quiet()
             && self.core.stored_applied == self.core.log.applied.op

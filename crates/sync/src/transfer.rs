@@ -212,6 +212,8 @@ impl Incoming {
 
     /// Resends the request after a timeout, and switches to the next source if the current one stays silent.
     pub(crate) fn tick(&mut self, core: &mut Core, now: Moment, out: &mut Effects) {
+        // Another source would send its files from the start, so a transfer of files that has made progress gets more
+        // attempts, with longer pauses.
         let earned = earned_tries(self.transfer_kind, self.next);
         let backoff =
             if earned > 0 { PAUSE_BACKOFF_MAX } else { core.transfer_backoff.min(PAUSE_BACKOFF_MAX) };
@@ -364,6 +366,7 @@ impl Servings {
         };
 
         self.begun += 1;
+        let (_, read_position) = ServingId::split(&fetch.cursor);
         let mut serving = Serving {
             id: fetch.transfer,
             own_id: ServingId { nonce: core.nonce, number: self.begun },
@@ -371,7 +374,7 @@ impl Servings {
             epoch: fetch.epoch,
             want: fetch.want,
             transfer_kind,
-            cursor: ServingId::split(&fetch.cursor).1.into(),
+            cursor: read_position.into(),
             next: 0,
             credit: fetch.credit,
             read: 0,
@@ -400,7 +403,7 @@ impl Servings {
 
     /// Handles the result of reading a piece of an outgoing transfer from the local store: sends the piece,
     /// or reports to the receiver that the transfer cannot be served.
-    pub(crate) fn driver(&mut self, input: Input, out: &mut Effects) {
+    pub(crate) fn piece_read(&mut self, input: Input, out: &mut Effects) {
         match input {
             Input::PieceRead { transfer, number, items, cursor, end } => {
                 let Some(serving) = self.list.iter_mut().find(|serving| serving.id == transfer) else {
@@ -439,6 +442,7 @@ impl Servings {
             let is_costly = serving.transfer_kind == TransferKind::Files;
             let earned =
                 if serving.last.is_some() { 0 } else { earned_tries(serving.transfer_kind, serving.read) };
+            // The time limit is counted in resend intervals.
             let pauses = (earned << PAUSE_BACKOFF_MAX).max(if is_costly { 100 } else { 10 });
             let time_limit = core.config.resend_micros.saturating_mul(pauses.into());
 

@@ -168,6 +168,11 @@ impl Coverage {
 
     /// Returns whether the response of node `me`, whose replica may be incomplete, counts towards the
     /// request's quorum.
+    ///
+    /// `from` replicas store the slot and `ack` of them must respond, so a request tolerates `from - ack` replicas that
+    /// miss an entry. An incomplete replica therefore counts if at most that many possible owners of the slot have not
+    /// yet sent it their data (for a read), or may still use the previous set of nodes (for a write). The rosters are
+    /// the sets of nodes since the replica was last complete.
     pub(super) fn is_counted(&self, request: CountedRequest, placement: &Placement, me: StoreId) -> bool {
         let CountedRequest { slot, ack, from, is_read } = request;
         if self.is_complete()

@@ -14,20 +14,22 @@ use std::ops::Bound;
 pub const KEYS_MAX: u16 = 4096;
 
 impl LeaderlessReplica {
-    /// Returns one page of entries from all shards in key order, including tombstones. If `keys` is set,
+    /// Returns one page of entries from all shards in key order, including tombstones. If `keys_max` is set,
     /// returns at most that many entries and replaces their values with empty ones.
+    ///
+    /// Also returns the log sequence that must be durable before the page is sent.
     pub(super) fn range(
         &self,
         from: &[u8],
-        is_first: bool,
+        includes_from: bool,
         end: Option<&[u8]>,
-        keys: Option<u16>,
+        keys_max: Option<u16>,
     ) -> Result<(ReplicaResponse, Sequence), Refusal> {
         let from = user_key(from);
         let end = end.map(user_key);
-        let low = if is_first { Bound::Included(&from[..]) } else { Bound::Excluded(&from[..]) };
+        let low = if includes_from { Bound::Included(&from[..]) } else { Bound::Excluded(&from[..]) };
         let high = Bound::Excluded(end.as_deref().unwrap_or(USER_KEYS_END));
-        let most = keys.map_or(LISTED_MAX, |most| most.clamp(1, KEYS_MAX).into());
+        let most = keys_max.map_or(LISTED_MAX, |most| most.clamp(1, KEYS_MAX).into());
 
         let mut entries = Vec::new();
         let mut bytes = 0;
@@ -40,7 +42,7 @@ impl LeaderlessReplica {
         let mut heads = BTreeMap::new();
         for tree in &self.trees {
             let mut range = tree.range((low, high), &View::newest(), Direction::Forward)?.with_tombstones();
-            if keys.is_some() {
+            if keys_max.is_some() {
                 range = range.keys_only();
             }
             if let Some(found) = range.next() {
@@ -54,7 +56,7 @@ impl LeaderlessReplica {
         {
             sequence = sequence.max(found.sequence);
             let mut entry = entry_of(found);
-            if keys.is_some() {
+            if keys_max.is_some() {
                 entry.value = entry.value.map(|_| Bytes::new());
             }
 
@@ -77,11 +79,13 @@ impl LeaderlessReplica {
     pub(super) fn key_of_cursor(&self, cursor: u64) -> Result<Option<Bytes>, Refusal> {
         let namespace = self.namespace.id();
         for tree in &self.trees {
-            let all = (Bound::Included(user_key(b"")), Bound::Excluded(USER_KEYS_END.to_vec()));
-            let bounds = (all.0.as_ref().map(Vec::as_slice), all.1.as_ref().map(Vec::as_slice));
+            let (low, high) = (Bound::Included(user_key(b"")), Bound::Excluded(USER_KEYS_END.to_vec()));
+            let bounds = (low.as_ref().map(Vec::as_slice), high.as_ref().map(Vec::as_slice));
             let range = tree.range(bounds, &View::newest(), Direction::Forward)?;
             for found in range.with_tombstones().keys_only() {
-                let key = found?.0.slice(1..);
+                // The first byte of a key in the tree is its kind.
+                let (tree_key, _) = found?;
+                let key = tree_key.slice(1..);
                 if is_cursor_of(cursor, namespace, &key) {
                     return Ok(Some(key));
                 }

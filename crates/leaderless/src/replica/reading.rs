@@ -53,6 +53,9 @@ impl LeaderlessReplica {
     }
 
     /// Returns a digest for each slot, covering the entries that both this node and `peer` should store.
+    ///
+    /// `index` is the shard. The sums are cached by slot and number of copies (`from`), and the shard is scanned again
+    /// only after it or its tombstone floor has changed.
     pub(crate) fn digests(
         &self,
         index: u16,
@@ -128,8 +131,9 @@ impl LeaderlessReplica {
         let floor = self.tombstone_floor.load(Acquire);
 
         let mut siblings = if self.keeps_siblings() {
-            let low = sibling_bound(bounds.0, true);
-            let high = sibling_bound(bounds.1, false);
+            let (low, high) = bounds;
+            let low = sibling_bound(low, true);
+            let high = sibling_bound(high, false);
             let bounds = (low.as_ref().map(Vec::as_slice), high.as_ref().map(Vec::as_slice));
             Some(tree.range(bounds, &View::newest(), Direction::Forward)?.peekable())
         } else {
@@ -148,6 +152,7 @@ impl LeaderlessReplica {
             let (from, shadow) = of_tag(found.tag);
             let mut siblings_digest = 0;
             if let Some(siblings) = &mut siblings {
+                // A key and its record of siblings (concurrently written values) differ only in their first byte.
                 let is_before = |row: &Result<(Bytes, Found), _>| {
                     row.as_ref().is_ok_and(|(other, _)| other.get(1..) < key.get(1..))
                 };
@@ -156,7 +161,8 @@ impl LeaderlessReplica {
                     row.as_ref().map_or(true, |(other, _)| other.get(1..) == key.get(1..))
                 };
                 if let Some(row) = siblings.next_if(is_of_key_or_error) {
-                    siblings_digest = Siblings::decode(row?.1.value).digest(found.version);
+                    let (_, record) = row?;
+                    siblings_digest = Siblings::decode(record.value).digest(found.version);
                 }
             }
 

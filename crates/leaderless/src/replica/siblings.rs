@@ -48,6 +48,7 @@ impl LeaderlessReplica {
             let mut siblings = before.clone();
             siblings.take(entry, found.map(entry_of));
             if siblings != before {
+                // The record of the siblings can change without a newer entry, and must still replace its predecessor.
                 let version = row.map_or(0, |row| row.version + 1).max(entry.version);
                 batch.put(tree, &row_key, version, &siblings.encode(), Attributes::default());
             }

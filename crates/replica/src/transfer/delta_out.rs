@@ -39,6 +39,8 @@ impl OutgoingDelta {
     /// Begins to read the changes after `since` and up to `upto`. `cursor` is the position up to which the
     /// receiver has them, without the byte for the transfer kind. With `with_history`, a shard that has a
     /// history also sends the entries that were flushed.
+    ///
+    /// `doubtful` lists the receiver's log items of which it does not know whether they are committed.
     pub(super) fn new(
         trees: &Trees,
         snapshot: &Snapshot,
@@ -104,21 +106,24 @@ impl OutgoingDelta {
     }
 
     /// Reads the changes for the transfer's next message, about `piece_bytes` bytes of them. Blocks.
+    ///
+    /// The result also has a cursor from which another source can continue, and lists those items of the piece for
+    /// which the receiver has asked whether they are committed.
     pub(super) fn read(&mut self, piece_bytes: usize) -> Result<ReadPiece, SourceFailed> {
         let mut out = PieceBuilder::with_capacity(piece_bytes);
         let clears = std::mem::take(&mut self.clears);
-        let mut seen: Vec<OpId> = Vec::new();
+        let mut confirmed_items: Vec<OpId> = Vec::new();
         let mut cursor: Arc<[u8]> = Arc::new([]);
 
         for (_, version) in &clears {
-            self.note_doubtful(*version, &mut seen);
+            self.note_doubtful(*version, &mut confirmed_items);
         }
         out.clears(&clears);
 
         while out.bytes() < piece_bytes
             && let Some((shard, entry)) = self.next.take()
         {
-            self.note_doubtful(entry.version, &mut seen);
+            self.note_doubtful(entry.version, &mut confirmed_items);
             let DeltaEntry { key, version, kind, value, expires_at, tag } = entry;
             let value = (kind == FoundKind::Value).then_some(value);
             let write = Write { shard, key, value, expires_at, tag };
@@ -135,7 +140,7 @@ impl OutgoingDelta {
         }
 
         let last = self.next.is_none();
-        Ok(ReadPiece { payload: out.finish(last), items: seen, cursor, last })
+        Ok(ReadPiece { payload: out.finish(last), items: confirmed_items, cursor, last })
     }
 
     /// Adds the item with this version to `seen` if the receiver does not know whether it is committed.

@@ -13,6 +13,8 @@ use kvorum_sync::{Input, Message, Moment, OpId, TransferId, TransferKind};
 impl ShardReplica {
     /// Handles a received piece of a transfer. Committed data (`ceiling` is set) is queued for storage; other
     /// data is buffered in memory until the new epoch is adopted.
+    ///
+    /// A piece is one message's worth of data, and `ceiling` is the op id up to which the transfer brings this replica.
     pub(crate) fn ingest(
         &mut self,
         transfer: TransferId,
@@ -114,6 +116,10 @@ impl ShardReplica {
     }
 
     /// Processes the result of a disk job for an incoming transfer.
+    ///
+    /// Tells the replication state machine which pieces (messages of the transfer) are stored. If files cannot be
+    /// stored, another source is tried, unless the disk lacks the space. That, and a failure to store other data that
+    /// is still wanted or to create empty trees, halts the replica.
     pub(crate) fn received(&mut self, now: Moment, received: Received, out: &mut Outbox) {
         self.receiver.busy = false;
 

@@ -140,6 +140,7 @@ impl ReceiveJob {
             }
             ReceiveJob::Data { trees, transfer, transfer_kind, ceiling, pieces, tail } => {
                 let has_last_piece = pieces.last().is_some_and(|(_, payload)| is_last(payload));
+                // A delta has only the newest version of each key, so it leaves the history incomplete.
                 let upto = (has_last_piece && transfer_kind == TransferKind::Delta).then_some(ceiling);
                 let result = take_data(store, &trees, transfer_kind, ceiling, &pieces, &tail);
 
@@ -181,6 +182,9 @@ fn take_files(
 }
 
 /// Stores the items or changes in `pieces`, and waits until they are durable. Blocks.
+///
+/// Data above the op id `ceiling` is dropped. `tail` lists the replica's own unapplied items, which are not stored
+/// again when whole items are transferred.
 fn take_data(
     store: &Store,
     trees: &Trees,

@@ -34,6 +34,7 @@ impl ShardReplica {
             let needs = source.needs();
             // The history that the transfer needs may have been purged since the replication core chose the
             // kind of transfer.
+            // A new snapshot also cannot continue a transfer in the middle.
             if self.floors.history() > needs || number != 0 {
                 self.queued_inputs.push_back((Input::PieceFailed { transfer }, Attachment::Nothing));
                 return;

@@ -28,7 +28,7 @@ pub(crate) fn helpers(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
     let library = Library::new(lua, meter)?;
     library.table.raw_set("nearly_full_kib", (meter.bytes_max / 1024).saturating_sub(SPARE_KIB))?;
     library.function("check", |_, meter| meter.check())?;
-    library.function("room", |_, meter| meter.room())?;
+    library.function("room", |_, meter| meter.check_stack())?;
 
     // Record the script's source line when an error is raised, because it is lost once the Lua stack is
     // unwound.
@@ -89,7 +89,7 @@ fn load(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<MultiValue
 
     let mut text = Output::new(meter);
     loop {
-        meter.room()?;
+        meter.check_stack()?;
         let part = match reader.call::<Value>(()) {
             Ok(part) => part,
             Err(error) => {

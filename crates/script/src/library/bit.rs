@@ -50,6 +50,8 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
     library.function("tohex", hexadecimal)
 }
 
+/// Implements `bit.tohex(number, digits)`: returns the lowest `digits` hexadecimal digits, at most and by default 8. A
+/// negative count selects upper case.
 fn hexadecimal(arguments: &Arguments<'_>, _: &std::rc::Rc<crate::meter::Meter>) -> mlua::Result<LuaString> {
     let number = bits(arguments, 1)?;
     let digits = if arguments.len() < 2 { 8 } else { bits(arguments, 2)?.cast_signed() };

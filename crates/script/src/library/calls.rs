@@ -66,6 +66,7 @@ fn with_words<'s, T>(
         return Err("Please specify at least one argument for this redis lib call");
     }
 
+    // A number gets an empty word at first, because its text can be borrowed only once `numbers` is complete.
     let mut numbers = SmallVec::<[(usize, String); USUAL_NUMBERS]>::new();
     let mut words = SmallVec::<[&[u8]; USUAL_WORDS]>::with_capacity(arguments.len());
     for argument in arguments {

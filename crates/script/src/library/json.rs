@@ -53,34 +53,34 @@ fn settings_functions(library: &Library<'_>, config: &Rc<Config>) -> mlua::Resul
     let settings = Rc::clone(config);
     library.function("encode_sparse_array", move |arguments, _| {
         at_most(arguments, 3)?;
-        let convert = switch(arguments, 1, &settings.sparse_convert)?;
-        let ratio = whole(arguments, 2, &settings.sparse_ratio, 0, i32::MAX, i32::MAX)?;
-        Ok((convert, ratio, whole(arguments, 3, &settings.sparse_safe, 0, i32::MAX, i32::MAX)?))
+        let convert = boolean_setting(arguments, 1, &settings.sparse_convert)?;
+        let ratio = integer_setting(arguments, 2, &settings.sparse_ratio, 0, i32::MAX, i32::MAX)?;
+        Ok((convert, ratio, integer_setting(arguments, 3, &settings.sparse_safe, 0, i32::MAX, i32::MAX)?))
     })?;
     let settings = Rc::clone(config);
     library.function("encode_max_depth", move |arguments, _| {
         at_most(arguments, 1)?;
-        whole(arguments, 1, &settings.encode_depth_max, 1, i32::MAX, DEPTH_MAX)
+        integer_setting(arguments, 1, &settings.encode_depth_max, 1, i32::MAX, DEPTH_MAX)
     })?;
     let settings = Rc::clone(config);
     library.function("decode_max_depth", move |arguments, _| {
         at_most(arguments, 1)?;
-        whole(arguments, 1, &settings.decode_depth_max, 1, i32::MAX, DEPTH_MAX)
+        integer_setting(arguments, 1, &settings.decode_depth_max, 1, i32::MAX, DEPTH_MAX)
     })?;
     let settings = Rc::clone(config);
     library.function("encode_number_precision", move |arguments, _| {
         at_most(arguments, 1)?;
-        whole(arguments, 1, &settings.precision, 1, 14, 14)
+        integer_setting(arguments, 1, &settings.precision, 1, 14, 14)
     })?;
     let settings = Rc::clone(config);
     library.function("encode_keep_buffer", move |arguments, _| {
         at_most(arguments, 1)?;
-        switch(arguments, 1, &settings.keeps_buffer)
+        boolean_setting(arguments, 1, &settings.keeps_buffer)
     })?;
     let settings = Rc::clone(config);
     library.function("decode_invalid_numbers", move |arguments, _| {
         at_most(arguments, 1)?;
-        switch(arguments, 1, &settings.reads_invalid)
+        boolean_setting(arguments, 1, &settings.reads_invalid)
     })?;
     let settings = Rc::clone(config);
     library.function("encode_invalid_numbers", move |arguments, _| {
@@ -111,7 +111,7 @@ fn at_most(arguments: &Arguments<'_>, count: usize) -> mlua::Result<()> {
 
 /// Updates an integer setting from the optional argument at `place`, and returns its current value. A value outside
 /// `low..=high` is an error, and one above `most` is silently lowered to it.
-fn whole(
+fn integer_setting(
     arguments: &Arguments<'_>,
     place: usize,
     setting: &Cell<i32>,
@@ -130,7 +130,7 @@ fn whole(
 }
 
 /// Updates a boolean setting from an optional argument, and returns its current value.
-fn switch(arguments: &Arguments<'_>, place: usize, setting: &Cell<bool>) -> mlua::Result<bool> {
+fn boolean_setting(arguments: &Arguments<'_>, place: usize, setting: &Cell<bool>) -> mlua::Result<bool> {
     if !arguments.lacks(place) {
         setting.set(match arguments.get(place) {
             Some(Value::Boolean(on)) => *on,
@@ -239,31 +239,32 @@ impl Writer<'_> {
     /// Returns the length of a table if it is an array, and zero or less otherwise. An excessively sparse array is an
     /// error, unless the settings convert it to an object.
     fn array_length(&self, table: &Table) -> mlua::Result<i32> {
-        let (mut last, mut count) = (0, 0i32);
+        let (mut highest_key, mut count) = (0, 0i32);
         for pair in table.pairs::<Value, Value>() {
             self.meter.charge(1)?;
-            match pair?.0 {
+            let (key, _) = pair?;
+            match key {
                 Value::Integer(key) if key >= 1 => {
                     // A key too large for an `int` becomes the minimum value, so the table is encoded as an
                     // object.
-                    last = i32::try_from(key).map_or(i32::MIN, |key| key.max(last));
+                    highest_key = i32::try_from(key).map_or(i32::MIN, |key| key.max(highest_key));
                     count = count.saturating_add(1);
                 }
                 Value::Number(key) if key >= 1.0 && key.floor() == key => {
-                    last = i32::MIN;
+                    highest_key = i32::MIN;
                     count = count.saturating_add(1);
                 }
                 _ => return Ok(-1),
             }
         }
         let ratio = self.config.sparse_ratio.get();
-        if ratio > 0 && last > count.saturating_mul(ratio) && last > self.config.sparse_safe.get() {
+        if ratio > 0 && highest_key > count.saturating_mul(ratio) && highest_key > self.config.sparse_safe.get() {
             if !self.config.sparse_convert.get() {
                 return Err(error_at(self.lua, "Cannot serialise table: excessively sparse array"));
             }
             return Ok(-1);
         }
-        Ok(last)
+        Ok(highest_key)
     }
 
     fn object(&mut self, table: &Table, depth: i32) -> mlua::Result<()> {

@@ -242,15 +242,15 @@ impl<'a> Reader<'a> {
     /// Decodes a `\uXXXX` escape or a surrogate pair of them, appends the character to `text`, and returns
     /// the length of the escape.
     fn character(&self, text: &mut Vec<u8>) -> Option<usize> {
-        let unit = |at: usize| {
+        let code_unit_at = |at: usize| {
             let digits = self.text.get(at + 2..at + 6)?;
             digits.iter().try_fold(0, |sum, digit| Some(sum * 16 + char::from(*digit).to_digit(16)?))
         };
-        let first = unit(self.at)?;
+        let first = code_unit_at(self.at)?;
         let (code, length) = match first {
             0xD800..0xDC00 => {
                 let next = self.at + 6;
-                let second = unit(next).filter(|second| (0xDC00..0xE000).contains(second));
+                let second = code_unit_at(next).filter(|second| (0xDC00..0xE000).contains(second));
                 let second = second.filter(|_| self.byte(next) == b'\\' && self.byte(next + 1) == b'u')?;
                 (((first & 0x3FF) << 10 | (second & 0x3FF)) + 0x1_0000, 12)
             }

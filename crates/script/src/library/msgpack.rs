@@ -132,7 +132,8 @@ impl Writer<'_> {
         for pair in table.pairs::<Value, Value>() {
             self.meter.charge(1)?;
             count += 1;
-            match pair?.0 {
+            let (key, _) = pair?;
+            match key {
                 Value::Integer(key) if (1..=i64::from(i32::MAX)).contains(&key) => {
                     highest_key = highest_key.max(key);
                 }

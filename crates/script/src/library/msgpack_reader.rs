@@ -53,7 +53,8 @@ impl<'a> Reader<'a> {
         }
 
         let tag = self.unsigned(1)?;
-        let short = usize::try_from(tag & 0x1f).unwrap_or_default();
+        // A short string has its length in the low five bits of the tag, and a short array or map in the low four.
+        let short_length = usize::try_from(tag & 0x1f).unwrap_or_default();
         let number = |number: i64| Ok(Value::Number(number as f64));
         match tag {
             0xc0 => Ok(Value::Nil),
@@ -81,9 +82,9 @@ impl<'a> Reader<'a> {
             0xdf => self.length(4).and_then(|length| self.map(length, depth)),
             0x00..=0x7f => number(tag.cast_signed()),
             0xe0..=0xff => number(extended(tag, 8)),
-            0xa0..=0xbf => self.string(short),
-            0x90..=0x9f => self.array(short & 0xf, depth),
-            0x80..=0x8f => self.map(short & 0xf, depth),
+            0xa0..=0xbf => self.string(short_length),
+            0x90..=0x9f => self.array(short_length & 0xf, depth),
+            0x80..=0x8f => self.map(short_length & 0xf, depth),
             _ => self.fail("Bad data format in input."),
         }
     }

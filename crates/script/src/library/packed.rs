@@ -82,6 +82,7 @@ impl<'a> Format<'a> {
         }
 
         let size = option.bytes.min(self.alignment);
+        // For a power of two, this is the distance from `at` to the next multiple of `size`.
         size.wrapping_sub(at & (size - 1)) & (size - 1)
     }
 
@@ -182,6 +183,7 @@ fn integer(bytes: &[u8], signed: bool) -> f64 {
         return value as f64;
     }
 
+    // The mask covers the sign bit and all higher bits, which are set if the number is negative.
     let bits = u32::try_from(bytes.len() * 8).unwrap_or(0);
     let mask = u64::MAX.wrapping_shl(bits.wrapping_sub(1));
     (if value & mask == 0 { value } else { value | mask }).cast_signed() as f64

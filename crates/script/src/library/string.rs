@@ -101,6 +101,7 @@ fn find(arguments: &Arguments<'_>, meter: &Rc<Meter>, returns_positions: bool) -
     let from = start(arguments.integer_or(3, 1)?, text.len());
 
     let is_plain = arguments.get(4).is_some_and(|plain| !matches!(plain, Value::Nil | Value::Boolean(false)));
+    // Lua 5.1 looks for special characters only before the first NUL byte.
     let visible = pattern.split(|byte| *byte == 0).next().unwrap_or_default();
     if returns_positions && (is_plain || !visible.iter().any(|byte| SPECIAL.contains(byte))) {
         let found = plain_find(&text, &pattern, from, meter)?;
@@ -145,6 +146,7 @@ fn each_match(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<Func
             let mut matcher = Matcher::new(&text, &pattern, &meter);
             for at in next.get()..=text.len() {
                 if let Some(end) = matcher.at(at)? {
+                    // After an empty match, advance by one byte so that it is not found again.
                     next.set(if end == at { end + 1 } else { end });
                     return all_captures(lua, &text, &matcher, at, end, true);
                 }
@@ -156,9 +158,9 @@ fn each_match(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<Func
     })
 }
 
-/// Implements `string.gsub`. `call` is Lua's `pcall`.
-fn substitute(arguments: &Arguments<'_>, meter: &Rc<Meter>, call: &Function) -> mlua::Result<(Value, usize)> {
-    meter.room()?;
+/// Implements `string.gsub`. `pcall` is Lua's own, through which a replacement function is called.
+fn substitute(arguments: &Arguments<'_>, meter: &Rc<Meter>, pcall: &Function) -> mlua::Result<(Value, usize)> {
+    meter.check_stack()?;
     let lua = arguments.lua;
     let source = arguments.string(1)?;
     let pattern = arguments.string(2)?;
@@ -186,6 +188,7 @@ fn substitute(arguments: &Arguments<'_>, meter: &Rc<Meter>, call: &Function) -> 
             if let Some(end) = found {
                 count += 1;
                 let whole = text.get(at..end).expect_or_default();
+                // `None` means that the replacement has been written already. Nil or false keeps the matched text.
                 let value = match &replacement {
                     Value::String(template) => {
                         expand(&template.as_bytes(), &text, &matcher, at, end, &mut output)?;
@@ -196,7 +199,7 @@ fn substitute(arguments: &Arguments<'_>, meter: &Rc<Meter>, call: &Function) -> 
                     }
                     function => {
                         let captures = all_captures(lua, &text, &matcher, at, end, true)?;
-                        Some(call_back(meter, call, function.clone(), captures)?)
+                        Some(call_back(meter, pcall, function.clone(), captures)?)
                     }
                 };
 
@@ -265,7 +268,7 @@ fn expand(
 
 /// Calls a script's function through Lua's `pcall`, which preserves error values, and propagates any error.
 fn call_back(meter: &Meter, call: &Function, function: Value, arguments: Vec<Value>) -> mlua::Result<Value> {
-    meter.room()?;
+    meter.check_stack()?;
     let mut values = vec![function];
     values.extend(arguments);
     let (has_succeeded, result): (bool, Value) = call.call(MultiValue::from_vec(values))?;
@@ -287,6 +290,7 @@ fn call_back(meter: &Meter, call: &Function, function: Value, arguments: Vec<Val
     }
 }
 
+/// Implements `string.rep`, after checking the size of the result against the script's limits.
 fn repeat(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<Value> {
     let text = arguments.string(1)?;
     let count = usize::try_from(arguments.integer(2)?).unwrap_or(0);

@@ -139,7 +139,11 @@ impl Sandbox {
     }
 
     /// Clears the proxy tables, so that no data leaks from one script to the next.
+    ///
+    /// The proxies are the empty, read-only tables that scripts see instead of the real globals and libraries.
     pub(crate) fn tidy(&self) -> mlua::Result<()> {
+        // Only `table.insert` can write into a proxy. If it has not been given a table with a metatable since the last
+        // call, all are still empty.
         if self.tidied_at.replace(guarded_inserts()) == guarded_inserts() {
             debug_assert!(
                 self.main.has_only_empty_tables(&self.views),

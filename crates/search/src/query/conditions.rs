@@ -113,7 +113,7 @@ impl Parser<'_> {
             return glob_pattern(&normalized_tag(field, &glob));
         }
 
-        let has_any_start = self.scanner.accept_here("*");
+        let has_leading_star = self.scanner.accept_here("*");
         let text = if self.scanner.accept_here("$") {
             self.parameter()?.into()
         } else if self.scanner.peek() == Some(b'"') || self.scanner.is_at_single_quotes() {
@@ -124,8 +124,8 @@ impl Parser<'_> {
             unescaped(self.scanner.take(length))
         };
 
-        let has_any_end = self.scanner.accept_here("*");
-        affix_pattern(normalized_tag(field, &text).into_owned(), has_any_start, has_any_end)
+        let has_trailing_star = self.scanner.accept_here("*");
+        affix_pattern(normalized_tag(field, &text).into_owned(), has_leading_star, has_trailing_star)
     }
 
     /// Parses the condition after the name of a numeric field: `:[low high]`, `:[value]`, or a comparison such as `>= 5`.

@@ -173,6 +173,8 @@ impl<'q> Parser<'q> {
     }
 
     /// Applies the attributes that follow an operand, as in `=>{$weight: 2}`.
+    ///
+    /// `$inorder` and `$phonetic` are accepted only as `false`. Other attributes must be options of a vector range.
     fn with_attributes(&mut self, mut operand: Operand) -> Result<Operand> {
         for (name, value) in self.attributes()? {
             match (name.as_str(), &operand) {

@@ -25,13 +25,13 @@ impl Parser<'_> {
         } else if self.scanner.peek() == Some(b'%') {
             self.fuzzy()?
         } else {
-            let has_any_start = self.scanner.accept_here("*");
-            if has_any_start && !self.is_at_word() {
+            let has_leading_star = self.scanner.accept_here("*");
+            if has_leading_star && !self.is_at_word() {
                 return Ok(Some(Expression::All));
             }
 
             let word = self.word()?;
-            match affix_pattern(word, has_any_start, self.scanner.accept_here("*"))? {
+            match affix_pattern(word, has_leading_star, self.scanner.accept_here("*"))? {
                 Pattern::Exact(word) if self.schema.stopwords.contains(&word) => return Ok(None),
                 Pattern::Exact(word) if !self.settings.is_verbatim => {
                     Pattern::Stemmed { stem: stem(&word).into_owned(), word }
@@ -136,8 +136,8 @@ impl Parser<'_> {
 }
 
 /// Returns the pattern for a text that may have a `*` before or after it.
-pub(super) fn affix_pattern(text: Vec<u8>, has_any_start: bool, has_any_end: bool) -> Result<Pattern> {
-    Ok(match (has_any_start, has_any_end) {
+pub(super) fn affix_pattern(text: Vec<u8>, has_leading_star: bool, has_trailing_star: bool) -> Result<Pattern> {
+    Ok(match (has_leading_star, has_trailing_star) {
         (false, false) => Pattern::Exact(text),
         (false, true) => Pattern::Prefix(text),
         (true, false) => Pattern::Suffix(text),

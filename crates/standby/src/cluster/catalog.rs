@@ -60,6 +60,9 @@ impl Site {
 
     /// Returns the catalog with all members at one stamp, after closing that stamp in each so that no later commit can
     /// get it. Fails with `TRYAGAIN` if the set of members changes meanwhile.
+    ///
+    /// Members are the namespaces that the cluster's link replicates, and `holder` is the namespace that stores the
+    /// link.
     pub(super) async fn closed_catalog(&self, holder: &NamespaceInfo) -> Result<Catalog> {
         let member_ids = || Vec::from_iter(self.namespaces().members().into_iter().map(|member| member.id));
         let barrier = self.node.history_activity(holder.id).await?.extent.clock;
@@ -70,6 +73,7 @@ impl Site {
         let stamp = end_of_millisecond(highest).await;
         for_each(members.clone(), |id| self.node.advance_history(id, stamp)).await?;
 
+        // Called only to bring this node's list of namespaces up to date.
         self.namespaces().latest_cluster_link().await?;
         let catalog = Catalog { barrier: barrier.0, ..self.catalog(stamp) };
         if member_ids() != members {

@@ -150,6 +150,9 @@ impl Task<'_> {
     /// Replaces the members by their complete copies, drops the members that the source does not have, and takes the role
     /// `Standby`. Returns to the role `Copying` instead if the plan or a copy has been lost, or this cluster has been
     /// recovered since.
+    ///
+    /// Members are the namespaces that the link replicates. `address` and `seen` are the source and its last known
+    /// state.
     pub(crate) async fn install_cluster_copy(&self, address: &str, seen: Point) -> Result<()> {
         let mut target = self.claim().await?;
         let source = address.to_owned();

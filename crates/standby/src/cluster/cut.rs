@@ -40,12 +40,18 @@ pub(crate) struct CutReader {
     definitions: Option<[u64; 2]>,
 }
 
-/// A member that exists, with its index in the standby's list.
-type Located = (usize, NamespaceId);
+/// A member (replicated namespace) that still exists in this cluster.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Located {
+    /// The index of the member in the standby's list.
+    index: usize,
+    namespace: NamespaceId,
+}
 
 /// The changes that have been read for one request.
 #[derive(Default)]
 struct Collected {
+    /// Each change, with the index of its member in the standby's list.
     changes: Vec<(usize, Change)>,
     bytes: usize,
     /// The position up to which each member has been read.
@@ -68,34 +74,40 @@ impl Collected {
             .sum()
     }
 
-    /// Reads up to `bytes` of each member from the position that it has reached.
-    async fn read(&mut self, site: &Site, members: &[Located], present: Stamp, bytes: u32) -> Result<()> {
-        let reads = members.iter().map(|member| (member.1, self.reached[member]));
-        let pages = for_each(reads, |(id, after)| site.node.patches_until(id, after, present, bytes)).await?;
+    /// Reads one page of changes from each of `members` (replicated namespaces), appends them to `self.changes`, and
+    /// advances each member's entry in `self.reached`. A page begins after that entry, which must exist. It ends at the
+    /// stamp (place in the history) `until`, or earlier, for example after about `bytes_each` bytes.
+    async fn read(&mut self, site: &Site, members: &[Located], until: Stamp, bytes_each: u32) -> Result<()> {
+        let reads = members.iter().map(|member| (member.namespace, self.reached[member]));
+        let pages = for_each(reads, |(id, after)| site.node.patches_until(id, after, until, bytes_each)).await?;
 
         for (member, page) in members.iter().zip(pages) {
             self.bytes += page.changes.iter().map(Change::bytes).sum::<usize>();
-            self.changes.extend(page.changes.into_iter().map(|change| (member.0, change)));
+            self.changes.extend(page.changes.into_iter().map(|change| (member.index, change)));
             self.reached.insert(*member, page.end);
         }
         Ok(())
     }
 
-    /// Continues the members that limit the cut, because equal shares leave a page almost empty if one member is busy.
-    async fn refill(&mut self, site: &Site, present: Stamp, bytes_max: u32) -> Result<()> {
+    /// Reads further changes, up to the stamp `until`, from the member (replicated namespace) that is furthest behind.
+    /// The reply can only reach that member's position, so equal shares of `bytes_max` would leave it almost empty if
+    /// one member is busy.
+    async fn refill(&mut self, site: &Site, until: Stamp, bytes_max: u32) -> Result<()> {
         for _ in 0..REFILLS_MAX {
-            let Some((member, lowest)) = self.lowest().filter(|(_, lowest)| lowest.completed() < present)
+            let Some((member, lowest)) = self.lowest().filter(|(_, lowest)| lowest.completed() < until)
             else {
                 break;
             };
 
             // A page that has ended between two commits may have waited for a lock, and would wait again.
             let has_waited = lowest == Position::end_of(lowest.stamp);
+            // Changes beyond `lowest` do not count towards the reply yet, but the limit on `self.bytes` bounds their
+            // memory.
             let room = (bytes_max as usize).saturating_sub(self.bytes_until(lowest));
             if has_waited || room == 0 || self.bytes >= 2 * bytes_max as usize {
                 break;
             }
-            self.read(site, &[member], present, (room as u32).min(bytes_max / 2)).await?;
+            self.read(site, &[member], until, (room as u32).min(bytes_max / 2)).await?;
         }
         Ok(())
     }
@@ -118,6 +130,9 @@ impl CutReader {
 
     /// Answers [`Request::Cut`](crate::messages::Request::Cut). Returns the next changes of all members up to one stamp.
     /// If nothing is new to the standby, first waits briefly for a change, except in the reader's first request.
+    ///
+    /// Members are the namespaces that the link replicates, and `holder` is the namespace that stores the link.
+    /// `known_revision` is the revision of the link that the standby has seen.
     pub(super) async fn read(
         &mut self,
         site: &Site,
@@ -137,11 +152,12 @@ impl CutReader {
             let members: Vec<Located> = found
                 .iter()
                 .enumerate()
-                .filter_map(|(index, info)| Some((index, info.as_ref()?.id)))
+                .filter_map(|(index, info)| Some(Located { index, namespace: info.as_ref()?.id }))
                 .collect();
 
             let activities = self.activities(site, &members).await?;
             let highest = activities.iter().map(|activity| activity.extent.clock).fold(barrier, Stamp::max);
+            // The standby reports the holder's stamp as the time of its state, so it must keep up with the members.
             if barrier.is_older_than(BARRIER_AGE_MS_MAX, highest.time_ms()) {
                 site.node.advance_history(holder.id, highest).await?;
             }
@@ -169,9 +185,9 @@ impl CutReader {
     /// Returns the state of each member's history. Fails with `HISTORYGONE` if the standby's position in a member is
     /// ahead of that member's clock.
     async fn activities(&self, site: &Site, members: &[Located]) -> Result<Vec<HistoryActivity>> {
-        let activities = for_each(members, |(_, id)| site.node.history_activity(*id)).await?;
-        for ((index, _), activity) in members.iter().zip(&activities) {
-            if self.after[*index].stamp > activity.extent.clock {
+        let activities = for_each(members, |member| site.node.history_activity(member.namespace)).await?;
+        for (member, activity) in members.iter().zip(&activities) {
+            if self.after[member.index].stamp > activity.extent.clock {
                 return Err(ErrorReply::new(
                     "HISTORYGONE the position belongs to a history that was discarded",
                 ));
@@ -192,7 +208,7 @@ impl CutReader {
         let mut idle = Vec::new();
 
         for (member, activity) in members.iter().zip(activities) {
-            let sent = self.after[member.0].completed();
+            let sent = self.after[member.index].completed();
             if activity.has_locks
                 || activity.extent.clock > sent
                 || sent.is_older_than(IDLE_AGE_MS_MAX, now.time_ms())
@@ -208,12 +224,12 @@ impl CutReader {
     /// Waits for at most `WAIT` until the list of namespaces changes, or there is a change in `holder` or in one of the
     /// `AWAITED_MAX` most recently changed `members`.
     async fn await_change(&self, site: &Site, holder: NamespaceId, mut members: Vec<Located>) {
-        members.sort_by_key(|(index, _)| Reverse(self.last_changes[*index]));
+        members.sort_by_key(|member| Reverse(self.last_changes[member.index]));
         members.truncate(AWAITED_MAX);
 
         let mut waits: Vec<Boxed<'_, _>> =
             vec![site.node.await_changes(holder, Position::end_of(self.barrier))];
-        waits.extend(members.iter().map(|(index, id)| site.node.await_changes(*id, self.after[*index])));
+        waits.extend(members.iter().map(|member| site.node.await_changes(member.namespace, self.after[member.index])));
         let mut namespace_changes = self.namespace_changes.clone();
         tokio::select! {
             biased;
@@ -222,27 +238,29 @@ impl CutReader {
         }
     }
 
-    /// Reads the active members, and then those that have become active meanwhile, until the rest is idle.
+    /// Reads the changes of the `active` members (replicated namespaces) up to the stamp `until` into `collected`,
+    /// after closing that stamp so that no later commit can get it. Repeats this for the `idle` members that have
+    /// become active meanwhile, because they may have the other part of a transaction that was read.
     async fn collect(
         &self,
         site: &Site,
         collected: &mut Collected,
         mut active: Vec<Located>,
         mut idle: Vec<Located>,
-        present: Stamp,
+        until: Stamp,
         bytes: u32,
     ) -> Result<()> {
         while !active.is_empty() {
-            for_each(&active, |(_, id)| site.node.advance_history(*id, present)).await?;
-            collected.reached.extend(active.iter().map(|member| (*member, self.after[member.0])));
-            collected.read(site, &active, present, bytes / collected.reached.len() as u32).await?;
-            collected.refill(site, present, bytes).await?;
+            for_each(&active, |member| site.node.advance_history(member.namespace, until)).await?;
+            collected.reached.extend(active.iter().map(|member| (*member, self.after[member.index])));
+            collected.read(site, &active, until, bytes / collected.reached.len() as u32).await?;
+            collected.refill(site, until, bytes).await?;
 
             if is_mutated!("cut-ignores-late-members") {
                 break;
             }
             let activities = self.activities(site, &idle).await?;
-            (active, idle) = self.partition(&idle, &activities, present);
+            (active, idle) = self.partition(&idle, &activities, until);
         }
         Ok(())
     }
@@ -269,7 +287,7 @@ impl CutReader {
             if has_new_definitions { Some(site.new_barrier(holder.id).await?) } else { None };
         let mut cut = Cut {
             changes: Vec::new(),
-            read: collected.reached.keys().map(|(index, _)| *index as u16).collect(),
+            read: collected.reached.keys().map(|member| member.index as u16).collect(),
             end,
             present,
             waited_ms,
@@ -281,13 +299,14 @@ impl CutReader {
             joined: Vec::new(),
         };
 
+        // New namespaces are announced only once the cut has reached the point at which it must stop for them.
         if end.completed() >= limit {
             cut.joined =
                 for_each(newcomers, |(id, newcomer)| Box::pin(check_was_empty(site, id, newcomer))).await?;
         }
 
-        for (index, _) in collected.reached.keys() {
-            self.after[*index] = self.after[*index].max(end);
+        for member in collected.reached.keys() {
+            self.after[member.index] = self.after[member.index].max(end);
         }
         let mut changes = collected.changes;
         changes.retain(|(_, change)| change.position <= end);
@@ -299,6 +318,8 @@ impl CutReader {
         Ok(cut)
     }
 
+    /// Returns whether the namespaces, users or libraries have changed since the last call. The first call returns
+    /// true.
     fn take_new_definitions(&mut self, site: &Site) -> bool {
         let has_new_namespaces = self.namespace_changes.borrow_and_update().has_changed();
         let versions = Some([site.node.users().version, site.node.libraries(|all| all.version)]);

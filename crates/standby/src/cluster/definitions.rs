@@ -141,7 +141,9 @@ impl Task<'_> {
         target.commit(vec![roster.write()]).await
     }
 
-    /// Drops the former members, and adds those that have `joined`. Afterwards the members must be loaded again.
+    /// Drops the former members (replicated namespaces), and adds those that have `joined` the source. Each new member
+    /// is emptied, and follows the source from a stamp at which it was empty there too. `members.list` is not updated,
+    /// so the members must be loaded again afterwards.
     pub(crate) async fn admit_members(
         &self,
         target: &mut Target<'_>,

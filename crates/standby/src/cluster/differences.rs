@@ -15,7 +15,7 @@ fn compare<T: PartialEq>(
     kind: &str,
     primary: &BTreeMap<String, T>,
     standby: &BTreeMap<String, T>,
-    to: &mut Vec<String>,
+    findings: &mut Vec<String>,
 ) {
     for name in primary.keys().chain(standby.keys()).collect::<BTreeSet<_>>() {
         let difference = match (primary.get(name), standby.get(name)) {
@@ -24,23 +24,23 @@ fn compare<T: PartialEq>(
             (Some(_), None) => "is missing at the standby",
             (None, _) => "exists only at the standby",
         };
-        to.push(format!("{kind} {name} {difference}"));
+        findings.push(format!("{kind} {name} {difference}"));
     }
 }
 
-/// Adds a sentence for each setting whose values differ.
+/// Adds to `findings` a sentence for each setting whose values differ. `of` names what the settings belong to.
 fn compare_settings(
     of: &str,
     primary: &BTreeMap<String, String>,
     standby: &BTreeMap<String, String>,
-    to: &mut Vec<String>,
+    findings: &mut Vec<String>,
 ) {
     for name in primary.keys().chain(standby.keys()).collect::<BTreeSet<_>>() {
-        let [one, other] =
+        let [at_primary, at_standby] =
             [primary, standby].map(|settings| settings.get(name).map_or("not set", String::as_str));
-        if one != other {
-            to.push(format!(
-                "the setting {name} of {of} is {one} at the primary, and {other} at the standby"
+        if at_primary != at_standby {
+            findings.push(format!(
+                "the setting {name} of {of} is {at_primary} at the primary, and {at_standby} at the standby"
             ));
         }
     }

@@ -90,6 +90,8 @@ impl Task<'_> {
             // A namespace that has been dropped here keeps an id that none has.
             let id = self.site.namespaces().get(theirs.name.as_bytes()).map_or(u16::MAX, |info| info.id.id());
             let source = theirs.fork.ok_or_else(cannot_rewind)?;
+            // The two states swap places: the successor's own state at the fork is now the source's state, and the
+            // reverse.
             writes.push(
                 MemberRecord { name: theirs.name.clone(), id, source, fork: Some(theirs.source) }.write(),
             );
@@ -111,7 +113,10 @@ impl Task<'_> {
         members
     }
 
-    /// Returns the members that both clusters had at the fork, and the divergence of the libraries and the other members.
+    /// Returns the members (replicated namespaces) that both clusters had at the fork, which is their last common state
+    /// before `successor` was promoted. Also returns `Divergence::Writes` if the libraries have changed since, or if
+    /// this cluster is superseded and a member created since has keys. Fails with `HISTORYGONE` if a member's state at
+    /// the fork is unknown.
     pub(crate) async fn forked_members_of_cluster(
         &self,
         target: &mut Target<'_>,

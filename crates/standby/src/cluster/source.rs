@@ -89,6 +89,8 @@ impl Site {
         }
     }
 
+    /// Returns whether this cluster is known to have lost `state`, a state of one of its replicated namespaces or of
+    /// `holder`, because its disks have been rolled back.
     async fn cluster_lacks(&self, holder: &NamespaceInfo, state: Point) -> Result<bool> {
         let members = self.namespaces().members();
         match members.iter().chain([holder]).find(|member| self.point(member, 0).origin == state.origin) {

@@ -22,8 +22,9 @@ pub(super) struct UserList {
     copied: BTreeSet<Text>,
 }
 
-/// Returns the changes that give this cluster the `source`'s users. `copied` are those that have come from there, and
-/// the `kept` ones are never changed.
+/// Returns the changes that give this cluster the `source`'s users: the rules for each name, or `None` to delete it.
+/// Only `copied` users, which have come from the source earlier, are deleted. The `kept` users and this cluster's own
+/// administrators are never changed.
 fn changes_of_users(
     own: &BTreeMap<Text, UserRules>,
     source: &BTreeMap<Text, Text>,

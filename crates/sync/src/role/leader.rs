@@ -147,6 +147,7 @@ impl Leader {
         if self.highest == 0 { self.commit_index(log) } else { OpId::new(self.promise.epoch, self.highest) }
     }
 
+    /// Returns whether no other replica, not even a learner, has been added to receive this epoch's items.
     pub(crate) fn is_sole_voter(&self) -> bool {
         self.peers.len() == 1
     }
@@ -168,6 +169,7 @@ impl Leader {
         let Proposal { digest, keys, reads, .. } = proposal;
         let item = Item { op, time: self.time, digest, keys, reads };
 
+        // Nothing was pending, so the time without a commit, which detects a stall, begins only now.
         if self.next == self.committed + 1 {
             self.moved = now;
         }

@@ -161,6 +161,7 @@ impl Leader {
         }
 
         let applied_serial = if hello.applied.epoch() == epoch { hello.applied.serial() } else { 0 };
+        // The first range of durable serials extends the member's gap-free prefix only if it adjoins the applied index.
         let prefix_end = match hello.held.first() {
             Some(&(first, last)) if first <= applied_serial + 1 => last,
             _ => 0,
@@ -179,7 +180,7 @@ impl Leader {
 
     /// Returns whether the items after `serial` can be resent: they are still in memory, and their values
     /// have not been garbage-collected from the tree.
-    fn reaches(&self, core: &Core, serial: u64) -> bool {
+    fn can_resend_after(&self, core: &Core, serial: u64) -> bool {
         serial >= core.log.base() && OpId::new(self.promise.epoch, serial) >= core.floor
     }
 
@@ -189,7 +190,7 @@ impl Leader {
         let window = core.config.window_items as u64;
         let id = self.peers[position].id;
 
-        if self.reaches(core, serial) {
+        if self.can_resend_after(core, serial) {
             self.peers[position].acked = self.peers[position].acked.max(serial);
             self.peers[position].state = ProgressState::Streaming;
             self.repeat(core, position, (serial + 1, self.next - 1), window, out);
@@ -199,7 +200,7 @@ impl Leader {
             let upto = match self.peers[position].state {
                 // The member reports its state regularly while a transfer runs, and keeps that transfer's
                 // target. The items after that target must stay, or it would need one transfer after another.
-                ProgressState::Resuming { upto } if self.reaches(core, upto) => upto,
+                ProgressState::Resuming { upto } if self.can_resend_after(core, upto) => upto,
                 _ if applied.op.epoch() == self.promise.epoch => applied.op.serial(),
                 _ => 0,
             };
@@ -243,32 +244,32 @@ impl Leader {
         }
     }
 
-    /// Handles a streaming follower's report that it lacks the serials in `range`. Resends those items if they are
-    /// still available, and otherwise has the follower catch up with a transfer.
+    /// Handles a streaming follower's report that it lacks the serials `first..=last`. Resends those items if they
+    /// are still available, and otherwise has the follower catch up with a transfer.
     pub(crate) fn report_missing(
         &mut self,
         core: &mut Core,
         now: Moment,
         position: usize,
-        range: (u64, u64),
+        (first, last): (u64, u64),
         out: &mut Effects,
-    ) {
+        ) {
         self.peers[position].last_heard = now;
         if self.peers[position].state != ProgressState::Streaming {
             return;
         }
 
-        let before_gap = range.0.saturating_sub(1);
-        if !self.reaches(core, before_gap) {
+        let before_gap = first.saturating_sub(1);
+        if !self.can_resend_after(core, before_gap) {
             self.join(core, now, position, before_gap, out);
         } else {
             let bit = 1_u32 << position;
-            for serial in range.0..=range.1.min(self.next - 1) {
+            for serial in first..=last.min(self.next - 1) {
                 if let Some(slot) = core.log.slot_mut(serial) {
                     slot.acks &= !bit;
                 }
             }
-            self.repeat(core, position, range, RESEND_ITEMS_MAX, out);
+            self.repeat(core, position, (first, last), RESEND_ITEMS_MAX, out);
         }
     }
 
@@ -371,7 +372,7 @@ impl Leader {
                 if !(is_behind && is_overdue) {
                     return;
                 }
-                if !self.reaches(core, acked) {
+                if !self.can_resend_after(core, acked) {
                     self.join(core, now, position, acked, out);
                     return;
                 }
@@ -419,7 +420,7 @@ impl Leader {
     /// Returns the lowest target of a member's catch-up transfer whose later items can still be resent.
     pub(crate) fn lowest_target(&self, core: &Core) -> Option<OpId> {
         let target = |peer: &Progress| match peer.state {
-            ProgressState::Resuming { upto } if !peer.dropped && self.reaches(core, upto) => {
+            ProgressState::Resuming { upto } if !peer.dropped && self.can_resend_after(core, upto) => {
                 Some(OpId::new(self.promise.epoch, upto))
             }
             _ => None,
