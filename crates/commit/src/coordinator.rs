@@ -116,7 +116,7 @@ impl Coordinator {
     /// Plans the next round after the batch has been evaluated. `used` has the groups that it has read or written, and
     /// `written` those that it has written, of which the first becomes the home, whose log decides the outcome. Unused
     /// groups are released. The others confirm their locks if nothing was written, and otherwise prepare, except for the
-    /// home.
+    /// home. All `rules` hold, except in tests that switch one off.
     pub fn evaluated(&mut self, used: &[usize], written: &[usize]) {
         let step = |group: usize| match written.first() {
             _ if !used.contains(&group) => Some(Step::Release),
@@ -153,7 +153,8 @@ impl Coordinator {
 
     /// Takes the answers to the steps of the current round, in their order, and plans the next round of the two-phase
     /// commit. A failure aborts the batch unless it may already be committed: if the answer to the decision is unknown,
-    /// the home is asked for the outcome.
+    /// the home is asked for the outcome. The home is the group whose log decides the outcome. All `rules` hold, except
+    /// in tests that switch one off.
     pub fn advance(&mut self, answers: &[Answer]) {
         // A missing answer would count as a success.
         assert_eq!(answers.len(), self.round.len(), "each step has one answer");
@@ -177,6 +178,7 @@ impl Coordinator {
             (Phase::Deciding | Phase::Inquiring, None) => self.commit(),
             (Phase::Deciding, Some((_, Answer::Unknown))) => self.ask_home(Phase::Inquiring, Step::Inquire),
             (Phase::Inquiring, Some((_, Answer::Unknown))) => self.conclude(Outcome::Unknown),
+            // A group may not have learnt the outcome, so the home must keep its decision record.
             (Phase::Resolving, Some(_)) if self.rules.holds(Rule::KeepDecision) => {}
             (Phase::Resolving, _) => self.ask_home(Phase::Ending, Step::Forget),
             (_, Some((group, _))) => self.abort(Some(group)),

@@ -66,7 +66,8 @@ pub struct Participant<S, R> {
 }
 
 impl<S: Copy + Ord, R> Participant<S, R> {
-    /// Returns the state of a new leader whose shards store these records.
+    /// Returns the state of a new leader whose shards store these records. It locks the keys of the prepared batches
+    /// again. All `rules` hold, except in tests that switch one off.
     pub fn recover(
         epoch: Epoch,
         rules: Rules,
@@ -132,7 +133,8 @@ impl<S: Copy + Ord, R> Participant<S, R> {
     }
 
     /// Returns the slot for the decision record of a batch. Returns `None` if the decision must not be proposed, because
-    /// the batch has lost its lock or the group has too many decision records.
+    /// the batch has lost its lock or the group has too many decision records. A slot is the number under which the
+    /// record is stored in the batch's home shard.
     pub fn decision_slot(&self, batch: BatchId<S>) -> Option<u16> {
         let is_granted = self.locks.is_granted(batch.grant);
         if is_granted {
@@ -215,7 +217,8 @@ impl<S: Copy + Ord, R> Participant<S, R> {
         self.forgotten.clear();
     }
 
-    /// Releases the locks whose last item is committed.
+    /// Releases the locks whose last item is committed. That item stores a decision, or resolves a prepared batch,
+    /// whose state is then removed.
     pub fn settle(&mut self, is_committed: impl Fn(OpId) -> bool) {
         for decision in &mut self.decisions {
             if decision.pending.take_if(|op| is_committed(*op)).is_some() {

@@ -23,7 +23,9 @@ pub(crate) struct Versions {
 
 impl ShardHistory<'_> {
     /// Compares the record `new` of `key` with the state before its commit. Returns `None` if the changed entries
-    /// were not recorded, or take more than `room` bytes in a new collection or `update_room` in an existing one.
+    /// were not recorded, or take more than `room` bytes in a new collection or `update_room` in an existing one. `new`
+    /// is `None` for a deletion. Entries are the separately stored elements of a large collection, whose keys begin
+    /// with its id (its incarnation). Any other value has none.
     pub(crate) fn difference(
         &self,
         key: &[u8],
@@ -43,6 +45,7 @@ impl ShardHistory<'_> {
             return self.with_changed_entries(difference, incarnation, before, versions.op, update_room);
         }
 
+        // The collection is new, so all of its entries count as changed.
         let add = |name: &[u8], value| {
             difference.entries.push(EntryChange {
                 name: Bytes::copy_from_slice(name),
@@ -96,6 +99,7 @@ impl ShardHistory<'_> {
             keys.extend(keys.iter().filter_map(|key| field_time_key(key)).collect::<Vec<_>>());
         }
 
+        // A purge marker deletes the older entries in a range of keys. The markers sort after all elements.
         let mut purged = Vec::new();
         for key in keys.split_off(&[PURGE_KIND][..]) {
             let marker = self.value_at(&key, op)?.ok_or_else(malformed)?;

@@ -140,7 +140,8 @@ pub struct FeedPage {
 
 /// Returns the changes after the position `after` and up to the closed stamp `upto` whose keys begin with `prefix`. Each
 /// shard comes with its index. The page ends early at the limits of `query`, or after examining `EXAMINED_MAX` changes,
-/// so it can be empty although more follow.
+/// so it can be empty although more follow. A stamp is a place in the order of commits, and is closed once all commits
+/// up to it are stored. The shards are merged in the order of positions.
 pub fn feed(
     shards: &[(u16, ShardHistory<'_>)],
     after: Position,
@@ -195,7 +196,8 @@ impl ShardHistory<'_> {
 
     /// Describes the change that has left `key` as `view` shows it. `versions` are those of its commit, if known. `query`
     /// selects what is included: a patch, the value of a string, or the cause and the edits of other changes. With a
-    /// patch, even a deletion has the kind `Write`.
+    /// patch, even a deletion has the kind `Write`. A patch repeats the change on a standby's stored data, and edits
+    /// are the commands that repeat it.
     pub(crate) fn describe(
         &self,
         position: Position,
@@ -291,7 +293,9 @@ pub(crate) struct Listed {
 pub(crate) struct ShardFeed<'s> {
     history: ShardHistory<'s>,
     after: Position,
-    stamps: (Stamp, Stamp),
+    /// The records that are read have stamps above `from` and up to `upto`.
+    from: Stamp,
+    upto: Stamp,
     /// The parts of the history between flushes that have not been read yet. The oldest is at the end.
     segments: Vec<Segment>,
     records: Option<Records>,
@@ -312,7 +316,8 @@ impl<'s> ShardFeed<'s> {
         Ok(ShardFeed {
             history,
             after,
-            stamps: (from, upto),
+            from,
+            upto,
             segments,
             records: None,
             record: None,
@@ -370,7 +375,7 @@ impl<'s> ShardFeed<'s> {
                 return record.map(Some);
             }
             let Some(segment) = self.segments.pop() else { return Ok(None) };
-            self.records = Some(self.history.records(segment, self.stamps.0, self.stamps.1)?);
+            self.records = Some(self.history.records(segment, self.from, self.upto)?);
         }
     }
 }

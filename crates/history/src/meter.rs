@@ -26,7 +26,8 @@ pub struct HistoryMeter {
 impl HistoryMeter {
     /// Adds the sizes of the new change records of `trees` to the meter, and forgets the periods before the history's
     /// horizon. The sizes are scaled up from these trees to a namespace with `shards` shards. Reads at most `RECORDS_MAX`
-    /// records, and starts over if the set of trees has changed. Blocks.
+    /// records, and starts over if the set of trees has changed. Blocks. The horizon is the oldest point of the history
+    /// that can still be read.
     pub fn update(&mut self, trees: &[&Tree], shards: u16, snapshot: &Snapshot) -> Result<()> {
         let ids = trees.iter().map(|tree| tree.id());
         if !ids.clone().eq(self.counted.iter().map(|(id, _)| *id)) {
@@ -37,12 +38,12 @@ impl HistoryMeter {
         }
 
         self.horizon = None;
-        let mut room = RECORDS_MAX;
+        let mut records_left = RECORDS_MAX;
         for (tree, (_, counted)) in trees.iter().zip(&mut self.counted) {
             let Some(history) = ShardHistory::open(tree, snapshot)? else { continue };
             let horizon = history.window.horizon;
             self.horizon = self.horizon.max(Some(horizon));
-            if room == 0 {
+            if records_left == 0 {
                 continue;
             }
 
@@ -54,8 +55,8 @@ impl HistoryMeter {
                     _ => found.push((end_of_period(stamp, horizon), bytes)),
                 }
                 *counted = stamp;
-                room -= 1;
-                if room == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+                records_left -= 1;
+                if records_left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             });
 
             for (end_ms, bytes) in found {

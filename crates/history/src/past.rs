@@ -106,7 +106,9 @@ impl<'s> ShardHistory<'s> {
         Ok(Some(Window { reserved, ..window }))
     }
 
-    /// Returns the shard's state at `stamp`, which must be closed and not before the horizon.
+    /// Returns the shard's state at `stamp`, which must be closed and not before the horizon. A stamp is a place in the
+    /// order of commits. It is closed once all commits up to it are stored, and the horizon is the oldest one that can
+    /// be read. The state is a version of the tree, without the commits below that version that have later stamps.
     pub fn state_at(&self, stamp: Stamp) -> Result<PastState> {
         let (segment, first) = self.first_after(stamp)?;
         let tree = self.tree_since(stamp);
@@ -124,6 +126,7 @@ impl<'s> ShardHistory<'s> {
             }
         }
 
+        // Hide the commits below `at` with later stamps. A record can have several parts, which share their `op`.
         let mut hidden: Vec<Version> = Vec::new();
         for record in self.records(segment, stamp, high)? {
             let op = record?.commit.op;
@@ -136,7 +139,8 @@ impl<'s> ShardHistory<'s> {
     }
 
     /// Returns a handle that finds all entries that had not expired at `stamp`, and so all records with later stamps. It
-    /// leaves out the older parts of the past, which makes a scan near the present cheap.
+    /// leaves out the older parts of the past (the tables of old entries that only the history needs), which makes a
+    /// scan of recent stamps cheap.
     fn tree_since(&self, stamp: Stamp) -> Tree {
         self.tree.with_past(stamp.time_ms())
     }
@@ -147,7 +151,8 @@ impl<'s> ShardHistory<'s> {
     }
 
     /// Returns the segment (the part of the history between two flushes) that contains `stamp`, and the commit with the
-    /// lowest version among those that it has after `stamp`, if there are any.
+    /// lowest version among those that it has after `stamp`, if there are any. A stamp is a place in the order of
+    /// commits, which can differ from the order of versions for transactions across groups.
     fn first_after(&self, stamp: Stamp) -> Result<(Segment, Option<Commit>)> {
         let segment = self.segments(stamp, stamp)?.pop().unwrap_or(Segment::whole(self.top));
         let mut later = self.records(segment, stamp, Stamp::MAX)?;
@@ -183,6 +188,8 @@ impl<'s> ShardHistory<'s> {
         let mut segment = Segment::whole(self.top);
         let mut segments = Vec::new();
         let tree = self.tree_since(stamp);
+        // Walk back through the flushes after `stamp`. Each names the version before it, at which the previous flush is
+        // visible.
         while let Some(found) = tree.get(LAST_FLUSH_KEY, &View::at(segment.top).of(self.snapshot))?
             && found.is_value()
             && found.version > self.window.since

@@ -131,7 +131,8 @@ impl Recorder {
     /// Chooses the stamp of the log item `op`, and the new history windows of its shards if it changes them. The item
     /// would record the time `time_ms`, which is raised to that of the highest stamp unless that exceeds `time_ms_max`.
     /// In that case stamps are reserved in the windows instead, so that no later leader reuses them. Nothing takes effect
-    /// before `proposed`.
+    /// before `proposed`. A stamp is a place in the order of commits, and a window says how far back a shard's history
+    /// reaches.
     pub fn plan(&self, item: &ItemChanges, op: Version, time_ms: u64, time_ms_max: u64) -> Plan {
         // Only items that write keys take a new stamp. If the empty item that closes a stamp took a higher one, the
         // other groups would have to close that one too, without end.
@@ -155,6 +156,7 @@ impl Recorder {
             }
         }
 
+        // Transactions that hold locks are stored later, but may get any stamp above those of their locks.
         let low = self.locks.iter().map(|(_, stamp)| *stamp).fold(stamp, Stamp::min);
         let commit = Commit { stamp, op, before: op - 1, low, high };
         Plan { time_ms, commit, windows }

@@ -68,6 +68,7 @@ impl ShardHistory<'_> {
                 page.next = Some(StoredPlace { key, entry: None });
                 break;
             }
+            // Some room must remain, so that a large collection advances by at least one entry.
             room = room.saturating_sub(bytes).max(1);
 
             let first_entry = if key == from.key { from.entry.as_deref() } else { None };

@@ -34,6 +34,7 @@ impl ShardHistory<'_> {
             let view = state.view(self.snapshot);
             let Some(found) = self.entry(key, &view)? else { break };
 
+            // This version was written before the history begins, so it is the last to be listed.
             if oldest.includes(found.version) {
                 let last_seen = upto.min(found.expires_at.map_or(Stamp::MAX, Stamp::last_of));
                 if found.kind == FoundKind::Value && last_seen >= horizon {
@@ -55,6 +56,7 @@ impl ShardHistory<'_> {
                 listed.as_ref().map_or(Position { stamp, shard: 0, index: 0 }, |listed| listed.position);
             let versions = listed.as_ref().map(|listed| listed.versions);
             let mut change = self.describe(position, key, &view, versions, query)?;
+            // No change record names the key, so a flush has deleted it.
             if listed.is_none() && change.kind == ChangeKind::Delete {
                 change.kind = ChangeKind::Flush;
             }
@@ -74,22 +76,22 @@ impl ShardHistory<'_> {
     /// Returns the stamp of the write with this version, which is after the horizon and not after `upto`. It searches by
     /// bisection for the first stamp whose state includes the version.
     fn stamp_of(&self, version: Version, upto: Stamp) -> Result<Stamp> {
-        let mut without = self.window.horizon;
-        let mut with = upto;
+        let mut stamp_without_write = self.window.horizon;
+        let mut stamp_with_write = upto;
         // If the guess is right, these two steps end the search.
         let mut guesses =
             self.guess_stamp(version, upto)?.into_iter().flat_map(|guess| [guess, guess.previous()]);
 
-        while without.next() < with {
-            let guess = guesses.find(|guess| without < *guess && *guess < with);
-            let middle = guess.unwrap_or(Stamp(without.0.midpoint(with.0)));
+        while stamp_without_write.next() < stamp_with_write {
+            let guess = guesses.find(|guess| stamp_without_write < *guess && *guess < stamp_with_write);
+            let middle = guess.unwrap_or(Stamp(stamp_without_write.0.midpoint(stamp_with_write.0)));
             if self.state_at(middle)?.includes(version) {
-                with = middle;
+                stamp_with_write = middle;
             } else {
-                without = middle;
+                stamp_without_write = middle;
             }
         }
-        Ok(with)
+        Ok(stamp_with_write)
     }
 
     /// Guesses the stamp of the write with `version` by a binary search of the change records up to `upto`, as if they
@@ -105,6 +107,7 @@ impl ShardHistory<'_> {
         {
             match self.records(segment, middle, upto)?.next().transpose()?.map(|record| record.commit) {
                 Some(commit) if commit.op < version => after = commit.stamp,
+                // The version is above `before` and not above `op`, so it belongs to this commit.
                 Some(commit) if commit.before < version => return Ok(Some(commit.stamp)),
                 _ => upto = middle,
             }

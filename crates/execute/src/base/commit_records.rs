@@ -133,7 +133,8 @@ pub fn lowest_prepared(transactions: &Transactions) -> Option<Stamp> {
         .min()
 }
 
-/// Reads the records of a group for its leader of `epoch`. Blocks.
+/// Reads the records of a group for its leader of `epoch`. Blocks. These are the prepare and decision records of
+/// transactions across groups. The result has the locks of the prepared ones again.
 pub fn recover(shards: ShardRange, trees: &[Tree], epoch: Epoch, now: Moment) -> Result<Transactions> {
     let malformed = |DecodeError(expected)| Error::Storage(format!("a transaction record lacks {expected}"));
     let mut prepared = BTreeMap::<_, Vec<_>>::new();

@@ -40,7 +40,8 @@ pub struct Quorum {
 }
 
 impl Quorum {
-    /// Fails with [`Error::Invalid`] if the quorum is impossible in a cluster of `nodes` nodes.
+    /// Fails with [`Error::Invalid`] if the quorum is impossible in a cluster of `nodes` nodes. `from` is the number of
+    /// replicas that store an entry, and `ack` the number that must respond.
     pub fn check(self, nodes: u32) -> Result<()> {
         let from = self.from.unwrap_or(nodes);
         if from == 0 || self.ack == Some(0) {

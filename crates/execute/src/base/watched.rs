@@ -95,7 +95,8 @@ pub fn decode_watches(encoded: &[(Bytes, u64)]) -> Vec<(&[u8], Watch)> {
     of_one_key
         .filter_map(|pairs| {
             let numbers: Vec<u64> = pairs.iter().map(|(_, number)| *number).collect();
-            Some((&pairs.first()?.0[..], Watch::of_numbers(&numbers)))
+            let (key, _) = pairs.first()?;
+            Some((&key[..], Watch::of_numbers(&numbers)))
         })
         .collect()
 }

@@ -82,8 +82,8 @@ impl Candidates {
 /// if there is none and the limit on pools allows it.
 fn pool_of<'p>(pools: &'p mut Vec<Pool>, set: Set<'_>, now_ms: u64) -> Option<&'p mut Pool> {
     if pools.len() < SETS_MAX && !pools.iter().any(|pool| pool.is_of(set)) {
-        let tree = set.0;
-        let prefix = set.1.into();
+        let (tree, prefix) = set;
+        let prefix = prefix.into();
         pools.push(Pool { tree, prefix, read_ms: now_ms, members: MEMBERS_MIN, keys: Vec::new() });
     }
     pools.iter_mut().find(|pool| pool.is_of(set))

@@ -90,7 +90,8 @@ impl Cursor {
     }
 
     /// Returns where the scan continues, given the key of the cursor if it was found. Without the key, the scan goes back
-    /// to the start of a shard, so it may repeat keys but omits none.
+    /// to the start of a shard, so it may repeat keys but omits none. That is the cursor's own shard only if the cursor
+    /// stands for its start. The layout's `seed` is 0 unless the namespace is a copy that has replaced another.
     pub fn position(self, key: Option<Bytes>) -> ScanPosition {
         let shard = if key.is_some() || self.is_at_start() {
             self.shard()
@@ -110,7 +111,8 @@ impl Cursor {
     pub fn search(self, tree: &Tree, view: &View<'_>) -> Result<Option<Bytes>> {
         let keys = tree.range(&user_key(b"")[..]..USER_KEYS_END, view, Direction::Forward)?;
         for entry in keys.with_tombstones().keys_only() {
-            let key = entry?.0.slice(1..);
+            let (tree_key, _) = entry?;
+            let key = tree_key.slice(1..);
             if self.layout.digest(&key) == self.number % self.layout.stride {
                 return Ok(Some(key));
             }

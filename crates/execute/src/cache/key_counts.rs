@@ -103,11 +103,12 @@ impl KeyCounts {
     }
 
     /// Counts the keys that a tree has in `snapshot` at the time `now_ms`. Blocks, unless the handle of the tree does not
-    /// wait.
+    /// wait. If possible, it updates the tree's cached count from the keys that have changed since. Otherwise it reads
+    /// all keys.
     pub(crate) fn count(&self, tree: &Tree, snapshot: &Snapshot, now_ms: u64) -> Result<Counted> {
         let mark = tree.change_mark(snapshot);
         let estimate = keys_estimate(tree);
-        let slot = self.place_of(tree.id(), estimate);
+        let slot = self.slot_of(tree.id(), estimate);
         let cached = if tree.may_wait() { Some(slot.lock()) } else { slot.try_lock() };
         let mut cached = cached.ok_or(kvorum_engine::Error::WouldRead)?;
 
@@ -135,7 +136,7 @@ impl KeyCounts {
     }
 
     /// Returns the place for the count of a tree with about this many keys, and keeps it for a while.
-    fn place_of(&self, tree: TreeId, keys: u64) -> Arc<Mutex<Option<TreeCount>>> {
+    fn slot_of(&self, tree: TreeId, keys: u64) -> Arc<Mutex<Option<TreeCount>>> {
         let mut trees = self.trees.lock();
         let entry = trees.entry(tree).or_default();
         entry.seconds_left =
@@ -189,6 +190,7 @@ impl TreeCount {
         let internal_end = internal_end.expect("other kinds of keys follow");
         let internal_keys = &internal_start[..]..&internal_end[..];
 
+        // The tree counts keys itself where it can, and passes on those that may expire or may be internal.
         let unvisited = tree.count_or_visit(user_keys, internal_keys, snapshot, &mut |key, found| {
             if !is_internal_key(&key[1..]) {
                 count.add(found.expires_at);
@@ -212,6 +214,7 @@ impl TreeCount {
             return Ok(false);
         };
 
+        // This gives `None` for an absent key, and `Some(None)` for one that never expires.
         let expiry_in = |key: &[u8], snapshot: &Snapshot| -> Result<Option<Option<u64>>> {
             let found = tree.version_of(key, &View::newest().of(snapshot))?;
             Ok(found.filter(|found| found.kind == FoundKind::Value).map(|found| found.expires_at))

@@ -113,15 +113,15 @@ impl ExpiryListener for ExpiredKeys {
     /// from `sample`, without the keys that a read has already counted and those that have been overwritten.
     fn expired(&self, tree: &str, entries: u64, sample: &[(Bytes, Version)]) {
         let Some(shard) = shard_of_tree(tree) else { return };
-        let is_new = |(key, version): &&(Bytes, Version)| match key.split_first() {
+        let is_uncounted = |(key, version): &&(Bytes, Version)| match key.split_first() {
             Some((kind, key)) => {
                 *kind == KeyKind::User as u8 && !self.was_found(digest(shard, key, *version))
             }
             None => false,
         };
-        let new: Vec<_> = sample.iter().filter(is_new).collect();
+        let uncounted: Vec<_> = sample.iter().filter(is_uncounted).collect();
 
-        let looked_up = new.iter().step_by(new.len().div_ceil(LOOKED_UP_MAX).max(1));
+        let looked_up = uncounted.iter().step_by(uncounted.len().div_ceil(LOOKED_UP_MAX).max(1));
         let mut checked = 0_u64;
         let mut expired = 0_u64;
         for (key, version) in looked_up {
@@ -129,8 +129,8 @@ impl ExpiryListener for ExpiredKeys {
             expired += u64::from(!self.is_overwritten(shard, key, *version));
         }
 
-        let new_share = new.len() as f64 / sample.len().max(1) as f64;
-        let counted_share = new_share * expired as f64 / checked.max(1) as f64;
+        let uncounted_share = uncounted.len() as f64 / sample.len().max(1) as f64;
+        let counted_share = uncounted_share * expired as f64 / checked.max(1) as f64;
         let keys = (entries as f64 * counted_share).round() as u64;
         if keys > 0 {
             self.add(shard.namespace, keys);

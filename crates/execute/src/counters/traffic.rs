@@ -65,7 +65,9 @@ impl Totals {
         }
     }
 
-    /// Returns the number of commands that crossed the boundary before each shard, omitting zeros.
+    /// Returns the number of commands that crossed the boundary before each shard, omitting zeros. A command crosses
+    /// the boundaries between the lowest and the highest shard of its keys. The counts are the running sum of
+    /// `crossing_steps`.
     pub fn crossings(&self) -> Vec<(ShardId, u64)> {
         let mut crossings = Vec::new();
         let mut count = 0;
@@ -113,7 +115,7 @@ impl Traffic {
     #[cold]
     fn record(&self, namespace: NamespaceId, requests: &[Request<'_>], unit: Unit<'_>, is_unordered: bool) {
         let range_of = |key: &[u8]| ShardRange::from(shard_of(namespace, key));
-        let (is_atomic, watched) = match unit {
+        let (crosses_as_whole, watched) = match unit {
             Unit::Transaction(watched) => (true, watched),
             Unit::Pipeline { is_cluster_client } => {
                 let is_ordered = !is_cluster_client && !is_unordered && requests.len() > 1;
@@ -138,12 +140,12 @@ impl Traffic {
             whole = Some(whole.map_or(used, |whole| whole.join(used)));
             commands += 1;
 
-            if !is_atomic && !spec.runs_scripts() {
+            if !crosses_as_whole && !spec.runs_scripts() {
                 totals.add_crossing(Some(used), 1);
             }
         }
 
-        if is_atomic {
+        if crosses_as_whole {
             totals.add_crossing(whole, commands);
             if let (Unit::Pipeline { .. }, Some(ShardRange { first, count: 2.. })) = (unit, whole) {
                 *totals.pipelined.entry(first).or_default() += commands as u64 * SAMPLE_EVERY;

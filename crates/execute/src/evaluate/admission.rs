@@ -29,10 +29,11 @@ impl Admission {
         }
     }
 
-    /// Like [`Admission::space_use`], for a command that has these effects in `namespace`.
-    ///
-    /// A write that frees nothing must leave compaction its half of the reserve. Otherwise it could be repeated until no
-    /// table can be rewritten, and then no later deletion would free anything either.
+    /// Returns how a command with these effects uses disk space, which decides whether a full disk refuses it. A
+    /// command that would count as `Removes` counts as `Moves` if it stores a value again, or if the namespace's
+    /// history keeps what it deletes. Such a write frees nothing, and must leave compaction its half of the reserve.
+    /// Otherwise it could be repeated until no table can be rewritten, and then no later deletion would free anything
+    /// either.
     #[inline]
     pub(super) fn disk_use(
         self,

@@ -79,11 +79,12 @@ impl<'n> AtomicUnit<'n> {
     }
 
     /// Records that a command of the transaction or script has these effects: what it was charged under `max-size` is
-    /// released if the unit does not commit, and a script's first write exempts the rest of the script from that limit.
+    /// released if the writes are not kept, and a script's first write exempts the rest of the script from that limit.
     pub(super) fn add_effects(&mut self, namespace: NamespaceId, spec: &CommandSpec, effects: &Effects<'_>) {
         self.has_changes |= !effects.is_empty();
 
         match self.admission {
+            // The namespace has been charged already. This only remembers the amount.
             Admission::Individual if effects.growth_bytes() > 0 => {
                 *self.charged.entry(namespace).or_default() += effects.growth_bytes();
             }
@@ -115,7 +116,8 @@ impl<'n> AtomicUnit<'n> {
     }
 
     /// Fails if the error of a command aborts its whole transaction or script at once. Any other refusal by the server is
-    /// recorded, because it may still abort the unit at its end.
+    /// recorded, because it may still abort the unit at its end. A refusal is an error for which the server is to
+    /// blame, such as a full disk, and not the command.
     fn add_error(&mut self, spec: &CommandSpec, error: &ErrorReply) -> Result<(), ErrorReply> {
         let aborts = match self.kind {
             Kind::Transaction => spec.is_write() && error.is_from_server(),
@@ -204,8 +206,9 @@ impl<'n> AtomicUnit<'n> {
         }
     }
 
-    /// Reports that the unit's writes are kept.
-    pub(super) fn commit(mut self) {
+    /// Ends a unit whose writes are kept, so that their size stays charged to the namespace's `max-size`. Dropping the
+    /// unit would give it back. This writes nothing: the caller stores the writes.
+    pub(super) fn keep_space_charges(mut self) {
         self.charged.clear();
     }
 }

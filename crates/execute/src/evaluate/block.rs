@@ -14,7 +14,10 @@ use kvorum_model::{
 };
 
 impl CommandEnv<'_> {
-    /// Evaluates the commands of a block in order. Each sees the effects of those before it.
+    /// Evaluates a block: a small `MULTI` transaction, or a run of pops, that is packed into the arguments of one
+    /// internal command. Its commands run in order, and each sees the writes of those before it. Their writes replace
+    /// the content of `effects`, which the caller stores, or discards if this fails. Returns an array with a reply for
+    /// each command that has run: a block of pops ends early once its replies are large.
     #[inline(never)]
     pub(super) fn evaluate_block<'r>(
         &self,
@@ -28,9 +31,13 @@ impl CommandEnv<'_> {
 
         let mut unit = AtomicUnit::transaction(self.local, TransactionMode::Multi, &requests);
         let mut steps = Steps { env: self, block, effects };
-        let replies = run_commands(&mut steps, &requests, TransactionMode::Multi, &mut unit)??;
+        // This fails if the evaluation must stop, for example for a disk read.
+        let replies_or_abort = run_commands(&mut steps, &requests, TransactionMode::Multi, &mut unit)?;
+        // The error of a command is usually just its reply. Some abort the whole block, such as the server's refusal of
+        // a write.
+        let replies = replies_or_abort?;
 
-        unit.commit();
+        unit.keep_space_charges();
         Ok(Reply::Array(replies))
     }
 }
@@ -46,7 +53,7 @@ impl<'r> CommandSteps<'r> for Steps<'_, 'r> {
     type Stop = Stop;
 
     /// Evaluates one command of a block on top of the writes of those before it, and adds its own. An error of the
-    /// command becomes its reply.
+    /// command becomes its reply. A block is a small transaction that is packed into one command.
     fn execute(
         &mut self,
         index: usize,
@@ -84,6 +91,7 @@ impl<'r> CommandSteps<'r> for Steps<'_, 'r> {
             Err(Stop::Error(error)) => Reply::Error(error),
             Err(stop) => return Err(stop),
         };
+        // This changes the reply only in a test that plants a bug on purpose.
         Ok(self.env.local.mutation.apply(ExecutionPath::Block, reply))
     }
 
@@ -91,6 +99,7 @@ impl<'r> CommandSteps<'r> for Steps<'_, 'r> {
         effects_bytes(self.effects)
     }
 
+    /// Only a block of pops ends early, once its replies are large. A `MULTI` block always runs as a whole.
     fn ends_early(&self, reply_bytes: u64) -> bool {
         ends_block(self.block.spec, reply_bytes)
     }

@@ -42,10 +42,12 @@ impl LocalStore {
 
 impl CommandEnv<'_> {
     /// Evaluates a command into `effects` and attaches its events to the reply. Fails if the effects exceed
-    /// the namespace's `max-size` or the node's size limits.
+    /// the namespace's `max-size` or the node's size limits. Also fails if the namespace's role, such as standby,
+    /// forbids the command. The effects are charged to `max-size` here, but the caller stores them.
     #[inline]
     pub(super) fn evaluate<'r>(&self, call: &Call<'_, 'r>, effects: &mut Effects<'r>) -> Result<Reply, Stop> {
         let Call { spec, args, view, .. } = *call;
+        // A block packs several commands into one, and each of them comes through this function again.
         if spec.is_block() {
             kvorum_catalog::reach!("path/block");
             return self.evaluate_block(call, effects);
@@ -69,6 +71,7 @@ impl CommandEnv<'_> {
             }
         }
 
+        // This is `XREADGROUP`. Its streams are remembered, so that overwriting one wakes its blocked readers.
         if spec.flags.has(Flags::BLOCKING) && spec.group == Group::Stream && spec.is_write() {
             for key in spec.keys_of(args) {
                 self.local.pubsub.group_streams.insert(key);
@@ -89,6 +92,7 @@ impl CommandEnv<'_> {
             }
 
             self.local.write_sizes.note(spec, args, || effects_bytes(effects));
+            // For eviction, a write counts as a use of its key.
             let written_keys = effects.as_slice().iter().filter_map(key_and_expiry);
             self.local.namespaces.note_writes(self.namespace, written_keys, self.now_ms);
         }

@@ -78,7 +78,11 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             .map_err(|obstacle| self.view.resolve(obstacle, std::slice::from_ref(request), None))
     }
 
-    /// Like [`Evaluation::step`]. In a transaction, `args` can replace those of a data command that has the same keys.
+    /// Evaluates the request at `index`, and returns its reply or what prevents one for now. In a transaction its
+    /// effects go to the overlay, the unstored writes that later commands see. Otherwise the site (a standalone node or
+    /// a group's leader) takes them, with an idempotency record if the request has such a key. `is_last` means that no
+    /// later request reads its changes. In a transaction, `args` can replace those of a data command that has the same
+    /// keys.
     #[inline]
     pub(super) fn step_with(
         &mut self,
@@ -136,6 +140,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         }
 
         let reply = S::finish(self, &Ended { request, index, is_last, has_idempotency_key }, reply)?;
+        // `mutation` is on only in a test, which leaves out the record on purpose.
         if has_idempotency_key
             && !self.view.local.mutation.is(self.execution_path())
             && !self.effects.is_empty()
@@ -243,7 +248,8 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     }
 }
 
-/// Evaluates a data command into `effects`.
+/// Evaluates a data command into `effects`. Stops the evaluation if it must wait for eviction, or for a long request
+/// that holds a key which it writes.
 #[inline]
 fn evaluate<'a, S: Site>(
     view: &BufferView<'_, '_, S>,

@@ -30,7 +30,8 @@ impl LocalStore {
     }
 
     /// Returns the namespace if the commands involve nothing but storing their strings. The caller must hold the
-    /// latches of their keys until they are stored.
+    /// latches of their keys until they are stored. That rules out a role that restricts writes, notifications, keys
+    /// that long requests hold, and a lack of space. `is_mutated!` is true only in tests that plant a bug.
     pub(super) fn for_plain_writes<'r>(
         &self,
         id: NamespaceId,
@@ -81,6 +82,7 @@ impl LocalStore {
         }
 
         let keys = writes(commands.clone(), now_ms).map(|(key, write)| (key, write.expires_at));
+        // For eviction, a write counts as a use of its key.
         self.namespaces.note_writes(namespace.id(), keys, now_ms);
         self.count_accesses(namespace.id(), commands, &[], now_ms);
     }

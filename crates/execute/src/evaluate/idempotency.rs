@@ -98,6 +98,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         let found = match tree.get_cached(key, &View::newest()) {
             Ok(Cached::Ready(found)) => found,
             Ok(Cached::WouldRead) => {
+                // A record that was read from disk is valid only if it has not been written since.
                 let fetched = view.fetched.record.as_ref().filter(|(_, pending_read)| {
                     let pending_reads = view.site.pending_reads(namespace, shard_key);
                     pending_reads.is_some_and(|pending_reads| {
@@ -173,9 +174,10 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     }
 }
 
-/// A digest that differs between commands.
+/// A digest that differs between commands. Command names are compared without case, and namespaces are not included.
 fn fingerprint(requests: &[Request<'_>]) -> u128 {
     let mut hasher = Xxh3::new();
+    // A transaction that implements one client command, such as `MOVE`, is identified by its first request alone.
     let identifying = if is_composite(requests) { 1 } else { requests.len() };
 
     for words in requests.iter().take(identifying).map(|request| request.args.words()) {

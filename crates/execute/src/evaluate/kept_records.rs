@@ -105,6 +105,7 @@ impl RecordKeeper {
             let (key, found) = entry?;
             let Some(expires_at) = found.expires_at else { continue };
 
+            // The server retries its own requests only briefly, so their records become useless before they expire.
             let unneeded_ms = if is_own(&key) { OWN_MS - OWN_AGE_MS_MAX } else { 0 };
             let is_needed =
                 expired_since(found.expires_at, self.now_ms.saturating_add(unneeded_ms)).is_none();

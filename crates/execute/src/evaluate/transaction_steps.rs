@@ -60,7 +60,8 @@ pub(super) enum Conclusion {
     Aborted(ErrorReply),
 }
 
-/// Executes requests atomically, unless they were executed before or a watched key has changed.
+/// Executes requests atomically, unless they were executed before or a watched key has changed. `Err` means that the
+/// transaction cannot go on for now or could not be stored, and has written nothing.
 pub(super) fn run_transaction<'r, S: TransactionSteps<'r>>(
     steps: &mut S,
     requests: &[Request<'r>],
@@ -68,6 +69,7 @@ pub(super) fn run_transaction<'r, S: TransactionSteps<'r>>(
     mode: TransactionMode,
     local: &LocalStore,
 ) -> Result<Conclusion, S::Stop> {
+    // Look for the record of an earlier attempt. One without an array of replies belongs to another request.
     match steps.recall()? {
         None => {}
         Some(Reply::Array(replies)) => return Ok(Conclusion::Recalled(replies)),
@@ -81,6 +83,7 @@ pub(super) fn run_transaction<'r, S: TransactionSteps<'r>>(
     }
 
     let mut unit = AtomicUnit::transaction(local, mode, requests);
+    // If the commands have already run on the slow path (another thread, without latches), take that result.
     let result = match steps.adopt()? {
         Some(result) => result,
         None => run_commands(steps, requests, mode, &mut unit)?,
@@ -91,11 +94,13 @@ pub(super) fn run_transaction<'r, S: TransactionSteps<'r>>(
     };
 
     steps.keep(&replies)?;
-    unit.commit();
+    unit.keep_space_charges();
     Ok(Conclusion::Executed(replies))
 }
 
-/// Evaluates the commands of a transaction. Returns their replies, or the error with which `unit` has aborted it.
+/// Evaluates the commands of a transaction. Returns their replies, or the error with which `unit` has aborted it. The
+/// outer error means that the evaluation has stopped, for example for a disk read. There are fewer replies than
+/// requests if `steps` ends early.
 pub(super) fn run_commands<'r, S: CommandSteps<'r>>(
     steps: &mut S,
     requests: &[Request<'r>],
@@ -104,6 +109,7 @@ pub(super) fn run_commands<'r, S: CommandSteps<'r>>(
 ) -> Result<Result<Vec<Reply>, ErrorReply>, S::Stop> {
     let mut replies = Vec::with_capacity(requests.len());
     for (index, request) in requests.iter().enumerate() {
+        // Only the transaction that implements `MOVE` and `COPY … DB` rewrites or skips commands.
         let reply = match next_execution(mode, requests, &mut replies) {
             Execution::AsSent => steps.execute(index, request, None, unit)?,
             Execution::With(words) => {

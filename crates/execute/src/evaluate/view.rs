@@ -190,7 +190,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     }
 
     /// Returns whether a key whose value is not in memory has expired. A large value is stored apart from its expiry
-    /// time, and is not worth reading then.
+    /// time, and is not worth reading then. Returns `false` if that cannot be told without a disk read.
     #[cold]
     fn is_known_to_be_gone(&self, key: &[u8]) -> bool {
         let Some(tree) = self.site.tree(self.namespace, key).filter(|tree| tree.has_separate_values()) else {
@@ -298,7 +298,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         })
     }
 
-    /// Returns whether a key exists in the trees and, if not, since when.
+    /// Returns whether a key exists in the trees and, if not, since when. That is a version after which the key has not
+    /// been written. It is an upper bound, because the key's tombstone may be gone.
     pub(super) fn presence(&self, key: &[u8]) -> Result<Presence, Stop> {
         let found = self.newest::<FoundVersion>(key)?;
         if let Some(found) = &found
@@ -347,7 +348,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         Ok(())
     }
 
-    /// Requests the latches of all shards in order to reach `key`, or returns an error if they cannot be had.
+    /// Requests the latches of all shards in order to reach `key`, or returns an error if they cannot be had. `None`
+    /// stands for all keys.
     pub(super) fn lacks_shards(&self, key: Option<&[u8]>) -> Stop {
         if self.site.can_hold_all() && !self.fetched.all_shards {
             return self.lacks(Needs::AllShards);

@@ -39,7 +39,8 @@ impl Unacknowledged {
     }
 
     /// Marks a change as acknowledged if `current` contains its result. Returns whether it does and the change
-    /// was not acknowledged before.
+    /// was not acknowledged before. A Redis Cluster client sends the same `FUNCTION` command to every node, and only
+    /// the first copy changes anything. Each other node may therefore report success once.
     pub(super) fn acknowledge(&mut self, change: &FunctionsChange, current: &Libraries) -> bool {
         let results = match change {
             FunctionsChange::Flush

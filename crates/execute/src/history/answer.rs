@@ -61,7 +61,8 @@ impl ClosedShards {
     }
 
     /// Answers a request, or fails if the oldest stamp that it needs is before the horizon, either before or after the
-    /// read.
+    /// read. A stamp is a place in the order of the namespace's commits, and the horizon is the oldest one that can
+    /// still be read.
     fn read_within_history(&self, local: &LocalStore, request: &HistoryRequest) -> Result<HistoryReply> {
         let oldest = match &request.work {
             HistoryWork::Feed { after, .. } => after.completed(),
@@ -84,7 +85,8 @@ impl ClosedShards {
     }
 
     /// Reads what a request asks of the history, at its stamp or at the closed stamp if that is earlier. Fails for a kind
-    /// of request that does not read the trees, and if a shard's history has been discarded.
+    /// of request that does not read the trees, and if a shard's history has been discarded. A stamp is a place in the
+    /// order of commits, and all commits up to the closed one are stored.
     fn read(&self, local: &LocalStore, request: &HistoryRequest) -> Result<HistoryReply> {
         let stamp = request.stamp.min(self.closed);
         let mut shards = Vec::with_capacity(self.trees.len());

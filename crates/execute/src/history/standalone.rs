@@ -20,7 +20,8 @@ use std::time::Duration;
 pub const AWAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Answers a request. Returns `None` if it must be sent again, because the node is no longer standalone or the history
-/// has only just been started.
+/// has only just been started. It also does so for a fence whose revision of the link this node does not have. A stamp
+/// is a place in the order of the namespace's commits, and the extent is the range of stamps that can be read.
 pub async fn answer(
     local: &Arc<LocalStore>,
     namespace: &Namespace,
@@ -83,7 +84,9 @@ pub async fn answer(
 }
 
 /// Returns the extent after the history has advanced to `least`, and to at most `max_age_ms` before the present. Starts
-/// the history and returns `None` if there is none yet.
+/// the history and returns `None` if there is none yet. The extent is the range of stamps (places in the order of
+/// commits) that can be read, and its commits are synced before this returns. The history advances for its age only if
+/// the store accepts writes.
 async fn durable_extent(
     local: &Arc<LocalStore>,
     namespace: &Namespace,
@@ -146,8 +149,9 @@ fn adjust(local: &LocalStore, id: NamespaceId) -> Result<()> {
 fn advance(local: &LocalStore, id: NamespaceId, least: Stamp) -> Result<()> {
     let Some(namespace) = local.namespaces.get(id.id()) else { return Ok(()) };
 
-    // A clock beyond `least` would make the next cut through all namespaces close this one again, without end.
+    // A clock beyond `least` would make the next read of all namespaces at one stamp advance them again, without end.
     let now_ms = if least == Stamp::default() { local.time.now() } else { 0 };
+    // Trimming to the lowest stamp removes nothing, and only stores the new clock.
     change_windows(local, namespace, least, now_ms, |_| Some(WindowChange::Trim(Stamp::default())))
 }
 
@@ -165,7 +169,8 @@ pub fn adjust_windows(local: &LocalStore, namespace: &Namespace, passed: Trusted
 
 /// Durably applies the change that `choose` picks, if any, to the history windows of all shards of a namespace. The
 /// stamps of an existing history advance at least to `least` and to `now_ms`. Does nothing unless the namespace has trees
-/// and is served in standalone mode. Blocks.
+/// and is served in standalone mode. Blocks. A window is the stored entry that says how far back a shard's history
+/// reaches, and a stamp is a place in the order of commits.
 fn change_windows(
     local: &LocalStore,
     namespace: &Namespace,

@@ -55,7 +55,8 @@ impl LastUses {
         (self.slots.load(Relaxed) * size_of::<AtomicU32>()) as u64
     }
 
-    /// Grows the table for `data_bytes` of keys and values, as far as the memory setting allows.
+    /// Grows the table for `data_bytes` of keys and values, as far as the memory setting allows. The table has the time
+    /// of the last use for each hash of a key. It never shrinks.
     pub(crate) fn reserve(&self, data_bytes: u64, memory_bytes: u64) {
         let segment_bytes = (SEGMENT_SLOTS * size_of::<AtomicU32>()) as u64;
         let segments = self.segments.get_or_init(|| {

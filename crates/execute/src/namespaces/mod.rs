@@ -121,7 +121,9 @@ impl LocalStore {
     }
 
     /// Drops the namespace `id` and gives its name to `by`, if their links still have these revisions.
-    /// `inherit` derives the new settings from those of `id`.
+    /// `inherit` derives the new settings from those of `id`. Otherwise, or if either has been dropped or `by` is not
+    /// the newer one, it does nothing and still succeeds. A link describes a namespace's role in replication, such as
+    /// that of a standby.
     pub fn replace_namespace(
         &self,
         id: u16,

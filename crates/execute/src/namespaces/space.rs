@@ -131,7 +131,9 @@ impl Namespace {
         }
     }
 
-    /// Fails unless a write may be executed although the balance `left` is used up.
+    /// Fails unless a write may be executed although the balance `left` is used up. The balance is the space that
+    /// remains under `max-size`. A write may go on in a standby cluster, if a new measurement finds space, or if
+    /// eviction works and is behind by less than the whole limit.
     fn check_overdraft(&self, left: i64) -> Result<()> {
         let settings = self.settings();
         let Some(bytes_max) = settings.bytes_max else { return Ok(()) };
@@ -168,7 +170,8 @@ impl Namespace {
         if self.is_unlimited() { 0 } else { self.space.usage.lock().charged_bytes() }
     }
 
-    /// Credits the size of evicted keys.
+    /// Gives `bytes` back to the space left under `max-size`, for evicted keys or for writes that were charged but not
+    /// stored, and wakes the writers that wait for space.
     pub fn release_space(&self, bytes: u64) {
         self.adjust_space(signed(bytes));
         self.eviction.freed.notify_waiters();
@@ -236,7 +239,8 @@ impl Namespace {
     }
 
     /// Measures the namespace. Returns whether its memtables should be flushed, so that compaction can
-    /// reclaim garbage.
+    /// reclaim garbage. The result corrects the space left under `bytes_max`. `share` is the part of the namespace that
+    /// this node stores.
     pub fn measure(&self, share: LocalShare, bytes_max: u64, now: Duration) -> bool {
         let space = &self.space;
         let mut meter = space.meter.lock();

@@ -148,15 +148,18 @@ impl Namespace {
     }
 
     pub fn name(&self) -> String {
-        self.described.read().0.clone()
+        let (name, _) = &*self.described.read();
+        name.clone()
     }
 
     pub fn settings(&self) -> NamespaceSettings {
-        self.described.read().1.clone()
+        let (_, settings) = &*self.described.read();
+        settings.clone()
     }
 
     pub fn indexes(&self) -> Indexes {
-        self.described.read().1.indexes.clone()
+        let (_, settings) = &*self.described.read();
+        settings.indexes.clone()
     }
 
     /// Returns whether the namespace has this name and these settings, without copying its own.
@@ -242,7 +245,8 @@ impl Namespace {
         self.last_stamp.fetch_max(stamp.0, AcqRel);
     }
 
-    /// Reads the windows of the history for standalone mode. Blocks.
+    /// Reads the windows of the history for standalone mode. Blocks. A window says how far back a shard's history
+    /// reaches. New stamps (places in the order of commits) continue after the highest one found.
     fn recover_history(&self, store: &Store) {
         let snapshot = store.snapshot();
         for shard in &self.shards {
@@ -269,7 +273,8 @@ impl Namespace {
         self.expiry_held_since.store(settings.expiry_held_since.unwrap_or(u64::MAX), Relaxed);
 
         let mut described = self.described.write();
-        self.space.limit(described.1.bytes_max, settings.bytes_max);
+        let (_, old_settings) = &*described;
+        self.space.limit(old_settings.bytes_max, settings.bytes_max);
         *described = (name.to_owned(), settings.clone());
         self.eviction.describe(settings);
     }
@@ -390,7 +395,8 @@ impl Table {
     }
 
     /// Adds a namespace or updates its name and settings. A numbered database replaces the previous one with
-    /// its number, which is marked as dropped.
+    /// its number, which is marked as dropped. A copy of a namespace replaces its original in the same way. Fails if
+    /// the name or the id belongs to another namespace. Nothing is persisted here.
     pub fn add(&self, id: u16, name: &str, settings: &NamespaceSettings, epoch: u64) -> Result<&Namespace> {
         let invalid = |what: &str| Err(Error::Storage(format!("namespace {id} ({name}): {what}")));
 
@@ -419,6 +425,7 @@ impl Table {
         {
             return invalid("its id belonged to another namespace");
         }
+        // The namespace has taken over the name of a numbered database, so its handle gets that number.
         if handle.number() != namespace.id().number() {
             namespace.numbered_handle.get_or_init(|| handle);
         }

@@ -141,6 +141,7 @@ fn live_bytes(tree: &Tree, budget: &mut CountBudget) -> Result<Option<u64>> {
     let limit = *budget;
     let Some(mut dead) = dead_elements(tree, limit)? else { return Ok(None) };
 
+    // The engine counts dead elements as live keys, and they must not use up the budget.
     budget.keys += dead.count;
     let Some(bytes) = tree.live_bytes(budget)? else { return Ok(None) };
 

@@ -70,6 +70,7 @@ impl LocalStore {
 
         for namespace in &scope.namespaces {
             let Some((name, events)) = self.pubsub.events_of(*namespace) else { continue };
+            // If only the expiry of hash fields is reported, keys of other types need no tracking.
             let tracks_all_types = self.pubsub.is_cached() || events.reports_expired_keys();
             let is_led =
                 |index: u16| scope.led.as_ref().is_none_or(|led| led.contains(&(name.to_string(), index)));

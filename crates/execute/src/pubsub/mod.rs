@@ -209,7 +209,8 @@ impl PubSub {
     }
 
     /// Sends a message to all nodes with subscribers, other than `except`. It may wait until a node knows this node's
-    /// subscriptions. An invalidation of client caches does not, and a node that misses one is remembered.
+    /// subscriptions. An invalidation of client caches does not, and a node that misses one is remembered. Subscribers
+    /// on this node are not served here.
     pub fn publish<E: Display>(
         &self,
         publication: &Publication,
@@ -268,7 +269,8 @@ impl PubSub {
         Ok(())
     }
 
-    /// Stores a part of another node's list of subscriptions.
+    /// Stores a part of another node's list of subscriptions. The first part replaces all that the node has reported
+    /// before. Fails for a later part of another list. The reply is empty.
     pub fn receive_list(&self, from: StoreId, body: Bytes) -> Result<Bytes, String> {
         let list = List::decode(body).map_err(|bad| format!("a list of subscriptions lacks {}", bad.0))?;
 

@@ -66,15 +66,17 @@ impl Indexer {
             match index.step(local, id, is_stopped) {
                 Ok(done) => {
                     activity = activity.max(done);
+                    // The index had nothing to update, so it rests in proportion to the time that the check took.
                     if done < Activity::Updated {
                         let now = local.clock.monotonic();
                         index.rests_until = now + ((now - begun) * rest_factor).min(REST_MAX);
                     }
                 }
                 Err(error) => {
+                    let (namespace_id, _) = id;
                     tracing::warn!(
                         "dropping a search index of namespace {}, to build it again later: {error}",
-                        id.0
+                        *namespace_id
                     );
                     local.published_indexes.remove(id);
                     index.shards.clear();
@@ -102,7 +104,8 @@ impl Indexer {
         wanted.retain(|id, _| !self.indexes.contains_key(id));
         for (id, namespace) in wanted {
             // A search reports a definition that this release cannot read.
-            let Ok(schema) = Schema::parse(id.1.words()) else { continue };
+            let (_, definition) = &id;
+            let Ok(schema) = Schema::parse(definition.words()) else { continue };
             let index = Index {
                 namespace,
                 schema,
@@ -142,12 +145,12 @@ impl Index {
     /// Takes one step in each shard. Fails if the tree of the index must be dropped.
     fn step(&mut self, local: &LocalStore, id: &IndexId, is_stopped: &dyn Fn() -> bool) -> Result<Activity> {
         let is_stored = |data: &Tree| data.check_not_dropped().is_ok();
-        let present: BTreeMap<u16, &Tree> = local
+        let local_trees: BTreeMap<u16, &Tree> = local
             .trees(self.namespace)
             .filter(|(_, data)| is_stored(data))
             .map(|(id, data)| (id.index, data))
             .collect();
-        if present.is_empty() && local.store.find_tree(&self.tree_name).is_none() {
+        if local_trees.is_empty() && local.store.find_tree(&self.tree_name).is_none() {
             return Ok(Activity::Idle);
         }
 
@@ -162,7 +165,8 @@ impl Index {
                 continue;
             }
 
-            let done = match present.get(&shard) {
+            // A shard that this node no longer stores has its entries removed from the index.
+            let done = match local_trees.get(&shard) {
                 Some(data) => self.step_shard(local, id, &tree, (shard, data), is_stopped),
                 None => {
                     local.published_indexes.set(id, shard, None);
@@ -176,7 +180,8 @@ impl Index {
                 Ok(done) => activity = activity.max(done),
                 Err(error @ Error::DiskFull(_)) => return Err(error),
                 Err(error) => {
-                    tracing::debug!(namespace = id.0, shard, "cannot update a search index: {error}");
+                    let (namespace_id, _) = id;
+                    tracing::debug!(namespace = *namespace_id, shard, "cannot update a search index: {error}");
                     local.published_indexes.set(id, shard, None);
                     self.retry_at.insert(shard, local.clock.monotonic() + RETRY_AFTER);
                 }
@@ -195,6 +200,7 @@ impl Index {
         (shard, data): (u16, &Tree),
         is_stopped: &dyn Fn() -> bool,
     ) -> Result<Activity> {
+        let (namespace_id, _) = id;
         let now_ms = local.time.now().saturating_sub(EXPIRY_DELAY_MS);
         let stored = StoredDocuments {
             local,
@@ -202,7 +208,7 @@ impl Index {
             schema: &self.schema,
             tree: data,
             snapshot: &local.store.snapshot(),
-            now_ms: local.namespaces.expiry_time(id.0, now_ms),
+            now_ms: local.namespaces.expiry_time(*namespace_id, now_ms),
             expired: &Cell::new(None),
         };
 

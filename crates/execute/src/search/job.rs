@@ -256,6 +256,7 @@ impl Run<'_> {
                 Err(error) => return Err(error),
             }
         }
+        // A count has no query, so `matches` carries the number of shards that are not indexed yet.
         Ok(Statistics { totals, matches: vec![incomplete] }.to_reply())
     }
 }

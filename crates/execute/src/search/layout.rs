@@ -123,7 +123,8 @@ impl Entries<'_> {
         let range =
             (from < before).then(|| self.range(section, &from.to_be_bytes(), &(before - 1).to_be_bytes()));
         Ok(range.transpose()?.into_iter().flatten().map(|entry| {
-            let mut key = entry?.0.slice(HEAD_BYTES..);
+            let (tree_key, _) = entry?;
+            let mut key = tree_key.slice(HEAD_BYTES..);
             let time = key.try_get_u64().map_err(|_| malformed())?;
             Ok((time, Bytes::copy_from_slice(&key)))
         }))

@@ -103,6 +103,7 @@ impl ShardIndexer {
         indexer.expired = indexer.expired.max(stored.expired.get());
 
         let activity = match writer.updated {
+            // After many updates, more have probably arrived meanwhile.
             updated if has_more || updated >= STEP_KEYS / 8 => Activity::Behind,
             0 if has_writes => Activity::Followed,
             0 => Activity::Idle,
@@ -171,6 +172,7 @@ impl ShardIndexer {
         // A key may be due in both sections, and an update does not see its own batch.
         writer.flush()?;
 
+        // These hashes have a field that has expired. The time 0 marks keys that the index cannot hold, and is skipped.
         let hashes = writer.entries.due(Section::Unindexed, 1, now_ms)?;
         let hashes: Vec<(u64, Bytes)> = hashes.take(STEP_KEYS).collect::<Result<_>>()?;
         for (time, key) in &hashes {

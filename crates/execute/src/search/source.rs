@@ -69,10 +69,12 @@ impl<'s> ShardSource<'s> {
 
         let view = View::newest().of(&state.snapshot);
         let entries = Entries { tree: &state.tree, shard, view: &view };
+        // Some indexed keys have expired by now, or are marked as ones that searches must read from the data.
         if state.first_due <= now_ms {
             let expired = entries.due(Section::Expiry, state.swept_before, now_ms)?;
             for entry in expired.chain(entries.due(Section::Unindexed, 0, now_ms.max(1))?) {
-                unindexed.insert(entry?.1);
+                let (_, key) = entry?;
+                unindexed.insert(key);
                 if unindexed.len() > *keys_left {
                     return Ok(());
                 }

@@ -135,6 +135,7 @@ impl<'w> IndexWriter<'w> {
     fn stored_row(&self, stored: &StoredDocuments<'_>, key: &[u8]) -> Result<Option<Row>> {
         let Some(found) = stored.entry(key)? else { return Ok(None) };
         let schema = self.schema;
+        // An `unindexed_from` of 0 makes every search read the key from the data.
         let mut header = Header {
             version: found.version,
             expires_at: found.expires_at.unwrap_or(NEVER),

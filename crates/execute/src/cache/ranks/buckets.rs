@@ -31,7 +31,7 @@ pub(crate) struct Bucket {
 /// range.
 #[derive(Debug, Default)]
 struct Chunk {
-    froms: VecDeque<Key>,
+    start_keys: VecDeque<Key>,
     /// The [score](score_in) of each bucket's key, which decides most comparisons.
     scores: VecDeque<u64>,
     counts: VecDeque<u64>,
@@ -78,7 +78,7 @@ fn partition(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
 pub(crate) struct Buckets {
     chunks: Vec<Chunk>,
     /// The summary of each chunk.
-    heads: Vec<ChunkSummary>,
+    summaries: Vec<ChunkSummary>,
     /// The number of members in the whole sorted set.
     count: u64,
     bytes: usize,
@@ -130,8 +130,8 @@ impl Buckets {
             chunks.push(Chunk::of(buckets.by_ref().take(CHUNK_BUCKETS_MAX / 2)));
         }
 
-        let heads = chunks.iter().map(Chunk::head).collect();
-        Buckets { chunks, heads, count, bytes, every }
+        let summaries = chunks.iter().map(Chunk::summary).collect();
+        Buckets { chunks, summaries, count, bytes, every }
     }
 
     /// Merges the buckets in pairs if their target size is below `every_max`. Returns whether it did.
@@ -164,14 +164,14 @@ impl Buckets {
     fn index(&self, key: &[u8]) -> (usize, usize) {
         let score = score_in(key);
         let starts_by_key = |chunk_index: usize| {
-            let order = self.heads.get(chunk_index).map_or(Ordering::Greater, |head| head.score.cmp(&score));
+            let order = self.summaries.get(chunk_index).map_or(Ordering::Greater, |summary| summary.score.cmp(&score));
             match order {
-                Ordering::Equal => self.chunks.get(chunk_index).is_some_and(|chunk| chunk.begins(0, key)),
+                Ordering::Equal => self.chunks.get(chunk_index).is_some_and(|chunk| chunk.starts_at_or_before(0, key)),
                 _ => order.is_lt(),
             }
         };
 
-        let chunk_index = partition(self.heads.len(), starts_by_key).saturating_sub(1);
+        let chunk_index = partition(self.summaries.len(), starts_by_key).saturating_sub(1);
         (chunk_index, self.chunks.get(chunk_index).map_or(0, |chunk| chunk.index(score, key)))
     }
 
@@ -185,11 +185,11 @@ impl Buckets {
     pub(crate) fn of_rank(&self, rank: u64) -> Option<BucketPosition> {
         let mut chunk = 0;
         let mut remaining = rank;
-        while let Some(head) = self.heads.get(chunk)
-            && remaining >= head.count
-            && chunk + 1 < self.heads.len()
+        while let Some(summary) = self.summaries.get(chunk)
+            && remaining >= summary.count
+            && chunk + 1 < self.summaries.len()
         {
-            remaining -= head.count;
+            remaining -= summary.count;
             chunk += 1;
         }
 
@@ -209,12 +209,12 @@ impl Buckets {
     /// Returns the key range and the counts of the bucket with these indexes.
     fn place(&self, (chunk_index, bucket): (usize, usize)) -> Option<BucketPosition> {
         let chunk = self.chunks.get(chunk_index)?;
-        let to = chunk.froms.get(bucket + 1).or_else(|| self.chunks.get(chunk_index + 1)?.froms.front());
+        let to = chunk.start_keys.get(bucket + 1).or_else(|| self.chunks.get(chunk_index + 1)?.start_keys.front());
 
-        let before = self.heads.iter().take(chunk_index).map(|head| head.count).sum::<u64>()
+        let before = self.summaries.iter().take(chunk_index).map(|summary| summary.count).sum::<u64>()
             + chunk.counts.iter().take(bucket).sum::<u64>();
         Some(BucketPosition {
-            from: chunk.froms.get(bucket)?.clone(),
+            from: chunk.start_keys.get(bucket)?.clone(),
             to: to.cloned(),
             before,
             count: *chunk.counts.get(bucket)?,
@@ -223,25 +223,26 @@ impl Buckets {
     }
 
     /// Counts an added or removed member. Returns `false` if a member is removed from an empty bucket, which
-    /// means that the index is wrong.
+    /// means that the index is wrong. A bucket (a key range with its member count) that becomes empty is removed,
+    /// unless it is the only one.
     #[must_use]
     pub(crate) fn change(&mut self, key: &[u8], is_added: bool) -> bool {
         let (chunk_index, bucket) = self.index(key);
         let bucket_count = self.chunks.get_mut(chunk_index).and_then(|chunk| chunk.counts.get_mut(bucket));
-        let (Some(bucket_count), Some(head)) = (bucket_count, self.heads.get_mut(chunk_index)) else {
+        let (Some(bucket_count), Some(summary)) = (bucket_count, self.summaries.get_mut(chunk_index)) else {
             return false;
         };
 
         if is_added {
             *bucket_count += 1;
-            head.count += 1;
+            summary.count += 1;
             self.count += 1;
             return true;
         }
 
         let Some(remaining) = bucket_count.checked_sub(1) else { return false };
         *bucket_count = remaining;
-        head.count -= 1;
+        summary.count -= 1;
         self.count -= 1;
         if remaining == 0 {
             self.remove(chunk_index, bucket);
@@ -249,11 +250,12 @@ impl Buckets {
         true
     }
 
-    /// Removes an empty bucket. Its range goes to the previous bucket, or to the next one if it was the
-    /// first.
+    /// Removes a bucket (a key range with its member count) that has become empty, unless it is the only one: the index
+    /// always has a bucket. Its range goes to the previous bucket, or to the next one if it was the first. `bucket` is
+    /// its index within its chunk, a run of adjacent buckets.
     fn remove(&mut self, chunk_index: usize, bucket: usize) {
-        let is_only = self.chunks.len() == 1 && self.chunks.iter().all(|chunk| chunk.len() == 1);
-        if is_only {
+        let is_only_bucket = self.chunks.len() == 1 && self.chunks.iter().all(|chunk| chunk.len() == 1);
+        if is_only_bucket {
             return;
         }
 
@@ -264,31 +266,35 @@ impl Buckets {
 
         if chunk.len() == 0 {
             self.chunks.remove(chunk_index);
-            self.heads.remove(chunk_index);
+            self.summaries.remove(chunk_index);
         }
 
+        // The first bucket must start at the empty key, so that every key is in some bucket.
         if let Some(first) = self.chunks.first_mut() {
-            self.bytes -= first.rename(0, Key::default());
+            let old_key_bytes = first.replace_start_key(0, Key::default());
+            self.bytes -= old_key_bytes;
         }
 
-        self.note_first(0);
-        self.note_first(chunk_index);
+        // Both chunks may now begin with another key, whose score their summaries repeat.
+        self.update_summary_score(0);
+        self.update_summary_score(chunk_index);
     }
 
-    /// Updates the summary of a chunk whose first bucket may have changed.
-    fn note_first(&mut self, chunk_index: usize) {
+    /// Copies the score of a chunk's first bucket to the chunk's summary. Does nothing if there is no such chunk.
+    fn update_summary_score(&mut self, chunk_index: usize) {
         let first = self.chunks.get(chunk_index).and_then(|chunk| chunk.scores.front());
-        if let (Some(score), Some(head)) = (first, self.heads.get_mut(chunk_index)) {
-            head.score = *score;
+        if let (Some(score), Some(summary)) = (first, self.summaries.get_mut(chunk_index)) {
+            summary.score = *score;
         }
     }
 
     /// Starts a new bucket for a new last member if the last bucket is full, and returns whether it did. A
-    /// set that only grows at its end thus never needs recounting.
+    /// set that only grows at its end thus never needs recounting. If it did, the member has been counted. Otherwise
+    /// the caller must count it with `change`.
     pub(crate) fn append(&mut self, key: &[u8]) -> bool {
         let every = self.every;
         let Some(chunk) = self.chunks.last_mut() else { return false };
-        let last = chunk.froms.back().zip(chunk.counts.back());
+        let last = chunk.start_keys.back().zip(chunk.counts.back());
         if last.is_none_or(|(from, count)| *count < every || **from >= *key) {
             return false;
         }
@@ -297,21 +303,22 @@ impl Buckets {
         self.bytes += bucket.bytes();
         self.count += 1;
         chunk.push(bucket);
-        if let Some(head) = self.heads.last_mut() {
-            head.count += 1;
+        if let Some(summary) = self.summaries.last_mut() {
+            summary.count += 1;
         }
 
         self.split_if_large(self.chunks.len() - 1);
         true
     }
 
-    /// Replaces the bucket that starts at `from` with `parts`, if they have the same total count.
+    /// Replaces the bucket (a key range with its member count) that starts at `from` with `parts`. Does nothing unless
+    /// there is such a bucket, and there are at least two parts with the same total count.
     pub(crate) fn split(&mut self, from: &[u8], parts: Vec<Bucket>) {
         let (chunk_index, bucket) = self.index(from);
         let Some(chunk) = self.chunks.get_mut(chunk_index) else { return };
 
         let count = parts.iter().map(|part| part.count).sum::<u64>();
-        let is_same = chunk.froms.get(bucket).is_some_and(|old| **old == *from)
+        let is_same = chunk.start_keys.get(bucket).is_some_and(|old| **old == *from)
             && chunk.counts.get(bucket) == Some(&count);
         if parts.len() < 2 || !is_same {
             return;
@@ -324,7 +331,9 @@ impl Buckets {
             chunk.push(part);
         }
 
-        self.bytes = self.bytes + from.len() - chunk.rename(bucket, from.into());
+        // The first part must start where the old bucket did, which may be before its first member.
+        let old_key_bytes = chunk.replace_start_key(bucket, from.into());
+        self.bytes = self.bytes + from.len() - old_key_bytes;
         chunk.append(&mut tail);
 
         self.split_if_large(chunk_index);
@@ -344,7 +353,7 @@ impl Buckets {
             parts.push(std::mem::replace(&mut rest, tail));
         }
 
-        self.heads.splice(chunk_index..=chunk_index, parts.iter().map(Chunk::head));
+        self.summaries.splice(chunk_index..=chunk_index, parts.iter().map(Chunk::summary));
         self.chunks.splice(chunk_index..=chunk_index, parts);
     }
 }
@@ -365,10 +374,10 @@ impl Chunk {
     }
 
     fn len(&self) -> usize {
-        self.froms.len()
+        self.start_keys.len()
     }
 
-    fn head(&self) -> ChunkSummary {
+    fn summary(&self) -> ChunkSummary {
         ChunkSummary { score: self.scores.front().copied().unwrap_or(0), count: self.counts.iter().sum() }
     }
 
@@ -377,7 +386,7 @@ impl Chunk {
         let starts_by_key = |index: usize| {
             let order = self.scores.get(index).map_or(Ordering::Greater, |other| other.cmp(&score));
             match order {
-                Ordering::Equal => self.begins(index, key),
+                Ordering::Equal => self.starts_at_or_before(index, key),
                 _ => order.is_lt(),
             }
         };
@@ -385,24 +394,24 @@ impl Chunk {
     }
 
     /// Returns whether the bucket (a key range of the rank index) at `index` starts at or before `key`.
-    fn begins(&self, index: usize, key: &[u8]) -> bool {
-        self.froms.get(index).is_some_and(|from| **from <= *key)
+    fn starts_at_or_before(&self, index: usize, key: &[u8]) -> bool {
+        self.start_keys.get(index).is_some_and(|from| **from <= *key)
     }
 
     fn push(&mut self, Bucket { from, count }: Bucket) {
         self.scores.push_back(score_in(&from));
         self.counts.push_back(count);
-        self.froms.push_back(from);
+        self.start_keys.push_back(from);
     }
 
     fn remove(&mut self, index: usize) -> Option<Bucket> {
         self.scores.remove(index)?;
-        Some(Bucket { count: self.counts.remove(index)?, from: self.froms.remove(index)? })
+        Some(Bucket { count: self.counts.remove(index)?, from: self.start_keys.remove(index)? })
     }
 
     /// Changes the start key of a bucket, and returns the length of the old key.
-    fn rename(&mut self, index: usize, to: Key) -> usize {
-        let (Some(from), Some(score)) = (self.froms.get_mut(index), self.scores.get_mut(index)) else {
+    fn replace_start_key(&mut self, index: usize, to: Key) -> usize {
+        let (Some(from), Some(score)) = (self.start_keys.get_mut(index), self.scores.get_mut(index)) else {
             return 0;
         };
         *score = score_in(&to);
@@ -410,19 +419,19 @@ impl Chunk {
     }
 
     fn split_off(&mut self, index: usize) -> Chunk {
-        let froms = self.froms.split_off(index);
+        let start_keys = self.start_keys.split_off(index);
         let scores = self.scores.split_off(index);
-        Chunk { froms, scores, counts: self.counts.split_off(index) }
+        Chunk { start_keys, scores, counts: self.counts.split_off(index) }
     }
 
     fn append(&mut self, tail: &mut Chunk) {
-        self.froms.append(&mut tail.froms);
+        self.start_keys.append(&mut tail.start_keys);
         self.scores.append(&mut tail.scores);
         self.counts.append(&mut tail.counts);
     }
 
     fn into_buckets(self) -> impl Iterator<Item = Bucket> {
-        self.froms.into_iter().zip(self.counts).map(|(from, count)| Bucket { from, count })
+        self.start_keys.into_iter().zip(self.counts).map(|(from, count)| Bucket { from, count })
     }
 }
 
@@ -451,12 +460,12 @@ mod tests {
 
     fn check(buckets: &Buckets, members: &BTreeSet<u16>) {
         let all =
-            |chunk: &Chunk| chunk.froms.clone().into_iter().zip(chunk.counts.clone()).collect::<Vec<_>>();
+            |chunk: &Chunk| chunk.start_keys.clone().into_iter().zip(chunk.counts.clone()).collect::<Vec<_>>();
         let all = buckets.chunks.iter().flat_map(all).map(|(from, count)| Bucket { from, count });
         let all: Vec<_> = all.collect();
         assert!(all[0].from.is_empty() && all.windows(2).all(|pair| pair[0].from < pair[1].from));
         assert!(buckets.chunks.iter().all(|chunk| (1..=CHUNK_BUCKETS_MAX).contains(&chunk.len())));
-        assert!(buckets.heads.iter().copied().eq(buckets.chunks.iter().map(Chunk::head)));
+        assert!(buckets.summaries.iter().copied().eq(buckets.chunks.iter().map(Chunk::summary)));
         assert_eq!(buckets.bytes, all.iter().map(Bucket::bytes).sum::<usize>());
         assert_eq!(buckets.count, all.iter().map(|bucket| bucket.count).sum::<u64>());
         assert_eq!(buckets.count(), members.len() as u64);

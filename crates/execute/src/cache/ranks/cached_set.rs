@@ -33,10 +33,10 @@ pub(super) struct CachedSet {
     pub(super) buckets: Option<Buckets>,
     /// The changes made to the set while a scan reads an earlier state of it. `None` if no scan is pending.
     log: Option<Log>,
-    /// The cost of the reads from the tree since the last attempt to cache all members, in entries. `whole_asks`
-    /// counts the attempts.
+    /// The cost of the reads from the tree since the last attempt to cache all members, in entries.
+    /// `whole_load_attempts` counts the attempts.
     read_cost: u64,
-    whole_asks: u32,
+    whole_load_attempts: u32,
     /// The value of the LRU counter when this set's cache entry was last accessed.
     pub(super) used: u64,
 }
@@ -112,6 +112,7 @@ impl CachedSet {
             self.empty_ranges.fill(key);
         }
 
+        // A member beyond the last one may start a new bucket (a key range with its count) of the rank index.
         let is_new_last = is_added && self.last.as_ref().is_some_and(|last| **last < *key);
         if is_new_last {
             self.last = Some(key.into());
@@ -143,7 +144,7 @@ impl CachedSet {
         if self.front.all().is_none() {
             self.read_cost += cost;
         }
-        self.read_cost.unbounded_shr(self.whole_asks)
+        self.read_cost.unbounded_shr(self.whole_load_attempts)
     }
 
     /// Starts logging changes, for a scan that reads this or a later version. `is_whole` means that it tries to
@@ -151,7 +152,7 @@ impl CachedSet {
     pub(super) fn begin_log(&mut self, is_whole: bool) {
         if is_whole && self.log.is_none() {
             self.read_cost = 0;
-            self.whole_asks = self.whole_asks.saturating_add(1);
+            self.whole_load_attempts = self.whole_load_attempts.saturating_add(1);
         }
         self.log.get_or_insert_with(|| Log { from: self.version, ..Log::default() });
     }
@@ -181,6 +182,7 @@ impl CachedSet {
                     self.front.change(&change.key, change.is_added);
                 }
 
+                // With all members in memory, the other caches are not needed.
                 self.buckets = None;
                 self.last = None;
                 self.empty_ranges = EmptyRanges::default();
@@ -194,6 +196,7 @@ impl CachedSet {
                     }
                 }
 
+                // The scan has recounted one bucket of an existing rank index, or else the whole set.
                 if let Some(known) = &mut self.buckets {
                     known.split(&from, counted.into_parts());
                 } else if from.is_empty() && to.is_none() {

@@ -61,6 +61,7 @@ pub(super) fn count_before<'m>(
         tied *= 2;
     }
 
+    // `tied` is now an upper bound for the number of entries with that score. Search among them.
     let mut low = lower;
     let mut high = scores.len().min(lower + tied);
     while low < high {

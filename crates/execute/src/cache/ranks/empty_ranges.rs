@@ -57,13 +57,13 @@ impl EmptyRanges {
 
         let from = Key::from(successor(key));
         let to = std::mem::replace(&mut range.to, key.into());
-        let rest = EmptyRange { from, to, crossed: range.crossed };
-        let is_used_up = range.from >= range.to;
+        let above_key = EmptyRange { from, to, crossed: range.crossed };
+        let is_nothing_below_key = range.from >= range.to;
 
-        if rest.from < rest.to {
-            self.0.insert(index + 1, rest);
+        if above_key.from < above_key.to {
+            self.0.insert(index + 1, above_key);
         }
-        if is_used_up {
+        if is_nothing_below_key {
             self.0.remove(index);
         }
 
@@ -82,7 +82,8 @@ impl EmptyRanges {
     }
 
     /// Returns the first part of a range that may contain members, or the last part if `is_backward`. Returns
-    /// `None` if the whole range is empty.
+    /// `None` if the whole range is empty. The range is `low..high`. The part begins after any known empty range that
+    /// covers its start, and ends at the next one.
     pub(super) fn next_part(&self, low: &[u8], high: &[u8], is_backward: bool) -> Option<(Key, Key)> {
         let mut low = low;
         let mut high = high;

@@ -178,7 +178,8 @@ impl AccessSampler {
         tables.filter_map(|table| table.get(namespace, key).map(Counts::accesses)).sum()
     }
 
-    /// Returns the most accessed keys in descending order.
+    /// Returns the most accessed keys in descending order. The counts are summed over the tables of all threads. The
+    /// `error` of each is an upper bound for its accesses that were not counted.
     pub fn most(&self, now_ms: u64, keys_max: usize) -> Vec<(NamespaceId, Vec<u8>, Counts)> {
         let mut sums: HashMap<(NamespaceId, Vec<u8>), Counts> = HashMap::new();
         // A full table may have evicted a key. This sums, over all tables, the most accesses that can have
@@ -189,6 +190,7 @@ impl AccessSampler {
             forgotten += least;
             for (namespace, key, counts) in table.all() {
                 let sum = sums.entry((namespace, key.to_vec())).or_default();
+                // `forgotten` is added to every key below, but this table has the key, so its share is deducted.
                 sum.add(&Counts { error: counts.error.saturating_sub(least), ..*counts });
             }
         }
@@ -200,7 +202,9 @@ impl AccessSampler {
             })
             .collect();
 
-        keys.sort_by(|a, b| b.2.accesses().cmp(&a.2.accesses()).then_with(|| a.1.cmp(&b.1)));
+        keys.sort_by(|(_, key, counts), (_, other_key, other_counts)| {
+            other_counts.accesses().cmp(&counts.accesses()).then_with(|| key.cmp(other_key))
+        });
         keys.truncate(keys_max);
         keys
     }

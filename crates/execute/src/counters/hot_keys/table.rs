@@ -126,8 +126,10 @@ impl Table {
         let rarest = self.marks.iter().enumerate().min_by_key(|(_, (_, highest))| *highest);
         let Some((index, error)) = rarest.map(|(index, (_, highest))| (index, *highest)) else { return };
         if let (Some(entry), Some(mark)) = (self.keys.get_mut(index), self.marks.get_mut(index)) {
-            *entry = (namespace, key.into(), Counts { error, ..counts });
-            *mark = (hash, entry.2.highest());
+            let counts = Counts { error, ..counts };
+            let highest = counts.highest();
+            *entry = (namespace, key.into(), counts);
+            *mark = (hash, highest);
         }
     }
 

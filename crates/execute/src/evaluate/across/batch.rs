@@ -129,6 +129,7 @@ fn evaluate_tasks(
             return Err(group_index);
         }
 
+        // A task that has used keys without a lock (a dry run) must run again with them locked, whatever its result.
         let deferral = groups.deferral.take();
         let discovered = groups.discovery.take().finish(task);
         results.push(match (result, discovered) {
@@ -186,7 +187,7 @@ impl Evaluation<'_> {
     ) -> Result<Reply, Stop> {
         let requests = std::slice::from_ref(request);
         let mut own_writes = Writes::new();
-        if let Some(reply) = self.remembered(record, requests)? {
+        if let Some(reply) = self.recorded_reply_of(record, requests)? {
             return Ok(reply);
         }
 
@@ -214,7 +215,8 @@ impl Evaluation<'_> {
         }
     }
 
-    /// Evaluates a command, and adds its writes to those of its transaction. Returns its reply and their size.
+    /// Evaluates a command, and adds its writes to those of its transaction. Returns its reply and their size. `unit`
+    /// is its transaction, or `None` in a pipeline. Nothing is stored yet.
     fn command(
         &mut self,
         task: &Task,
@@ -248,11 +250,12 @@ impl Evaluation<'_> {
         self.commands += 1;
         let reply = state.evaluate(run, request, &mut effects)?;
 
-        let Some(after) = self.incarnations.checked_add(effects.requested_incarnations()) else {
+        // Each new large collection gets an id (an incarnation) from a version and its number within the batch.
+        let Some(incarnations_after) = self.incarnations.checked_add(effects.requested_incarnations()) else {
             return Err(ErrorReply::unsupported("ERR too many large collections are written at once").into());
         };
-        let before = std::mem::replace(&mut self.incarnations, after);
-        effects.settle_incarnations(before, |key| state.stored.next_version(key));
+        let incarnations_before = std::mem::replace(&mut self.incarnations, incarnations_after);
+        effects.settle_incarnations(incarnations_before, |key| state.stored.next_version(key));
         drop(state);
 
         if let Some(unit) = unit {
@@ -299,8 +302,9 @@ impl Evaluation<'_> {
         Ok(if exists { Presence::Version(version) } else { Presence::AbsentSince(version) })
     }
 
-    /// Returns the reply of an earlier execution under the same idempotency key.
-    fn remembered(
+    /// Returns the reply of an earlier execution under the same idempotency key. `record` is the key of its idempotency
+    /// record, which may have been written earlier in this batch. Fails if that key was used for other commands.
+    fn recorded_reply_of(
         &self,
         record: Option<&LockedKey>,
         requests: &[Request<'_>],
@@ -317,7 +321,9 @@ impl Evaluation<'_> {
         value.map(|value| recorded_reply(&value, requests).ok_or_else(reused_id)).transpose()
     }
 
-    /// Adds the writes of a finished transaction to the batch, together with its idempotency record.
+    /// Adds the writes of a finished transaction to the batch, together with its idempotency record. Nothing is stored
+    /// yet, and there is no record without writes. Fails if the transaction has used keys without a lock (a dry run),
+    /// or if its writes would not fit into a log item.
     fn keep(
         &mut self,
         own_writes: Writes,
@@ -435,7 +441,7 @@ impl<'r> CommandSteps<'r> for Steps<'_, '_> {
 
 impl<'r> TransactionSteps<'r> for Steps<'_, '_> {
     fn recall(&mut self) -> Result<Option<Reply>, Stop> {
-        self.batch.remembered(self.task.record.as_ref().map(|(_, key)| key), self.requests)
+        self.batch.recorded_reply_of(self.task.record.as_ref().map(|(_, key)| key), self.requests)
     }
 
     fn presence(&mut self, namespace: NamespaceId, key: &[u8]) -> Result<Presence, Stop> {

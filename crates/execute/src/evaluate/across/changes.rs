@@ -67,7 +67,8 @@ pub fn add_elements(to: &mut ElementChanges<'static>, shard: u16, owner: &Bytes,
 }
 
 impl Item<'static> {
-    /// Adds the writes of a batch to one shard of a namespace.
+    /// Adds the writes of a batch to one shard of a namespace. These are its clear, keys, elements of large collections
+    /// and idempotency records. The item also takes the batch's stamp, which is its place in the namespace's history.
     pub fn add_changes(&mut self, namespace: NamespaceId, changes: &ShardChanges) {
         let shard = ShardId { namespace: namespace.id(), index: changes.index };
         self.bytes += changes.bytes();

@@ -28,7 +28,8 @@ pub(super) struct CommandState<'c> {
 }
 
 impl CommandState<'_> {
-    /// Evaluates a data command into `effects`.
+    /// Evaluates a data command into `effects`. It sees the stored data under two layers of unstored writes: those of
+    /// the batch's earlier transactions, and those of its own transaction.
     pub(super) fn evaluate<'r>(
         &self,
         run: DataFn,
@@ -117,10 +118,12 @@ impl CommandState<'_> {
     }
 
     /// Returns the error of a script that must not run again. A kill is final at once. A limit is not, because the
-    /// inconsistent values of a dry run can send a correct script into an endless loop.
+    /// inconsistent values of a dry run can send a correct script into an endless loop. A dry run is one that has used
+    /// keys without a lock. The script is identified by its seed.
     fn final_abort(&self) -> Option<ErrorReply> {
         let aborts = self.task.aborts.lock();
         let of_script = aborts.iter().filter(|(seed, _)| *seed == self.seed);
+        // Numbering the aborts from 1 makes the number of the last one their count.
         let (count, (_, last)) = (1..).zip(of_script).last()?;
         let is_final = count >= ABORTED_DRY_RUNS_MAX || last.cause() == Cause::ScriptKilled;
         is_final.then(|| last.clone())
@@ -129,6 +132,7 @@ impl CommandState<'_> {
     /// Refuses to show a script the version of a write of its batch, which is not assigned until the batch commits.
     fn check_version_is_known(&self, call: &Call<'_, '_>) -> Result<(), Stop> {
         let key = call.args.at(1);
+        // An earlier transaction of the batch has written the key, so its version is known in the next batch.
         if self.layers[0].contains(key) {
             return Err(self.stored.groups.defer(Deferral::Full));
         }

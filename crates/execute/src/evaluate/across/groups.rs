@@ -103,7 +103,8 @@ impl<'g> Groups<'g> {
         group.shards.contains(shard).then_some((index, group))
     }
 
-    /// Returns whether the batch reads the present state from leaders that know all kinds of queries.
+    /// Returns whether the batch reads the present state from leaders that know all kinds of queries. Reads of earlier
+    /// states hold no locks, which their grant of zero shows.
     pub(super) fn has_all_queries(&self) -> bool {
         self.local.has(Feature::BatchQueries)
             && self.locked.first().is_none_or(|group| group.grant != GrantId::ZERO)
@@ -128,7 +129,8 @@ impl<'g> Groups<'g> {
         Stop::WouldRead
     }
 
-    /// Records the use of a key, or defers the task if the key is not locked.
+    /// Records the use of a key, or defers the task if the key is not locked. `lock` is the hash under which the key is
+    /// locked. The keys that were used stay locked until the batch ends.
     pub(super) fn use_key(&self, namespace: NamespaceId, shard: ShardId, lock: u64) -> Result<(), Stop> {
         let group = self.of(shard).filter(|(_, group)| group.scope.contains(lock));
         let (_, group) = group.ok_or_else(|| self.defer(Deferral::AllKeys(namespace)))?;
@@ -214,7 +216,8 @@ impl<'g> Groups<'g> {
         place: (ShardId, Bytes),
         with_value: bool,
     ) -> Result<StoredEntry, Stop> {
-        self.use_key(namespace, place.0, lock_of(&place.1))?;
+        let (shard, tree_key) = &place;
+        self.use_key(namespace, *shard, lock_of(tree_key))?;
         self.entry(place, with_value)
     }
 
@@ -224,17 +227,20 @@ impl<'g> Groups<'g> {
             return Ok(entry);
         }
 
-        match self.query(place.0, Query::Entry { key: place.1.clone(), with_value })? {
+        let (shard, tree_key) = &place;
+        match self.query(*shard, Query::Entry { key: tree_key.clone(), with_value })? {
             QueryResult::Entry { entry } => Ok(self.cache(place, entry)),
             _ => Err(unexpected()),
         }
     }
 
     /// Returns the entry of a user key, which is only a guess unless the key is locked. After many cache misses, it also
-    /// asks the leader for the following keys, and caches them.
+    /// asks the leader for the following keys, and caches them. A key without a lock is read under the grant zero, and
+    /// the command then runs again with that key locked.
     pub(super) fn user_entry(&self, place: (ShardId, Bytes), with_value: bool) -> Result<StoredEntry, Stop> {
         if let Some(entry) = self.cached(&place, with_value) {
-            self.read_ahead.borrow_mut().note_hit(lock_of(&place.1));
+            let (_, tree_key) = &place;
+            self.read_ahead.borrow_mut().note_hit(lock_of(tree_key));
             return Ok(entry);
         }
 
@@ -281,7 +287,8 @@ impl<'g> Groups<'g> {
             self.forget_entries();
         }
 
-        let entry_bytes = ENTRY_BYTES + place.1.len() + entry.value.as_ref().map_or(0, Bytes::len);
+        let (_, tree_key) = &place;
+        let entry_bytes = ENTRY_BYTES + tree_key.len() + entry.value.as_ref().map_or(0, Bytes::len);
         self.cached_bytes.update(|bytes| bytes + entry_bytes);
         self.entries.borrow_mut().insert(place, entry.clone());
         entry

@@ -31,7 +31,8 @@ pub(super) fn read_all(
     command.run_with_changes(&StoredKeys { local: groups.local, view: &view, read: &read }, layers)
 }
 
-/// Combines the results of the groups in `answer`, beginning with the group of the shard `first`.
+/// Combines the results of the groups in `answer`, beginning with the group of the shard `first`. Each group's leader
+/// runs the command without the keys in `hidden`. Fails if the keys exceed the reply size limit.
 fn read_stored(
     groups: &Groups<'_>,
     request: &Request<'_>,
@@ -69,6 +70,7 @@ fn read_stored(
                 found.append(&mut keys);
             }
         }
+        // One random key is enough, and a cursor other than 0 means that the page has ended within this group.
         if matches!(answer, Answer::Random(Some(_)) | Answer::Page(1.., _)) {
             break;
         }

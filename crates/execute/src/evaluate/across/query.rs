@@ -257,7 +257,8 @@ impl LockedTree<'_> {
     }
 }
 
-/// Answers [`Query::Keyspace`] from the newest state, or from `past`. Blocks.
+/// Answers [`Query::Keyspace`] from the newest state, or from `past`. Blocks. `past` has the state of the shards at an
+/// earlier point of their history. `words` are those of a command such as `KEYS`, which skips the keys in `hidden`.
 pub fn scan_group(
     local: &LocalStore,
     namespace: NamespaceId,

@@ -85,6 +85,8 @@ impl LockedKey {
 
 impl Task {
     /// Copies `requests`. `record_key` has the index of the request with an idempotency key, and its record's key.
+    /// `watched` is `Some` if the requests are one transaction. The task lists the keys to lock: those that the
+    /// requests name, the watched ones, and that of the record.
     pub fn new(
         requests: &[Request<'_>],
         watched: Option<Vec<(NamespaceId, Bytes, Watch)>>,
@@ -92,6 +94,7 @@ impl Task {
     ) -> Task {
         let mut keys = Vec::new();
         for Request { namespace, spec, args } in requests {
+            // A write that does not depend on the old value need not fetch it with the lock.
             let is_blind = spec.writes_string.is_some_and(|parse| parse(*args, 0).is_some());
             keys.extend(spec.keys_of(*args).map(|key| LockedKey::of(*namespace, key, !is_blind)));
         }
@@ -171,7 +174,8 @@ pub fn replace_version(request: &Request<'_>, reply: &mut Reply, actual: impl Fn
     replace_version_if(request, reply, is_provisional, actual);
 }
 
-/// Replaces the version in the reply to `SETV` or `GETV`, if `is_provisional` accepts it.
+/// Replaces the version in the reply to `SETV` or `GETV`, if `is_provisional` accepts it. `actual` returns the real
+/// version for the key's shard.
 pub(crate) fn replace_version_if(
     request: &Request<'_>,
     reply: &mut Reply,
@@ -182,6 +186,7 @@ pub(crate) fn replace_version_if(
         return;
     }
 
+    // Pub/sub messages wrap the reply, so they are taken off here and attached again at the end.
     let mut messages = Vec::new();
     reply.take_messages(&mut messages);
 

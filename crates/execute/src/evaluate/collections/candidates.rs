@@ -34,22 +34,25 @@ impl<S: Site> BufferView<'_, '_, S> {
 
         let (prefix, _) = all.bounds();
         let set = (tree.id(), prefix);
-        let waits = self.fetched.window_scans;
+        let blocking_scans = self.fetched.window_scans;
         let mut reads = 0;
         loop {
             match self.local.candidates.next(set, self.now_ms) {
                 Next::Key(key) if self.is_member(tree, all.owner(), &key) => return Ok(Some(key)),
                 Next::Key(_) => {}
+                // No candidates are left. Each further scan covers a range that is twice as wide.
                 Next::Read(members) if reads < WINDOWS_MAX => {
                     let (keys, summary) = self.read_candidates(tree, prefix, &window(members << reads))?;
+                    // A member has a long name, which its key does not hold, so keys cannot serve as candidates.
                     if keys.is_empty() && summary.elements > 0 {
                         return Ok(None);
                     }
+                    // The scan needs the disk or has met too many tombstones, so another thread must do it.
                     if keys.is_empty() && summary.cut.is_some() {
-                        if waits >= WINDOWS_MAX {
+                        if blocking_scans >= WINDOWS_MAX {
                             return Ok(None);
                         }
-                        return Err(self.needs_window(tree, prefix, &window(MEMBERS_MAX << (2 * waits))));
+                        return Err(self.needs_window(tree, prefix, &window(MEMBERS_MAX << (2 * blocking_scans))));
                     }
 
                     self.local.candidates.keep(set, self.now_ms, keys);

@@ -139,7 +139,8 @@ impl<S: Site> BufferView<'_, '_, S> {
     }
 
     /// Visits the elements of a range without blocking. They come from the request's prefetch if it has read this
-    /// range. Otherwise they come from the tree's caches, up to the first element that needs the disk.
+    /// range. Otherwise they come from the tree's caches, up to the first element that needs the disk. The visit also
+    /// stops at the limits for work under the latch. The summary's `cut` says why it has stopped early, if it has.
     pub(crate) fn visit_entries(
         &self,
         tree: &Tree,
@@ -185,6 +186,7 @@ impl<S: Site> BufferView<'_, '_, S> {
                     visitor.end_empty_range(None);
                     break;
                 }
+                // The scan has skipped a step's worth of tombstones, which count as `crossed`.
                 Visited::LimitReached if visitor.may_continue() => {
                     visitor.looked_at += STEP.entries;
                     visitor.crossed += STEP.entries;
@@ -203,7 +205,8 @@ impl<S: Site> BufferView<'_, '_, S> {
     }
 
     /// Assigns unique ids (incarnations) to the large collections that a command creates. The id prefixes the
-    /// keys of a collection's elements.
+    /// keys of a collection's elements. Stops the evaluation if the data directory's format must first be raised to
+    /// allow such collections.
     pub(crate) fn settle_incarnations(&self, effects: &mut Effects<'_>) -> Result<(), Stop> {
         if effects.requested_incarnations() > 0 && !self.local.supports_elements() {
             return Err(self.lacks(Needs::Format));

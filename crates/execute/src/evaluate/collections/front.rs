@@ -48,29 +48,32 @@ impl<S: Site> BufferView<'_, '_, S> {
         let ranks = &self.local.ranks;
         let whole = range.whole();
         let (low, _) = range.bounds();
-        let (first, last) = whole.bounds();
+        let (set_low, set_high) = whole.bounds();
 
         let Some(end) = ranks.front_end(set) else { return Ok(false) };
-        let from = if end.is_empty() { first } else { &end };
+        // `end` is the exclusive bound of the cached members, and is empty while there are none.
+        let from = if end.is_empty() { set_low } else { &end };
         if low > from || end.is_empty() && !self.is_write {
             return Ok(false);
         }
 
-        let Some((from, to)) = ranks.next_part(set, (from, last), false) else {
-            ranks.extend_front(set, first, &[], last.into());
+        // Skip the ranges that are known to be empty. If nothing else follows, all members are cached already.
+        let Some((from, to)) = ranks.next_part(set, (from, set_high), false) else {
+            ranks.extend_front(set, set_low, &[], set_high.into());
             return Ok(true);
         };
 
         let part = whole.within(&from, &to).limit(range.elements_max().max(READ_MEMBERS_MIN));
         let mut members: Vec<Key> = Vec::with_capacity(part.elements_max());
         let summary = self.visit_entries(tree, &part, &mut |rest, _| {
-            members.push([first, rest].concat().into());
+            members.push([set_low, rest].concat().into());
             ControlFlow::Continue(())
         })?;
 
+        // If the visit has stopped early, the cache is complete only up to the last member that it has read.
         let is_whole = summary.cut.is_none() && !summary.is_enough;
         let end = if is_whole { to } else { members.last().map_or(from, |last| successor(last).into()) };
-        ranks.extend_front(set, first, &members, end);
+        ranks.extend_front(set, set_low, &members, end);
         Ok(true)
     }
 }

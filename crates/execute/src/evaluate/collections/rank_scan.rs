@@ -82,6 +82,7 @@ impl RankScan {
                     _ => None,
                 };
 
+                // The result is the range before that member, which has only tombstones, so that reads can skip it.
                 let mut from = self.low.clone();
                 let mut to = self.high.clone();
                 match found {
@@ -159,14 +160,14 @@ impl Counter {
     /// exceed half the memory limit. `limit` is the number of entries, tombstones included, after which a bucket may end
     /// early.
     fn count(&mut self, mut scan: Scan, limit: ScanLimit) -> Result<()> {
-        let mut is_full = true;
+        let mut starts_new_bucket = true;
         let mut bytes = 0;
 
         loop {
             match scan.step()? {
                 Scanned::Entry(key, _) => {
                     match self.buckets.last_mut() {
-                        Some(bucket) if !is_full && bucket.count < self.every => bucket.count += 1,
+                        Some(bucket) if !starts_new_bucket && bucket.count < self.every => bucket.count += 1,
                         _ => {
                             bytes += key.len() + size_of::<Bucket>();
                             self.buckets.push(Bucket { from: Key::from(&*key), count: 1 });
@@ -176,13 +177,13 @@ impl Counter {
                             scan.renew(limit);
                         }
                     }
-                    is_full = false;
+                    starts_new_bucket = false;
                     self.last = Some(key);
                 }
                 // After many tombstones, start a new bucket (an indexed key range) so that later rank lookups
                 // skip them, as long as the rank index stays small.
                 Scanned::LimitReached => {
-                    is_full = bytes < self.bytes_max / 4;
+                    starts_new_bucket = bytes < self.bytes_max / 4;
                     scan.renew(limit);
                 }
                 Scanned::End | Scanned::WouldRead => return Ok(()),

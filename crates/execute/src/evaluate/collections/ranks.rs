@@ -63,7 +63,8 @@ impl<S: Site> BufferView<'_, '_, S> {
     }
 
     /// Visits members by score, or pending stream entries, skipping known empty ranges. Tombstones are thus
-    /// crossed once, not by every reader.
+    /// crossed once, not by every reader. Stops the evaluation if the rest needs the disk or too much work, or if the
+    /// set has been read so often that it is worth loading whole.
     pub(crate) fn visit_skipping_empty_ranges(
         &self,
         tree: &Tree,
@@ -77,6 +78,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         let mut rest = range.clone();
 
         loop {
+            // The next part that may have members: everything if nothing is cached, and none if the rest is empty.
             let part = match set.map(|set| ranks.next_part(set, rest.bounds(), is_backward)) {
                 None => rest.clone(),
                 Some(Some((low, high))) => rest.within(&low, &high),
@@ -105,6 +107,8 @@ impl<S: Site> BufferView<'_, '_, S> {
             }
 
             if let Some(cut) = summary.cut {
+                // A visit that has stopped without a member has probably met a long run of tombstones. Another thread
+                // then finds the end of that run, so that it can be cached.
                 let may_be_empty_range = match cut {
                     StopReason::Limit => summary.elements == 0,
                     StopReason::Cold => {
@@ -129,7 +133,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     }
 
     /// Records the cost of a read from the tree, in entries. Requests that the set be cached whole once its reads have
-    /// cost as much as loading it would.
+    /// cost as much as loading it would. That request stops the evaluation.
     fn note_read(
         &self,
         tree: &Tree,
@@ -138,13 +142,13 @@ impl<S: Site> BufferView<'_, '_, S> {
         cost: u64,
     ) -> Result<(), Stop> {
         let ranks = &self.local.ranks;
-        let worthwhile = ranks.note_read(set, cost);
-        if worthwhile < ranks.every().unwrap_or(0) * WHOLE_COST_EVERY_MIN || !self.may_prefetch() {
+        let worthwhile_members = ranks.note_read(set, cost);
+        if worthwhile_members < ranks.every().unwrap_or(0) * WHOLE_COST_EVERY_MIN || !self.may_prefetch() {
             return Ok(());
         }
 
         let count = self.get(range.owner())?.and_then(|record| count_in(&record.value));
-        if count.is_some_and(|count| count <= worthwhile && ranks.may_fit_whole(count)) {
+        if count.is_some_and(|count| count <= worthwhile_members && ranks.may_fit_whole(count)) {
             return Err(self.needs_scan((tree, set), &range.whole(), WantedRanks::Whole));
         }
         Ok(())
@@ -176,6 +180,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         }
 
         if let Some(total) = ranks.count(set) {
+            // A bound that has nothing after the set's prefix stands for the start or the end of the set.
             let rank = |key: &[u8], rank_if_unbounded| match rest_of(key) {
                 [] => Ok(rank_if_unbounded),
                 _ => self.rank_in_tree(tree, set, range, key),
@@ -249,7 +254,8 @@ impl<S: Site> BufferView<'_, '_, S> {
     }
 
     /// Counts the sorted set members in `first`, a range at the start of the rank index's bucket `place`. A
-    /// bucket with many members is split along the way.
+    /// bucket with many members is split along the way. A bucket is a key range with its member count, and
+    /// `place.every` is the target for that count.
     fn count_in_bucket(
         &self,
         set: VersionedSet<'_>,

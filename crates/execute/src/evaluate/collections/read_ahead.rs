@@ -52,7 +52,8 @@ impl ReadAhead {
     }
 
     /// Returns the cached elements for `range`, if it is the same range or only starts later. After many pops, a
-    /// command skips the elements that the earlier ones have removed.
+    /// command skips the elements that the earlier ones have removed. Returns `None` if the collection no longer has
+    /// the cached `version`, or if no cached element is left.
     fn continued_at(mut self, range: &ElementRange<'_>, version: Version) -> Option<ReadAhead> {
         let (low, high) = range.bounds();
         let cached_low = &self.low[..];
@@ -88,7 +89,7 @@ impl ReadAhead {
     }
 
     /// Returns the part of `range` after the cached elements.
-    fn behind<'k>(&self, range: &ElementRange<'k>) -> ElementRange<'k> {
+    fn after_cached<'k>(&self, range: &ElementRange<'k>) -> ElementRange<'k> {
         match self.elements.last() {
             Some((last, _)) => range.clone().beyond(last),
             None => range.clone(),
@@ -97,7 +98,9 @@ impl ReadAhead {
 }
 
 impl<S: Site> BufferView<'_, '_, S> {
-    /// Visits a range of stored elements, caching them for later commands of the buffer.
+    /// Visits a range of stored elements, caching them for later commands of the buffer. The buffer is the pipeline or
+    /// transaction. Only short reads by a write that has further commands after it, such as a pop, start a cache. Other
+    /// reads use one that continues at their range, or else read the tree.
     pub(crate) fn visit_together(&self, range: &ElementRange<'_>, visit: Visit<'_>) -> Result<(), Stop> {
         let should_cache =
             self.is_write && self.has_next_command && range.elements_max() <= KEPT_ELEMENTS_MAX;
@@ -134,7 +137,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         let shown = cached.elements.iter().try_for_each(|(rest, value)| show(rest, &value.into()));
         if shown.is_continue() && !cached.is_whole {
             let remainder =
-                cached.behind(range).limit(range.elements_max().saturating_sub(cached.elements.len()));
+                cached.after_cached(range).limit(range.elements_max().saturating_sub(cached.elements.len()));
             let mut is_enough = false;
             self.visit_tree(&remainder, &mut |rest, value| {
                 cached.keep(rest, value);
@@ -143,8 +146,9 @@ impl<S: Site> BufferView<'_, '_, S> {
                 shown
             })?;
             cached.is_whole = !is_enough;
+            // This is at least the second command on this range, so more will probably follow.
             if is_continued && should_cache && is_enough {
-                self.read_on(tree, range, &mut cached)?;
+                self.read_further(tree, range, &mut cached)?;
             }
         }
 
@@ -155,9 +159,9 @@ impl<S: Site> BufferView<'_, '_, S> {
     }
 
     /// Reads further elements ahead, as far as they are in memory.
-    fn read_on(&self, tree: &Tree, range: &ElementRange<'_>, cached: &mut ReadAhead) -> Result<(), Stop> {
+    fn read_further(&self, tree: &Tree, range: &ElementRange<'_>, cached: &mut ReadAhead) -> Result<(), Stop> {
         let count = cached.elements.len().clamp(AHEAD_ELEMENTS_MIN, AHEAD_ELEMENTS_MAX);
-        let remainder = cached.behind(range).limit(count);
+        let remainder = cached.after_cached(range).limit(count);
         let summary = self.visit_entries(tree, &remainder, &mut |rest, value| {
             cached.keep(rest, value);
             ControlFlow::Continue(())

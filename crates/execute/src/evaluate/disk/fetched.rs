@@ -219,8 +219,9 @@ impl Fetched {
     }
 
     /// Sends the request to the slow path, because it needs more data than a prefetch may keep.
-    fn give_up(&mut self) {
+    fn send_to_slow_path(&mut self) {
         self.drop_values();
+        // A request that has used up its prefetches takes the slow path.
         self.prefetches = usize::MAX;
     }
 
@@ -265,7 +266,9 @@ impl Fetched {
         }
     }
 
-    /// Reads elements of collections, or sends the request to the slow path if they are too large. Blocks.
+    /// Reads elements of collections, or sends the request to the slow path if they are too large. Blocks. The slow
+    /// path evaluates the request on a thread that reads for itself. `should_continue` receives the bytes read so far,
+    /// and the read fails if it returns `false`.
     pub(super) fn read_elements(
         &mut self,
         local: &LocalStore,
@@ -300,12 +303,13 @@ impl Fetched {
                 }
                 _ => Some(read(should_continue)),
             };
+            // The collection was written while this read waited for its turn, so the result would be outdated.
             let Some(entries) = entries.transpose()? else {
                 continue;
             };
 
             if bytes > bytes_max {
-                self.give_up();
+                self.send_to_slow_path();
                 return Ok(());
             }
             if is_abandoned {
@@ -349,6 +353,7 @@ impl Fetched {
             if !wanted.needed && bytes >= LOOKAHEAD_BYTES_MAX {
                 continue;
             }
+            // Keys for later requests are valid only if no write intervenes, so writes must be detected.
             if self.has_read_ahead {
                 wanted.detect_writes(local);
             }
@@ -356,7 +361,7 @@ impl Fetched {
             let fetched = read(local, wanted)?;
             bytes += fetched.value_bytes();
             if bytes > bytes_max && fetched.namespace.mode() == Mode::Strong {
-                self.give_up();
+                self.send_to_slow_path();
                 return Ok(());
             }
             if bytes > bytes_max {

@@ -36,7 +36,8 @@ impl PendingRead {
 
     /// Runs a long read of the key's elements once no other is in progress. Returns `None` if the key was
     /// written meanwhile, which would make the result useless. When many clients need the same elements, as
-    /// when they pop from one end of a set, the first read serves them all.
+    /// when they pop from one end of a set, the first read serves them all. If the read in progress is waiting for
+    /// memory, this one does not wait for it, because its caller may hold that memory.
     pub(crate) fn read_exclusively<T>(
         &self,
         should_continue: ProgressCallback<'_>,

@@ -229,7 +229,8 @@ impl Prefetch {
     /// Returns whether the request needs enough elements that a paged reply is preferable, if the command
     /// supports one.
     pub fn reads_many(&self) -> bool {
-        match &self.job.0 {
+        let (work, _) = &*self.job;
+        match work {
             Work::Elements(all) => all.iter().any(|(wanted, _)| wanted.are_many()),
             _ => self.is_long_command(),
         }
@@ -246,7 +247,8 @@ impl Prefetch {
     }
 }
 
-/// Returns the error for a request that refers to a dropped namespace.
+/// Returns the error for a request that refers to a dropped namespace. If a copy has replaced it, as in a change of its
+/// shards, the error tells the client to try again.
 pub fn dropped(local: &LocalStore, namespace: NamespaceId) -> Error {
     let successor =
         local.namespaces.get(local.namespaces.current(namespace).id()).filter(|known| !known.is_dropped());

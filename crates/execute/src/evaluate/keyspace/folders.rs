@@ -98,7 +98,9 @@ impl FolderQuery {
         self.from.clone().max(self.prefix.clone())
     }
 
-    /// Reads one shard's contribution to the page. Blocks.
+    /// Reads one shard's contribution to the page. Blocks. A folder stands for all keys that share the text up to the
+    /// next delimiter. The listing ends when it is full or after too many expired keys, and its `upto` then says how
+    /// far it is complete.
     pub fn read(&self, tree: &Tree, snapshot: &Snapshot, walk: &mut Walk<'_>) -> Result<ShardListing> {
         let mut part = ShardListing::default();
         let end = end_of_prefix(&user_key(&self.prefix)).unwrap_or_else(|| USER_KEYS_END.to_vec());
@@ -118,6 +120,7 @@ impl FolderQuery {
 
             for entry in tree.range(bounds, &view, Direction::Forward)?.keys_only() {
                 let (key, found) = entry?;
+                // The first byte of a tree key is its kind.
                 let key = key.slice(1..);
                 if let Some((folder_end, steps)) = &mut folder
                     && key < *folder_end
@@ -155,7 +158,8 @@ impl FolderQuery {
         Ok(part)
     }
 
-    /// Merges the listings of all shards into one page.
+    /// Merges the listings of all shards into one page. It has only the entries before the lowest key at which a shard
+    /// has stopped, because that shard may have more from there on. A folder that several shards list appears once.
     pub fn merge(&self, parts: Vec<ShardListing>) -> FolderPage {
         let upto = parts.iter().filter_map(|part| part.upto.clone()).min();
         let looked_at = parts.iter().map(|part| part.looked_at).sum();

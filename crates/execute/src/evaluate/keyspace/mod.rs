@@ -164,7 +164,8 @@ impl KeyspaceCommand {
         Ok(result)
     }
 
-    /// Like [`KeyspaceCommand::run_now`], but returns `None` instead of blocking or working for long.
+    /// Like [`KeyspaceCommand::run_now`], but returns `None` instead of blocking or working for long. It also does so
+    /// after any error, and if it has skipped an expired key before that time was persisted.
     pub(crate) fn run_quickly(mut self, local: &LocalStore) -> Option<KeyspaceResult> {
         let entries = || local.trees(self.namespace).map(|(_, tree)| keys_estimate(tree)).sum::<u64>();
         let is_small = || entries() <= QUICK_ENTRIES.into();
@@ -192,8 +193,8 @@ impl KeyspaceCommand {
         Some(result)
     }
 
-    /// Executes the command without the keys in `hidden`. Reads `past` if it is given, which must have the shards of
-    /// `group`. Blocks.
+    /// Executes the command without the keys in `hidden`. Reads `past`, an earlier state, if it is given. It must have
+    /// the shards of `group`. Blocks.
     pub(crate) fn read(
         &self,
         local: &LocalStore,

@@ -12,13 +12,16 @@ use kvorum_catalog::NamespaceId;
 use kvorum_model::{Keyspace, Reply, Stop, check_flush};
 
 impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
-    /// Returns the reply to a keyspace command, or records in the view what must be read first.
+    /// Returns the reply to a keyspace command, or records in the view what must be read first. `FLUSHDB` and
+    /// `FLUSHALL` are executed here. A read within a transaction fails with `Stop::TooLong`, which repeats the
+    /// transaction on a thread that may block.
     pub(crate) fn keyspace(&mut self, kind: Keyspace, request: &Request<'r>) -> Result<Reply, Stop> {
         kvorum_catalog::reach!("path/keyspace");
         let is_leader = self.view.site.led_group().is_some();
         let is_in_transaction = self.view.isolation == Isolation::All;
 
         match kind {
+            // A leader has only the shards of its group, so it runs these only in a transaction, and never `FLUSHALL`.
             _ if is_leader && (!is_in_transaction || matches!(kind, Keyspace::FlushAll)) => {
                 return Err(single_shard_error(request.spec.name));
             }

@@ -128,7 +128,8 @@ impl<'w> Walk<'w> {
         if self.mode == Mode::Available { ValueType::String } else { ValueType::from_tag(found.tag) }
     }
 
-    /// Returns the number of keys in `trees`.
+    /// Returns the number of keys in `trees`. Expired, internal and hidden keys do not count. It uses the cached
+    /// `key_counts`, unless it reads an earlier state or has many hidden keys.
     pub fn count<'t>(
         &mut self,
         trees: impl Iterator<Item = &'t Tree>,
@@ -148,6 +149,7 @@ impl<'w> Walk<'w> {
             count += keys;
             self.expired = self.expired.max(expired);
 
+            // The cached count includes the hidden keys that exist.
             for key in self.hidden.iter().filter(|key| !is_internal_key(key)) {
                 let found = self.handle(tree).version_of(&user_key(key), &self.view(tree))?;
                 let is_live = found.is_some_and(|found| {

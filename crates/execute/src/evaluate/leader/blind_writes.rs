@@ -21,7 +21,9 @@ pub struct BlindWrites<'l, 'r> {
 }
 
 impl<'l, 'r> BlindWrites<'l, 'r> {
-    /// Returns the item for as many commands as one item takes, if all of them are blind writes.
+    /// Builds a log item from the first `ITEM_KEYS_MAX` commands of `list`. Returns `None` unless they are all blind
+    /// writes (string writes that do not depend on the stored data), are at least `WRITES_MIN`, and fit into one item.
+    /// `is_mutated!` and `mutation` plant bugs in tests, and are otherwise off.
     pub fn of(list: &'l [Command<'r>], local: &LocalStore, now_ms: u64) -> Option<Self> {
         let commands = list.get(..ITEM_KEYS_MAX).unwrap_or(list);
         if commands.len() < WRITES_MIN || commands.iter().any(|(spec, _)| spec.writes_string.is_none()) {
@@ -61,7 +63,9 @@ impl<'l, 'r> BlindWrites<'l, 'r> {
         self.item.encoded = Some(self.item.encode(namespace, ShardRange::all_of(namespace)));
     }
 
-    /// Returns what evaluating the commands would return, or `None` if that involves more than storing them.
+    /// Returns what evaluating the commands would return, or `None` if that involves more than storing them. That is
+    /// the case on a full disk, while a transaction across groups has locks, and if the expiry times were computed from
+    /// another time than the group's. The writes are charged to their namespace here.
     pub fn accept(self, context: &EvalContext<'_>) -> Option<EvaluatedBatch<'r>> {
         let EvalContext { namespace, local, now_ms, .. } = *context;
 

@@ -93,12 +93,14 @@ impl Leader for ShardReplica {
         ShardReplica::is_committed(self, op)
     }
 
+    /// Returns the op ids of this epoch's log entries that are not known to be committed, or none if the replica has no
+    /// next op id.
     fn pending(&self) -> Ops {
         let Some(next) = self.next_op() else { return Ops::new() };
         let committed = self.commit_index();
         let first = if committed.epoch() == next.epoch() { committed.serial() + 1 } else { 1 };
-        let all = (first..next.serial()).map(|serial| OpId::new(next.epoch(), serial));
-        all.filter(|op| !self.is_committed(*op)).collect()
+        let candidates = (first..next.serial()).map(|serial| OpId::new(next.epoch(), serial));
+        candidates.filter(|op| !self.is_committed(*op)).collect()
     }
 
     fn pending_clear(&self) -> Option<OpId> {

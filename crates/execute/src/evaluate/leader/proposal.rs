@@ -118,7 +118,8 @@ impl Item<'_> {
 }
 
 /// Makes each of `items` keep the idempotency records that it would clear: those in the trees, and those of the items
-/// before it.
+/// before it. An item is a log entry, and one that clears a shard deletes its records too, after which a retry would be
+/// executed again.
 pub fn keep_records(local: &LocalStore, replica: &ShardReplica, items: &mut [Item<'_>]) {
     for index in 0..items.len() {
         let (earlier, rest) = items.split_at_mut(index);
@@ -146,7 +147,7 @@ pub fn keep_records(local: &LocalStore, replica: &ShardReplica, items: &mut [Ite
 
         // The record of a request must not survive if the request's own item is cancelled.
         let uncommitted = Leader::pending(replica);
-        let unread: Vec<_> = uncommitted.into_iter().filter(|op| !item.reads.contains(op)).collect();
-        item.reads.extend(unread);
+        let new_dependencies: Vec<_> = uncommitted.into_iter().filter(|op| !item.reads.contains(op)).collect();
+        item.reads.extend(new_dependencies);
     }
 }

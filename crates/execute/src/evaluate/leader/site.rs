@@ -122,6 +122,7 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
         }
 
         let EvalContext { leader, next, now_ms, .. } = *self.context;
+        // No log entry has recorded a time at which the key had expired, so the reply must wait for one that does.
         if expired_at > leader.last_time_ms(now_ms) {
             self.dependencies.on_time = true;
         } else if expired_at > 0 && next.serial() > 1 {
@@ -158,10 +159,12 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
         }
     }
 
-    /// Adds a command's writes to the log entry that is being built, or to a new one.
+    /// Adds a command's writes to the log entry that is being built, or to a new one. They also go to `overlay`,
+    /// through which later commands see them. What the command has read becomes a dependency of that entry.
     fn add_writes(&mut self, overlay: &mut Overlay<'r>, effects: &Effects<'r>) {
         let namespace = self.context.namespace;
         let version_of = |key| overlay.version(namespace, key);
+        // An entry has one version. Once commands have seen versions, a second write of a key needs a new entry.
         let needs_version = |op: OpId| {
             self.are_versions_exposed.get()
                 && effects.as_slice().iter().any(|effect| version_of(effect.key()) == Some(op.version()))
@@ -195,6 +198,7 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
             let version = op.version();
             let replaced =
                 overlay.set(Change { namespace, version, effect: effect.clone(), waits_for: None });
+            // An entry keeps only the last write of each key.
             let is_in_item = replaced.is_some_and(|earlier| earlier.version == version);
             if is_in_item
                 && let Some(earlier) = item.effects.iter_mut().rfind(|other| other.key() == effect.key())

@@ -55,13 +55,14 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
             {
                 return needs;
             }
+            // The request stops waiting for the holds of others, and queues on the slow path for a turn of its own.
             Obstacle::Needs(Needs::Turn(_)) if self.is_long() || !state.may_wait() => {}
             Obstacle::Needs(needs) if !needs.is_prefetch() || self.may_prefetch() => return needs,
             Obstacle::Needs(_) | Obstacle::TooLong => {}
         }
 
         let known = self.progress_of(state, requests).map(|progress| Arc::clone(&progress.unit));
-        Needs::Long(known.unwrap_or_else(|| Arc::new(self.copy(requests, transaction, may_be_brief))))
+        Needs::Long(known.unwrap_or_else(|| Arc::new(self.to_long_unit(requests, transaction, may_be_brief))))
     }
 
     fn progress_of<'s>(&self, state: &'s LongState, requests: &[Request<'_>]) -> Option<&'s UnitProgress> {
@@ -78,7 +79,7 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
 
     /// Copies the requests into a unit that can run on the slow path, without latches. `may_be_brief` means that it goes
     /// there for disk reads or held keys, not for the amount of its work.
-    fn copy(
+    fn to_long_unit(
         &self,
         requests: &[Request<'_>],
         transaction: Option<TransactionMode>,
@@ -102,6 +103,8 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
     }
 
     /// Returns the replies and the writes of the unit's last run. Fails with [`Stop::TooLong`] if it must run again.
+    /// The unit is a command, script or transaction that has run on a snapshot without latches (the slow path). After
+    /// `RUNS_MAX` runs that could not be used, it fails with an error for the client. The caller stores the writes.
     pub(crate) fn adopt(&mut self, requests: &[Request<'_>]) -> Result<(Vec<Reply>, Writes), Stop> {
         let progress = self.progress_of(&self.own_fetched().long, requests).ok_or(Stop::TooLong)?;
         let run = match progress.outcome.as_ref().ok_or(Stop::TooLong)? {
@@ -135,6 +138,7 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
             self.correct_versions(footprint, requests, &mut replies);
         }
 
+        // Clients have begun to cache values or to wait for elements since the run, so it has not notified them.
         if audience_changes != self.local.pubsub.audience_changes() {
             self.announce(&writes, &mut replies);
         }
@@ -152,6 +156,7 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
         }
 
         let output = run.output.lock();
+        // The run was interrupted. If a locked key was the reason, the next run waits for its release.
         let Some(output) = &*output else {
             self.await_unlock(footprint.locked_key.as_ref().map(Option::as_deref))?;
             return Ok(false);
@@ -183,6 +188,7 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
                 self.local.namespaces.check_writable(*namespace)?;
             }
 
+            // A script that has seen the version of its own write is valid only if the write really gets that version.
             let is_as_seen = |key: &[u8]| {
                 seen_version(footprint, *namespace, key)
                     == Some(self.site.next_version(*namespace, key, None))
@@ -202,7 +208,9 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
         Ok(true)
     }
 
-    /// Returns whether another request may have seen something expire that the run has seen alive.
+    /// Returns whether another request may have seen something expire that the run has seen alive. Storing the run's
+    /// writes could then bring an expired key back. That is ruled out if nothing that it has seen has expired since, or
+    /// if its hold has kept all others from looking.
     fn may_revive(&self, progress: &UnitProgress, footprint: &Footprint) -> bool {
         let has_passed = progress.unit.shards.iter().any(|shards| {
             let expiry_ms = self.local.namespaces.expiry_time(shards.first.namespace, self.now_ms);

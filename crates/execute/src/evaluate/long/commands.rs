@@ -64,7 +64,8 @@ struct Steps<'s> {
 
 impl Steps<'_> {
     /// Evaluates the unit's single command or its transaction, and prepares for storing the writes. Returns a reply for
-    /// each command.
+    /// each command. The unit is the request that runs here on a snapshot, without latches. Its writes stay in
+    /// `self.writes`, and are stored only after they have been validated under the latches.
     fn run_all(&mut self, requests: &[Request<'_>]) -> Result<Vec<Reply>, Stop> {
         let Some(mode) = self.run.unit.transaction else {
             let reply = self.command(0, &requests[0], None)?;
@@ -73,9 +74,10 @@ impl Steps<'_> {
         };
 
         let mut unit = AtomicUnit::transaction(self.run.local, mode, requests);
-        let replies = run_commands(self, requests, mode, &mut unit)??;
+        let replies_or_abort = run_commands(self, requests, mode, &mut unit)?;
+        let replies = replies_or_abort?;
         self.run.prepare_commit(&self.writes)?;
-        unit.commit();
+        unit.keep_space_charges();
         Ok(replies)
     }
 

@@ -70,12 +70,13 @@ impl Footprint {
         (keys.len(), self.key_bytes)
     }
 
-    /// Returns whether nothing that the run has used was written since its snapshot. Needs the latches of `shards`.
+    /// Returns whether nothing that the run has used was written since its snapshot. Needs the latches of `shards`. A
+    /// run that has used all keys, or too many to compare, is outdated by any write to those shards.
     pub(super) fn is_unwritten(&self, site: &impl Site) -> bool {
         if self.has_all_keys {
             return self.shards.iter().all(|shard| {
                 let both = self.basis.group(*shard).zip(site.pending_reads_in(*shard));
-                both.is_some_and(|(then, now)| then.write_count == now.write_count())
+                both.is_some_and(|(at_snapshot, current)| at_snapshot.write_count == current.write_count())
             });
         }
 

@@ -128,7 +128,8 @@ impl Entry {
 type Entries = BTreeMap<u64, Entry>;
 
 /// Returns the entries that may delay others. A claim on all keys does not while it waits for an older unit with named
-/// keys, which may run, or wait for a thread, for minutes.
+/// keys, which may run, or wait for a thread, for minutes. An entry is a request on the slow path (a unit) with the
+/// keys that it claims. Lower ids are older.
 fn delaying(all: &Entries) -> impl Iterator<Item = &Entry> {
     let named =
         Vec::from_iter(all.iter().filter(|(_, unit)| unit.needs_keys() && unit.claim.keys != Scope::All));
@@ -172,7 +173,9 @@ impl KeyHolds {
         self.writers.load(SeqCst) == 0
     }
 
-    /// Queues a unit. It keeps the turn of its `former` run.
+    /// Queues a unit. It keeps the turn of its `former` run. A unit is a request on the slow path, `claim` has the keys
+    /// that it will hold, and lower turns run first. A claim on all keys moves up to the earliest turn of the units
+    /// with named keys in its shards.
     pub(crate) fn queue(self: &Arc<Self>, claim: Claim, former: Option<&Hold>) -> Hold {
         let id = self.next_id.fetch_add(1, SeqCst);
         let mut turn = former.map_or(id, |former| former.with_entry(|entry| entry.turn));
@@ -192,7 +195,9 @@ impl KeyHolds {
         Hold { holds: Arc::clone(self), id }
     }
 
-    fn meet(self: &Arc<Self>, own: Option<&Hold>, is_met: impl Fn(&Entry) -> bool) -> Option<Waiter> {
+    /// Registers a waiter with the first unit other than `own` that holds its keys and satisfies `is_met`. Returns
+    /// `None` if there is no such unit. It does not block.
+    fn register_waiter(self: &Arc<Self>, own: Option<&Hold>, is_met: impl Fn(&Entry) -> bool) -> Option<Waiter> {
         let mut all = self.all.lock();
         let mut others = all.iter_mut().filter(|(id, _)| own.is_none_or(|own| own.id != **id));
         let (&id, entry) = others.find(|(_, entry)| entry.is_holding() && is_met(entry))?;
@@ -207,7 +212,7 @@ impl KeyHolds {
         namespace: NamespaceId,
         key: &[u8],
     ) -> Option<Waiter> {
-        self.meet(own, |entry| entry.claim.contains(shard_of(namespace, key), key))
+        self.register_waiter(own, |entry| entry.claim.contains(shard_of(namespace, key), key))
     }
 
     /// Like [`KeyHolds::meet_key`], but only for a unit that may have seen the key before it expired.
@@ -218,7 +223,7 @@ impl KeyHolds {
         key: &[u8],
         expires_at: Option<u64>,
     ) -> Option<Waiter> {
-        self.meet(own, |entry| {
+        self.register_waiter(own, |entry| {
             let was_live = entry.time_ms.is_some_and(|time_ms| expired_since(expires_at, time_ms).is_none());
             was_live && entry.claim.contains(shard_of(namespace, key), key)
         })
@@ -226,7 +231,7 @@ impl KeyHolds {
 
     /// Returns a wait if a unit other than `own` holds all keys of any of `shards`.
     pub(crate) fn meet_all(self: &Arc<Self>, own: Option<&Hold>, shards: ShardRange) -> Option<Waiter> {
-        self.meet(own, |entry| entry.claim.keys == Scope::All && entry.claim.is_in(shards))
+        self.register_waiter(own, |entry| entry.claim.keys == Scope::All && entry.claim.is_in(shards))
     }
 
     fn any(&self, is_wanted: impl Fn(&Entry) -> bool) -> bool {
@@ -234,7 +239,8 @@ impl KeyHolds {
             && self.all.lock().values().any(|entry| !entry.claim.is_read_only && is_wanted(entry))
     }
 
-    /// Queues a lock on `keys` behind the first unit that needs any of them. Returns `None` if there is no such unit.
+    /// Queues a lock on `keys` behind the first unit that needs any of them. Returns `None` if there is no such unit. A
+    /// unit is a request on the slow path, and the lock is that of a flush or a transaction across groups.
     pub fn queue_lock(self: &Arc<Self>, shards: ShardRange, keys: &Scope) -> Option<LockTurn> {
         if self.is_empty() {
             return None;
@@ -265,8 +271,10 @@ impl KeyHolds {
         self.any(|entry| entry.time_ms.is_some() && entry.claim.contains(shard, key))
     }
 
-    /// Returns the time for a read of many keys, which does not wait for holds. The units that it may contradict have
-    /// to check their expiry times. One that holds all keys must not fail, so the read takes effect at its time.
+    /// Returns the time against which a read of many keys checks expiry. Such a read does not wait for the long
+    /// requests (units) that hold keys, so it may see a key expire that one of them has seen alive. Those units are
+    /// marked as exposed, and must then check their expiry times. One that holds all keys must not fail, so the read
+    /// uses that unit's earlier time instead.
     pub fn time_for_scan(&self, shards: ShardRange, mut now_ms: u64) -> u64 {
         if self.is_empty() {
             return now_ms;

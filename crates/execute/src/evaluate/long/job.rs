@@ -131,6 +131,8 @@ impl LongJob {
             hold.expose();
         }
 
+        // A script has asked for the version of its own write before, and other log items may take the next ones. So it
+        // is promised a later version, and the log is padded up to that before its writes are stored.
         if unit.is_replicated && plan.version_misses > 0 {
             let gap = VERSION_GAP_FACTOR.pow(plan.version_misses).min(VERSION_GAP_MAX);
             for group in &mut basis.groups {

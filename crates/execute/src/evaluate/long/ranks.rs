@@ -75,7 +75,7 @@ impl UnitView<'_> {
 
     /// Steps through the members of `range`, the first of which has `rank`, and remembers some with their ranks as
     /// starting points for later lookups. Returns the rank after the last.
-    fn pass(&self, set: SetId, range: &ElementRange<'_>, mut rank: u64) -> Result<u64, Stop> {
+    fn step_through(&self, set: SetId, range: &ElementRange<'_>, mut rank: u64) -> Result<u64, Stop> {
         let every = self.run.local.ranks.every().unwrap_or(u64::MAX);
         self.visit(range, &mut |rest, _| {
             if rank.is_multiple_of(every) {
@@ -87,12 +87,13 @@ impl UnitView<'_> {
         Ok(rank)
     }
 
-    /// Returns the number of members before the tree key `key`.
+    /// Returns the number of members before the tree key `key`. It counts from the nearest earlier member whose rank is
+    /// known, to this run or to the node's rank index.
     fn rank_of(&self, set: SetId, whole: &ElementRange<'_>, key: &[u8]) -> Result<u64, Stop> {
         let remembered = self.run.anchors.borrow().last(set, |(rest, _)| *whole.key(rest) <= *key);
-        let shared = self.cached(whole, |ranks, set| ranks.of_key(set, key))?;
-        let (rest, rank) = remembered.max(shared.as_ref().map(start_of).unwrap_or_default());
-        self.pass(set, &whole.within(&whole.key(&rest), key), rank)
+        let indexed = self.cached(whole, |ranks, set| ranks.of_key(set, key))?;
+        let (rest, rank) = remembered.max(indexed.as_ref().map(start_of).unwrap_or_default());
+        self.step_through(set, &whole.within(&whole.key(&rest), key), rank)
     }
 }
 
@@ -139,7 +140,7 @@ impl Hints for UnitView<'_> {
         let (rest, known) = nearest();
         let whole = range.whole();
         let ahead = usize::try_from(rank - known).unwrap_or(usize::MAX);
-        self.pass(set, &whole.within(&whole.key(&rest), whole.bounds().1).limit(ahead), known)?;
+        self.step_through(set, &whole.within(&whole.key(&rest), whole.bounds().1).limit(ahead), known)?;
         Ok(Some(nearest()))
     }
 

@@ -62,6 +62,7 @@ impl<'v> UnitView<'v> {
         let has_writes = writer.pending_reads.write_count() != group.write_count;
         drop(writer);
 
+        // Writes are detected only from now on. An earlier one shows as a version that differs from the snapshot's.
         let is_outdated = has_writes
             && self.live_version(key, &TreeView::newest())? != self.live_version(key, &self.snapshot())?;
         let mut footprint = footprint.borrow_mut();

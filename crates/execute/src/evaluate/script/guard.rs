@@ -52,7 +52,8 @@ impl Guards {
         let _ = self.compile.set((Box::new(compile), table));
     }
 
-    /// Returns the guard for these rules, or `None` if the script is unrestricted.
+    /// Returns the guard for these rules, or `None` if the script is unrestricted. A guard checks a script's commands
+    /// against the ACL rules of its caller. It is compiled on first use and cached.
     pub(crate) fn of(
         &self,
         rules: Option<&[u8]>,
@@ -60,7 +61,10 @@ impl Guards {
     ) -> Result<Option<Arc<dyn ScriptGuard>>, ErrorReply> {
         let Some(rules) = rules else { return Ok(None) };
 
-        let is_match = |entry: &&(Bytes, u16, _)| entry.0 == rules && entry.1 == namespace.id();
+        let is_match = |entry: &&(Bytes, u16, _)| {
+            let (cached_rules, namespace_id, _) = *entry;
+            *cached_rules == rules && *namespace_id == namespace.id()
+        };
         if let Some((_, _, guard)) = self.cache.lock().iter().find(is_match) {
             return Ok(Some(Arc::clone(guard)));
         }

@@ -57,6 +57,7 @@ impl Running<'_, '_, '_> {
             self.extend_copy(&key, copy)?;
         }
         for key in self.collections_with(limits.batch_bytes_max / STAGED_PART) {
+            // Stop once there is room, or if the writes other than elements are too large anyway.
             if self.batch_bytes() <= limits.batch_bytes_max / 2 || self.bytes > limits.batch_bytes_max {
                 break;
             }
@@ -84,7 +85,8 @@ impl Running<'_, '_, '_> {
     }
 
     /// Stages a copy of the collection under `key` that includes the script's changes, so that they leave the script's
-    /// effects. The copy is remembered, so that later changes can be written straight into it.
+    /// effects. The copy is remembered, so that later changes can be written straight into it. Staging stores the
+    /// elements in pieces that no key refers to until the script's effects are stored.
     fn copy(&mut self, key: &[u8]) -> Result<(), Stop> {
         let words = [b"COPY", key, key];
         let args = Args::new(&words);

@@ -45,7 +45,8 @@ impl LongScripts {
     }
 
     /// Kills the oldest running script, or function if `is_function` is set. If there is none, the error holds the
-    /// running code of the other kind, if any.
+    /// running code of the other kind, if any. One that has been killed already is chosen only if there is no other.
+    /// The script ends at its next check.
     pub fn kill(&self, is_function: bool) -> Result<(), Option<RunningCode>> {
         let running = self.running.lock();
         let run = running

@@ -126,6 +126,9 @@ impl<'t> TimeLimit<'t> {
         }
     }
 
+    /// Returns whether the script has made no progress for a while, or has run for long. A script that has reached its
+    /// end in an earlier run is trusted for a multiple of that run's time, or without a limit if `max_script_time` is
+    /// set.
     fn may_be_endless(&self, holder: &dyn Holder, idle_micros: u64) -> bool {
         let elapsed_micros = now().micros_since(self.begun).saturating_sub(self.paused_micros.get());
         let is_trusted = holder.ended_after().is_some_and(|earlier| {

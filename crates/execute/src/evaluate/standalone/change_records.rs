@@ -41,16 +41,20 @@ impl ChangeRecords {
         &mut self.keys[index as usize]
     }
 
-    /// Issues one stamp for all namespaces of the batch, so that a cut through them has all of it or nothing.
+    /// Issues one stamp (a place in the order of the history) for all namespaces of the batch, so that reading them all
+    /// at one stamp shows the whole batch or none of it. It is the highest of their next stamps.
     fn issue_stamp(&self, local: &LocalStore, now_ms: u64) -> Stamp {
         let namespaces = || {
-            let runs = self.shards.chunk_by(|one, other| one.0.namespace == other.0.namespace);
-            runs.map(|run| local.namespaces.get(run[0].0.namespace).expect("a written shard has a namespace"))
+            let runs = self.shards.chunk_by(|(one, _), (other, _)| one.namespace == other.namespace);
+            runs.map(|run| {
+                let (shard, _) = run[0];
+                local.namespaces.get(shard.namespace).expect("a written shard has a namespace")
+            })
         };
 
         let stamp = namespaces().map(|namespace| namespace.next_stamp(now_ms)).max().unwrap_or_default();
 
-        let namespace_of = |entry: &(ShardId, u32)| entry.0.namespace;
+        let namespace_of = |(shard, _): &(ShardId, u32)| shard.namespace;
         let spans_namespaces = self.shards.first().map(namespace_of) != self.shards.last().map(namespace_of);
         if spans_namespaces {
             for namespace in namespaces() {
@@ -60,7 +64,8 @@ impl ChangeRecords {
         stamp
     }
 
-    /// Moves the records into the batch.
+    /// Moves the records into the batch. A change record lists the keys that the batch writes in one shard. Returns the
+    /// stamp (the place in the history) of each shard's record, to be reported once the store has accepted the batch.
     pub(super) fn add_to(
         &mut self,
         batch: &mut Batch,
@@ -80,6 +85,7 @@ impl ChangeRecords {
             writer.close();
 
             keys.write(&commit, |key, value, attributes| batch.put(tree, key, commit.op, value, attributes));
+            // A flush also deletes the entry that says how far back the history reaches, so that is written again.
             if let Some(window) = writer.window
                 && keys.is_flushed()
             {
@@ -98,7 +104,7 @@ impl Stamps {
     /// Reports that the store has accepted the change records: notes each stamp in its shard's history window, and wakes
     /// the requests that wait for changes in those namespaces.
     pub(super) fn recorded(&self, local: &LocalStore, latches: &mut Latches<'_>) {
-        for of_namespace in self.0.chunk_by(|one, other| one.0.namespace == other.0.namespace) {
+        for of_namespace in self.0.chunk_by(|(one, _), (other, _)| one.namespace == other.namespace) {
             for (shard, stamp) in of_namespace {
                 if let Some(writer) = latches.get_mut(*shard)
                     && let Some(window) = writer.window.as_mut()

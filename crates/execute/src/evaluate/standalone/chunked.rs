@@ -21,7 +21,8 @@ const CHUNK_KEYS: usize = 2_048;
 const CHUNK_BYTES: u64 = 4 << 20;
 
 /// Returns whether a request is executed in chunks. A request with an idempotency key is not, because its
-/// record must be stored with all of its writes.
+/// record must be stored with all of its writes. Only a command that can be split by key is, and only if it has very
+/// many keys, or several and is too large for one batch.
 pub(crate) fn is_chunked(local: &Arc<LocalStore>, session: &Session, request: &Request<'_>) -> bool {
     let words = request.args.len();
     let bytes = request.args.words().iter().map(|word| word.len() as u64).sum::<u64>();
@@ -30,11 +31,11 @@ pub(crate) fn is_chunked(local: &Arc<LocalStore>, session: &Session, request: &R
         return false;
     }
 
-    let step = usize::try_from(request.spec.key_step).unwrap_or(1).max(1);
-    let is_whole = (words - 1).is_multiple_of(step);
-    let keys = (words - 1) / step;
+    let words_per_key = usize::try_from(request.spec.key_step).unwrap_or(1).max(1);
+    let has_complete_arguments = (words - 1).is_multiple_of(words_per_key);
+    let keys = (words - 1) / words_per_key;
     let needs_chunks = keys > ATOMIC_KEYS_MAX || (is_long && keys > 1);
-    is_whole && needs_chunks && session.request_id.is_none() && Merged::of(request.spec).is_some()
+    has_complete_arguments && needs_chunks && session.request_id.is_none() && Merged::of(request.spec).is_some()
 }
 
 /// Returns the exclusive end index of the chunk that starts at word `from`.

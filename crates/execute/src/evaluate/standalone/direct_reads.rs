@@ -19,7 +19,9 @@ use kvorum_model::{Invariant, ValueType, expired_since};
 use smallvec::SmallVec;
 
 /// Serves as many leading requests as possible. Returns their number, the log sequence that the replies
-/// depend on, and the durability that this sequence must reach before they are sent.
+/// depend on, and the durability that this sequence must reach before they are sent. Only reads of single strings in
+/// the namespace of the first request are served, into `strings`. Their size is deducted from `capacity`. `is_mutated!`
+/// and `mutation` plant bugs in tests, and are otherwise off.
 pub(super) fn answer(
     local: &LocalStore,
     session: &Session,

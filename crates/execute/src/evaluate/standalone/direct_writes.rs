@@ -169,12 +169,14 @@ fn fill_batch<'s, 'r: 's>(
         let attributes = Attributes { expires_at, tag: ValueType::String.tag() };
         with_user_key(key, |key| batch.put(tree, key, version, value, attributes));
 
+        // The shard has a history, whose change record lists each written key once.
         if writer.window.is_some() && !is_mutated!("direct-write-without-history") {
             let keys = records.of(shard);
             if !(may_repeat && keys.contains(key)) {
                 keys.add_write(key, Some((attributes.tag, value)));
             }
         }
+        // Without a history, nothing will read the overwritten version, so the engine need not keep it.
         if writer.window.is_none() && !wants_history {
             batch.supersede(tree);
         }

@@ -185,7 +185,7 @@ impl<'f> LocalEvaluation<'f, '_> {
 impl Evaluation<'_, '_, LocalSite<'_>> {
     /// Writes the batch. The requests from `next` on go into a new one. If the store refuses the batch,
     /// returns `Capacity` when waiting may help; otherwise returns the error, which also replaces the replies
-    /// that assumed the write.
+    /// that assumed the write. That error comes as `Ok(Some(reply))`, and `Ok(None)` means success.
     pub(crate) fn write(&mut self, next: usize) -> Result<Option<Reply>, Capacity> {
         let BufferView { site, overlay, .. } = &mut self.view;
         site.add_waiting(overlay);
@@ -242,8 +242,10 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
         (self.view.site.dependencies.sequence.get(), self.view.site.durability)
     }
 
-    /// Adds the effects of a command to the batch, and to the overlay: the in-memory view through which the
-    /// following commands see writes that are not stored yet.
+    /// Takes the effects of a command: assigns their versions, adds the elements of large collections to the batch, and
+    /// puts the writes of keys into the overlay, from which they enter the batch when it is written. The overlay is the
+    /// in-memory view through which later commands see unstored writes. `is_last` means that there are no such
+    /// commands.
     fn apply(&mut self, is_last: bool) {
         let BufferView { site, overlay, namespace, .. } = &mut self.view;
         let namespace = *namespace;

@@ -29,7 +29,7 @@ pub(crate) struct NotSoleReplica;
 pub(crate) struct Replicated {
     /// The earliest timestamp among the last log entries of the shards, and the sequence at which all those
     /// timestamps are durable.
-    pub(crate) noted: (u64, Sequence),
+    pub(crate) recorded_time: (u64, Sequence),
     /// The writes of each shard's future log entry.
     drafts: BTreeMap<ShardId, WriteSet>,
     /// The shards of each latched replica.
@@ -107,17 +107,17 @@ impl LocalSite<'_> {
         }
 
         self.time_used_ms = self.now_ms;
-        let noted = (earliest_time_ms, durable_at);
-        self.replicated = Some(Replicated { noted, drafts: BTreeMap::new(), groups, done: Vec::new() });
+        let recorded_time = (earliest_time_ms, durable_at);
+        self.replicated = Some(Replicated { recorded_time, drafts: BTreeMap::new(), groups, done: Vec::new() });
         Ok(())
     }
 
     /// Proposes each shard's collected writes to its replica, and stores all of them as one batch.
     pub(crate) fn propose(&mut self, overlay: &Overlay<'_>) -> Result<(), Error> {
-        let on_time = self.dependencies.take_on_time();
+        let must_record_time = self.dependencies.take_on_time();
         let replicated = self.replicated.as_mut().expect("only replicas take proposals");
         let mut drafts = std::mem::take(&mut replicated.drafts);
-        if on_time {
+        if must_record_time {
             // A reply depends on an expiry, so every shard needs a log entry that records the current time.
             for (shard, _) in self.latches.iter_mut() {
                 drafts.entry(shard).or_default();

@@ -40,6 +40,7 @@ pub(super) fn next<'q, 'r>(
         round.iter().skip(1).take_while(|request| direct_keyspace::read_of(request).is_none()).count();
     let round = round.get(..=others).unwrap_or(round);
 
+    // While threads compete for latches, a script gets a round with few of them, unless it is expected to need all.
     let is_narrowed = session.wide_rounds == 0 && round.len() > 1 && local.namespaces.contention.is_recent();
     if is_narrowed { around_script(round) } else { round }
 }
@@ -96,7 +97,9 @@ pub(super) fn latches_all(session: &mut Session, requests: &[Request<'_>], is_re
     is_required || is_expected
 }
 
-/// Returns `All` if all reads of a round take latches. `fetched` belongs to its first request.
+/// Returns `All` if all reads of a round take latches. `fetched` belongs to its first request. That is needed for
+/// elements of large collections and for keys that were read ahead. A session that has read elements once takes the
+/// latches for all its later rounds with collections.
 pub(super) fn isolation(session: &mut Session, requests: &[Request<'_>], fetched: &Fetched) -> Isolation {
     session.reads_elements |= fetched.latched;
     let is_expected = session.reads_elements && requests.iter().any(concerns_collection);

@@ -39,7 +39,7 @@ impl Site for LocalSite<'_> {
                 // The sequence of a write that has persisted a time at which the key had expired, if there is one.
                 let persisted_at = match &self.replicated {
                     Some(replicated) => {
-                        let (time_ms, sequence) = replicated.noted;
+                        let (time_ms, sequence) = replicated.recorded_time;
                         (expires_at <= time_ms).then_some(sequence)
                     }
                     None => self.local.time.recorded_at_sequence(expires_at),
