@@ -73,7 +73,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     container("module", MODULE, "4.0.0", "A container for commands about modules."),
     container("debug", DEBUG, "1.0.0", "A container for debugging commands.")
         .flags(ADMIN)
-        .differs("Rejected unless the server was started with `debug_commands`."),
+        .differs("Only `DEBUG HELP` works unless the server was started with `debug_commands`."),
 ];
 
 const EVENT: Argument = Argument::string("event");
