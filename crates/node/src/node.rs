@@ -204,6 +204,7 @@ impl Node {
             let started =
                 Cluster::start(&inner.local, &inner.host, cluster, synced_at_open, Arc::downgrade(&inner))?;
             let control = started.control.clone();
+            // Let the node take its function libraries from the cluster map whenever that has a newer version.
             inner.scripts.functions.follow(Box::new(move |known| {
                 Some(&control.map().functions).filter(|agreed| agreed.version > known).cloned()
             }));

@@ -76,6 +76,7 @@ impl Censuses {
     /// Fails if the store cannot be read.
     pub(crate) fn count(&self, local: &LocalStore) -> Result<()> {
         let is_first = self.known.lock().is_none();
+        // The lock admits one counting thread. Wait for it without a limit only if there is no earlier result to show.
         let turn = if is_first { Some(self.good_until.lock()) } else { self.good_until.try_lock_for(QUICK) };
         let Some(mut good_until) = turn else { return Ok(()) };
 
@@ -116,7 +117,8 @@ impl Censuses {
         true
     }
 
-    /// Returns the latest count as of now, unless a key has been written or has expired since.
+    /// Returns the cached count of a namespace, with its mean TTL reduced by the time that has passed. Returns `None`
+    /// if there is none, or a key may have been written or have expired since.
     fn unchanged(&self, local: &LocalStore, namespace: NamespaceId, snapshot: &Snapshot) -> Option<Counted> {
         let mut count = self.known.lock().as_ref()?.get(&namespace.id())?.clone();
         let now_ms = expiry_time(local, namespace);
@@ -238,12 +240,13 @@ impl KeyCounts {
 fn sampled(trees: &[&Tree], snapshot: &Snapshot, now_ms: u64, seed: u64) -> Result<(KeyCounts, f64)> {
     let entries: u64 = trees.iter().map(|tree| tree.stats().entries).sum();
     let entries_per_part = (entries / PARTS_MAX).max(PART_ENTRIES_MIN);
+    // Divide the trees into ranges of similar size: the tree's index, the first key, and the exclusive end.
     let mut parts: Vec<(usize, Bytes, Bytes)> = Vec::new();
     for (index, tree) in trees.iter().enumerate() {
         let mut from = Bytes::from(user_key(b""));
         let is_between = |key: &Bytes| *key > from && **key < *USER_KEYS_END;
-        let marks: Vec<Bytes> = tree.landmarks(entries_per_part)?.into_iter().filter(is_between).collect();
-        for end in marks.into_iter().chain([Bytes::from_static(USER_KEYS_END)]) {
+        let boundaries: Vec<Bytes> = tree.landmarks(entries_per_part)?.into_iter().filter(is_between).collect();
+        for end in boundaries.into_iter().chain([Bytes::from_static(USER_KEYS_END)]) {
             parts.push((index, std::mem::replace(&mut from, end.clone()), end));
         }
     }

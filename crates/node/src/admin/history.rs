@@ -73,6 +73,7 @@ impl Inner {
                 replica.retain_history(retention);
             }
 
+            // The window is the stored extent of a shard's history. A change to it starts, trims or stops the history.
             let window = replica.history().and_then(|history| {
                 WindowChange::due(history.windows(), history_ms, fits_from_ms, passed.without_margin_ms())
             });

@@ -34,6 +34,7 @@ impl<'n> HistoryHolds<'n> {
     /// of primary. Blocks.
     pub(super) fn trim_time(&self, namespace: &Namespace, passed: TrustedTime) -> TrustedTime {
         let settings = namespace.settings();
+        // A link to a standby is stored in its holder: this namespace, or the one that has the whole cluster's link.
         let own = (namespace, OWN_MARGIN_MS);
         let cluster = if settings.is_replicated_with_cluster() { self.cluster_link } else { None };
 

@@ -165,7 +165,8 @@ impl Inner {
         }
 
         let synced = self.store.synced();
-        // A snapshot does not keep expired data, and a long unit reads at the time of its start.
+        // `passed` is the time up to which expired data may be dropped. A snapshot does not keep such data, and a
+        // long-running command reads at the time of its start.
         let passed = self.time.trusted().at_most(self.long_commands.holds.earliest_time_ms());
         let holds = HistoryHolds::new(self);
         for namespace in self.due_namespaces() {
@@ -273,7 +274,10 @@ impl Inner {
         Ok(())
     }
 
-    /// Raises the GC watermarks of a shard that has no other replica.
+    /// Raises the GC watermarks of a shard that has no other replica. These are the versions and the time below which
+    /// compaction may drop overwritten entries, tombstones and expired keys. `synced` is the durable end of the
+    /// write-ahead log, `history_ms` how long overwritten versions are kept, and `passed` the time that has certainly
+    /// been reached.
     fn upkeep_of_standalone(
         &self,
         shard: &Shard,
@@ -320,7 +324,8 @@ impl Inner {
                 );
             }
 
-            // Checked under the latch, so that no backup can mark the replica in between.
+            // `part` is this node's part in a running backup. Without one, no old versions are needed for a backup.
+            // This is checked under the latch, so that no backup can mark the replica in between.
             if self.part.try_lock().is_some_and(|part| part.is_none()) {
                 replica.forget_backup();
             }

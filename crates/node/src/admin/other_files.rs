@@ -39,6 +39,7 @@ impl OtherFiles {
 
     /// Measures a data directory. Files that disappear meanwhile count as empty. Blocks.
     fn of(fs: &dyn Fs, data: &Path) -> OtherFiles {
+        // A file with the name of one of the store's own is a hard link to it, and takes no further space.
         let linked = LINKED_DIRS.iter().flat_map(|dir| list(fs, &data.join(dir)).unwrap_or_default());
         let linked = BTreeSet::from_iter(linked.map(|entry| entry.name));
         let none = BTreeSet::new();
@@ -78,7 +79,8 @@ pub(crate) struct OtherFilesMeter(Mutex<(OtherFiles, Duration)>);
 impl OtherFilesMeter {
     /// Measures the directory if that is due. Blocks.
     pub(crate) fn update(&self, fs: &dyn Fs, data: &Path, now: Duration) {
-        if now < self.0.lock().1 {
+        let (_, due_at) = *self.0.lock();
+        if now < due_at {
             return;
         }
 

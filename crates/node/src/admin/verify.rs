@@ -140,7 +140,7 @@ impl ShardCheck {
     }
 }
 
-/// Adds a round, and returns what every round has seen.
+/// Keeps in `earlier` only the items that `current` has too, or all of `current` in the first round, and returns them.
 fn seen_in_every_round<T: Ord>(earlier: &mut Option<BTreeSet<T>>, mut current: BTreeSet<T>) -> &BTreeSet<T> {
     if let Some(earlier) = earlier {
         current.retain(|seen| earlier.contains(seen));
@@ -166,11 +166,13 @@ impl Verifier<'_> {
         let sizes = trees
             .map(|(_, tree)| tree.stats())
             .map(|stats| stats.memtable_bytes + stats.table_bytes + stats.blob_bytes);
+        // The mean size of the local shards that are not empty stands in for the size of this one.
         let (count, bytes) =
             sizes.filter(|bytes| *bytes > 0).fold((0, 0), |(count, sum), bytes| (count + 1, sum + bytes));
 
         let begun = tokio::time::Instant::now();
         loop {
+            // This fails if the operation has been cancelled.
             operation.pause(Duration::ZERO)?;
             let left = pause_after(bytes / u64::max(count, 1), inner.operations.rates().verify)
                 .saturating_sub(begun.elapsed());
@@ -292,7 +294,8 @@ impl Verifier<'_> {
     }
 
     async fn applied_at(&self, shard: ShardId, store: StoreId) -> Option<u64> {
-        Some(self.replica(shard, store, None, 0).await?.0)
+        let (applied, _) = self.replica(shard, store, None, 0).await?;
+        Some(applied)
     }
 
     /// Waits briefly for all of `stores` to apply a version, and returns whether they have.

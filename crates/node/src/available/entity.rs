@@ -106,9 +106,9 @@ impl Entity {
         Ok(self.ranging(Source::Node(sources)))
     }
 
-    /// Like [`Entity::range`], but over the whole cluster: yields each key's newest entry on any node at the
-    /// time it is read. The guarantee is that of reading each key with this quorum: at most `from` − `ack`
-    /// nodes may fail to respond.
+    /// Like [`Entity::range`], but over the whole cluster: yields each key's newest entry on any node at the time it is
+    /// read. The guarantee is that of reading each key with this quorum, in which `from` replicas store a key and `ack`
+    /// of them must respond: at most `from` − `ack` nodes may fail to respond.
     ///
     /// Fails with [`Error::Invalid`] for an impossible quorum, and with [`Error::TooFew`], immediately or
     /// midway, if more nodes do not respond.
@@ -138,8 +138,9 @@ impl Entity {
         self.node.inner.tree(shard_of(NamespaceId::ENTITY, id))
     }
 
-    /// Returns the entry if it is live, and the sequence that the result depends on. Blocks if the entry has
-    /// an expiry.
+    /// Returns the entry unless it is deleted or expired, and the log sequence that must be durable before that result
+    /// is sent. May block if the entry has an expiry: once that has passed, the time is persisted so that it stays
+    /// expired.
     fn entry(&self, found: Found) -> Result<(Option<Entry>, Sequence)> {
         let inner = &*self.node.inner;
         let now = inner.hybrid.expiry_ms(inner.time.now());
@@ -163,7 +164,7 @@ impl Entity {
             return Err(Error::Standby("This cluster is not the primary.".to_owned()));
         }
 
-        let of_cluster = match service {
+        let service_and_quorum = match service {
             Some(service) => Some((service, copies(&self.node, service, NamespaceId::ENTITY.id(), quorum)?)),
             None => {
                 quorum.check(NODES)?;
@@ -190,7 +191,7 @@ impl Entity {
             self.prepare(Work::StampBound).await?;
         }
 
-        if let Some((service, copies)) = of_cluster {
+        if let Some((service, copies)) = service_and_quorum {
             return self.write_of_cluster(service, id, value, quorum, copies).await;
         }
 
@@ -221,6 +222,7 @@ impl Entity {
         id: &[u8],
         quorum: Quorum,
     ) -> Result<Option<Entry>> {
+        // `from` replicas store the key, and `ack` of them must respond.
         let (ack, from) = copies(&self.node, service, NamespaceId::ENTITY.id(), quorum)?;
         let namespace = NamespaceId::ENTITY.id();
         let key = Bytes::copy_from_slice(id);
@@ -239,8 +241,9 @@ impl Entity {
         }
     }
 
-    /// Writes or deletes `id` on `ack` of its `from` replicas, and returns the version of the write. If a replica
-    /// already has a newer version, the write is repeated with a new timestamp, for at most `TRIES` attempts in all.
+    /// Writes or deletes `id`, and returns the version of the write. `from` is the number of replicas that store the
+    /// key, and `ack` the number that must confirm the write. If a replica already has a newer version, the write is
+    /// repeated with a new timestamp, for at most `TRIES` attempts in all. The last one succeeds even then.
     async fn write_of_cluster(
         &self,
         service: &Arc<LeaderlessService>,
@@ -429,7 +432,7 @@ impl Sources {
 
     /// Removes and returns the entry with the smallest key.
     fn next(&mut self) -> Result<Option<(Bytes, Found)>> {
-        let smallest = self.heads.iter().enumerate().min_by(|(_, one), (_, other)| one.0.cmp(&other.0));
+        let smallest = self.heads.iter().enumerate().min_by(|(_, (key, ..)), (_, (other_key, ..))| key.cmp(other_key));
         let Some((index, _)) = smallest else { return Ok(None) };
 
         let (key, found, mut range) = self.heads.swap_remove(index);

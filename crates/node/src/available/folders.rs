@@ -49,8 +49,8 @@ pub(crate) async fn folders(
     Ok(page)
 }
 
-/// Adds entries up to and including the first folder, and sets the page to continue after it. Returns whether
-/// the page is full.
+/// Adds entries up to and including the first folder, and sets the page to continue after it. Returns whether the page
+/// must end: it is full, or has reached a deleted or expired key after examining `GONE_MAX` keys.
 async fn add_until_folder(
     mut merged: MergedRange,
     query: &FolderQuery,

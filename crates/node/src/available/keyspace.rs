@@ -76,8 +76,9 @@ impl Keys<'_> {
         let options = ScanOptions::parse(request.args)?;
         let (from, is_first) = match options.cursor {
             0 => (Bytes::new(), true),
-            mark => (self.service.key_of_cursor(self.namespace, mark).await?, false),
+            cursor => (self.service.key_of_cursor(self.namespace, cursor).await?, false),
         };
+        // Do not continue from a key that the client's access rules hide.
         if !is_first && !VisibleKeys::of(&self.node.inner.scripts.guards, request)?.contains(&from) {
             return Err(ErrorReply::new("ERR invalid cursor"));
         }

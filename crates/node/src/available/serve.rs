@@ -171,8 +171,10 @@ impl<'n> QuorumRequest<'n> {
         }
     }
 
-    /// Evaluates a command, reading the keys that it needs. `bases` keeps the versions that the first
-    /// attempt's writes were based on, because a version that a retry finds was written concurrently.
+    /// Evaluates a command, reading the keys that it needs from the replicas. Returns its reply and the entries to
+    /// write. In a namespace that keeps siblings (concurrently written values that have lost), each entry names its
+    /// base: the version that it replaces. `bases` keeps those of the first attempt, because a version that a retry
+    /// finds was written concurrently.
     async fn evaluate_reading(
         self,
         run: DataFn,
@@ -214,6 +216,7 @@ impl<'n> QuorumRequest<'n> {
     ) -> Result<(Reply, Vec<(Bytes, Entry)>), Stop> {
         let inner = &*self.node.inner;
         let now_ms = inner.hybrid.expiry_ms(inner.time.now());
+        // The version of all writes of the command. It is taken from the clock only if one is needed.
         let stamp = LazyCell::new(|| inner.hybrid.stamp(inner.time.now()));
 
         let record = |entry: &Entry| {
@@ -335,7 +338,9 @@ fn unknown(error: &ErrorReply) -> ErrorReply {
     ErrorReply::new(format!("UNKNOWN the write may have reached some replicas and take effect later: {why}"))
 }
 
-/// Returns the effective `ack` and `from` in a namespace for a client that requests `quorum`.
+/// Returns the effective quorum in a namespace for a client that requests `quorum`: the number of replicas that must
+/// respond (`ack`), and the number that store each key (`from`). Fails if that quorum is impossible, or this node has
+/// no cluster map yet.
 pub(crate) fn copies(
     node: &Node,
     service: &LeaderlessService,

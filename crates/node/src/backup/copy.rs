@@ -76,6 +76,8 @@ impl Filling {
 
         // Only the newest window says what compaction has kept. It must belong to the history in the view.
         let window = Window::read(from, &View::newest())?.filter(|window| window.since <= view.at);
+        // `base` is the version at which the history begins. `with_past(0)` also reads the past: the tables of old
+        // entries that only reads of earlier states need.
         let base = Retention::of(from, &source.snapshot(), Version::MAX)?.version.min(view.at);
         for entry in from.with_past(0).range(.., &View::at(base).hiding(view.hidden), Direction::Forward)? {
             let (key, found) = entry?;

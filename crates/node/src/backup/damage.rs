@@ -50,6 +50,7 @@ pub(super) fn remove_damage(
         trees => trees?,
     };
     let known: BTreeSet<&str> = trees.values().flatten().map(String::as_str).collect();
+    // Only data files are in subdirectories. If the manifest lacks one of them, it is incomplete.
     if listed.iter().any(|name| name.contains('/') && !known.contains(name)) {
         return Ok(None);
     }

@@ -57,6 +57,7 @@ impl Source<'_> {
             let Some(name) = file.name.strip_prefix(prefix) else { continue };
             listed.push(name);
 
+            // Only tables and blob files are in subdirectories, and they never change.
             let is_immutable = name.contains('/');
             if let Err(error) = self.place(file, &join(to, name), is_immutable, advance)? {
                 if !self.options.reads_past_damage() {
@@ -75,6 +76,8 @@ impl Source<'_> {
     }
 
     /// Puts as much of a file at `path` as can be read. The outer error is one of writing, and the inner one is damage.
+    /// The file is verified against its length and hash meanwhile. An immutable one is hard-linked instead of copied,
+    /// where that is allowed and possible. `advance` receives the size of each piece that is read.
     fn place(
         &self,
         file: &BackupFile,

@@ -157,7 +157,9 @@ fn new_runtime() -> Result<Runtime> {
 }
 
 impl ClusterBackup {
-    /// Runs one attempt at the backup. With `is_partial`, data that cannot be reached is left out.
+    /// Runs one attempt at the backup: enlists the nodes, fixes one moment across all strong shards, and has each node
+    /// checkpoint its share. Returns the backup's manifest, and this handle for reading the files. With `is_partial`,
+    /// data that cannot be reached is left out.
     async fn fill(mut self, is_partial: bool) -> AttemptResult<(Page, ClusterBackup)> {
         let map = self.cluster.control.map();
         let (absent, namespaces) = self.begin(&map).await?;
@@ -237,8 +239,9 @@ impl ClusterBackup {
         Ok((absent, namespaces.into_iter().collect()))
     }
 
-    /// Takes a consistent cut of all strong shards. Returns, for each shard, the op id up to which its writes belong to
-    /// the backup, and its leader. A shard has `None` if no leader could mark it.
+    /// Fixes one moment across all strong shards: pauses the writes on all leaders, and then lets each append a mark
+    /// (an empty log entry) and resume. Returns, for each shard, the op id up to which its writes belong to the backup,
+    /// and its leader. A shard has `None` if no leader could mark it.
     async fn mark(&self) -> AttemptResult<BTreeMap<ShardId, Option<(u64, StoreId)>>> {
         reach!("backup/marked");
         self.of_all(&BackupRequest::Pause, PAUSED_WITHIN).await?;
@@ -247,6 +250,7 @@ impl ClusterBackup {
         for (store, bytes) in self.of_all(&BackupRequest::Mark, MARKED_WITHIN).await? {
             for (shard, op) in read::<Vec<(ShardId, Option<u64>)>>(&bytes)? {
                 let newest = marked.entry(shard).or_default();
+                // If two nodes claim to lead a shard, the higher op id is that of the later leader.
                 *newest = (*newest).max(op.map(|op| (op, store)));
             }
         }
@@ -280,8 +284,9 @@ impl ClusterBackup {
         Ok(taken)
     }
 
-    /// Checks that every write acknowledged with the namespace's default `ack` is on a contributing node. The
-    /// rule is the same as for reads of all keys.
+    /// Checks that the checkpoints that were `taken` have every write to an available (leaderless) namespace that was
+    /// acknowledged by the default number of replicas. A node counts only if its data is complete and, for each shard,
+    /// undamaged. The rule is the same as for reads of all keys.
     fn check_available(map: &Map, namespace: u16, taken: &[(StoreId, TakeResponse)]) -> AttemptResult<()> {
         let title = namespace_name(map, namespace);
         let is_whole = |store: &StoreId| {
@@ -468,14 +473,16 @@ impl ClusterBackup {
 
     /// Tells the node that holds a damaged file to look for damage now. Blocks.
     pub(super) fn request_scrub(&self, name: &str) -> Result<()> {
-        wait(self.ask(self.locate(name)?.0, BackupRequest::Scrub, ENDED_WITHIN)).map(drop)
+        let (store, _) = self.locate(name)?;
+        wait(self.ask(store, BackupRequest::Scrub, ENDED_WITHIN)).map(drop)
     }
 
     /// Reads a piece of one of the backup's files from the node that holds it. The piece may continue with the `following`
     /// files, which must be of the same node. Blocks.
     pub(super) fn read(&mut self, name: &str, offset: u64, following: &[&str]) -> Result<Bytes> {
         let (store, inside) = self.locate(name)?;
-        let following = following.iter().map(|name| Ok(format!("{FILES}/{}", self.locate(name)?.1)));
+        let following =
+            following.iter().map(|name| self.locate(name).map(|(_, inside)| format!("{FILES}/{inside}")));
         let following = following.collect::<Result<_>>()?;
 
         let runtime = self.reading.take().map_or_else(new_runtime, Ok)?;

@@ -35,6 +35,7 @@ pub(super) fn merge(
     let work = parent_of(dir).join("part");
     for (number, node) in given.nodes.iter().enumerate() {
         let affected = from.extract(&format!("{number}/"), &work, &mut damage, advance)?;
+        // `affected` names the trees that have lost data. `None` means that all files of this node are unusable.
         if affected.is_some() {
             target.read(&open_store(from.parts, &work)?, node, &namespaces)?;
         }
@@ -47,6 +48,7 @@ pub(super) fn merge(
 
     let MergeTarget { mut filling, newest_stamp } = target;
     let (system, _) = System::open(&filling.store)?;
+    // New writes to available namespaces must get higher versions than the restored ones.
     let bound = HybridClock::bound_above(newest_stamp);
 
     let functions = match &given.functions[..] {

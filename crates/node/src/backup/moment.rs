@@ -33,8 +33,8 @@ pub(super) fn go_back(
     let stamp = Stamp::last_of(time_ms);
     let mut unchanged = Vec::new();
     let mut namespaces = trees_by_namespace(&filling, damaged)?;
-    let holder = interrupt_cluster_link(&filling)?;
-    namespaces.retain(|name, _| options.is_wanted(name) && Some(name) != holder.as_ref());
+    let link_holder = interrupt_cluster_link(&filling)?;
+    namespaces.retain(|name, _| options.is_wanted(name) && Some(name) != link_holder.as_ref());
 
     let mut has_history = false;
     for (name, trees) in namespaces {
@@ -43,6 +43,8 @@ pub(super) fn go_back(
             .map(|tree| Window::read(tree, &View::newest()))
             .collect::<Result<Option<Vec<_>>>>()?;
 
+        // A shard's horizon is the oldest moment that its history has. The result is `None` if any shard has no
+        // history.
         match windows.into_iter().flatten().map(|window| window.horizon).max() {
             None => unchanged.push(name),
             // The namespace was probably created later.
@@ -76,8 +78,10 @@ pub(super) fn go_back(
     Ok(unchanged)
 }
 
-/// Returns the name of the namespace that holds the link of the cluster, which has no keys that could go back. The position
-/// that it stores will no longer describe the other namespaces, so a standby must not resume from it.
+/// Finds the namespace that holds the link between this cluster and its standby or source, and durably counts a
+/// recovery in that link. The position that it stores will no longer describe the other namespaces, so a standby must
+/// not resume from it. Returns the name of that namespace, which has no keys that could go back, or `None` if there is
+/// no such link.
 fn interrupt_cluster_link(filling: &Filling) -> Result<Option<String>> {
     let (system, found) = System::open(&filling.store)?;
     for (id, row) in found.namespaces {

@@ -118,6 +118,7 @@ pub(super) async fn handle_request(
     if !matches!(ask, BackupRequest::Begin | BackupRequest::End) {
         let now = inner.clock.monotonic();
         inner.part(backup, |part| {
+            // Any request shows that the coordinator is alive, but a heartbeat does not count as progress.
             part.silent_rounds = part.silent_rounds.and(Some(0));
             if !matches!(ask, BackupRequest::Alive) {
                 part.touched = now;
@@ -220,7 +221,8 @@ impl Inner {
         Ok(work(part))
     }
 
-    /// Releases this node's checkpoint if the coordinator has stopped sending requests.
+    /// Releases this node's checkpoint if the backup's coordinator (`taker`) has been silent or unreachable for too
+    /// many rounds, or the backup has made no progress for `FORGOTTEN_AFTER`. Each call counts as one round.
     pub(crate) fn release_abandoned_backup(&self) {
         let now = self.clock.monotonic();
         let Some(cluster) = self.cluster.get() else { return };
@@ -249,7 +251,9 @@ impl Inner {
     }
 }
 
-/// Creates the checkpoint that this node contributes to a cluster backup. Blocks for the duration of a flush.
+/// Creates the checkpoint that this node contributes to a cluster backup. Blocks for the duration of a flush. It has
+/// the strong `shards` up to their marks (the log positions that were fixed for the backup), and this node's data of
+/// the available `namespaces`. Fails if a shard has moved since it was marked.
 fn take(node: &Node, backup: u64, shards: &[ShardId], namespaces: &[u16]) -> Result<TakeResponse> {
     reach!("backup/part-taken");
     let inner = &*node.inner;
@@ -283,6 +287,7 @@ fn take(node: &Node, backup: u64, shards: &[ShardId], namespaces: &[u16]) -> Res
     // Count instead of short-circuiting, because every shard must release the old versions that it retained for
     // the backup.
     let released = shards.iter().filter(release_history).count();
+    // A tree with another name than before has been replaced during the checkpoint.
     let renamed = trees.iter().find(|(tree, part)| *tree.name() != *part.tree);
     let unreleased = if released < shards.len() { shards.first().copied() } else { None };
     if let Some(shard) = renamed.map(|(_, part)| part.shard).or(unreleased) {

@@ -99,6 +99,7 @@ pub fn receive(
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Page> {
     let unfinished = unfinished_name(fs, target)?;
+    // Passing `Err` as the handler makes every defect in the stream fatal.
     let received = receive_into(fs, stream, &unfinished, held, &Err, progress).and_then(|page| {
         match held.store_id {
             Some(_) => replace_earlier_backup(fs, &unfinished, target, &page)?,
@@ -161,6 +162,7 @@ pub fn restore_fetched(
         let downloads = copy.with_file_name(DOWNLOADS);
         let held = download(fs, page, source, &downloads, options, progress)?;
 
+        // With all files marked as held, the manifest alone is a complete stream, and the downloads supply the files.
         let mut page = page.clone();
         for file in &mut page.files {
             file.held = true;
@@ -238,6 +240,7 @@ fn receive_store(
     let page = receive_into(fs, stream, &received, held, &on_defect, progress)?;
 
     let files = received.join(FILES);
+    // The files of a single store, all verified on arrival, already are that store.
     let damage = if page.parts.is_none() && !options.reads_past_damage() {
         fs.rename(&files, copy).map_err(|error| failed("rename", &files, error))?;
         Damage::default()

@@ -85,8 +85,10 @@ pub(super) fn build(source: &Source<'_>, copy: &Path, progress: &mut dyn FnMut(P
     }
 }
 
-/// Runs a restore in which `make_copy` creates the store in the given directory, and returns the backup's
-/// manifest. It may put other files beside that directory; they are removed even after a crash.
+/// Runs a restore in which `make_copy` creates the store in the given directory, and returns the backup's manifest. It
+/// may put other files beside that directory; they are removed even after a crash. The store is then turned back to the
+/// requested moment, if any, gets a new identity, and is moved into `data`. After a failure, only downloaded files are
+/// kept.
 pub(super) fn restore_with(
     parts: &NodeParts,
     data: &Path,
@@ -124,7 +126,8 @@ pub(super) fn restore_with(
         let losses = describe_losses(parts, copy, &damage, options)?;
         let turn_back = |time_ms| go_back(parts, copy, page.taken_ms, time_ms, options, &damage.shards);
         let without_history = options.time_ms.map(turn_back).transpose()?;
-        Ok(((page, damage.files, losses, without_history), damage.shards))
+        let outcome = (page, damage.files, losses, without_history);
+        Ok((outcome, damage.shards))
     });
 
     if restored.is_err() && is_unfinished(fs, data)? {
@@ -323,6 +326,7 @@ pub fn assign_new_identity(parts: &NodeParts, dir: &Path) -> Result<String> {
 }
 
 /// Ends the histories of the shards that may lack the versions that they describe. `epoch` is the new one of the store.
+/// This deletes each shard's window, the record of its history's extent.
 fn end_histories(store: &Store, epoch: u64, may_be_incomplete: impl Fn(ShardId) -> bool) -> Result<()> {
     let names = store.tree_names();
     let mut batch = Batch::new();

@@ -207,6 +207,7 @@ impl Backup {
             files.truncate(1);
         }
 
+        // Hash the bytes file by file. Those left in `rest` are not sent now, and are read again for the next piece.
         let mut rest = piece.clone();
         for (index, file) in files {
             let length = (file.bytes - self.offset).min(rest.len() as u64);

@@ -157,6 +157,7 @@ impl State {
 
         if self.balance_at_start.is_none() {
             let now = local.clock.monotonic();
+            // The balance is the number of bytes that may still be written before writers wait.
             let balance = namespace.balance();
             let is_due = self.measured_at.is_none_or(|last| now >= last + interval(namespace));
             if !is_due && !namespace.eviction.is_needed_at(balance) {
@@ -198,6 +199,7 @@ impl State {
         namespace.eviction.set_wake_below(self.plan.measure_below);
 
         let balance = self.balance_at_start.take().unwrap_or_else(|| namespace.balance());
+        // The balance is adjusted by a difference, so that what was written during the measurement stays charged.
         namespace.set_measured(self.plan.total, self.plan.balance.saturating_sub(balance));
     }
 }

@@ -51,7 +51,7 @@ impl Counts {
     /// # Errors
     /// Fails if the store cannot be read. The counts are invalid then.
     pub(super) fn advance(&mut self, local: &LocalStore, scope: &Scope) -> Result<bool> {
-        let is_counted = self.count_new_shards(local, scope)?;
+        let are_all_counted = self.count_new_shards(local, scope)?;
 
         let mut budget = Budget::of_step();
         let now = local.clock.monotonic();
@@ -59,17 +59,19 @@ impl Counts {
             self.of_shards.iter().filter(|(_, count)| !count.is_reading_all()).collect();
         counted.sort_by_key(|(_, count)| (!count.has_work(), count.taken_at));
 
+        // While new shards are still being read in full, the other counts are only kept from falling far behind. After
+        // that, each gets its final update.
         let is_due = |(id, count): &(&ShardId, &ShardCount)| {
             if count.has_work() {
                 return true;
             }
-            if is_counted { self.outdated.contains(id) } else { count.taken_at + UPDATE_INTERVAL <= now }
+            if are_all_counted { self.outdated.contains(id) } else { count.taken_at + UPDATE_INTERVAL <= now }
         };
         let due: Vec<_> = counted.into_iter().filter(is_due).map(|(id, _)| *id).collect();
 
         for id in due {
             if !budget.is_used_up() {
-                self.update(local, scope, id, is_counted, &mut budget)?;
+                self.update(local, scope, id, are_all_counted, &mut budget)?;
             }
         }
 

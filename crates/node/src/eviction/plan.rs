@@ -38,6 +38,7 @@ impl Plan {
         let total = ratio(sizes.all as f64, stored_part);
         let limit = scope.bytes_max as f64;
 
+        // This node's share of all evictions, and below that its share of all writes.
         let evicted_part = ratio(sizes.led_evictable as f64, sizes.evictable as f64) * stored_part;
         let written_part = match scope.led_shards() {
             // This node only coordinates transactions across groups, whose leaders charge them again.
@@ -45,6 +46,7 @@ impl Plan {
             led => ratio(led as f64, f64::from(scope.all_shards)).max(evicted_part),
         };
 
+        // Above the limit, the balance is negative by as much as this node's own evictions can make up for.
         let is_own_debt = total > limit && sizes.evictable > 0;
         let balance = (limit - total) * if is_own_debt { evicted_part } else { written_part };
         let excess = (total - scope.target_bytes() as f64).max(0.0) * evicted_part;
@@ -54,6 +56,7 @@ impl Plan {
             balance: (balance - sizes.led_oversized as f64) as i64,
             excess: excess as u64,
             candidates_fraction: ratio(2.0 * excess, sizes.led_evictable as f64).max(CANDIDATES_FRACTION_MIN),
+            // Measure again when half of the space that is free after the eviction has been used.
             measure_below: ((balance + excess) / 2.0).max(0.0) as i64,
         }
     }

@@ -174,6 +174,8 @@ impl Changes {
             return Ok(false);
         }
 
+        // Each key takes two passes: the first removes its former state, and the second (`is_removed`) adds the
+        // current.
         while let Some(tree_key) = self.keys.last() {
             let (view, sizes) =
                 if self.is_removed { (current, &mut *sizes) } else { (&former, &mut self.former_sizes) };

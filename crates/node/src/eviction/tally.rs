@@ -129,6 +129,7 @@ impl Tally {
         if let Some(time) = info.expires_at.filter(|time| *time < self.known_until_ms) {
             *self.expiring.entry(period_of(time)).or_default() += size;
             if self.expiring.len() > EXPIRY_PERIODS_MAX {
+                // Forget the latest period. Keys that expire from then on count as lasting until the next full count.
                 self.known_until_ms = self.expiring.pop_last().map_or(u64::MAX, |(period, _)| period);
             }
         }

@@ -78,6 +78,7 @@ impl Namespaces {
         settings: Option<NamespaceSettings>,
         link: Option<Box<Link>>,
     ) -> Result<NamespaceInfo> {
+        // Without new settings this is a drop, which may also replace a database that has been used.
         let also_used = settings.is_none();
         let is_used = |map: &Map| {
             let id = map.namespace(name);
@@ -165,6 +166,7 @@ impl Namespaces {
 
             match agree(control, change).await {
                 Ok(Applied::Outdated) if is_conditional => self.refresh_for_change().await?,
+                // The refusal is final unless the name now belongs to another namespace.
                 Err(refusal @ Error::Invalid(_)) if !is_conditional => {
                     self.refresh_for_change().await?;
                     if find(control, name)? == id {

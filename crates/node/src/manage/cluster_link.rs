@@ -123,7 +123,10 @@ impl Namespaces {
         _ = tokio::time::timeout(FIRST_ROLE_WITHIN, started).await;
     }
 
-    /// Fails if changes of a namespace's settings would break the link of the cluster.
+    /// Fails if changes to the settings of the namespace `name` would break the link between this cluster and its
+    /// standby. A standby follows a namespace through its history, so that history must not end, and eviction may be
+    /// enabled only together with an explicit end of it. The namespace that holds an active link accepts no changes
+    /// that a standby would copy.
     pub(super) fn check_keeps_link(&self, name: &str, changes: &[NamespaceChange]) -> Result<()> {
         if changes.iter().any(NamespaceChange::is_copied_to_standby) {
             self.check_is_not_active_link(name)?;

@@ -79,6 +79,7 @@ impl Namespaces {
 
         let control = &node.inner.cluster.get().ok_or_else(not_yet)?.control;
         let is_high = |row: &GroupRow| u64::from(row.register.epoch().get()) > least;
+        // Nominating the current leader again makes it begin a new epoch.
         let nominate = |shard, row: &GroupRow| {
             let (last, manager) = row.manager()?;
             if !row.is_led() || is_high(row) {
@@ -104,6 +105,7 @@ impl Namespaces {
         }
 
         let is_done = |map: &Map| {
+            // True if there is at least one group, and the condition holds for all.
             map.groups_of(id.id()).map(|(_, row)| row.is_led() && is_high(row)).min() == Some(true)
         };
         let mut maps = control.changes();

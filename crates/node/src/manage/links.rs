@@ -95,7 +95,8 @@ impl Namespaces {
     }
 
     /// Replaces the link of `info` with its next revision, unless another change has come first. A namespace without a
-    /// history also gets `history_ms`. The link may have been changed even if this fails.
+    /// history also gets `history_ms`. The link may have been changed even if this fails. A link is the stored relation
+    /// between a primary and its standby, with the namespace's role in it.
     pub async fn set_link(&self, info: &NamespaceInfo, link: Link, history_ms: u64) -> Result<()> {
         let latest = self.latest(info.id).await?;
         if (latest.id, latest.settings.link()) != (info.id, info.settings.link()) {
@@ -112,11 +113,13 @@ impl Namespaces {
         if has_lost { Err(changed_meanwhile(info)) } else { Ok(()) }
     }
 
-    /// Drops `old`, and gives its name, its settings and its clients to `new`, which gets `link`. Has no effect if the link
-    /// of either has changed.
+    /// Drops `old`, and gives its name, its settings and its clients to `new`, which gets `link`. Has no effect if the
+    /// link of either has changed. A link is the stored relation between a primary and its standby. `new` keeps its own
+    /// numbers of shards and groups.
     pub async fn replace(&self, old: &NamespaceInfo, new: &NamespaceInfo, link: Link) -> Result<()> {
         let revisions = [old, new].map(|info| info.settings.link().revision);
-        let revision = revisions[0].max(revisions[1]) + 1;
+        let [old_revision, new_revision] = revisions;
+        let revision = old_revision.max(new_revision) + 1;
         let first_id = old.settings.link().first_id.or(Some(old.id.id()));
         let link = Some(Box::new(Link { revision, first_id, ..link }));
 

@@ -96,6 +96,7 @@ impl Namespaces {
         Box::pin(async move {
             self.begin_copied_change().await?;
             let info = self.store_new(name, self.with_link_to_cluster(settings)).await?;
+            // With a standby cluster, the namespace accepts writes only once its history has started.
             let info = self.follow_history(info, false).await?;
             self.await_first_role(info.id).await;
             self.confirm_copied_change().await.map(|()| info)

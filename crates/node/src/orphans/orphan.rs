@@ -170,8 +170,8 @@ pub(super) fn find_orphans(
     Ok((orphans, with_due_fields))
 }
 
-/// Returns a handle that also finds the keys that have expired and moved to the past. The history may still need their
-/// elements.
+/// Returns a handle that also finds the keys that have expired and moved to the past (the tables of old entries that
+/// only reads of earlier states need). The history may still need their elements.
 fn with_expired_keys(tree: &Tree) -> Tree {
     tree.with_past(0)
 }
@@ -190,6 +190,7 @@ fn confirm(tree: &Tree, view: &View<'_>, owned: OwnerRecord) -> Result<Option<Or
         _ => None,
     };
 
+    // A staged collection has not been published under its key, so that key may have any older version.
     let owner_version = if owned.is_staged { 0 } else { owned.version };
     if !reads_agree(looked_up, scanned, owner_version) {
         // Compaction may have turned an expired entry into a tombstone between the two reads.

@@ -35,8 +35,8 @@ pub(super) fn purge(
 /// Writes purge markers directly to the store for those of `orphans` that are still unreferenced under the shard's
 /// latch, and deletes their owner records. Returns their number, which is 0 if the shard cannot take the write now.
 fn purge_standalone(local: &LocalStore, shard: ShardId, orphans: &[Orphan]) -> Result<u64> {
-    let (Some(latched), Some(tree)) = (local.shard(shard), local.tree(shard)) else { return Ok(0) };
-    let mut writer = latched.latch();
+    let (Some(local_shard), Some(tree)) = (local.shard(shard), local.tree(shard)) else { return Ok(0) };
+    let mut writer = local_shard.latch();
     if writer.is_exhausted() {
         // Each write needs a serial number within the shard's current epoch, and these are nearly used up.
         // Skip the purge; the next command starts a new epoch, which resets them.
@@ -49,6 +49,7 @@ fn purge_standalone(local: &LocalStore, shard: ShardId, orphans: &[Orphan]) -> R
         return Ok(0);
     }
 
+    // `close` ends the use of the current op id, so the markers share their version with no other write.
     writer.close();
     let version = writer.write();
     let mut batch = Batch::new();
@@ -127,7 +128,9 @@ fn purge_as_leader(
     purged.unwrap_or(Ok(0))
 }
 
-/// Returns those of `orphans` that are still garbage. The caller holds the shard's latch.
+/// Returns those of `orphans` that are still garbage. The caller holds the shard's latch. `window` is the extent of the
+/// shard's history, if it has one. `is_final` returns whether the write with a given version can no longer be rolled
+/// back.
 fn still_orphans<'o>(
     local: &LocalStore,
     shard: ShardId,

@@ -104,6 +104,7 @@ impl<'a> Replacement<'a> {
 /// cluster can do without this node. Returns whether the node should now restart.
 pub(crate) fn request_if_needed(local: &LocalStore, cluster: &Cluster) -> Result<bool, Error> {
     let damage = local.store.damage();
+    // Whether a tree belongs to an available (leaderless) namespace.
     let is_available = |name: &str| {
         let namespaces = local.namespaces.all().filter(|namespace| namespace.id().mode() == Mode::Available);
         namespaces.flat_map(|namespace| local.trees(namespace.id())).any(|(_, tree)| &*tree.name() == name)

@@ -36,6 +36,7 @@ pub(crate) fn replica_digest(
     let Some(version) = version.filter(|version| *version <= checkpoint) else {
         return Ok((checkpoint, None));
     };
+    // The salt is meant to differ between nodes, so that the same defect does not give equal digests.
     let salt = local.epoch ^ u64::from(local.store_id[0]);
     Ok((checkpoint, tree_digest(&tree, version, expired_ms, salt)?))
 }
@@ -76,8 +77,9 @@ fn tree_digest(tree: &Tree, version: u64, expired_ms: u64, salt: u64) -> Result<
 /// Returns the digest of one entry. It depends on `salt` only if the scan and the lookup disagree, so it can
 /// be compared with the digest of earlier releases.
 fn entry_digest(key: &[u8], scanned: (u64, &[u8]), looked_up: Option<(u64, &[u8])>, salt: u64) -> u64 {
+    let (version, _) = scanned;
     let disagreement = if looked_up == Some(scanned) { 0 } else { xxh3_64_with_seed(key, salt) };
-    xxh3_64_with_seed(key, scanned.0) ^ disagreement
+    xxh3_64_with_seed(key, version) ^ disagreement
 }
 
 #[cfg(test)]

@@ -39,7 +39,9 @@ fn had_no_effect(request: &Request<'_>, reply: &Reply) -> bool {
 }
 
 impl Node {
-    /// Returns `requests` with the copies in place of their replaced namespaces.
+    /// Returns `requests`, with each namespace that has been replaced by a copy changed to that copy. The replacements
+    /// are cached in `session`, and refreshed only if it follows copies and has no partly answered requests. A change
+    /// discards the session's prefetched data.
     #[inline]
     pub(crate) fn in_copies<'q, 'r>(
         &self,
@@ -211,10 +213,13 @@ impl Node {
                 if session.follows_copies
                     && let Some((namespace, error)) = refused
                 {
+                    // Called only to refresh this node's namespaces, so that `repeat_from` sees a new copy.
                     self.copy_after(namespace, error).await;
                 }
 
                 let mut from = self.repeat_from(session, &rest, &served);
+                // Without a copy, a refusal is still repeated after a pause if the namespace's role as a primary or
+                // standby is changing.
                 if from.is_none()
                     && refused.is_some()
                     && let Some(first) = rest.iter().zip(&served).position(|(request, reply)| {

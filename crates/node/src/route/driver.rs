@@ -40,8 +40,10 @@ pub trait Caller: Send {
 }
 
 impl Node {
-    /// Executes `requests` in order, wherever their keys are, and returns a reply for each. The replies may
-    /// be sent once the commit has resolved. If it fails, its error replaces all of them.
+    /// Executes `requests` in order, wherever their keys are, and returns a reply for each. The replies may be sent
+    /// once the commit has resolved. If it fails, its error replaces all of them. In a session that reads an earlier
+    /// state (`as_of`), all requests are answered from the history, without a commit. After a write has failed for a
+    /// temporary reason (an interruption), the later requests that must not overtake it are refused.
     pub async fn run<C: Caller>(
         &self,
         caller: &mut C,

@@ -14,8 +14,8 @@ use std::time::Duration;
 const DRAIN_WITHIN: Duration = Duration::from_secs(6);
 
 impl Cluster {
-    /// Transfers this node's leadership and blocks until other nodes lead. Groups without another possible
-    /// leader are skipped.
+    /// Transfers this node's leadership and blocks until other nodes lead, for at most `DRAIN_WITHIN`. Groups without
+    /// another possible leader are skipped.
     pub(crate) fn drain(self: &Arc<Self>) {
         reach!("drain/begins");
         let map = self.control.map();
@@ -62,6 +62,7 @@ impl Cluster {
 
         // The planner would move the leadership straight back from an unfit node.
         let is_fit = self.control.fit_leaders();
+        // A lower rank means that the node's state makes it more suitable as a leader.
         let stays = |store: &StoreId| {
             map.state(*store).leader_rank() < state.leader_rank() && self.transport.is_up(*store)
         };

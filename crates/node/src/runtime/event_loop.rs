@@ -2,7 +2,7 @@
 //! disconnect, and health checks.
 
 use super::Cluster;
-use super::own_thread::OWN_THREAD;
+use super::own_thread::IS_RUNTIME_THREAD;
 use kvorum_execute::LocalStore;
 use kvorum_sync::{Lane, StoreId};
 use kvorum_transport::{Channel, NotSent};
@@ -121,7 +121,7 @@ async fn reconcile(cluster: &Arc<Cluster>, local: &Weak<LocalStore>) {
             let cluster = Arc::clone(cluster);
             let local = Weak::clone(local);
             move || {
-                OWN_THREAD.set(true);
+                IS_RUNTIME_THREAD.set(true);
                 let Some(local) = local.upgrade() else { return Ok(()) };
                 cluster.apply_map_blocking(&local, &cluster.control.map())
             }

@@ -19,6 +19,7 @@ pub(crate) fn founding_rows(table: &Table, database_shards: Option<u16>) -> BTre
         table.all().map(|namespace| (namespace.id().id(), row(namespace))).collect();
 
     if let Some(shards) = database_shards {
+        // The ids below `BUILT_IN` are reserved.
         let first_free_id = rows.last_key_value().map_or(0, |(last, _)| *last).max(BUILT_IN - 1) + 1;
         let to_recreate = table.databases().all().filter(|database| database.shards() != shards);
         for (id, database) in (first_free_id..).zip(to_recreate) {

@@ -130,7 +130,8 @@ impl GroupCommit {
         }
     }
 
-    /// Runs one group commit, which makes the write-ahead log durable at least up to `target`.
+    /// Runs one group commit, which makes the write-ahead log durable at least up to `target`. Passes the outcome to
+    /// `notify`. `shards` is a reusable buffer for the replicas that have records in flight.
     fn commit_group(
         &self,
         store: &Store,
@@ -140,6 +141,7 @@ impl GroupCommit {
     ) {
         let begun = boot_time::now();
 
+        // A deliberate bug, which only tests switch on.
         if is_mutated!("sync-skipped") && store.commit_at(target, Durability::Written).wait().is_ok() {
             shards.clear();
             self.take(target, shards);

@@ -75,6 +75,7 @@ impl Reopening {
             return false;
         }
 
+        // Waiting as long as the disk has been full doubles the interval each time, up to `PAUSE_MAX`.
         *due = now + (now - *since).min(Self::PAUSE_MAX);
         true
     }

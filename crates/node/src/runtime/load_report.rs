@@ -43,6 +43,7 @@ impl Cluster {
         let mut times: Vec<u64> = others.map(|store| self.transport.round_trip_micros(*store)).collect();
         times.sort_unstable();
 
+        // This node is part of the majority, so it needs half of the others, rounded up.
         let middle = times.len().checked_sub(1)? / 2;
         times.get(middle).copied()
     }

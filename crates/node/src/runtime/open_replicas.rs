@@ -70,6 +70,8 @@ impl Cluster {
             group,
             sealed_in: row.origin.unwrap_or_default().sealed_in,
         };
+        // Adapt the stored replicas to splits and merges. A group is outdated if the store already has its successors,
+        // and must then be neither opened nor removed.
         let outdated =
             self.rows.regroup(&self.store, namespace, &groups().map(mapped).collect::<Vec<_>>())?;
 
@@ -156,7 +158,7 @@ impl Cluster {
     fn open_replica(self: &Arc<Self>, group: Group, row: &GroupRow) -> Result<()> {
         let first = group.shards.first;
         let shards: Option<Vec<_>> = group.shards.iter().map(|shard| self.table.shard(shard)).collect();
-        let Some(shards @ [latched, ..]) = shards.as_deref() else {
+        let Some(shards @ [first_shard, ..]) = shards.as_deref() else {
             let namespace = first.namespace;
             let shards = group.shards;
             return Err(Error::Storage(format!(
@@ -182,7 +184,7 @@ impl Cluster {
             shard.set_offset_in_group(offset);
         }
 
-        latched.latch().replica = Some(Box::new(replica));
+        first_shard.latch().replica = Some(Box::new(replica));
         self.replicas.open.lock().insert(first, group);
 
         self.execute_effects(first, out);

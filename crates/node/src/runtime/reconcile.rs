@@ -46,12 +46,12 @@ impl DeliveredToReplicas {
     /// compared. The first call for an epoch starts the wait.
     fn has_waited(&mut self, shard: ShardId, epoch: Epoch) -> bool {
         let now = boot_time::now();
-        let held = self.held.entry(shard).or_insert((epoch, now));
-        if held.0 != epoch {
-            *held = (epoch, now);
+        let (held_epoch, since) = self.held.entry(shard).or_insert((epoch, now));
+        if *held_epoch != epoch {
+            *held_epoch = epoch;
+            *since = now;
         }
 
-        let (_, since) = *held;
         now.0.saturating_sub(since.0) >= CLOCKS_WITHIN_MICROS
     }
 }
@@ -80,6 +80,7 @@ impl Cluster {
         has_work |= self.unwritten_peers(&map).is_some();
 
         match self.standalone.replication_mode() {
+            // This node serves nothing: it has writes that the others have lost, or another cluster claims its address.
             _ if self.control.is_diverged() || self.control.is_displaced() => return has_work,
             ReplicationMode::Unknown => return has_work || map.is_founded(),
             ReplicationMode::Standalone => return has_work | !self.run_standalone(&map),
@@ -255,6 +256,7 @@ fn install(local: &LocalStore, id: u16, row: &NamespaceRow) -> Result<()> {
     }
 
     let namesake = local.namespaces.named(row.name.as_bytes()).map(|namesake| namesake.id());
+    // Ids only grow, so a namespace of the same name with a lower id is the one that is being replaced.
     if let Some(namesake) = namesake
         && replaces_namesake(&row.name, &row.settings)
         && namesake.id() < id

@@ -24,11 +24,12 @@ impl Cluster {
         }
 
         report.damaged_shards = self.damaged_shards(map);
-        report.damaged =
-            report.damaged_shards.iter().filter_map(|shard| Some(map.group_of(*shard)?.0.first)).collect();
+        let damaged_groups = report.damaged_shards.iter().filter_map(|shard| map.group_of(*shard));
+        report.damaged = damaged_groups.map(|(group, _)| group.first).collect();
         report.is_stopping = self.checks.is_stop_announced.load(Relaxed);
 
         let is_full = matches!(*self.halt.lock(), Some(Halt::DiskFull(_)));
+        // A full disk counts as exhausted once a replica has halted, because the store has refused its record.
         report.is_full = is_full && self.replicas.halted.lock().is_empty();
         report.is_exhausted = is_full && !report.is_full;
         report.without_space_for_copy = self.replicas.refused_copies.lock().keys().copied().collect();

@@ -6,7 +6,7 @@ use super::group_commit::Committed;
 use super::halt::Halt;
 use super::inbound::{Inbound, NodeHandler};
 use super::jobs::Jobs;
-use super::own_thread::OWN_THREAD;
+use super::own_thread::IS_RUNTIME_THREAD;
 use super::{Cluster, event_loop};
 use kvorum_catalog::clock::Time;
 use kvorum_catalog::keys::{CONTROL_TREE, HINTS_TREE, SYSTEM_TREE};
@@ -96,6 +96,7 @@ impl Cluster {
         let me = store_id(local.store_id);
         let mut random = [0; 16];
         getrandom::fill(&mut random).map_err(|error| failed("no random bytes", &io::Error::other(error)))?;
+        // One half of the random bytes identifies this run of the node, and the other seeds the transport.
         let boot = u128::from_le_bytes(random) as u64;
         let seed = (u128::from_le_bytes(random) >> 64) as u64;
 
@@ -250,7 +251,7 @@ impl Cluster {
             return;
         }
 
-        if !OWN_THREAD.get() {
+        if !IS_RUNTIME_THREAD.get() {
             // Let the control plane shut down before its thread is stopped.
             let _ = self.control_ended.lock().recv();
         }
@@ -262,7 +263,7 @@ impl Cluster {
         self.paced_jobs.stop();
 
         let threads = std::mem::take(&mut *self.threads.lock());
-        if !OWN_THREAD.get() {
+        if !IS_RUNTIME_THREAD.get() {
             for thread in threads {
                 let _ = thread.join();
             }
@@ -374,51 +375,54 @@ fn control_parts(
     }
 }
 
-/// Starts the control plane on the thread of the control lanes. There a busy replica or a slow disk cannot
-/// make the node look dead, and a heartbeat wakes no other thread. Also returns a channel that disconnects
-/// when the control plane has stopped.
+/// Starts the control plane as a task on `thread`, the transport's existing thread for control messages, and blocks
+/// until it has started or failed. There a busy replica or a slow disk cannot make the node look dead, and a heartbeat
+/// wakes no other thread. The task shuts the control plane down once `stopped` is true or its sender is gone. Also
+/// returns a channel that carries no messages, and disconnects when the task has ended.
 fn start_control(
     parts: ControlParts,
     thread: &Handle,
     mut stopped: watch::Receiver<bool>,
 ) -> io::Result<(Control, mpsc::Receiver<()>)> {
-    let (sender, started) = mpsc::channel();
+    let (start_sender, start_result) = mpsc::channel();
     let (running, ended) = mpsc::channel();
 
     thread.spawn(async move {
-        OWN_THREAD.set(true);
+        // If `Cluster::stop` is called on this thread, it must not block until this task has ended.
+        IS_RUNTIME_THREAD.set(true);
         // This sender is dropped with the task, which signals that the control plane has stopped, even if the
         // thread exits before the task completes.
         let _running: mpsc::Sender<()> = running;
         let control = match Control::start(parts).await {
             Ok(control) => control,
             Err(error) => {
-                let _ = sender.send(Err(error));
+                let _ = start_sender.send(Err(error));
                 return;
             }
         };
 
-        let _ = sender.send(Ok(control.clone()));
+        let _ = start_sender.send(Ok(control.clone()));
         let _ = stopped.wait_for(|stopped| *stopped).await;
         control.shutdown().await;
     });
 
-    let control = started.recv().unwrap_or_else(|_| Err(io::Error::other("its thread ended")));
+    let control = start_result.recv().unwrap_or_else(|_| Err(io::Error::other("its thread ended")));
     Ok((control?, ended))
 }
 
-/// Builds an async runtime for one of the node's threads. The last clone of the node may be dropped on a
-/// blocking thread of this runtime. The runtime's thread is not joined in that case, because it waits for the
-/// blocking thread.
+/// Builds a single-threaded async runtime for one of the node's threads, with one more thread for blocking work. That
+/// one is marked with `IS_RUNTIME_THREAD`, because it may drop the last clone of the node. `Cluster::stop` must not
+/// join the runtime's thread then, which waits for the blocking one.
 fn own_runtime() -> Result<Runtime> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_all().max_blocking_threads(1).on_thread_start(|| OWN_THREAD.set(true));
+    builder.enable_all().max_blocking_threads(1).on_thread_start(|| IS_RUNTIME_THREAD.set(true));
     builder.build().map_err(|error| failed("a runtime", &error))
 }
 
+/// Starts a named thread that is marked with `IS_RUNTIME_THREAD`, so that `Cluster::stop` does not join it from within.
 fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>> {
     let run = move || {
-        OWN_THREAD.set(true);
+        IS_RUNTIME_THREAD.set(true);
         run();
     };
     let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(run);

@@ -307,6 +307,7 @@ impl Cluster {
     /// Returns how many replicas of shards this node still has to receive after its start, or `None` once it has caught
     /// up, which then holds until it restarts. This is the value of [`ClusterStatus::catching_up`].
     fn catching_up(&self) -> Option<usize> {
+        // This node has brought its own data into the cluster, and is not ready until another node has that data too.
         if !self.checks.has_caught_up.load(Relaxed) && self.control.holds_only_copy() {
             return Some(0);
         }

@@ -59,7 +59,9 @@ impl Line {
     }
 }
 
-/// Replaces `known` with the problems that were `found`, and adds the log lines that are due to `lines`.
+/// Replaces `known` with the problems that were `found`, and adds the log lines that are due to `lines`. Returns the
+/// current problems. One is logged once it has lasted for its `timeout`, and again when its stage (the degree to which
+/// it has worsened) rises. Its end is logged only if its start was.
 fn compare(
     known: &mut BTreeMap<Key, TrackedProblem>,
     found: Vec<Finding>,

@@ -179,9 +179,11 @@ impl Inner {
         found.extend(cluster.as_ref().and_then(|(_, status)| divergence::look(status)));
         found.extend(cluster.as_ref().and_then(|(_, status)| cluster::second_cluster(status)));
 
+        // The findings so far concern this node itself. Only these are reported to the other nodes.
         let own_count = found.len();
         found.extend(standbys::look(&self.links.lock()));
         if let Some((_, status)) = &cluster {
+            // This is the value from before the update.
             let has_served = self.has_served.fetch_or(status.groups.iter().any(|group| group.led), Relaxed);
             let electing = self.first_elections.look(&status.groups, has_served, self.clock.monotonic());
             found.extend(cluster::look(status, has_served, &electing));

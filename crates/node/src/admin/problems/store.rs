@@ -90,7 +90,7 @@ pub(super) fn damaged(node: &Inner) -> Option<Finding> {
     let (_, first) = damage.first()?;
     let more = if damage.len() > 1 { " (and more files)" } else { "" };
 
-    let is_repaired = node.cluster.get().is_some_and(|cluster| {
+    let is_repairable = node.cluster.get().is_some_and(|cluster| {
         if node.standalone().is_some() {
             return false;
         }
@@ -98,7 +98,7 @@ pub(super) fn damaged(node: &Inner) -> Option<Finding> {
         damaged.into_iter().all(|shard| cluster.control.has_sound_copy(shard))
     });
 
-    let (severity, remedy) = if is_repaired {
+    let (severity, remedy) = if is_repairable {
         (
             Severity::Warning,
             "the data is copied again from the other replicas, provided that a majority of all replicas can still elect a leader; check the device",
@@ -110,5 +110,5 @@ pub(super) fn damaged(node: &Inner) -> Option<Finding> {
         )
     };
     let finding = Finding::new("file_damaged", severity, format!("{first}{more}"), remedy);
-    Some(finding.at_stage(usize::from(!is_repaired)))
+    Some(finding.at_stage(usize::from(!is_repairable)))
 }

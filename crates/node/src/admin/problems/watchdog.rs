@@ -75,8 +75,8 @@ impl Sample {
         }
 
         let mut sampled = activity.sampled.lock();
-        let time =
-            if sampled.0 != state || is_excused() { Duration::ZERO } else { sampled.1 + self.interval };
+        let (last_state, stalled_for) = *sampled;
+        let time = if last_state != state || is_excused() { Duration::ZERO } else { stalled_for + self.interval };
         *sampled = (state, time);
 
         if time >= self.limit {
@@ -140,9 +140,10 @@ impl Watchdog {
     /// `INTERVAL_MIN` of the last sample, repeats its result.
     pub(super) fn look(&self, now: Duration, limit: Duration) -> Vec<Finding> {
         let mut last = self.last.lock();
-        let interval = now.saturating_sub(last.0).min(INTERVAL_MAX);
+        let (sampled_at, findings) = &mut *last;
+        let interval = now.saturating_sub(*sampled_at).min(INTERVAL_MAX);
         if interval < INTERVAL_MIN {
-            return last.1.clone();
+            return findings.clone();
         }
         let sample = || Sample { interval, limit, stalled: 0, longest: Vec::new() };
 
@@ -158,7 +159,8 @@ impl Watchdog {
 
         let found =
             [requests.finding("request_stalled", REQUEST_REMEDY), tasks.finding("task_stalled", TASK_REMEDY)];
-        *last = (now, found.into_iter().flatten().collect());
-        last.1.clone()
+        *findings = found.into_iter().flatten().collect();
+        *sampled_at = now;
+        findings.clone()
     }
 }

@@ -102,9 +102,10 @@ impl Group {
         (self.lock.shards, self.state.lock().grant)
     }
 
-    /// Returns the request that renews the lock, if it is held. A lock keeps the later stamps of its group open, which
-    /// would stop the change feed and the standbys during a long script. So each renewal moves the batch's stamp forward
-    /// by the time that has passed.
+    /// Returns the request that renews the lock, if it is held. While a lock is held, its group cannot declare later
+    /// stamps (positions in the namespace's history) final, which would stop the change feed and the standbys during a
+    /// long script. So with `may_raise_stamp`, and until the batch has chosen its stamp, each renewal moves the lower
+    /// bound for that stamp forward by the time that has passed.
     fn renewal(&self, may_raise_stamp: bool) -> Option<CommitRequest> {
         let mut state = self.state.lock();
         let grant = state.grant;
@@ -201,6 +202,7 @@ impl Batch<'_> {
 
         // Dropping a namespace deletes its decisions, so no other namespace may still depend on them after the reply.
         let namespace = |group: &Group| group.lock.shards.first.namespace;
+        // The groups are sorted, so the first and the last differ in their namespace if there are several.
         let awaits_resolution = tasks.iter().any(|queued| queued.awaits_resolution)
             || self.groups.first().map(namespace) != self.groups.last().map(namespace);
 
@@ -215,6 +217,7 @@ impl Batch<'_> {
                     results = self.evaluate(&mut coordinator, &tasks, is_long).await;
                 }
                 _ => {
+                    // The locks are gone by now, so the batches that wait for them can start.
                     if step == Step::Forget {
                         running.end();
                     }
@@ -233,6 +236,8 @@ impl Batch<'_> {
             let is_resolved = || {
                 coordinator.prepared().iter().all(|index| self.groups[*index].state.lock().stored.is_some())
             };
+            // A reply that awaits resolution is held back until all prepared groups have stored the writes. If the
+            // protocol ends before that, the outcome is reported as unknown.
             let outcome = match coordinator.outcome() {
                 Some(Outcome::Committed) if awaits_resolution && !is_resolved() => {
                     next.is_none().then_some(Outcome::Unknown)
@@ -272,6 +277,8 @@ impl Batch<'_> {
     }
 
     /// Evaluates the tasks under the batch's locks, and tells the coordinator which groups they have used and written.
+    /// Stores each group's changes for the later steps, and returns the result of each task. If a group does not answer
+    /// a query, aborts the batch and returns no results.
     async fn evaluate(
         &mut self,
         coordinator: &mut Coordinator,
@@ -303,6 +310,7 @@ impl Batch<'_> {
         self.expired_ms = evaluated.expired_ms;
         self.evaluated_at = now();
 
+        // All writes get one stamp (their position in the history), above the lower bound of every group.
         let stamp = self.groups.iter().map(Group::final_stamp).max().unwrap_or_default().next();
         for changes in evaluated.changes.iter_mut().flatten() {
             changes.stamp = stamp;
@@ -330,7 +338,8 @@ impl Batch<'_> {
             let space_use =
                 evaluated.space_uses.iter().find(|(namespace, _)| namespace.id() == first.namespace);
             let space_use = space_use.map_or(SpaceUse::Removes, |(_, space_use)| *space_use);
-            // The evaluation has already charged the writes on this node.
+            // The evaluation has charged the writes to the size limit on this node, which suffices if it leads the
+            // group.
             state.space = SpaceClaim::new(space_use, leads_group, map.cluster_version());
             state.changes = changes;
         }
@@ -344,7 +353,8 @@ impl Batch<'_> {
             }
         }
 
-        // The home logs its writes only once, so it is the group with the most.
+        // The home (the group that records the decision) logs its writes only once, and the others twice. So the group
+        // with the most bytes becomes the home.
         written.sort_unstable_by(|one, other| other.cmp(one));
         self.id = written.first().map(|(_, home)| {
             let (shards, grant) = self.groups[*home].held();
@@ -352,6 +362,7 @@ impl Batch<'_> {
         });
         coordinator.evaluated(&used, &written.iter().map(|(_, index)| *index).collect::<Vec<_>>());
 
+        // Encoding large writes would hold up a network thread.
         if written.first().is_some_and(|(bytes, _)| *bytes >= super::queue::BYTES_MAX) {
             offload::begin().await;
         }

@@ -53,7 +53,9 @@ impl Router<'_> {
     }
 }
 
-/// Answers a query directly if this node has a suitable replica, and otherwise through `remote`. Blocks.
+/// Answers a query directly if this node has a suitable replica, and otherwise through `remote`. Blocks. A query under
+/// the lock `grant` needs the leader. A dry run, which has the grant zero, can also use a follower that knows its
+/// leader.
 fn ask(
     node: &Node,
     remote: &mpsc::Sender<RemoteQuery>,

@@ -23,8 +23,8 @@ const ROUND_MS: u64 = 250;
 impl Router<'_> {
     /// Reads keys of several groups at one moment without locks: first watches all keys, then reads each group on
     /// condition that its keys are unchanged. Returns `None` if that fails or `requests` are not plain reads, so that
-    /// they must be executed under locks. All replies are in memory at once, so a pipeline is accepted only if they are
-    /// expected to be short.
+    /// they must be executed under locks. All replies are in memory at once, so several requests are accepted only if
+    /// `are_short` says that short replies are expected.
     pub(super) async fn read_without_locks(
         &self,
         layout: &Layout,

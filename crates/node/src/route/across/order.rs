@@ -19,8 +19,9 @@ use kvorum_model::{Code, ErrorReply};
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Router<'_> {
-    /// Executes requests that have keys or that need no data. If the replies are large in total, returns only the
-    /// first ones. `session` then records the progress of the others, which must be passed in again.
+    /// Executes requests that have keys or that need no data. If the replies are large in total, returns only the first
+    /// ones. `session` then records the progress of the others, which must be passed in again. `tried` is the outcome
+    /// of an attempt that has already been made at one leader, if any.
     pub(crate) async fn requests(
         &self,
         requests: &[Request<'_>],
@@ -143,7 +144,9 @@ impl Router<'_> {
         replies
     }
 
-    /// Returns the groups that a request is expected to use.
+    /// Returns the groups that a request is expected to use. A script that declares no keys, or a request that has
+    /// recently used undeclared keys of other groups, is expected to use the whole namespace. `Span::Divided` means
+    /// that the request may run in each group separately, without being atomic.
     fn span(&self, layout: &Layout, request: &Request<'_>, read: ReadMode) -> Span {
         let Request { namespace, spec, args } = *request;
         // A script without declared keys must not depend on one particular group.

@@ -129,7 +129,8 @@ async fn run(router: Router<'_>, shards: ShardRange, repair: Repair) -> Option<(
     match repair {
         Repair::Recover => read_records(router, shards).await,
         Repair::Inquire(batch) => {
-            // A batch that uses several namespaces is not acknowledged until all of its groups have resolved it.
+            // A batch whose home group was dropped counts as aborted. No client was told otherwise, because a batch
+            // that uses several namespaces is not acknowledged until all of its groups have resolved it.
             let is_committed = !router.is_dropped(batch.home) && router.inquire(batch, false).await?;
             router.resolve(batch, (shards, OpId::ZERO), is_committed).await.map(drop)
         }

@@ -100,6 +100,7 @@ pub(super) fn plan(commands: impl Iterator<Item = (Span, bool)>, pipelines: usiz
     let mut steps = Vec::with_capacity(turns.len());
     // A stretch is one turn that writes, or any number of turns that read.
     for stretch in turns.chunk_by(|one, next| !one.writes && !next.writes) {
+        // A read without locks may fail. The steps after it are its fallback, and skip what has been answered.
         if stretch.len() > turns_max {
             steps.extend(at_once(Method::Snapshot, stretch));
         }

@@ -75,7 +75,8 @@ impl Router<'_> {
         }
     }
 
-    /// Returns the namespaces of which the commands of a task use all keys.
+    /// Returns the namespaces of which the commands of a task use all keys. For a `FLUSHALL`, also adds the databases
+    /// that it must clear to `task`.
     async fn whole_namespaces(
         &self,
         task: &Task,
@@ -85,9 +86,10 @@ impl Router<'_> {
         for request in requests {
             if is_flush_all(request) {
                 // The other commands of the task may be the first to use their databases.
-                let named = requests.iter().filter(|other| !is_flush_all(other)).map(|other| other.namespace);
+                let of_other_commands =
+                    requests.iter().filter(|other| !is_flush_all(other)).map(|other| other.namespace);
                 let mut databases = self.databases_in_use().await?;
-                databases.extend(named.filter(|namespace| namespace.number().is_some()));
+                databases.extend(of_other_commands.filter(|namespace| namespace.number().is_some()));
                 task.add_databases(&databases);
                 whole.extend(databases);
             } else if matches!(request.spec.run, Run::Keyspace(_)) {
@@ -145,6 +147,7 @@ impl Router<'_> {
                     locks.defer(why);
                     continue;
                 }
+                // Reads can safely be repeated, so treat this like an abort in the task's first namespace.
                 Attempted::Unknown if requests.iter().all(|request| !request.spec.is_write()) => {
                     let first = scopes.keys().next().ok_or(Failure::Unknown)?;
                     (ShardRange::all_of(*first), Obstacle::Unavailable)
@@ -156,6 +159,7 @@ impl Router<'_> {
                 Attempted::Aborted(shards, obstacle) => (shards, obstacle),
             };
 
+            // If the group has failed only other tasks of the batch, this one tries again at once.
             if locks.fail_at(shards) {
                 if matches!(obstacle, Obstacle::Occupied) && retries.may_wait_aside() {
                     Box::pin(self.wait_aside(&task, &scopes, shards, retries.arrived)).await;
@@ -166,8 +170,10 @@ impl Router<'_> {
         }
     }
 
-    /// Waits until a long unit has released the task's keys in one group. A batch that waited instead would delay all
-    /// users of its other keys. The lock is not kept, because locks must be taken in the order of their groups.
+    /// Waits, outside of any batch, until a long-running command or script has released the task's keys in the group of
+    /// `shards`: requests their lock, and releases it at once. A batch that waited instead would delay all users of its
+    /// other keys. The lock is not kept, because locks must be taken in the order of their groups. Gives up silently on
+    /// a failure, or `LONG_TIMEOUT_MS` after the task has `arrived`.
     async fn wait_aside(&self, task: &Task, scopes: &Scopes, shards: ShardRange, arrived: Moment) {
         let mut scope = Scope::default();
         task.for_each_key(|key| {
@@ -226,6 +232,7 @@ impl Router<'_> {
         gather(|| queue.len()).await;
 
         loop {
+            // A running batch stops counting as quick after `SLOW_MICROS`, which may allow another one to start.
             start_batches(self.node);
             if let Ok(attempted) =
                 tokio::time::timeout(Duration::from_micros(SLOW_MICROS), &mut replied).await
@@ -271,6 +278,7 @@ impl Retries {
             _ => {}
         }
 
+        // Waiting for a long command restarts the usual timeout.
         if matches!(obstacle, Obstacle::Occupied) && now().micros_since(self.arrived) / 1000 < LONG_TIMEOUT_MS
         {
             self.attempt = None;

@@ -42,11 +42,13 @@ impl ClosedCalls {
         if is_closed { Err(CallRefusal::Closed) } else { Ok(()) }
     }
 
-    /// Closes a call that was addressed to `shard`, at the leader of `group` in `epoch`. Returns `false` if this leader
-    /// cannot promise that the call will not run.
+    /// Closes a call (one attempt at forwarded writes), so that it can no longer run. It was addressed to `shard`, and
+    /// this node leads that shard's `group` in `epoch`. Returns `false` if this leader cannot promise that the call
+    /// will not run, because its epoch is earlier than the call's or its table is full.
     pub(crate) fn close(&self, group: ShardRange, shard: ShardId, epoch: Epoch, call: &Call) -> bool {
         reach!("call/closed-by-leader");
         let mut all = self.all.lock();
+        // Calls of earlier epochs need no entry, because `check` refuses them anyway.
         all.retain(|(shard, ..), closed| !group.contains(*shard) || closed.epoch >= epoch);
 
         let is_stored = epoch == call.epoch && all.len() < SLOTS_MAX;

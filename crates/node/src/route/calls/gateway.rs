@@ -53,8 +53,9 @@ impl Node {
         mode == Some(ReplicationMode::Replicated) && self.has_calls()
     }
 
-    /// Begins a call for commands of which some write, unless the cluster version is too old. `id` is their
-    /// idempotency key.
+    /// Begins a call (one attempt at forwarded writes, whose outcome can be looked up later) for `commands` commands.
+    /// `id` is their idempotency key. Returns `None` if the cluster version is too old, or the server has generated
+    /// `id`.
     pub(in crate::route) fn begin_call(
         &self,
         map: &Map,
@@ -163,6 +164,7 @@ impl Router<'_> {
     async fn recorded(&self, open: &OpenCall) -> Option<(u64, Vec<CommandOutcome>)> {
         let namespace = self.node.inner.namespaces.get(open.shard.namespace)?.id();
         let elapsed_ms = || now().micros_since(open.begun) / 1000;
+        // Closing gets the rest of the usual timeout, or all of it after a long command.
         let spent_ms = if is_long_timeout(open.timeout_micros) { 0 } else { elapsed_ms() };
         let timeout_ms = TIMEOUT_MS.saturating_sub(spent_ms).max(CLOSE_MS_MIN);
 

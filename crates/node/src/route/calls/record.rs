@@ -70,7 +70,8 @@ pub(crate) struct CallRecorder {
 impl CallRecorder {
     /// Stores the replies to the commands that are `done` in the log `items` that have their writes, so that a gateway
     /// node which loses them can get them again. `position` returns the place of a command in its call, if it has one,
-    /// also for the commands that are not done yet.
+    /// also for the commands that are not done yet. A call is one attempt at the forwarded commands of one connection.
+    /// Replies after its last write are not stored, because these commands can be repeated.
     pub(crate) fn record<'c>(
         &mut self,
         settings: RecordSettings,

@@ -53,6 +53,7 @@ impl Node {
                 return Ok(Cancellation::Cancelled);
             };
 
+            // The command only routes the transaction to that shard. The mode `Cancel` makes it store the record.
             let words = [&b"EXISTS"[..], key];
             let args = Args::new(&words);
             let mut session = Session::new();
@@ -115,7 +116,8 @@ fn is_recorded(reply: &Reply, recorded: &Reply) -> bool {
 
 impl Router<'_> {
     /// Makes the `reply` to a retried write final, after an earlier attempt under `id` was given up: cancels that
-    /// attempt, or takes its recorded reply if it was executed.
+    /// attempt, or takes its recorded reply if it was executed. If neither succeeds, `reply` becomes an `UNKNOWN`
+    /// error. It stays as it is if the cluster cannot cancel requests yet.
     pub(crate) async fn confirm_command(
         &self,
         request: &Request<'_>,

@@ -89,8 +89,9 @@ impl Node {
         })
     }
 
-    /// Serves requests on a cluster. Rare paths are boxed, because this future is created for every buffer
-    /// and is as large as its largest path.
+    /// Serves requests on a cluster, passing each run of similar ones to the path for their kind. Returns only the
+    /// first replies if they are large in total, or if a write has failed for a temporary reason. Rare paths are boxed,
+    /// because this future is created for every buffer and is as large as its largest path.
     async fn serve_clustered(
         &self,
         cluster: &Arc<Cluster>,
@@ -138,8 +139,10 @@ impl Node {
             let is_for_all = matches!(first.spec.run, Run::Keyspace(Keyspace::FlushAll));
             let namespace = if is_for_all { self.current(NamespaceId::ZERO) } else { first.namespace };
             match router.execution_site(namespace).await {
+                // The namespace is replicated, and is served below.
                 ExecutionSite::Members => {}
                 ExecutionSite::Standalone => {
+                    // A `FLUSHALL` runs in database 0 here. The next pass executes any other request.
                     if namespace != first.namespace {
                         let mut reply = Vec::new();
                         self.serve_standalone(session, &[Request { namespace, ..*first }], &mut reply).await;
@@ -158,6 +161,8 @@ impl Node {
                 continue;
             }
 
+            // Before the cluster version allows transactions across groups, a request for several groups is atomic only
+            // if this node has their only replicas.
             if router.spans_own(first) {
                 match Box::pin(self.serve_spanning(&router, session, first)).await {
                     Some(reply) => replies.push(reply),
@@ -238,6 +243,8 @@ impl Node {
         let options =
             RouteOptions { read, id: first_write.zip(id.as_deref()), age_ms: &age_ms, replied: &replied };
 
+        // If an attempt under a server-generated idempotency key loses its reply, it could still run later.
+        // `confirm_command` rules that out.
         let losses = Losses::begin(router.lost_answer);
         let mut replies = router.requests(requests, options, session, tried).await;
         if let Some((index, id)) = first_write.zip(losses.end(id.as_deref()))

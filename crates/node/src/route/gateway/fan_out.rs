@@ -53,14 +53,18 @@ impl Router<'_> {
         outcomes
     }
 
-    /// Returns the leader of the group of `part`, if its commands can be sent there in a batch.
+    /// Returns the leader of the group of `part`, if its commands can be sent there in a batch. Returns `None` if the
+    /// group has no leader, a follower may serve the commands, they have too many arguments, or a request has an
+    /// idempotency key.
     fn first_leader(
         &self,
         layout: &Layout,
         part: &ShardPart<'_>,
         options: RouteOptions<'_>,
     ) -> Option<StoreId> {
-        let (_, leader) = layout.0.group_of(part.shard)?.1.manager()?;
+        let Layout(map) = layout;
+        let (_, group_row) = map.group_of(part.shard)?;
+        let (_, leader) = group_row.manager()?;
         let at_leader = options.read == ReadMode::Leader
             || options.read == ReadMode::Follower && leader == self.cluster.me
             || part.pieces.iter().any(|piece| piece.spec.is_write() || piece.spec.runs_scripts());

@@ -77,6 +77,7 @@ impl Router<'_> {
 
         // The writes of a list run in order, so none of a joined one may need the disk.
         let is_joined = (are_blind || are_string_reads) && count <= JOINED_MAX && bytes <= JOINED_BYTES_MAX;
+        // On this node there is no message to save, so only joined writes, which share one call record, gain from it.
         let is_shared = are_short
             && bytes <= SHARED_BYTES_MAX
             && (!is_local || is_joined && writes)
@@ -129,7 +130,9 @@ impl Router<'_> {
         forward_batch::encode(TIMEOUT_MS as u32, shard, epoch, call, commands)
     }
 
-    /// Waits for the outcome of an attempt that was begun at the time `begun`.
+    /// Waits for the outcome of an attempt that was begun at the time `begun`. An attempt that is not shared with other
+    /// connections is only executed or sent here. If the reply to its writes is lost, their outcome is looked up at the
+    /// leader.
     pub(super) async fn finish_attempt(&self, attempt: BegunAttempt, begun: Moment) -> Tried {
         let (open, replies) = match attempt {
             BegunAttempt::Shared(leader, outcome) => {
@@ -195,9 +198,10 @@ impl Router<'_> {
     }
 }
 
-/// Returns whether a connection's commands may share a message with those of others. The leader refuses a command that needs
-/// much work, which is then sent alone. That leaves two kinds: scripts, for which it may refuse a whole message, and lists that
-/// both write and return stored data, whose replies would be lost if together they exceeded the size of a message.
+/// Returns whether a connection's commands may share a message with those of others. `writes` says that they include a
+/// write. Scripts and `MULTI` blocks may not; the leader may refuse a whole message because of a script. Nor may lists
+/// that both write and return stored data, whose replies would be lost if together they exceeded the size of a message.
+/// A command that needs much work may, because the leader refuses only that one, which is then sent alone.
 fn may_share_message<'c>(mut commands: impl Iterator<Item = Command<'c>>, writes: bool) -> bool {
     let may_return_data = |(spec, args): Command<'_>| match spec.writes_string {
         Some(blind_write) if blind_write(args, 0).is_some() => false,
@@ -210,7 +214,8 @@ fn may_share_message<'c>(mut commands: impl Iterator<Item = Command<'c>>, writes
     })
 }
 
-/// Sends the commands of several connections, and returns the outcome for each connection.
+/// Sends the commands of several connections (`members`) in one message, and returns the outcome for each connection.
+/// Those marked `is_joined` are concatenated into one list, and each of the others is a list of its own.
 async fn send_shared(node: Node, to: Destination, members: Vec<SharedCommands>) -> Vec<SharedOutcome> {
     let Some(cluster) = node.inner.cluster.get() else { return Vec::new() };
 

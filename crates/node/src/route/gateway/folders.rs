@@ -37,6 +37,7 @@ impl Node {
             };
             if namespace.mode() == Mode::Strong
                 && is_unused(&cluster.control.map())
+                // This node's map may be outdated, so ask the control plane too.
                 && is_unused(&*cluster.current_map().await.map_err(|error| error.error_reply())?)
             {
                 // The namespace has no shards yet, and a listing should not create them.
@@ -54,6 +55,7 @@ impl Node {
                     }
                     ExecutionSite::Members => return router.folders(namespace, query).await,
                     ExecutionSite::Standalone => {
+                        // If standalone mode has ended meanwhile, the next pass finds the new site.
                         let snapshot = self.inner.standalone().map(|_guard| self.inner.store.snapshot());
                         if let Some(snapshot) = snapshot {
                             return self.own_folders(namespace, query, snapshot).await;

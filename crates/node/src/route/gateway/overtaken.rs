@@ -13,8 +13,9 @@ use kvorum_model::{Cause, ErrorReply, Reply};
 
 const OVERTAKEN: &str = "TRYAGAIN the command was interrupted, and cannot be retried after a later write of this connection: nothing was executed";
 
-/// Fails the unfinished commands, at the indexes `left`, that precede a write which has been executed or may
-/// have been. Retrying them would reorder the pipeline.
+/// Fails the unfinished commands, at the indexes `left`, that precede a write which has been executed or may have been.
+/// Retrying them would reorder the pipeline. A write stays in `left` if `retry_reason` says that the reply was lost. A
+/// write that was refused because of the namespace's role, as on a standby, does not count as executed.
 pub(crate) fn fail(
     part: &ShardPart<'_>,
     retry_reason: RetryReason,

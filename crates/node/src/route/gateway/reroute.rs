@@ -51,8 +51,10 @@ impl Router<'_> {
         }
     }
 
-    /// Executes the unfinished commands of `part`, at the indexes `left`, after their replica group was
-    /// split. `outcomes` and `last_op` are the outcomes and the highest log position written so far.
+    /// Executes the unfinished commands of `part`, at the indexes `left`, after their replica group was split.
+    /// `outcomes` and `last_op` are the outcomes and the highest log position written so far. `may_be_done` says that
+    /// an earlier attempt may have executed the command with the idempotency key. Trailing outcomes are omitted if the
+    /// replies are large in total.
     pub(crate) async fn finish_in_new_groups(
         &self,
         part: &ShardPart<'_>,

@@ -137,7 +137,9 @@ impl Attempt {
         self.is_long = false;
     }
 
-    /// Decides what to do after a failed attempt.
+    /// Decides what to do after a failed attempt. A request that needs more time is repeated at once with the timeout
+    /// for long commands, a limited number of times. A lost write without an idempotency key is never repeated.
+    /// Otherwise, until the deadline, the request follows a hint to the leader or pauses with exponential backoff.
     pub(crate) fn next(&mut self, now_ms: u64, retry_reason: RetryReason) -> RetryDecision {
         if std::mem::take(&mut self.is_long) {
             // The time that a long command has taken does not count as waiting for a leader.

@@ -197,9 +197,10 @@ impl Router<'_> {
         outcomes
     }
 
-    /// Executes one group's commands, continuing from the first attempt if there was one. Returns their
-    /// outcomes and the highest op id written, or zero. Trailing outcomes are omitted if the replies are
-    /// large in total.
+    /// Executes one group's commands, continuing from the first attempt if there was one. Returns their outcomes and
+    /// the highest op id written, or zero. Trailing outcomes are omitted if the replies are large in total. Retries the
+    /// unfinished commands, and routes them again if the group has been split. `options.id` names the request that has
+    /// an idempotency key.
     async fn part(
         &self,
         part: &ShardPart<'_>,
@@ -208,6 +209,7 @@ impl Router<'_> {
         mut first: Option<Result<ForwardReply, RetryReason>>,
     ) -> PartResult {
         let mut outcomes = vec![CommandOutcome::Again; part.pieces.len()];
+        // The indexes in `part.pieces` of the commands that have no final outcome yet.
         let mut left: Vec<usize> = (0..part.pieces.len()).collect();
         let id_index = options.id.map(|(index, _)| index);
         let mut hint = None;
@@ -246,6 +248,7 @@ impl Router<'_> {
                     }
 
                     let finished = part.pieces.len() - left.len();
+                    // Stop early only if the finished commands are exactly the leading ones.
                     if options.has_enough() && left.first().is_some_and(|first| *first == finished) {
                         outcomes.truncate(finished);
                         break;
@@ -265,6 +268,7 @@ impl Router<'_> {
                 Err(retry_reason) => retry_reason,
             };
 
+            // Commands that a later write may have overtaken fail, because a retry would reorder them.
             super::overtaken::fail(part, retry_reason, &mut left, &mut outcomes);
             if left.is_empty() {
                 break;
@@ -441,7 +445,9 @@ impl Router<'_> {
         attempt.next(millis(), retry_reason)
     }
 
-    /// The group's leader in the cluster map; if there is none, requests one.
+    /// Returns `leader_hint` if it is set, and otherwise the node that the cluster map has nominated to lead the group
+    /// of `shard`. Fails with `NoLeader` if there is none. If the namespace has never been used, first asks the control
+    /// plane to create its groups.
     pub(crate) async fn leader(
         &self,
         shard: ShardId,
@@ -536,6 +542,7 @@ fn at_once(part: &ShardPart<'_>, left: &[usize]) -> Vec<usize> {
         let is_first = bytes == 0;
         let command_bytes: usize =
             part.pieces.get(**index).map_or(0, |piece| piece.words.iter().map(|word| word.len()).sum());
+        // The extra byte makes `bytes` nonzero after the first command, even if that is empty.
         bytes += command_bytes + 1;
         is_first || bytes <= FORWARD_BYTES_MAX
     };
@@ -545,11 +552,11 @@ fn at_once(part: &ShardPart<'_>, left: &[usize]) -> Vec<usize> {
 
 /// Returns the retry reason for these outcomes, and marks those that are retried as `Again`. With an
 /// idempotency key, that includes unknown outcomes.
-fn mark_for_retry(outcomes: &mut [CommandOutcome], is_remembered: bool) -> RetryReason {
+fn mark_for_retry(outcomes: &mut [CommandOutcome], has_idempotency_key: bool) -> RetryReason {
     let mut reason = RetryReason::Again;
     for outcome in outcomes {
         match outcome {
-            CommandOutcome::Unknown if is_remembered => reason = RetryReason::Lost,
+            CommandOutcome::Unknown if has_idempotency_key => reason = RetryReason::Lost,
             CommandOutcome::NeedsTime if reason == RetryReason::Again => reason = RetryReason::NeedsTime,
             CommandOutcome::NeedsTime | CommandOutcome::OtherGroups => {}
             _ => continue,

@@ -62,7 +62,9 @@ impl Router<'_> {
         done.unwrap_or_else(Reply::Error)
     }
 
-    /// Returns whether a request may clear several groups, and can do so atomically.
+    /// Returns whether a request is a flush that runs as one transaction across groups. That requires several groups,
+    /// and a cluster version that allows it. A cluster client (`own_shards`) flushes each node separately instead,
+    /// unless a namespace has a history, whose feed can only report a flush of all shards.
     fn is_flush_across(&self, kind: Keyspace, request: &Request<'_>) -> bool {
         let namespaces = match kind {
             Keyspace::FlushDb if request.namespace.mode() == Mode::Strong => vec![request.namespace],
@@ -237,7 +239,8 @@ impl Router<'_> {
         }
     }
 
-    /// Deletes all keys of the namespaces, with one log item per replica group.
+    /// Deletes all keys of the namespaces, with one log item per replica group. This is not atomic: if only some groups
+    /// confirm it, the error is `UNKNOWN` and names the others. Fails for an available namespace.
     async fn clear(&self, namespaces: &[NamespaceId], written: &mut Written) -> Outcome {
         let map = self.cluster.control.map();
         if let Some(available) = namespaces.iter().find(|namespace| namespace.mode() == Mode::Available) {
@@ -358,6 +361,7 @@ impl Router<'_> {
         }
 
         let visible = VisibleKeys::of(&inner.scripts.guards, request)?;
+        // Do not continue from a key that the client's access rules hide.
         Ok(cursor.position(key.filter(|key| visible.contains(key))))
     }
 }

@@ -55,6 +55,7 @@ impl Node {
                 bytes_max,
             };
 
+            // A namespace with one group needs only this request. With several, nothing is asked and `whole` is empty.
             let whole = self.find_parts(namespace, request(SearchStep::Find(None)), Groups::OnlyOne).await?;
             if !whole.is_empty() {
                 return Ok(whole);
@@ -133,6 +134,7 @@ impl Node {
             };
             let counted = self.sum_statistics(namespace, request).await?;
 
+            // For this step, the first counter is the number of shards that still need a scan.
             let incomplete = counted.matches.first().copied().unwrap_or(0);
             Ok((counted.totals, 1.0 - incomplete as f64 / f64::from(self.current(namespace).shards())))
         })

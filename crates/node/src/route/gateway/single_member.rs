@@ -70,6 +70,7 @@ impl Router<'_> {
                 ReplicationMode::Standalone if namespace_entry.is_some_and(Namespace::is_in_use) => {
                     return ExecutionSite::Standalone;
                 }
+                // Asking for a leader activates the namespace.
                 ReplicationMode::Standalone => _ = Box::pin(self.leader(first, None)).await,
                 ReplicationMode::Unknown => {}
             }
@@ -83,8 +84,8 @@ impl Router<'_> {
         }
     }
 
-    /// Like [`Router::execution_site`], for all namespaces of a transaction. The result is standalone only if all of
-    /// them are.
+    /// Like [`Router::execution_site`], for all strong namespaces of a transaction. The result is standalone only if
+    /// there is one and all of them are.
     pub(crate) async fn execution_site_of_all(
         &self,
         requests: &[Request<'_>],
@@ -104,8 +105,9 @@ impl Router<'_> {
         site
     }
 
-    /// Returns whether a request spans several replica groups, none of which is known to have a replica on another
-    /// node.
+    /// Returns whether a data command must run as a local transaction: it spans several replica groups, none of which
+    /// is known to have a replica on another node, and the cluster version does not allow transactions across groups
+    /// yet.
     pub(crate) fn spans_own(&self, request: &Request<'_>) -> bool {
         if !matches!(request.spec.run, Run::Data(_)) {
             return false;

@@ -168,8 +168,9 @@ impl<'r> SplitRequests<'r> {
         Slot::Cut { missing, merged, failed: None, done: false, messages: Vec::new() }
     }
 
-    /// Adds a key to the portion of its request that goes to the key's group, and returns whether that
-    /// portion had to be created.
+    /// Adds a key to the portion of its request that goes to the key's group, and returns whether that portion had to
+    /// be created. `at` is the request's index in the pipeline, `shard` the key's group, and `number` the key's index
+    /// among the request's keys. A portion takes at most `ATOMIC_KEYS_MAX` keys, and another one then follows.
     fn add_key(
         &mut self,
         at: usize,

@@ -71,7 +71,9 @@ impl Node {
         })
     }
 
-    /// Returns the namespace of a transaction that can be sent as one command, which shares a log item with others.
+    /// Returns the namespace of a transaction that can be sent as a block: one internal command for the whole `MULTI`,
+    /// which shares a log item with other commands. Returns `None` if it cannot, as when it only reads or has an
+    /// idempotency key.
     fn namespace_of_block(&self, session: &Session, requests: &[Request<'_>]) -> Option<NamespaceId> {
         let namespace = requests.first()?.namespace;
         // A retry under a request id must have the same form as its first attempt, even across an upgrade.
@@ -189,6 +191,7 @@ impl Router<'_> {
                 }
             };
 
+            // A watch can take several numbers. With a single key, all numbers belong to it.
             let pairs = match &keys[..] {
                 [key] => numbers.iter().map(|number| (key.clone(), *number)).collect(),
                 _ => decode_versions(keys.clone(), &numbers).ok_or_else(|| self.refusal(group.first))?,
@@ -220,7 +223,8 @@ impl Router<'_> {
         }
     }
 
-    /// Executes a transaction on the leader of the replica group that contains `shards`.
+    /// Executes a transaction on the leader of the replica group that contains `shards`. If it turns out to need
+    /// several groups, it is executed across them instead. Consumes the session's idempotency key.
     async fn transact(
         &self,
         namespace: NamespaceId,

@@ -150,8 +150,8 @@ impl Node {
 }
 
 impl Router<'_> {
-    /// Waits for the `wanted` replicas to have an item, and returns those that do. Returns `None` if the
-    /// shard no longer exists.
+    /// Waits for the `wanted` replicas to have an item, and returns those that do. Returns `None` if the shard no
+    /// longer exists. At the deadline, returns the last known state even if it is not enough. `op` is the item's op id.
     async fn held(
         &self,
         shard: ShardId,

@@ -105,7 +105,8 @@ impl Node {
     }
 
     /// Sends a request about the history to each group of `shards`, and returns their replies. Starts again if groups
-    /// are split or merged meanwhile. `work` receives the number of groups.
+    /// are split or merged meanwhile. `work` receives the number of groups. `stamp` is the position in the history that
+    /// the request is about.
     pub(super) async fn ask_groups(
         &self,
         namespace: NamespaceId,
@@ -129,8 +130,9 @@ impl Node {
         Err(keeps_changing())
     }
 
-    /// Returns the extent of the history of `shards`, after their groups have advanced to `stamp`, and to at most
-    /// `max_age_ms` before their present.
+    /// Returns the extent of the history of `shards`: its oldest readable stamp (position in the order of commits) and
+    /// its newest. First the groups advance their newest stamp to at least `stamp`, and to at most `max_age_ms` before
+    /// their current time.
     pub(super) async fn extent(
         &self,
         namespace: NamespaceId,

@@ -97,6 +97,7 @@ impl Node {
             collected.changes.extend(page.changes.into_iter().filter(|change| request.shows(change)));
             collected.end = page.end;
 
+            // Give up on filling the page after many reads, but only if the cursor has passed the end of a commit.
             let is_long = reads >= FILTERED_READS_MAX && Position::end_of(collected.end.completed()) > after;
             let has_enough = request.is_visible.is_none() || is_long || options.is_full(&collected.changes);
             if is_over || (has_enough && !options.lacks_transaction_end(&collected)) {
@@ -137,7 +138,7 @@ impl Node {
         })
     }
 
-    /// Returns the position of `from`, and that of the present.
+    /// Returns the position of `from` in the namespace's change feed, and the position at which the feed ends now.
     pub(super) async fn feed_range(
         &self,
         namespace: NamespaceId,
@@ -149,7 +150,8 @@ impl Node {
         Ok((from.within(extent)?, Position::end_of(extent.clock)))
     }
 
-    /// Reads a page from each group, and merges them up to the position that all have reached.
+    /// Reads a page from each group, and merges them up to the position that all have reached. The page has changes
+    /// after the position `after`, and ends at `present` at the latest.
     pub(super) async fn read_feed(
         &self,
         namespace: NamespaceId,
@@ -210,6 +212,7 @@ impl Node {
         let extent = self.extent(namespace, shards, Stamp::default(), ANY_AGE).await?;
         let query = self.feed_query(options, &[])?;
         let empty = ChangePage::caught_up(Position::end_of(extent.clock));
+        // Nothing precedes the value that the key had when the history began.
         if before.is_some_and(Position::is_initial_value) {
             return Ok(empty);
         }

@@ -175,6 +175,7 @@ impl FeedRequest<'_> {
 
         let next = page.changes.drain(count..).next();
         let last = page.changes.last().map_or(after, |last| last.position);
+        // `next` is the first change that was cut off. If there is one, the feed continues after the last one sent.
         let end = match self.is_visible {
             _ if next.is_some() => last,
             Some(_) if options.is_full(&page.changes) => last,

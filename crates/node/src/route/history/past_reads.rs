@@ -148,6 +148,7 @@ impl Node {
         moment: PastMoment,
         task: Arc<Task>,
     ) -> Result<Option<EvaluatedTasks>, ErrorReply> {
+        // No lock is taken. An earlier state cannot change, so the evaluation may treat all keys as locked.
         let groups = self.history_groups(ShardRange::all_of(moment.namespace));
         let lock =
             |shards: &ShardRange| LockedGroup { shards: *shards, grant: GrantId::ZERO, scope: Scope::All };

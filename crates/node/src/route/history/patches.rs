@@ -134,7 +134,9 @@ impl Node {
         })
     }
 
-    /// Returns keys in their stored form at a stamp: those of `shard` from a place on, or without a shard one key.
+    /// Returns a page of about `bytes_max` bytes with keys in their stored form, as they were at `stamp` (a position in
+    /// the history). With `shard`, these are its keys from the place `from` on. Without it, only the key of `from` is
+    /// read.
     pub fn stored<'f>(
         &'f self,
         namespace: NamespaceId,
@@ -154,8 +156,10 @@ impl Node {
         })
     }
 
-    /// Returns a stamp after which no client's write can be committed in `namespace`, as long as the link of `holder` has
-    /// `revision`. That is the namespace's own link or that of the cluster, and its role must not allow writes.
+    /// Returns a stamp (a position in the history) after which no client's write can be committed in `namespace`, as
+    /// long as the link of `holder` has `revision`. A link is the relation between a primary and its standby. `holder`
+    /// is the namespace that stores it: `namespace` itself, or the one that holds the link of the whole cluster. The
+    /// link's role must not allow writes.
     pub fn fence(
         &self,
         namespace: NamespaceId,

@@ -113,8 +113,9 @@ impl Node {
     /// behind, and passes them to those that they concern. Ends when no consumer waits. After an error, drops all
     /// consumers, which then read the feed themselves.
     async fn run_tail(self, id: TailId, tail: Arc<Tail>) {
+        let (namespace, _) = id;
         let mut waiters = Vec::new();
-        // Returns the position of the consumer that is furthest behind.
+        // Takes over the new consumers, drops those that have left, and returns the lowest position of all.
         let admit = |waiters: &mut Vec<Waiter>| {
             waiters.append(&mut tail.joining.lock());
             waiters.retain(|waiter| !waiter.sender.is_closed());
@@ -140,7 +141,7 @@ impl Node {
             tokio::select! {
                 biased;
                 () = falls_back => {}
-                _ = self.await_changes(id.0, from) => {}
+                _ = self.await_changes(namespace, from) => {}
             }
 
             if let Some(from) = admit(&mut waiters)
@@ -177,6 +178,7 @@ impl Node {
 
         // Idle consumers advance only to the end of a commit, which a read within one large commit does not reach.
         let passed = Position::end_of(page.end.completed());
+        // In that case they are woken instead, or the same page would be read again and again.
         let is_stuck = passed <= from && page.end > from;
         let is_concerned = |waiter: &mut Waiter| {
             let mut position = waiter.position.lock();

@@ -152,8 +152,9 @@ fn deliver_replies(answered: PartReplies, read_micros: u64, replies: &mut [Repli
     }
 }
 
-/// Starts executing a batch. A connection whose command needs the disk is split off, so that the rest of the
-/// batch does not wait for it.
+/// Starts executing a batch. A connection whose command needs the disk is split off, so that the rest of the batch does
+/// not wait for it. The futures that complete the batch are added to `running`. If the leader refuses it, that reply
+/// goes into `replies` at once.
 fn begin<'w>(
     leader: LeaderExecutor<'w>,
     mut batch: CommandBatch<'w>,

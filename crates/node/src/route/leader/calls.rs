@@ -87,7 +87,8 @@ impl LeaderExecutor<'_> {
         reply
     }
 
-    /// Keeps the rest of a call from running, and returns what it has executed.
+    /// Keeps the rest of a call (one attempt at forwarded writes, whose reply was lost) from running. Waits until the
+    /// group's pending log items are committed, and then returns the replies that the call has stored with its writes.
     pub(super) async fn close_call(&self, call: Call) -> ForwardReply {
         let closed = self.at_leader_to(false, |replica, pending_reads, batch_context, out| {
             let epoch = replica.next_op().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.epoch();

@@ -50,8 +50,9 @@ struct FollowerSnapshot {
 struct AtLeader;
 
 impl LeaderExecutor<'_> {
-    /// Executes read-only commands on this node's replica, or returns `None` if the leader must execute them.
-    /// For stale reads, raises `age_ms` to the maximum age of the data that was read.
+    /// Executes read-only commands on this node's replica, or returns `None` if the leader must execute them. For stale
+    /// reads, raises `age_ms` to the maximum age of the data that was read. Without `stale`, the reads are
+    /// linearizable, for which the leader is asked about their keys.
     pub(crate) async fn read_here(
         &self,
         list: &[Command<'_>],
@@ -62,6 +63,7 @@ impl LeaderExecutor<'_> {
             return None;
         }
 
+        // A labelled command also reports how current its value is.
         let labelled = list.iter().all(|(spec, _)| spec.flags.has(Flags::LABELLED));
         let snapshot =
             if stale { self.stale_snapshot()? } else { self.linearizable_snapshot(list, labelled).await? };
@@ -82,6 +84,7 @@ impl LeaderExecutor<'_> {
                     snapshot.evaluate_uncached(spec, *args, seed).await?
                 }
             };
+            // A deliberate bug, which only tests switch on.
             if snapshot.local.mutation.is(ExecutionPath::FollowerRead) {
                 reply.take_messages(&mut Vec::new());
             }
@@ -304,6 +307,8 @@ impl View for FollowerView<'_> {
         } else {
             None
         };
+        // A linearizable read leaves every expiry time to the leader. A stale read does so only if the time has passed
+        // by one of the two clocks, the snapshot's or this view's, but not by the other.
         let is_undecided = |last_ms: u64| {
             let is_expired = |time_ms| expired_since(Some(last_ms), time_ms).is_some();
             snapshot.stale.is_none() || is_expired(self.now_ms) != is_expired(snapshot.time_ms)

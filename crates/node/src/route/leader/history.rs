@@ -39,9 +39,10 @@ impl LeaderExecutor<'_> {
         }
     }
 
-    /// Executes a request about the group's history. Most requests first close their stamp, so that no later commit can
-    /// get it or a lower one, and then read a snapshot. That waits a limited time for transactions across groups. After
-    /// it, a feed gets the changes that are closed so far, and other reads must be retried.
+    /// Executes a request about the group's history. Most requests first close their stamp (a position in the order of
+    /// commits), so that no later commit can get it or a lower one, and then read a snapshot. Closing waits a limited
+    /// time for transactions across groups. If that time runs out, a feed gets the changes that are closed so far, and
+    /// other reads must be retried.
     async fn answer_history(&self, request: &HistoryRequest) -> Result<HistoryReply, NotExecuted> {
         match request.work {
             HistoryWork::Await => {
@@ -104,8 +105,10 @@ impl LeaderExecutor<'_> {
         if is_confirmed { refusal } else { NotExecuted::Retry(Hindrance::OutdatedMap) }
     }
 
-    /// Fails unless neither this leader nor a later one can propose another write of a client, because of the link of the
-    /// namespace `holder`.
+    /// Fails unless neither this leader nor a later one can propose another write of a client. The namespace `holder`
+    /// stores the link (the relation between a primary and its standby) whose role forbids them. This node's map must
+    /// have that link at `revision`, and its role is applied here at once. The group must also have no later nomination
+    /// and no prepared transaction.
     fn check_writes_stopped(&self, holder: u16, revision: u64) -> Result<(), NotExecuted> {
         let map = self.cluster.control.map();
         let link = map.namespaces.get(&holder).map(|row| row.settings.link());
@@ -177,8 +180,9 @@ impl LeaderExecutor<'_> {
         }
     }
 
-    /// Closes the stamps up to that of the request, as far as the locks allow. Returns the shards in that state, once
-    /// it is committed.
+    /// Closes the stamps (positions in the order of commits) up to that of the request, so that no later commit can get
+    /// one of them. The locks of transactions across groups may keep the last ones open. Returns a snapshot of the
+    /// shards with the highest closed stamp, once that state is committed.
     async fn close(&self, request: &HistoryRequest) -> Result<Closed, NotExecuted> {
         let (closed, in_flight, epoch) =
             self.at_leader_to(false, |replica, pending_reads, batch_context, out| {
@@ -186,14 +190,14 @@ impl LeaderExecutor<'_> {
                 let confirmed =
                     replica.history().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.confirmed();
                 let reads_past = request.work != HistoryWork::Start && !request.work.asks_for_extent();
-                let is_closed = reads_past && request.stamp <= confirmed;
+                let is_already_closed = reads_past && request.stamp <= confirmed;
 
-                let in_flight = if is_closed {
+                let in_flight = if is_already_closed {
                     None
                 } else {
                     Some(self.propose_closing(request, replica, pending_reads, batch_context, out)?)
                 };
-                let closed = if is_closed { Some(confirmed) } else { replica.closed_stamp() };
+                let closed = if is_already_closed { Some(confirmed) } else { replica.closed_stamp() };
                 let closed = closed.ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
                 let history = replica.history().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
 
@@ -228,6 +232,7 @@ impl LeaderExecutor<'_> {
         out: &mut Outbox,
     ) -> Result<InFlight, NotExecuted> {
         let history = replica.history().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
+        // A shard without a window (the record of its history's extent) has no history yet.
         let window = history.windows().contains(&None).then_some(WindowChange::Start);
         if window.is_some() && self.node.inner.wanted_history_ms(self.shard.namespace) == 0 {
             // `Start` follows a change of the setting, so it is retried until that change has reached this node.

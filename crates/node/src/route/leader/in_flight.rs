@@ -136,6 +136,7 @@ impl LeaderExecutor<'_> {
         }
 
         let all_accepted = ops.len() == items.len();
+        // `met` is the log item in which a retried request with an idempotency key was already executed.
         let met = dependencies.met;
         let last = ops.last().copied();
         // Read-only replies need not wait if a follower's confirmation of the epoch already covers what they
@@ -176,9 +177,11 @@ impl LeaderExecutor<'_> {
         }
     }
 
-    /// Builds the item of `list` without the latch, if its commands allow that.
+    /// Builds the log item of `list` without the latch, if its commands are blind writes: they store strings without
+    /// reading anything.
     pub(super) fn blind_writes<'l, 'r>(&self, list: &'l [Command<'r>]) -> Option<BlindWrites<'l, 'r>> {
         let mut blind = BlindWrites::of(list, &self.node.inner, self.node.inner.time.now())?;
+        // Only a group that begins with shard 0 can have all shards, which the early encoding assumes.
         if self.shard.index == 0 {
             blind.encode_for_all_shards(self.namespace);
         }
@@ -309,9 +312,9 @@ fn ask_for_reads(
     now: Moment,
     out: &mut Outbox,
 ) -> bool {
-    let on_time = dependencies.on_time;
+    let depends_on_time = dependencies.on_time;
     let mut ops = dependencies.ops;
-    if on_time {
+    if depends_on_time {
         ops.extend(last.filter(|last| !ops.contains(last)));
     }
 

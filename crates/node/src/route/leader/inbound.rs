@@ -126,8 +126,9 @@ fn publish_for(node: &Node, from: StoreId, answers: &mut [ForwardReply]) {
     }
 }
 
-/// Makes the replies fit into one message. Reads whose replies do not fit are marked for an individual retry.
-/// Writes have priority, because they have taken effect; one that still does not fit gets an error.
+/// Makes the replies fit into one message. Reads whose replies do not fit are marked for an individual retry. Writes
+/// have priority, because they have taken effect; one that still does not fit gets an error. `writes` says for each of
+/// `answers` whether its commands include a write.
 fn fit(answers: &mut [ForwardReply], writes: &[bool]) {
     let parts = || writes.iter().copied().enumerate();
     let writing_parts = parts().filter(|(_, is_write)| *is_write);

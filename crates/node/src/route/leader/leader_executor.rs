@@ -209,7 +209,8 @@ impl<'n> LeaderExecutor<'n> {
         ForwardReply::one(outcomes.last_committed.version(), outcomes.of(Evaluated { reply, item }))
     }
 
-    /// Watches keys and returns the wire form of each watch.
+    /// Executes `WATCH`: returns the current state of each key, encoded as numbers, once that state is confirmed as
+    /// committed. Reads from the disk or waits for locks first where that is needed.
     pub(crate) async fn watch(&self, keys: &[&[u8]]) -> ForwardReply {
         let mut prefetched = Prefetched::default();
         loop {
@@ -252,7 +253,8 @@ impl<'n> LeaderExecutor<'n> {
         }
     }
 
-    /// Empties shards of the group, atomically.
+    /// Empties shards of the group, atomically. Waits for the long commands and the transactions across groups that
+    /// hold keys. With a history, only all shards of the namespace can be cleared at once.
     pub(crate) async fn clear(&self, shards: ShardRange) -> ForwardReply {
         kvorum_execute::leader::load_records(&self.node.inner.local, shards.iter()).await;
 
@@ -357,6 +359,7 @@ impl<'n> LeaderExecutor<'n> {
 
         let full = match FullDisk::admission(&self.node.inner.store) {
             Ok(None) => None,
+            // The disk is full, but no other replica can take over. Keep leading, so that deletes still work.
             Ok(Some(full)) if !self.cluster.has_writable_successor(first) => Some(full),
             Err(kvorum_engine::Error::Busy { .. }) if must_wait() => {
                 return Err(NotExecuted::Retry(Hindrance::Overloaded));

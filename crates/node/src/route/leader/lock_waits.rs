@@ -96,9 +96,9 @@ impl LeaderExecutor<'_> {
         Ok(Reservation { cluster: Arc::clone(self.cluster), shard: self.shard, id })
     }
 
-    /// Waits until the locks on `keys` that are held now have ended. For [`Contact::Written`], only the logged ones
-    /// count. Keeps waiting while their batches are still being evaluated, unless that delays other connections. The
-    /// error is the outcome with which the command is sent again.
+    /// Waits until the locks on `keys` that are held now have ended. For [`Contact::Written`], only those count under
+    /// which a log item has been proposed. Keeps waiting while their batches are still being evaluated, unless that
+    /// delays other connections. The error is the outcome with which the command is sent again.
     async fn await_holders(&self, keys: &Scope, contact: Contact) -> Result<(), CommandOutcome> {
         let awaited = |transactions: &mut Transactions| {
             let counts = |id: &GrantId| contact != Contact::Written || !transactions.locks.is_granted(*id);
@@ -206,6 +206,7 @@ impl LeaderExecutor<'_> {
             if replica.group().shards != *shards || self.cluster.is_draining_transactions() {
                 return Err(NotExecuted::NotLeader(None));
             }
+            // Tell the long commands that this transaction may see these keys expire.
             holds.expose(*shards, scope);
 
             let transactions =
@@ -219,6 +220,7 @@ impl LeaderExecutor<'_> {
         drop(lock_turn);
 
         let holders = if is_granted { Vec::new() } else { self.holders(scope)? };
+        // Each check also renews the lease of the waiting request.
         let is_lost_or_granted = |locks: &mut Locks| !locks.renew(grant, now()) || locks.is_granted(grant);
         if is_granted || (*may_wait && self.await_locks(is_lost_or_granted).await?) {
             let granted = self.describe_grant(grant, &request.reads);

@@ -71,7 +71,9 @@ impl LeaderExecutor<'_> {
         })
     }
 
-    /// Returns the reply for a lock that was just granted, with those entries of `reads` that are in memory.
+    /// Returns the reply for a lock that was just granted, with those entries of `reads` that are in memory. Values
+    /// that are too large are left out of their entries. The reply also has the group's time, and the stamp (a position
+    /// in the history) that the batch's commit must exceed.
     pub(super) fn describe_grant(
         &self,
         grant: GrantId,
@@ -190,7 +192,9 @@ impl LeaderExecutor<'_> {
         None
     }
 
-    /// Replicates a piece of a new collection, and returns its version. The lock keeps the orphan sweep away.
+    /// Stages a part of a large new collection for the key `owner`: replicates `elements`, which stay invisible until
+    /// the batch commits, or without elements the record that maps the collection to its key. Returns the version of
+    /// that write once it is committed. The lock `grant` keeps the sweep for unreferenced collections away. Blocks.
     fn stage(&self, grant: GrantId, owner: &Bytes, elements: &[ElementWrite]) -> Result<u64, NotExecuted> {
         let refused = |error: Error| NotExecuted::Refused(error.error_reply());
         let mut writer = ReplicatedWriter::new(self, grant.epoch());

@@ -60,12 +60,13 @@ impl RemotePage {
 }
 
 impl LeaderExecutor<'_> {
-    /// Starts a paged reply on the newest state of the group, and returns once all writes in that state are
-    /// committed.
+    /// Starts a paged reply on the newest state of the group, and returns once all writes in that state are committed.
+    /// `words` are the command and its arguments. The reply is the first page, and this node keeps the rest for later
+    /// requests. It is nil if the command must be executed normally.
     pub(super) async fn begin_long(&self, words: &[Bytes]) -> ForwardReply {
         let execute_normally = || ForwardReply::one(0, CommandOutcome::Reply(Reply::Nil));
         let list: Vec<&[u8]> = words.iter().map(Bytes::as_ref).collect();
-        let spec = resolved(std::slice::from_ref(&list)).ok().and_then(|list| Some(list.first()?.0));
+        let spec = resolved(std::slice::from_ref(&list)).ok().and_then(|list| list.first().map(|(spec, _)| *spec));
         let request = spec.and_then(|spec| LongRequest::of(self.namespace, spec, Args::new(&list)));
         let Some(request) = request else { return execute_normally() };
 
@@ -99,6 +100,7 @@ impl LeaderExecutor<'_> {
         };
 
         let mut submitted = vec![in_flight];
+        // What the reply treats as expired must stay so under the next leader, so log the current time.
         if pages.expired.is_some_and(|expired| expired > last_time_ms) {
             match self.carry_time() {
                 Ok(time_item) => submitted.push(time_item),

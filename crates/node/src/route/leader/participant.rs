@@ -64,8 +64,9 @@ impl Latched<'_> {
         Ok((op, in_flight))
     }
 
-    /// Checks that the group can take the writes of a batch. Once they are prepared, it cannot refuse them. Also
-    /// charges them to the namespace's size limit, if the coordinator has not.
+    /// Checks that this group can take its `writes` of a batch of transactions across groups, because it cannot refuse
+    /// them once they are prepared. Stores nothing. If the checks pass, charges the writes to the namespace's size
+    /// limit where the coordinator has left that to the leader, and records their keys as recently used.
     fn admit(&mut self, writes: &GroupWrites) -> Result<(), NotExecuted> {
         let inner = &self.executor.node.inner;
         let refused = |error: &kvorum_catalog::Error| NotExecuted::Refused(error.error_reply());
@@ -73,7 +74,9 @@ impl Latched<'_> {
             check_shards(self.replica, self.executor.shard_of(changes).into())?;
         }
 
-        // The gateway may have evaluated the writes with an older map. A standby's own have an internal key in each shard.
+        // A standby (a copy that follows another cluster) refuses the writes of clients, and the gateway node may have
+        // checked that with an older cluster map. The writes by which a standby copies its source must pass. They are
+        // recognized by an internal key, which they include in every shard that they write.
         let is_from_client = |changes: &ShardChanges| {
             (changes.clears || !changes.keys.is_empty())
                 && !changes.keys.iter().any(|change| change.key.starts_with(INTERNAL_PREFIX))
@@ -82,31 +85,33 @@ impl Latched<'_> {
             self.executor.check_writable()?;
         }
 
-        let adds =
-            writes.shards.iter().flat_map(|changes| &changes.keys).any(|change| change.value.is_some());
-        if let Some(full) = self.batch_context.full {
-            full.check(writes.space.space_use(adds)).map_err(|error| refused(&error))?;
+        let stores_values = writes.shards.iter().flat_map(|changes| &changes.keys).any(|change| change.value.is_some());
+        if let Some(full_disk) = self.batch_context.full {
+            full_disk.check(writes.space.space_use(stores_values)).map_err(|error| refused(&error))?;
         }
 
+        // A backup is waiting for the open transactions to end. `NotLeader` makes the coordinator try again.
         if self.executor.cluster.is_draining_transactions() {
             return Err(NotExecuted::NotLeader(None));
         }
         self.replica.capacity().map_err(|_| NotExecuted::Retry(Hindrance::Overloaded))?;
 
+        // Prepared writes stay in memory until they are resolved, so their total size is limited.
         let records = self.transactions()?.prepared().values().flat_map(|prepared| &prepared.records);
         let prepared_bytes: u64 = records.map(|record| record.content.len() as u64).sum();
         if prepared_bytes > inner.limits.batch_bytes_max {
             return Err(NotExecuted::Retry(Hindrance::Overloaded));
         }
 
-        if writes.space == SpaceClaim::Charged
-            && adds
+        if writes.space == SpaceClaim::LeaderMustCharge
+            && stores_values
             && let Some(namespace) = inner.namespaces.get(self.executor.namespace.id())
         {
             let bytes = writes.shards.iter().map(|changes| changes.bytes() as u64).sum();
             namespace.take_space(bytes).map_err(|full| refused(&full))?;
         }
 
+        // `note_writes` only updates the bookkeeping of eviction, such as the time of each key's last use.
         let puts = writes.shards.iter().flat_map(ShardChanges::puts);
         inner.namespaces.note_writes(self.executor.namespace, puts, writes.time_ms);
         Ok(())
@@ -169,6 +174,7 @@ impl LeaderExecutor<'_> {
     /// says whether that item is committed. A step that needs no item supplies the reply itself. `marks` are called
     /// before and after the wait, for the simulation.
     async fn commit_step(&self, marks: [fn(); 2], step: impl Fn(&mut Latched<'_>) -> Proposed) -> Answer {
+        let [reach_proposed, reach_settled] = marks;
         let until = now().after_micros(CAPACITY_MICROS_MAX);
         let in_flight = loop {
             let proposed = self.cluster.with_outbound_data(|| {
@@ -185,9 +191,9 @@ impl LeaderExecutor<'_> {
             tokio::time::sleep(CAPACITY_CHECK_EVERY).await;
         };
 
-        marks[0]();
+        reach_proposed();
         let outcomes = self.settle(in_flight).await;
-        marks[1]();
+        reach_settled();
 
         Ok(match outcomes.first() {
             ItemOutcome::Confirmed => CommitReply::Yes { op: outcomes.last_committed },
@@ -197,6 +203,8 @@ impl LeaderExecutor<'_> {
     }
 
     /// Releases the lock of a batch that has only read in this group, and confirms that its reads are valid.
+    /// `expired_ms` is the latest expiry time that the batch has treated as past. The reply is `No` if the reads cannot
+    /// be confirmed.
     async fn confirm(&self, grant: GrantId, expired_ms: u64) -> Answer {
         let submit = |replica: &mut ShardReplica,
                       pending_reads: &mut PendingReads,
@@ -210,10 +218,10 @@ impl LeaderExecutor<'_> {
             out.unlocked = true;
 
             // What the batch has seen expired must stay so, even if this group's clock is behind.
-            let on_time = expired_ms > replica.item_time_ms(replica.time_ms(self.node.inner.time.now()));
+            let must_log_time = expired_ms > replica.item_time_ms(replica.time_ms(self.node.inner.time.now()));
             let items =
-                if on_time { vec![Item { time_ms: expired_ms, ..Item::default() }] } else { Vec::new() };
-            let reads = ReadDependencies { wanted: true, ops: pending(replica)?, on_time, met: None };
+                if must_log_time { vec![Item { time_ms: expired_ms, ..Item::default() }] } else { Vec::new() };
+            let reads = ReadDependencies { wanted: true, ops: pending(replica)?, on_time: must_log_time, met: None };
             Ok(self.submit(replica, pending_reads, items, reads, None, batch_context, out))
         };
 
@@ -255,7 +263,8 @@ impl LeaderExecutor<'_> {
             .await
     }
 
-    /// Commits a batch in its home: logs the writes of this group together with the decision record `content`.
+    /// Commits a batch in its home (the group whose log records the outcome): logs the writes of this group together
+    /// with the decision record `content`. The reply is `No` if the home no longer accepts a decision for the batch.
     async fn decide(&self, batch: BatchId<ShardId>, writes: &GroupWrites, content: Bytes) -> Answer {
         let step = |leader: &mut Latched<'_>| {
             let Some(slot) = leader.transactions()?.decision_slot(batch) else {

@@ -115,6 +115,7 @@ impl LeaderExecutor<'_> {
             }
 
             let record_key = marks.get(progress.done).and_then(|mark| mark.record_key);
+            // The request is being cancelled, so do not execute it after this wait.
             if record_key.is_some_and(|key| self.node.inner.batcher.cancellations.contains(key)) {
                 break;
             }
@@ -156,6 +157,7 @@ impl LeaderExecutor<'_> {
             let marks = marks.get(from..).unwrap_or_default();
             let end_of = |index: usize| end_of(from + index) - from;
             let round = match self.round(remaining, marks, progress, &end_of) {
+                // An error would claim that nothing was executed, but earlier commands were.
                 Err(_) if from > 0 => return Ok(()),
                 round => round?,
             };

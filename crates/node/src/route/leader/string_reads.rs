@@ -52,6 +52,7 @@ impl Node {
         let tree_of = |key: &[u8]| {
             let offset = shards.offset(shard_of(namespace, key))?;
             let tree = trees.as_slice().get(usize::from(offset))?;
+            // `mutation` and `is_mutated!` switch on deliberate bugs, only in tests.
             if local.mutation.is(ExecutionPath::LeaderRead) { None } else { Some(tree) }
         };
 
@@ -125,7 +126,8 @@ impl Node {
 
 /// Confirms the string reads of several connections at once: this node must still lead in `epoch`, and the `pending`
 /// log items that each has read must be committed. Returns one unit value for each connection if so, and otherwise an
-/// empty list.
+/// empty list. The second part of `epoch` is the number of prepared transactions across groups, which must not have
+/// changed either.
 async fn confirm(
     node: Node,
     (namespace, shard, epoch): (NamespaceId, ShardId, (Epoch, u64)),

@@ -27,7 +27,8 @@ impl LeaderExecutor<'_> {
         mut prefetched: Prefetched,
         advanced: bool,
     ) -> Result<Prefetched, CommandOutcome> {
-        match &miss.1 {
+        let (_, work) = &miss;
+        match work {
             Work::AllShards => Err(CommandOutcome::OtherGroups),
             Work::Long(_) | Work::Turn(_) if !self.may_take_long() => Err(CommandOutcome::NeedsTime),
             Work::Unlock(keys) => {

@@ -104,8 +104,8 @@ pub(crate) enum SpaceClaim {
     /// The writes are not charged to the namespace's `max-size`, and what they do is not stated.
     #[default]
     Unstated,
-    /// The writes add data, which the leader must charge.
-    Charged,
+    /// The writes add data that the leader has yet to charge to the namespace's `max-size`.
+    LeaderMustCharge,
     /// The writes are not charged, or the coordinator has charged them.
     Stated(SpaceUse),
 }
@@ -114,7 +114,7 @@ impl SpaceClaim {
     /// The variants in the order of their codes.
     const ALL: [SpaceClaim; 5] = [
         SpaceClaim::Unstated,
-        SpaceClaim::Charged,
+        SpaceClaim::LeaderMustCharge,
         SpaceClaim::Stated(SpaceUse::Removes),
         SpaceClaim::Stated(SpaceUse::Moves),
         SpaceClaim::Stated(SpaceUse::Adds),
@@ -124,7 +124,7 @@ impl SpaceClaim {
     /// them towards the namespace's `max-size`; otherwise the leader must, if they add data.
     pub(crate) fn new(space_use: SpaceUse, is_charged: bool, cluster_version: u16) -> SpaceClaim {
         if space_use == SpaceUse::Adds && !is_charged {
-            SpaceClaim::Charged
+            SpaceClaim::LeaderMustCharge
         } else if Feature::SpaceUses.is_in(cluster_version) {
             SpaceClaim::Stated(space_use)
         } else {
@@ -136,7 +136,7 @@ impl SpaceClaim {
     pub(crate) fn space_use(self, has_values: bool) -> SpaceUse {
         match self {
             _ if !has_values => SpaceUse::Removes,
-            SpaceClaim::Unstated | SpaceClaim::Charged => SpaceUse::Adds,
+            SpaceClaim::Unstated | SpaceClaim::LeaderMustCharge => SpaceUse::Adds,
             SpaceClaim::Stated(space_use) => space_use,
         }
     }

@@ -230,6 +230,7 @@ pub(crate) fn decode(body: Bytes) -> Result<ForwardBatch, DecodeError> {
         let epoch = if has_epochs { Field::get(&mut from)? } else { Epoch::ZERO };
         let call = if has_calls { Field::get(&mut from)? } else { None };
 
+        // The argument of `count` is the least size of one counted item in bytes.
         let count = from.count(4)?;
         let first = ends.len();
         if count > COMMANDS_MAX {

@@ -69,7 +69,7 @@ fn prepare(number: u64, key: Bytes, value: Option<Bytes>) -> Work<Bytes> {
     };
     let shards = vec![changes, ShardChanges { used: Scope::All, clears: true, ..ShardChanges::default() }];
     let (grant, writes) =
-        (OpId::from_version(number), GroupWrites { shards, time_ms: 5, space: SpaceClaim::Charged });
+        (OpId::from_version(number), GroupWrites { shards, time_ms: 5, space: SpaceClaim::LeaderMustCharge });
     let batch = BatchId { home: ShardId { namespace: 7, index: 8 }, grant };
     Work::Commit(Box::new(CommitRequest::Prepare { grant, batch, writes }))
 }

@@ -39,7 +39,9 @@ impl<Place: Clone> Originals<Place> {
     }
 }
 
-/// Copies the words of commands. `may_omit` says that the leader understands the list of repeats.
+/// Copies the words of commands. With `may_omit`, a long word in the same memory as an earlier one is left empty, and
+/// an additional last command lists the places of these repeats and their originals. That requires a leader that
+/// understands the list.
 pub(crate) fn encode<'w>(commands: impl Iterator<Item = Args<'w>>, may_omit: bool) -> Vec<Vec<Bytes>> {
     let mut originals = Originals::new();
     let mut repeats = Vec::new();
@@ -66,7 +68,9 @@ pub(crate) fn encode<'w>(commands: impl Iterator<Item = Args<'w>>, may_omit: boo
     encoded
 }
 
-/// Returns the words of the original commands, or `None` if the list of repeats is invalid.
+/// Returns the words of the original commands, or `None` if the list of repeats is invalid. If the last command begins
+/// with `MARKER`, it is that list and is removed. Each repeat is four little-endian `u32`s: the command and word index
+/// of a word that was left empty, and those of its original.
 pub(crate) fn decode(commands: &[Vec<Bytes>]) -> Option<Vec<Vec<&[u8]>>> {
     let mut words: Vec<Vec<&[u8]>> =
         commands.iter().map(|words| words.iter().map(Bytes::as_ref).collect()).collect();
