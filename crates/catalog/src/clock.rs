@@ -248,6 +248,9 @@ impl HybridClock {
     }
 
     /// Returns the next timestamp. The caller must have checked [`HybridClock::is_bounded`].
+    ///
+    /// Milliseconds and counter come from the wall clock time `unix_ms`, or are one above those of the last
+    /// timestamp if that is higher.
     pub fn stamp(&self, unix_ms: u64) -> u64 {
         let wall = unix_ms.saturating_sub(BASE_UNIX_MS).min(MS_MAX) << COUNTER_BITS;
 

@@ -60,6 +60,7 @@ impl FullDisk {
             return Err(refusal);
         }
 
+        // The less of the reserve is left, the fewer kinds of writes may use it.
         let accepted = match store.admission_to_reserve() {
             Ok(()) if has_half_reserve(store, &refusal) => Some(SpaceUse::Moves),
             Ok(()) => Some(SpaceUse::Removes),

@@ -99,6 +99,7 @@ pub fn sibling_key(key: &[u8]) -> Vec<u8> {
 pub fn sibling_bound(bound: Bound<&[u8]>, is_low: bool) -> Bound<Vec<u8>> {
     let to_sibling_key = |key: &[u8]| {
         let (kind, rest) = key.split_first().unwrap_or((&(KeyKind::User as u8), &[]));
+        // Shift the kind byte instead of replacing it, because an end bound may have the next kind.
         let kind = kind - KeyKind::User as u8 + KeyKind::Sibling as u8;
         [&[kind], rest].concat()
     };

@@ -48,6 +48,7 @@ thread_local! {
 pub async fn allow<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> T {
     let mut task: Task<T> = Box::pin(task);
     loop {
+        // Resolves to `None` if the task asks to move to the pool before it has finished.
         let output = poll_fn(|context| match poll_at(Place::OwnThread, &mut task, context) {
             (Poll::Pending, Place::Pool) => Poll::Ready(None),
             (polled, _) => polled.map(Some),
@@ -100,6 +101,7 @@ fn poll_at<T>(place: Place, task: &mut Task<T>, context: &mut Context<'_>) -> (P
         }
     }
 
+    // Restores the value of an enclosing `poll_at`, even if the task panics.
     let _outer = Restore(WANTED.replace(Some(place)));
     (task.as_mut().poll(context), WANTED.get().unwrap_or(place))
 }

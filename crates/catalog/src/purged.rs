@@ -34,6 +34,9 @@ impl PurgeFilter {
     }
 
     /// Returns whether an entry is a purge marker or is covered by one.
+    ///
+    /// A purge marker deletes the older versions in a range of keys. Keys must be passed in ascending order,
+    /// because ranges that end before `key` are discarded.
     pub fn has(&mut self, key: &[u8], version: u64) -> bool {
         if key.starts_with(&[PURGE_KEYS.marker]) {
             return true;

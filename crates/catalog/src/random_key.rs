@@ -79,6 +79,8 @@ fn scan_segments(
 }
 
 /// Returns ascending tree keys that split the user keys into segments, including both ends.
+///
+/// The inner bounds are landmarks: keys that the engine picks at about equal distances in the tree.
 fn segment_bounds(tree: &Tree, dice: &mut fastrand::Rng) -> Result<Vec<Bytes>> {
     const START: &[u8] = &[KeyKind::User as u8];
     let mut bounds = vec![Bytes::from_static(START)];

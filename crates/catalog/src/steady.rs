@@ -78,7 +78,7 @@ pub(crate) struct SteadyClockTracker {
     /// Whether the store was empty at startup.
     is_new: bool,
     /// Whether a step of the wall clock has been detected since startup.
-    was_set: bool,
+    was_stepped: bool,
     /// Whether the clock history in `known` has changed since it was last persisted.
     has_changed: bool,
     is_steady: bool,
@@ -98,7 +98,7 @@ impl SteadyClockTracker {
             known: known.filter(|known| run.is_some() && known.run == run),
             run,
             is_new,
-            was_set: false,
+            was_stepped: false,
             has_changed: false,
             is_steady: is_new,
             majority: None,
@@ -131,22 +131,24 @@ impl SteadyClockTracker {
     /// milliseconds, or 0 if none is known yet. The time advances only while the wall clock is steady, which in a cluster
     /// also takes a majority of steady clocks.
     pub(crate) fn look(&mut self, now: Reading, skew_ms: u64) -> u64 {
-        let (since_ms, is_all) = self.follow(now, skew_ms);
+        let (since_ms, is_steady_since_creation) = self.follow(now, skew_ms);
         let agreed_ms = now.boot_ms.saturating_sub(since_ms);
-        self.is_steady = agreed_ms >= AGREED_FOR_MS || is_all;
+        self.is_steady = agreed_ms >= AGREED_FOR_MS || is_steady_since_creation;
 
-        let has_passed = match self.majority {
-            Some(is_steady) if !self.was_set => is_steady && agreed_ms >= HEARD_WITHIN_MS,
-            Some(is_steady) => is_steady && self.is_steady,
+        let is_trusted = match self.majority {
+            // A clock that has not been stepped since startup relies on the majority after a short wait.
+            Some(is_majority_steady) if !self.was_stepped => is_majority_steady && agreed_ms >= HEARD_WITHIN_MS,
+            Some(is_majority_steady) => is_majority_steady && self.is_steady,
             None => self.is_steady,
         };
 
         let latest = now.unix_ms.saturating_sub(MARGIN_MS);
-        self.passed_ms = if has_passed { latest } else { self.passed_ms.min(latest) };
+        self.passed_ms = if is_trusted { latest } else { self.passed_ms.min(latest) };
         self.passed_ms
     }
 
-    /// See [`Time::skipped`](crate::clock::Time::skipped).
+    /// Returns the Unix milliseconds that the wall clock has jumped over in its recent steps, and that would
+    /// otherwise still be in the future. The range is empty if there are none.
     pub(crate) fn skipped(&self, now: Reading) -> Range<u64> {
         let Some(known) = &self.known else { return 0..0 };
         let Some(before) = known.before_recent_steps(now) else { return 0..0 };
@@ -157,14 +159,16 @@ impl SteadyClockTracker {
     /// with the boot clock, and whether it has done so since the store was created.
     fn follow(&mut self, now: Reading, skew_ms: u64) -> (u64, bool) {
         let known = self.known.take();
-        self.was_set |= known.as_ref().is_some_and(|known| !known.base.advances_steadily(now, skew_ms));
+        self.was_stepped |= known.as_ref().is_some_and(|known| !known.base.advances_steadily(now, skew_ms));
 
         let known = match known {
             Some(known) if known.base.advances_steadily(now, skew_ms) => {
+                // Renew the base from time to time, because the allowance for slewing grows with its age.
                 let is_old = now.boot_ms - known.base.boot_ms >= AGREED_FOR_MS;
                 self.has_changed |= is_old;
                 ClockHistory { base: if is_old { now } else { known.base }, ..known }
             }
+            // This is the first reading, or the wall clock was stepped: a new steady period begins.
             before => {
                 self.has_changed = true;
                 let is_all = self.is_new && before.is_none();

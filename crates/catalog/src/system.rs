@@ -118,6 +118,9 @@ impl System {
     /// Durably begins a new epoch, whose op ids are above those of all earlier runs of the node's process.
     /// Must be called before anything else is written. Also adds the built-in namespaces; `database_shards`
     /// is the shard count for the numbered databases of a new store.
+    ///
+    /// `id` becomes the id of a new store, and `entity` is the name of the built-in available namespace.
+    /// `found` is updated with the rows that are written. Returns the new epoch.
     pub fn begin(
         &self,
         store: &Store,
@@ -141,6 +144,7 @@ impl System {
 
         let recreated: Vec<u16> = recreated_databases(&found.namespaces).collect();
         for namespace in namespace::built_in() {
+            // A recreated database has a new id, so its built-in id is recorded as dropped.
             if namespace.number().is_some_and(|number| recreated.contains(&number)) {
                 if found.namespaces.get(&namespace.id()) != Some(&Row::Dropped) {
                     self.put_namespace(&mut batch, namespace.id(), &Row::Dropped);
@@ -264,6 +268,8 @@ impl System {
         for entry in self.tree.range(.., &View::newest(), Direction::Forward)? {
             let (key, entry) = entry?;
             let is_of_cluster = key.starts_with(SHARD) || key.starts_with(AVAILABLE) || key == REPLICATED;
+            // Functions and credentials share the prefix `AVAILABLE`, but do not belong to the cluster's
+            // state.
             if !entry.is_value() || !is_of_cluster || key == FUNCTIONS || key == CREDENTIALS {
                 continue;
             }
@@ -545,6 +551,7 @@ fn fixed<const N: usize>(key: &[u8], value: &[u8]) -> Result<[u8; N]> {
     })
 }
 
+/// Decodes an entry of the namespace table into the namespace's id, which is in the key, and its row.
 fn namespace_row(key: &[u8], value: &[u8]) -> Result<(u16, Row)> {
     let lacks_field = |expected: &str| {
         let key = key.escape_ascii();

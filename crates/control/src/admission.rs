@@ -174,6 +174,7 @@ impl Admission<'_> {
         for answer in answers {
             let Some(other) = &answer.heard else { continue };
             let may_be_running = other.is_connected && other.silent_micros < FRESH_MICROS;
+            // A reply that carries this store's own id comes from another process with the same store.
             if answer.by == self.me || may_be_running && waited >= RUNNING_AFTER_MICROS {
                 return Verdict::InUse(format!("`{}` at {}", other.name, other.peer));
             }
@@ -183,6 +184,7 @@ impl Admission<'_> {
         }
 
         let verdict = if self.lives.is_copy { self.check_copy(answers, waited) } else { Verdict::Enter };
+        // If another node has seen a later durable log position of this store, the store has lost writes.
         match answers.iter().find(|answer| answer.synced > self.synced) {
             Some(witness) if verdict == Verdict::Enter => Verdict::RolledBack(name_of(self.map, witness.by)),
             _ => verdict,
@@ -202,6 +204,7 @@ impl Admission<'_> {
 
         let is_other = |store: &&StoreId| **store != self.me;
         let voters: BTreeSet<StoreId> = self.map.voters.iter().filter(is_other).copied().collect();
+        // A majority of the voters must confirm. If there is no other voter, all other nodes must.
         let (needed, electors) = if voters.is_empty() {
             let others = self.map.eligible().map(|(store, _)| store);
             let others: BTreeSet<StoreId> = others.filter(|store| *store != self.me).collect();

@@ -342,6 +342,8 @@ impl Map {
     }
 
     /// Applies `change` only if the namespace still has this name and these settings.
+    ///
+    /// Returns `Outdated` only if it does not: a `change` that has nothing to do counts as `Done`.
     fn if_unchanged(&mut self, id: u16, name: &str, settings: &NamespaceSettings, change: &Change) -> Answer {
         if !self.living_mut(id).is_ok_and(|row| row.name == name && row.settings == *settings) {
             return Ok(Applied::Outdated);
@@ -353,6 +355,8 @@ impl Map {
         }
     }
 
+    /// Changes the settings of a namespace. Returns `Outdated` if they stay the same. If the number of groups
+    /// is fixed afterwards, the planner forgets what it has learnt about the namespace.
     fn set_namespace(&mut self, id: u16, changes: &[NamespaceChange]) -> Answer {
         let row = self.living_mut(id)?;
         let settings = row.settings.with(changes)?;

@@ -61,7 +61,7 @@ pub fn most_replicas_on<Zone: Ord>(
     }
 
     rounds.sort_unstable();
-    rounds.into_iter().take(copies).filter(|(_, is_other)| !is_other).count()
+    rounds.into_iter().take(copies).filter(|(_, is_unselected)| !is_unselected).count()
 }
 
 impl Map {
@@ -209,6 +209,7 @@ impl<'a> AvailableReplicas<'a> {
                 _ => self.view.is_dead(other),
             })
         };
+        // Either nothing is missing, or all nodes that have the missing entries are dead.
         report.incomplete.iter().all(is_unused)
             || report.sources.iter().all(|other| self.view.is_dead(*other) && !self.view.is_running(*other))
     }

@@ -118,6 +118,8 @@ impl Inner {
         };
         let mut maps = self.maps.clone();
 
+        // Obtains a Raft log. This future stays pending once it has succeeded, and ends only on a permanent
+        // failure, so success is noticed by watching the map below.
         let arrived = async {
             if begun {
                 return std::future::pending().await;
@@ -215,12 +217,13 @@ impl Inner {
                 .iter()
                 .map(|peer| {
                     let inner = self.clone();
-                    let address = peer.1.clone();
+                    let (_, peer_address) = peer;
+                    let address = peer_address.clone();
                     let is_local = is_this_node(&peer);
                     let asking = async move {
                         if is_local { Some(inner.introduce()) } else { inner.hello(&address).await }
                     };
-                    (peer.1.clone(), tokio::spawn(asking))
+                    (peer_address.clone(), tokio::spawn(asking))
                 })
                 .collect();
             let mut answers = Vec::new();
@@ -275,7 +278,8 @@ impl Inner {
         tokio::time::sleep(PAUSE).await;
     }
 
-    /// Sends join requests to the nodes of a running cluster in turn, until this node is admitted.
+    /// Sends join requests to the nodes of a running cluster in turn, until its Raft log reaches this node,
+    /// and then stays pending. Returns only after a permanent refusal, or if there are no `addresses`.
     async fn join(&self, addresses: &[String]) {
         for address in addresses.iter().cycle() {
             if self.has_begun() {

@@ -77,6 +77,7 @@ impl Control {
 
             let has_majority = self.reaches_majority();
             let has_waited = inner.now().saturating_sub(inner.claims.started) >= STORED_MAP_MICROS;
+            // Without a majority the map cannot be known to be current, so a newer one gets time to arrive.
             let trusts_map = if has_majority { self.has_current_map() } else { has_waited };
             if !trusts_map || self.is_displaced() {
                 continue;

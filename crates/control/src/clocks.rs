@@ -53,9 +53,10 @@ struct Sample {
 
 #[derive(Debug, Default)]
 struct PeerClock {
-    /// The other node's boot clock as sent in its last heartbeat, and this node's boot clock when that
-    /// arrived.
-    last: (u64, u64),
+    /// The other node's boot clock as sent in its last heartbeat.
+    sent_boot_ms: u64,
+    /// This node's boot clock when that heartbeat arrived.
+    arrived_boot_ms: u64,
     samples: VecDeque<Sample>,
     /// This machine's boot time in Unix milliseconds, derived from the majority-agreed time that the other
     /// node reported.
@@ -105,14 +106,18 @@ impl Clocks {
     /// waiting for this node's next heartbeat, because it knows nothing of this clock yet.
     pub(crate) fn heard(&mut self, me: StoreId, from: StoreId, report: &ClockReport, boot_ms: u64) -> bool {
         let other = self.0.entry(from).or_default();
-        if report.boot_ms < other.last.0 {
+        if report.boot_ms < other.sent_boot_ms {
             // The heartbeat arrived out of order, or the sender's machine has rebooted.
             other.samples.clear();
         }
-        other.last = (report.boot_ms, boot_ms);
+        other.sent_boot_ms = report.boot_ms;
+        other.arrived_boot_ms = boot_ms;
 
+        // The sender echoes this node's boot clock, advanced by the time for which it held the reading. The
+        // echo is therefore behind by one round trip.
         let Some((_, echo)) = report.heard.iter().find(|(store, _)| *store == me) else { return true };
         let round_ms = boot_ms.saturating_sub(*echo);
+        // Converts a time of the sender, half a round trip old, to the Unix time of this machine's boot.
         let origin_of = |unix_ms: u64| unix_ms.saturating_add(round_ms / 2).saturating_sub(boot_ms);
         let origin_ms = origin_of(report.unix_ms);
         other.agreed_ms = report.agreed_ms.map(origin_of);
@@ -134,7 +139,8 @@ impl Clocks {
     /// Returns the clock readings for this node's next heartbeat.
     pub(crate) fn report(&self, own: LocalClock) -> ClockReport {
         let Reading { boot_ms, unix_ms } = own.reading;
-        let echo = |other: &PeerClock| other.last.0 + boot_ms.saturating_sub(other.last.1);
+        // Estimates another node's boot clock: its last reading, plus the time since that arrived.
+        let echo = |other: &PeerClock| other.sent_boot_ms + boot_ms.saturating_sub(other.arrived_boot_ms);
         ClockReport {
             unix_ms,
             boot_ms,
@@ -147,6 +153,9 @@ impl Clocks {
 
     /// Compares the clocks of the `alive` nodes with this node's. `nodes` is the size of the cluster. A clock
     /// differs if it is further from the median than `skew_ms` plus the uncertainty of the measurement.
+    ///
+    /// Clocks are compared by their origin: the Unix time at which, according to that clock, this machine
+    /// booted.
     pub(crate) fn compare(
         &self,
         own: LocalClock,

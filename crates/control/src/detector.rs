@@ -207,6 +207,7 @@ impl View {
 
     /// Whether a running member of `group` can read all of `shard`.
     pub(crate) fn has_sound_copy(&self, group: ShardRange, shard: ShardId, store: StoreId) -> bool {
+        // A damaged replica still serves if its report names only other shards of the group.
         let is_damage_elsewhere = |report: &ReplicaReport| {
             !report.damaged_shards.contains(&shard)
                 && group.iter().any(|other| report.damaged_shards.contains(&other))
@@ -241,6 +242,7 @@ impl Detector {
         let has_news = before
             .is_none_or(|heard| heard.reports != heartbeat.reports || heard.remaining != heartbeat.remaining);
         let same_process = before.filter(|heard| heard.boot == heartbeat.boot);
+        // A restart, or a silence long enough to count as death, begins a new period of being alive.
         let since = match same_process {
             Some(heard) if now.saturating_sub(heard.last) < DEAD_AFTER_MICROS => heard.since,
             _ => now,

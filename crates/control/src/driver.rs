@@ -425,6 +425,8 @@ impl Inner {
         } else {
             local_clock.reading.origin_ms()
         };
+        // An origin is the Unix time of this machine's boot. Without a majority of agreeing clocks, an origin
+        // that is already set stays (`None` changes nothing), and otherwise the likeliest is used.
         let origin_ms = match local_clock.agreed_ms {
             _ if compared.has_majority => Some(by_clocks),
             Some(_) => None,
@@ -515,12 +517,17 @@ impl Inner {
     }
 
     /// Keeps this node's row in the map up to date.
+    ///
+    /// Also records protocol versions in the map, and copies the function libraries of a formerly standalone
+    /// store into it. Ends at shutdown, or once the store has been removed or superseded by a copy of its
+    /// directory.
     async fn sync_own_row(self: Arc<Inner>) {
         let mut maps = self.maps.clone();
         loop {
             let map = maps.borrow_and_update().clone();
             if self.has_left(&map) || self.is_overtaken(&map) {
-                return self.mark_removed(!self.has_left(&map)).await;
+                let is_copy = !self.has_left(&map);
+                return self.mark_removed(is_copy).await;
             }
 
             if let Some(change) = self.own_row_update(&map) {

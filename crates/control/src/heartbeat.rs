@@ -141,7 +141,9 @@ const STORE_REPORT_DUE_MICROS: u64 = 1_000_000;
 pub(crate) struct Reports {
     led: BTreeMap<ShardId, Epoch>,
     ready: BTreeMap<(ShardId, StoreId), Epoch>,
+    /// The requests for a nomination: the epoch to exceed, the reason, and the time of the report.
     wants: BTreeMap<ShardId, (Epoch, Ask, u64)>,
+    /// The missing leaders: their epoch, the local log position, and the time of the report.
     missing: BTreeMap<ShardId, (Epoch, OpId, u64)>,
     sync_micros: u64,
     /// The time of the last [`Report::StoreState`].
@@ -240,6 +242,7 @@ impl Reports {
     /// Drops the reports that the map now reflects, that are outdated, or that were not repeated in time.
     pub(crate) fn prune(&mut self, map: &Map, now: u64) {
         let epoch_of = |shard: &ShardId| map.groups.get(shard).map(|row| row.register.epoch());
+        // A leader keeps reporting until the map shows it as leading, also while this map lacks its epoch.
         self.led.retain(|shard, epoch| {
             map.groups.get(shard).is_some_and(|row| row.register.epoch() == *epoch && !row.is_led())
                 || epoch_of(shard).is_some_and(|known| known < *epoch)

@@ -27,12 +27,12 @@ impl Inner {
             let latency_of = |store: &StoreId| Some(sync(*store)? + self.links.round_trip_micros(*store));
             voters.iter().filter(|store| **store != self.me).filter_map(latency_of).collect()
         };
-        let need = quorum_latency_micros(self.log_tree.sync_micros(), others, voters.len());
-        self.quorum_latency_micros.store(need, Relaxed);
+        let latency_micros = quorum_latency_micros(self.log_tree.sync_micros(), others, voters.len());
+        self.quorum_latency_micros.store(latency_micros, Relaxed);
 
         // Draw a new random factor in each term, so that a failed election does not repeat.
         let chance = xxh3_64(&[self.boot.to_le_bytes(), term.to_le_bytes()].concat());
-        Pace::of(need, chance as f64 / u64::MAX as f64).keep();
+        Pace::of(latency_micros, chance as f64 / u64::MAX as f64).keep();
     }
 
     /// Returns the timeout `at_most`, extended for the current latencies. May be called from any thread.

@@ -48,6 +48,8 @@ pub(crate) fn by_shard(values: &[ShardValue]) -> impl Iterator<Item = (ShardId, 
 
 /// Rounds the rates to multiples of a step, and carries each remainder to the next shard. Unlike dropping the
 /// lowest rates, this keeps every rate correct on average.
+///
+/// Rates that become zero are dropped, which leaves at most `RATES_MAX`. A shorter list is not changed.
 fn thin_out(rates: &mut Vec<ShardValue>, random: u64) {
     if rates.len() <= RATES_MAX {
         return;

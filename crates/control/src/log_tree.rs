@@ -213,6 +213,7 @@ impl LogTree {
                 if self.write_synced(&batch).await.is_err() {
                     return;
                 }
+                // The disk is still slow, so pause before the next probe. Fast syncs are repeated at once.
                 if self.sync_micros() > lowered(before) {
                     break;
                 }

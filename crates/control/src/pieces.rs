@@ -68,7 +68,7 @@ impl Pieces {
     }
 }
 
-/// Splits a text into pieces, each with its byte offset.
+/// Splits a text at character boundaries into pieces of at most `PIECE_BYTES`, each with its byte offset.
 pub(crate) fn cut(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut offset = 0;
     std::iter::from_fn(move || {

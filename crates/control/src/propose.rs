@@ -78,9 +78,10 @@ impl Inner {
         let proposal = self.proposal(changes);
         let mut last_error = "there is no leader".to_owned();
         let attempts = async {
+            // The leader that the last reply has named, which is tried next without a pause.
             let mut hint = None;
             for round in 0.. {
-                let leader = hint.take().or_else(|| self.leader()).or_else(|| self.guide(round));
+                let leader = hint.take().or_else(|| self.leader()).or_else(|| self.voter_to_ask(round));
                 let reply = match self.relay_for(leader, round) {
                     Some(relay) => self.call_with(relay, Call::Relay(proposal.clone())).await,
                     None => self.propose_at(leader, &proposal).await,
@@ -112,7 +113,7 @@ impl Inner {
 
     /// Returns a live voter to ask for the leader, if the local openraft has stopped. Each round uses the
     /// next voter.
-    fn guide(&self, round: usize) -> Option<StoreId> {
+    fn voter_to_ask(&self, round: usize) -> Option<StoreId> {
         if self.raft.metrics().borrow().running_state.is_ok() {
             return None;
         }

@@ -22,7 +22,7 @@ impl Map {
     /// Returns the rows of `groups`, if they are neighbours, are still in the given epochs, and have a
     /// leader, the same members and no learners.
     fn steady_rows(&self, groups: &[(ShardId, Epoch)]) -> Option<Vec<&GroupRow>> {
-        let mut next = groups.first()?.0;
+        let &(mut next, _) = groups.first()?;
         let mut rows: Vec<&GroupRow> = Vec::new();
         for (shard, epoch) in groups {
             let row = self.groups.get(shard).filter(|row| row.register.epoch() == *epoch && row.is_led())?;
@@ -55,7 +55,7 @@ impl Map {
         let sealed_in = after(above)?;
 
         let leaders: Vec<(StoreId, Members)> =
-            rows.iter().filter_map(|row| Some((row.manager()?.1, row.members().clone()))).collect();
+            rows.iter().filter_map(|row| row.manager().map(|(_, leader)| (leader, row.members().clone()))).collect();
         for (&(shard, last), (manager, members)) in groups.iter().zip(leaders) {
             self.nominate(shard, last, above, manager, &members)?;
             if let Some(row) = self.groups.get_mut(&shard) {

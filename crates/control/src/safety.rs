@@ -141,6 +141,7 @@ pub(crate) fn missing_replicas(map: &Map, view: &View, store: StoreId) -> usize 
 /// still be waiting to drop a removed member.
 pub(crate) fn has_caught_up(map: &Map, view: &View, store: StoreId) -> bool {
     let removed_voters = map.voters.iter().filter(|voter| map.state(**voter) == NodeState::Left).count();
+    // Removed voters are replaced only while the others are a majority, so only then is that awaited.
     let awaits_vote = removed_voters > 0 && 2 * removed_voters < map.voters.len();
 
     // A removed member still counts towards the size of a majority. A group of four that has one cannot lose

@@ -81,6 +81,7 @@ pub(crate) fn next_step(
         return Some(match (loses_vote, has_transfer_target) {
             (false, _) => VoterStep::Vote(chosen),
             (true, true) => VoterStep::Yield,
+            // No other voter could take over yet, so this leader keeps its vote for one more step.
             (true, false) => VoterStep::Vote(chosen.into_iter().chain([me]).collect()),
         });
     }
@@ -115,7 +116,8 @@ fn choose(
         let lost = view.silent_micros(*store) >= REPLACE_AFTER_MICROS;
         let drains = map.state(*store) == NodeState::Draining && !leads(store);
         // Only reachable nodes become voters; those that vote already may stay.
-        let index = match (votes, lost, view.is_alive(*store)) {
+        // A lower rank is preferred.
+        let rank = match (votes, lost, view.is_alive(*store)) {
             (true, false, _) if drains => 3,
             (false, _, true) if drains => 4,
             _ if *store == me && votes => 0,
@@ -124,7 +126,7 @@ fn choose(
             (true, true, _) => 5,
             (false, _, false) => return None,
         };
-        Some((index, *store))
+        Some((rank, *store))
     };
 
     let ranked: Vec<_> = nodes.iter().filter(|store| stays(store)).filter_map(rank).collect();
@@ -145,10 +147,12 @@ fn spread_over_zones(view: &View, mut ranked: Vec<(u8, StoreId)>, count: usize) 
     const HEALTHY_RANK_MAX: u8 = 2;
     let mut chosen = Vec::new();
     while chosen.len() < count {
+        // `max` makes all healthy ranks equal, so that the zone decides among them.
         ranked.sort_by_key(|&(rank, store)| {
             (rank.max(HEALTHY_RANK_MAX), view.in_same_zone(store, &chosen), rank, store)
         });
-        chosen.push(ranked.remove(0).1);
+        let (_, best) = ranked.remove(0);
+        chosen.push(best);
     }
     chosen
 }

@@ -98,6 +98,7 @@ impl NodeClient<'_> {
     /// Creates a client for the node in the settings. `what` names the operation in the error if HTTP is off.
     pub(crate) fn of<'s>(settings: &'s Settings, what: &str) -> Result<NodeClient<'s>, String> {
         let address = http_address(settings, what)?;
+        let (_, without_scheme) = split(address);
         let tls = if is_secured(address, settings) {
             Some(ClientCertificates::of(settings)?.for_http()?)
         } else {
@@ -105,7 +106,7 @@ impl NodeClient<'_> {
         };
 
         Ok(NodeClient {
-            address: split(address).1,
+            address: without_scheme,
             authorization: authorization(settings),
             server_name: tls_server_name(settings, tls.is_some()),
             tls,
@@ -117,6 +118,7 @@ impl NodeClient<'_> {
     /// a node is rarely valid for its listen address.
     pub(crate) fn for_probes(settings: &Settings) -> Result<NodeClient<'_>, String> {
         let address = http_address(settings, "this command")?;
+        let (_, without_scheme) = split(address);
         let tls = is_secured(address, settings).then(|| {
             let provider = Arc::new(default_provider());
             TlsConfig::builder()
@@ -126,7 +128,7 @@ impl NodeClient<'_> {
         });
 
         Ok(NodeClient {
-            address: split(address).1,
+            address: without_scheme,
             authorization: None,
             server_name: tls_server_name(settings, tls.is_some()),
             tls,

@@ -37,7 +37,7 @@ pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<Clust
     let host = settings
         .advertise
         .as_deref()
-        .or_else(|| listed_entry.and_then(|(_, address)| Some(address.rsplit_once(':')?.0)));
+        .or_else(|| listed_entry.and_then(|(_, address)| address.rsplit_once(':').map(|(host, _)| host)));
     cluster.advertise = Some(match listed_entry {
         Some((_, address)) => address.clone(),
         None => advertised_address(settings, host, peer, "--peer")?,
@@ -56,7 +56,11 @@ pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<Clust
     cluster.bootstrap = match &settings.join {
         Some(address) => Bootstrap::Join(address.clone()),
         None if settings.peers.is_empty() => Bootstrap::Alone,
-        None if listed_entry.is_none() => Bootstrap::Join(settings.peers[0].1.clone()),
+        // A node that `peers` does not list is a later addition, and joins through the first listed node.
+        None if listed_entry.is_none() => {
+            let (_, address) = &settings.peers[0];
+            Bootstrap::Join(address.clone())
+        }
         None => Bootstrap::Peers(settings.peers.clone()),
     };
     cluster.zone = settings.zone.clone().unwrap_or_default();

@@ -153,6 +153,7 @@ fn remove(client: &NodeClient<'_>, name: &str, waits: bool) -> Result<(), String
             None => follow(client, name, REMOVAL_IDLE_POLLS_MAX, left_to_transfer)?,
         };
 
+        // The wait also ends if the node stops leaving. It is then still listed, unlike after a removal.
         if last["id"] == removal["node"]["id"] {
             return Err(format!("{name} is not being removed any more: the removal was cancelled"));
         }

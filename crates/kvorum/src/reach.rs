@@ -22,7 +22,8 @@ pub(crate) fn is_secured(address: &str, settings: &Settings) -> bool {
         || settings.tls_certificate.is_some()
         || settings.tls_verification.server_name.is_some()
         || settings.tls_verification.is_skipped;
-    split(address).0.unwrap_or(has_tls_option)
+    let (scheme_implies_tls, _) = split(address);
+    scheme_implies_tls.unwrap_or(has_tls_option)
 }
 
 /// The `Authorization` header for the settings' user and password.

@@ -181,6 +181,7 @@ fn check_users(settings: &Settings, node: &Node) -> Result<(), String> {
     match &settings.users_file {
         // An empty node of a cluster needs no file if the other nodes already have users.
         Some(file) if node.is_clustered() && !file.exists() => Ok(()),
+        // While no users are stored, the file is their only source, so an error in it prevents the start.
         Some(file) if node.users().version == 0 => kvorum_server::check_users_file(file),
         _ => Ok(()),
     }

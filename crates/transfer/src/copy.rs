@@ -27,6 +27,7 @@ pub fn copy_namespace(
     let mut scanner = Scanner::open(source, &options)?;
     let mut loader = Loader::connect(target)?;
 
+    // The bookmark is a key at the target whose loss shows that the namespace was emptied meanwhile.
     // A copy keeps no state, so the name is fixed: the next copy then deletes the key of one that was killed.
     let mut bookmark = Bookmark::with_id(0);
     bookmark.expires = true;

@@ -222,6 +222,7 @@ impl NamespaceSettings {
             NamespaceChange::Indexes(indexes) => self.indexes = indexes,
             NamespaceChange::Eviction(policy) => self.eviction = policy,
             NamespaceChange::ExpiryHeldSince(since) => {
+                // Holding expiry again keeps the time at which the hold began.
                 self.expiry_held_since = since.map(|since| self.expiry_held_since.unwrap_or(since));
             }
         }

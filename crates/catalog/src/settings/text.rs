@@ -56,6 +56,7 @@ impl NamespaceChange {
         let value = value.trim();
         let is_default = value.eq_ignore_ascii_case("default");
 
+        // Each arm gives the change, or `None` for an invalid value, and a description of the valid values.
         let parsed = match word.to_ascii_lowercase().as_str() {
             "mode" => (parse_mode(value).map(NamespaceChange::Mode), "strong or available"),
             "shards" => (value.parse().ok().map(NamespaceChange::Shards), "a number"),
@@ -186,6 +187,8 @@ fn size_limit(text: &str) -> Option<Option<u64>> {
 }
 
 /// Parses a size into bytes. A number without a unit is in bytes.
+///
+/// Returns `None` if it is malformed, overflows, or is below `MAX_SIZE_MIN_BYTES`.
 fn size_bytes(text: &str) -> Option<u64> {
     let digits = text.find(|byte: char| !byte.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at_checked(digits)?;

@@ -67,6 +67,10 @@ impl Round<'_> {
     }
 
     /// Returns the members to which balancing may move the leader of a group.
+    ///
+    /// `manager` is the member that was last nominated to lead. The list is empty if the leader should stay:
+    /// in the first of several groups of a namespace, or on the node that receives most of the group's
+    /// commands.
     pub(super) fn other_leaders(
         &self,
         shard: ShardId,
@@ -155,6 +159,7 @@ impl Round<'_> {
     fn move_members(&mut self, settled: &[(&ShardId, &GroupRow)]) -> Vec<Change> {
         let up: Vec<StoreId> = self.map.nodes.keys().copied().filter(|store| self.is_up(*store)).collect();
         let mut changes = Vec::new();
+        // Caches the emptiest node for each namespace, until a move changes the counts.
         let mut lowest = BTreeMap::new();
 
         for &(&shard, row) in settled {
@@ -192,8 +197,8 @@ impl Round<'_> {
         let improvement = |from: StoreId| {
             let others: Vec<StoreId> = members.iter().copied().filter(|store| *store != from).collect();
             let (cost, to) = self.spread.cheapest(shard, candidates.iter().copied(), &others)?;
-            let present = self.spread.cost(shard, from, &others);
-            (cost < present).then_some((present, from, to))
+            let current_cost = self.spread.cost(shard, from, &others);
+            (cost < current_cost).then_some((current_cost, from, to))
         };
         let (_, from, to) =
             members.iter().copied().filter(|store| *store != manager).filter_map(improvement).max()?;

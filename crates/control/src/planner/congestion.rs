@@ -33,6 +33,7 @@ impl Congestion {
         }
 
         let ends: BTreeSet<_> = ends.collect();
+        // The number of a node's links that are congested now, and of those that were congested lately.
         let evidence = |store| {
             let remembered = self.links.get(&store).map_or(0, |(_, others)| others.len());
             (ends.iter().filter(|(end, _)| *end == store).count(), remembered)

@@ -109,6 +109,7 @@ impl Round<'_> {
         }
 
         let free_bytes = self.view.loads.get(&store).and_then(|report| report.free_bytes);
+        // The space that the member would have after deleting its replica.
         let room_mib = (free_bytes.unwrap_or(0) >> 20) + self.replica_mib(shard, row, store).unwrap_or(0);
         let fits = self.replica_mib(shard, row, manager).is_some_and(|current_mib| current_mib < room_mib);
         fits || self.nodes_with_space(shard, row).next().is_some()

@@ -41,7 +41,7 @@ impl Round<'_> {
     /// evenly spread over the nodes, for the first namespace that has such a chain.
     fn find_chain(&self, settled: &[(&ShardId, &GroupRow)], policy: &Policy) -> Option<Vec<Move>> {
         let headroom = std::cell::LazyCell::new(|| policy.headroom(self.map));
-        let namespaces = settled.chunk_by(|one, other| one.0.namespace == other.0.namespace);
+        let namespaces = settled.chunk_by(|(one, _), (other, _)| one.namespace == other.namespace);
 
         namespaces.filter(|groups| groups.len() > 1).find_map(|groups| {
             let mut moves: BTreeMap<StoreId, Vec<Move>> = BTreeMap::new();
@@ -53,8 +53,10 @@ impl Round<'_> {
             }
 
             let mut counts = BTreeMap::new();
-            for (_, row) in self.map.groups_of(groups[0].0.namespace) {
-                *counts.entry(row.manager()?.1).or_default() += 1;
+            let (first_group, _) = groups[0];
+            for (_, row) in self.map.groups_of(first_group.namespace) {
+                let (_, leader) = row.manager()?;
+                *counts.entry(leader).or_default() += 1;
             }
             shortest_chain(&counts, &moves)
         })
@@ -62,6 +64,9 @@ impl Round<'_> {
 }
 
 /// Returns the fewest moves that take a leader from a node with the highest count to one that has at least two fewer.
+///
+/// `counts` has the number of groups that each node leads, and `moves` the possible moves away from each
+/// node. The search is breadth-first, and the chain is returned with its last move first.
 fn shortest_chain(
     counts: &BTreeMap<StoreId, usize>,
     moves: &BTreeMap<StoreId, Vec<Move>>,

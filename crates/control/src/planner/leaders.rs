@@ -132,6 +132,9 @@ impl Round<'_> {
     }
 
     /// Returns why the nomination `last` must be followed by another, if it must.
+    ///
+    /// `manager` is the member that `last` nominated to lead. The reasons are that it has left, has asked for a
+    /// new epoch, is stuck, is unfit, is dead, or is out of reach of a majority.
     fn nomination_reason(
         &self,
         shard: ShardId,
@@ -165,11 +168,11 @@ impl Round<'_> {
                 || self.view.off.contains(&manager)
                 || self.has_bad_link(manager)
                 || self.view.is_damaged(shard, manager);
-            return match (is_stuck, last.led && is_unfit) {
-                (true, _) => Some(NominationReason::Another(Epoch::ZERO)),
-                (_, true) => Some(NominationReason::Unfit),
-                _ => None,
-            };
+            if is_stuck {
+                return Some(NominationReason::Another(Epoch::ZERO));
+            }
+
+            return (last.led && is_unfit).then_some(NominationReason::Unfit);
         }
 
         let is_gone = self.view.is_dead(manager) || self.is_unreachable_for_majority(shard, last);
@@ -239,6 +242,7 @@ impl Round<'_> {
     fn transfer_target(&self, shard: ShardId, row: &GroupRow, previous: Option<StoreId>) -> Option<StoreId> {
         let rank = |store: StoreId| self.map.state(store).leader_rank();
         let best = self.best(shard, row, previous)?;
+        // Rank 0 is the state `Up`, which `max(1)` accepts even if `previous` is up too.
         let is_better = previous.is_none_or(|previous| rank(best) < rank(previous).max(1));
         (Some(best) != previous && is_better).then_some(best)
     }
@@ -253,6 +257,7 @@ impl Round<'_> {
                 || is_stalled(self.view, previous)
                 || self.view.is_damaged(shard, previous)
         });
+        // `unfit` has the time at which each node was last seen to be unfit; `now` means that it still is.
         let is_fit = |store: &StoreId| {
             self.unfit.get(store).is_none_or(|observed_at| is_urgent && *observed_at < self.view.now)
         };
@@ -274,6 +279,7 @@ impl Round<'_> {
             report.map(|(_, position)| *position).unwrap_or_default()
         };
 
+        // The lowest rank wins, and earlier parts of the tuple take precedence.
         let rank = |store: StoreId| {
             let managed = self.managed.get(&store).copied().unwrap_or_default();
             (

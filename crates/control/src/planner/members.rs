@@ -26,6 +26,9 @@ const LEARNER_TIMEOUT_MICROS: u64 = 30_000_000;
 impl Round<'_> {
     /// Returns the next change to a replica group's members or learners, if one is needed and can be made
     /// now.
+    ///
+    /// Nothing changes until the group has had its leader for a while, or while it is sealed for a split or
+    /// merge. The members are changed by nominating the same leader (`manager`) again with the new list.
     pub(super) fn next_member(
         &mut self,
         shard: ShardId,
@@ -249,6 +252,7 @@ impl Round<'_> {
         }
 
         let count = self.learning.get(&store).copied().unwrap_or(0);
+        // Small groups are quick to copy, so a node may receive more of them at once.
         let small_count_max = self.map.groups.len() / self.view.alive.len().max(1) / SMALL_GROUPS_PART;
         count < LEARNING_PER_NODE_MAX
             || count < small_count_max && self.spread.bytes_of(shard) <= SMALL_GROUP_BYTES

@@ -235,6 +235,7 @@ impl Planner {
             if row.sealed_in.is_some() {
                 progress.sealed.get_or_insert(now);
             } else if progress.sealed.take().is_some() && progress.origin == row.origin {
+                // The seal has ended without a new origin, so the split or merge was given up.
                 progress.unsealed = Some(now);
             }
 

@@ -68,18 +68,17 @@ impl<'a> Round<'a> {
             let is_late = first_progress
                 .sealed
                 .is_some_and(|sealed_at| self.view.now.saturating_sub(sealed_at) >= SEALED_MICROS_MAX);
-            let is_final = is_sealed && self.is_final(&regrouping);
+            let has_applied_logs = is_sealed && self.have_members_applied_logs(&regrouping);
             let is_standalone_and_led =
                 || self.map.is_standalone() && regrouping.old.iter().all(|(_, row)| row.is_led());
-            if is_final || is_standalone_and_led() {
+            if has_applied_logs || is_standalone_and_led() {
                 self.changes
                     .push(Change::Regroup { groups: regrouping.epochs(), into: self.leaders(&regrouping) });
             } else if !is_sealed && self.may_seal(&regrouping, progress) {
                 self.changes.push(Change::Seal { groups: regrouping.epochs() });
             }
 
-            if is_final
-                || is_sealed && !is_late && row.members().as_slice().iter().all(|store| self.is_here(*store))
+            if has_applied_logs || is_sealed && !is_late && row.members().as_slice().iter().all(|store| self.is_here(*store))
             {
                 stay_sealed.extend(regrouping.old.iter().map(|(shard, _)| *shard));
             }
@@ -98,6 +97,8 @@ impl<'a> Round<'a> {
             let mut present = self.map.groups_of(id).peekable();
             let shards = namespace.settings.shards;
             let has_several = present.peek().is_some_and(|(first, _)| first.count < shards);
+            // With `groups auto`, a standalone node merges all groups into one. In a cluster, the policy
+            // decides.
             let automatic = || (has_several && self.map.is_standalone()).then_some(1);
             let Some(groups) = namespace.settings.groups.or_else(automatic) else { continue };
 
@@ -111,6 +112,8 @@ impl<'a> Round<'a> {
                     old_end = range.end();
                 }
 
+                // The old and the wanted groups end at the same shard, which completes one regrouping. If it
+                // has only one of each, that group is already as it should be.
                 if old_end == wanted.end() {
                     let done = std::mem::replace(&mut next, Regrouping { old: Vec::new(), new: Vec::new() });
                     if done.old.len() > 1 || done.new.len() > 1 {
@@ -194,7 +197,7 @@ impl<'a> Round<'a> {
     /// Returns whether every member has applied the whole log of every group that is sealed (has stopped
     /// accepting commands) for this split or merge. A report counts only for an epoch that has had a leader,
     /// because another epoch might yet commit more writes.
-    fn is_final(&self, regrouping: &Regrouping<'_>) -> bool {
+    fn have_members_applied_logs(&self, regrouping: &Regrouping<'_>) -> bool {
         regrouping.old.iter().all(|(shard, row)| {
             let reported = |store: &StoreId| self.view.sealed.get(shard)?.get(store).copied();
             let has_all = |store: &StoreId| {

@@ -18,6 +18,7 @@ impl<'a> Round<'a> {
             let first = decision.first;
             if let Some(is_done) = self.outcome(decision) {
                 self.changes.push(Change::Decide(Step::End { first, is_done }));
+                // These merges were needed despite the load, so the namespace is not split again for a while.
                 if is_done && matches!(decision.reason, Reason::Crossing | Reason::Ineffective) {
                     self.changes.push(Change::Decide(Step::Hold(Hold::Splits(first.namespace))));
                 }
@@ -40,20 +41,23 @@ impl<'a> Round<'a> {
     fn outcome(&self, decision: &Decision) -> Option<bool> {
         let groups = self.map.groups_in(decision.shards());
         let covered = groups.clone().map(|(shards, _)| shards).reduce(ShardRange::join);
-        let Some((first, row)) = groups.clone().next() else { return Some(false) };
+        let Some((first_group, row)) = groups.clone().next() else { return Some(false) };
         if covered != Some(decision.shards()) {
             return Some(false);
         }
 
-        let is_one_group = first.count == decision.count;
+        let is_one_group = first_group.count == decision.count;
         match decision.action {
-            Action::Split(index) if !is_one_group => Some(first.end() == index),
+            Action::Split(index) if !is_one_group => Some(first_group.end() == index),
             Action::Merge if is_one_group => Some(true),
             Action::Split(_) | Action::Merge => {
-                (!self.map.has_automatic_groups(first.first.namespace)).then_some(false)
+                (!self.map.has_automatic_groups(first_group.first.namespace)).then_some(false)
             }
             Action::MoveLeader(to) if !is_one_group || !self.is_up(to) => Some(false),
-            Action::MoveLeader(to) => (row.is_led() && row.manager()?.1 == to).then_some(true),
+            Action::MoveLeader(to) => {
+                let (_, leader) = row.manager()?;
+                (row.is_led() && leader == to).then_some(true)
+            }
         }
     }
 

@@ -101,15 +101,15 @@ impl Control {
         // Cancel the decommissioning of survivors. Release 0.3.0 does not know that change, so an older cluster gets it
         // only if all survivors are leaving: the map refuses to remove its last staying node.
         let leaving = survivors.iter().copied().filter(|store| map.is_leaving(*store));
-        let is_needed = Feature::CancelledRemovals.is_in(map.cluster_version())
+        let can_cancel = Feature::CancelledRemovals.is_in(map.cluster_version())
             || leaving.clone().count() == survivors.len();
-        let returns = leaving.filter(|_| is_needed && !is_mutated!("recovery-keeps-removals"));
-        let returns =
-            returns.map(|store| Change::SetNode { store, from: NodeState::Leaving, to: NodeState::Up });
+        let cancellations = leaving.filter(|_| can_cancel && !is_mutated!("recovery-keeps-removals"));
+        let cancellations =
+            cancellations.map(|store| Change::SetNode { store, from: NodeState::Leaving, to: NodeState::Up });
 
         let gone = lost.iter().copied().filter(|store| !map.has_left(*store));
         let remove = |store| Change::SetNode { store, from: map.state(store), to: NodeState::Left };
-        let mut changes: Vec<Change> = returns.chain(gone.map(remove)).collect();
+        let mut changes: Vec<Change> = cancellations.chain(gone.map(remove)).collect();
         if !changes.is_empty() {
             changes.extend(notices_to_standbys(&map));
             return changes;

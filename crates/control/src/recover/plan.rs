@@ -48,6 +48,7 @@ impl Recovery {
             recovery.notes.push(text.to_owned());
         }
 
+        // The shards without a majority, by namespace and by whether a complete replica survives.
         let mut counts: BTreeMap<(u16, bool), usize> = BTreeMap::new();
         for (shard, row) in &map.groups {
             if surviving_members(view, survivors, *shard, row).is_some() {

@@ -168,6 +168,7 @@ impl Run {
             match schedule.take(now) {
                 Some(due_at) => due.push(due_at),
                 None => {
+                    // The next operation is not due yet, so give back its share of `--requests`.
                     self.left.fetch_add(1, Relaxed);
                     break;
                 }

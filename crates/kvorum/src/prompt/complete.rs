@@ -213,6 +213,7 @@ fn match_case(word: &str, part: &str) -> String {
 /// Returns the syntax of the remaining arguments. Optional ones whose keywords were already typed are left
 /// out.
 fn rest(doc: &Doc, given: &[String]) -> String {
+    // The typed words that no required argument has taken yet.
     let mut words_left = given.len();
     let mut remaining: Vec<&str> = Vec::new();
 

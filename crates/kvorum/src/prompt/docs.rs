@@ -114,6 +114,9 @@ fn add(reply: Reply, container: &str, all: &mut Vec<Doc>) {
 }
 
 /// The syntax of an argument, and whether it is a key.
+///
+/// `reply` describes one argument in `COMMAND DOCS`. The syntax is as in Redis' manual: `[…]` is optional,
+/// `<a | b>` is a choice, and `...` repeats.
 fn argument(reply: Reply) -> (String, bool) {
     let mut name = String::new();
     let mut kind = String::new();
@@ -129,7 +132,7 @@ fn argument(reply: Reply) -> (String, bool) {
             "token" => token = value.text(),
             "flags" => flags = value.into_items().iter().map(Reply::text).collect(),
             "arguments" => {
-                parts = value.into_items().into_iter().map(|part| argument(part).0).collect::<Vec<String>>();
+                parts = value.into_items().into_iter().map(argument).map(|(syntax, _)| syntax).collect::<Vec<String>>();
             }
             _ => {}
         }

@@ -88,9 +88,10 @@ impl Pipe {
 
         let Some(change) = self.changes.note(words) else { return Ok(()) };
         let is_multi = name == b"multi" && words.len() == 1;
-        let is_confirmed = is_multi && self.accepts_multi;
+        // Another plain `MULTI` after one that has succeeded is not checked, which saves a round trip.
+        let is_known_to_succeed = is_multi && self.accepts_multi;
         self.accepts_multi = is_multi;
-        if !is_confirmed && self.flush()?.is_some_and(|reply| change.has_failed(&reply)) {
+        if !is_known_to_succeed && self.flush()?.is_some_and(|reply| change.has_failed(&reply)) {
             return self.stop("they would run in the wrong context");
         }
         Ok(())
@@ -107,6 +108,7 @@ impl Pipe {
         let mut last_reply = None;
         while self.replies < self.commands {
             let reply = self.connection.read().map_err(lost)?;
+            // A push message is not the reply to a command.
             self.replies += u64::from(!matches!(reply, Reply::Push(_)));
             if matches!(reply, Reply::Error(_)) {
                 self.errors += 1;

@@ -98,8 +98,11 @@ impl Session {
 
         let text = reply.text();
         let rest = text.strip_prefix("MOVED ").or_else(|| text.strip_prefix("ASK "))?;
-        let (host, port) = rest.split_once(' ')?.1.rsplit_once(':')?;
-        let host = if host.is_empty() { target.address.rsplit_once(':')?.0 } else { host };
+        let (_slot, address) = rest.split_once(' ')?;
+        let (host, port) = address.rsplit_once(':')?;
+        // An empty host means that of the server which has replied.
+        let current_host = || target.address.rsplit_once(':').map(|(host, _)| host);
+        let host = if host.is_empty() { current_host()? } else { host };
         Some(join_address(host, port)).filter(|address| !address.contains(char::is_control))
     }
 
@@ -282,6 +285,7 @@ fn flags(connection: &mut Connection, words: &[Vec<u8>]) -> std::io::Result<Opti
     let name = word(words, 0);
     let subcommand = format!("{name}|{}", word(words, 1).chars().take(NAME_CHARS_MAX).collect::<String>());
     let rows = connection.call(&["COMMAND", "INFO", &subcommand, &name])?.into_items();
+    // The row of an unknown name is nil, and the third item of any other lists the flags.
     let flags = rows.into_iter().find_map(|row| row.into_items().into_iter().nth(2));
     Ok(flags.map(|flags| flags.into_items().iter().map(Reply::text).collect()))
 }

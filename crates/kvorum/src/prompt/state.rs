@@ -46,6 +46,7 @@ impl Part {
 
 /// Returns the position of the first value of an option of `HELLO`.
 fn hello_option(words: &[Vec<u8>], name: &str) -> Option<usize> {
+    // The options follow the protocol version. `AUTH` has two values, and `SETNAME` has one.
     let mut index = 2;
     while index < words.len() && !is(words, index, name) {
         index += if is(words, index, "AUTH") { 3 } else { 2 };
@@ -120,6 +121,7 @@ impl State {
 
     /// Records `AUTH` or `HELLO`.
     fn note_login(&mut self, words: &[Vec<u8>]) {
+        // `AUTH` takes a password, or a user name and a password.
         let mut user_index = (words.len() > 2).then_some(1);
         if is(words, 0, "HELLO") {
             self.target.is_version_3 = is(words, 1, "3");
@@ -199,7 +201,8 @@ impl State {
     pub(super) fn restoring_commands(&self) -> Option<Vec<Vec<Vec<u8>>>> {
         let mut commands = Vec::new();
         if let Some(Past { namespace, moment }) = &self.past {
-            commands.push(command(&["ASOF", "CURSOR", &moment.as_ref()?.0]));
+            let (cursor, _time_ms) = moment.as_ref()?;
+            commands.push(command(&["ASOF", "CURSOR", cursor]));
             // A cursor is valid only in its own namespace.
             if namespace != self.namespace() {
                 commands.insert(0, command(&["SELECT", namespace]));

@@ -57,6 +57,7 @@ impl RedisFiles {
             }
             return Ok(());
         }
+        // Without a configuration of Redis, nothing says whether the snapshot or the log is current.
         if let ([one, other, ..], None) = (&used[..], self.append_only) {
             return Err(format!(
                 "a new store can load either {} or {}: move the outdated one away",

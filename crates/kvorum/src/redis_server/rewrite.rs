@@ -94,6 +94,7 @@ fn write(path: &Path, replacements: &[Replacement]) -> std::io::Result<()> {
 /// file that is included later could override them.
 fn set(lines: &mut Vec<Vec<u8>>, name: &str, arguments: &[String]) {
     let last = lines.iter().rposition(|line| is_directive(line, name) || is_directive(line, "include"));
+    // The new lines go to the end if the directive is absent, or an `include` follows its last line.
     let place = last.filter(|place| is_directive(&lines[*place], name)).unwrap_or(lines.len());
     let later = lines.split_off(place).into_iter().skip(1);
 

@@ -221,7 +221,8 @@ pub(super) const ADDRESSING: Setting = Setting {
         let choice = [("auto", None), ("path", Some(false)), ("host", Some(true))]
             .into_iter()
             .find(|(word, _)| *word == text);
-        settings.backup.is_virtual_host = choice.ok_or("auto, path or host")?.1;
+        let (_, is_virtual_host) = choice.ok_or("auto, path or host")?;
+        settings.backup.is_virtual_host = is_virtual_host;
         Ok(())
     },
     get: |settings| {
@@ -346,7 +347,8 @@ pub(super) const RESTORE_DAMAGED: Setting = Setting {
            shards, including outdated values.",
     set: |settings, text| {
         let choice = ON_DAMAGE.into_iter().find(|(word, _)| *word == text);
-        settings.backup.on_damage = choice.ok_or("refuse, omit or salvage")?.1;
+        let (_, on_damage) = choice.ok_or("refuse, omit or salvage")?;
+        settings.backup.on_damage = on_damage;
         Ok(())
     },
     get: |settings| {

@@ -69,9 +69,12 @@ impl<'m> Mount<'m> {
     }
 
     /// The lowest limit of the process' own group and those above it.
+    ///
+    /// `groups` is the text of `/proc/self/cgroup`, with lines of the form `ID:CONTROLLERS:PATH`.
     fn limit_bytes(&self, root: &Path, groups: &str) -> Option<u64> {
         let own_group = groups.lines().find_map(|line| {
-            let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+            let (_hierarchy_id, rest) = line.split_once(':')?;
+            let (controllers, group) = rest.split_once(':')?;
             let is_own = if self.is_unified {
                 controllers.is_empty()
             } else {

@@ -323,7 +323,7 @@ fn hint(unknown: &str, name: impl Fn(&Setting) -> String) -> String {
     }
 
     let candidates = TABLE.iter().map(name).map(|name| (strsim::jaro_winkler(unknown, &name), name));
-    match candidates.max_by(|a, b| a.0.total_cmp(&b.0)) {
+    match candidates.max_by(|(one, _), (other, _)| one.total_cmp(other)) {
         Some((similarity, name)) if similarity > 0.75 => format!(", did you mean {name:?}?"),
         _ => String::from("; `kvorum config --print` shows all"),
     }

@@ -23,6 +23,7 @@ fn quantity(text: &str, factor: impl Fn(&str) -> Option<u64>) -> Option<u64> {
         return None;
     }
 
+    // Compute with integers, to stay exact: 1.5 KiB is 15 × 1024 / 10.
     let scaled =
         format!("{whole}{fraction}").parse::<u128>().ok()?.checked_mul(factor(unit.trim())?.into())?;
     scaled.div_ceil(10_u128.checked_pow(fraction.len().try_into().ok()?)?).try_into().ok()
@@ -194,7 +195,8 @@ pub(super) fn show_required(value: Option<bool>) -> String {
 
 /// Parses `host:port`, where the host may be a name. An optional scheme tells subcommands whether to use TLS.
 pub(super) fn address(text: &str) -> Result<String, String> {
-    match split(text).1.to_socket_addrs().ok().and_then(|mut found| found.next()) {
+    let (_, without_scheme) = split(text);
+    match without_scheme.to_socket_addrs().ok().and_then(|mut found| found.next()) {
         Some(_) => Ok(text.to_owned()),
         None => Err(String::from(
             "an address such as 127.0.0.1:6379, [::1]:6379 or 0.0.0.0:0 (port 0: any free one)",

@@ -26,6 +26,8 @@ pub(crate) fn digest(record: &Record, time_ms: u64) -> Result<Option<u64>> {
 
     value.for_each_piece(&mut |elements| {
         for element in elements {
+            // A sum does not depend on the order of the elements. Where order matters, the index is hashed
+            // too.
             sum = sum.wrapping_add(match *element {
                 Element::Item(word) if matches!(value.value_type, ValueType::List | ValueType::Bloom) => {
                     hash(&(count, word))

@@ -100,6 +100,8 @@ pub(crate) fn write_value(value: &Value, to: &mut dyn Write) -> Result<()> {
                 }
                 Element::Field(field, value, time) => {
                     if let Some(earliest) = earliest {
+                        // An expiry time is stored relative to the earliest one, plus 1, because 0 means
+                        // none.
                         write_length(&mut body, time.map_or(0, |at| at - earliest + 1));
                     }
                     write_string(&mut body, field);

@@ -77,6 +77,7 @@ fn additions(key: &[u8], value_type: ValueType, elements: &[Element<'_>]) -> Res
         }
     }
 
+    // The first two words are the name and the key, so without elements there is no command.
     if words.len() > 2 {
         batch.push_words(&words);
     }

@@ -86,7 +86,10 @@ impl Builder<'_> {
     /// deleted from the stream. `claims` are ordered by id.
     fn add_entries(&mut self, value: &Value, claims: &[Claim<'_>]) -> Result<()> {
         let mut by_entry = claims.chunk_by(|(_, one), (_, next)| one.id == next.id).peekable();
-        let id_of = |claims: &[Claim<'_>]| claims[0].1.id;
+        let id_of = |claims: &[Claim<'_>]| {
+            let (_, pending) = claims[0];
+            pending.id
+        };
 
         value.for_each_piece(&mut |elements| {
             for element in elements {

@@ -169,6 +169,7 @@ fn expiry_argument(words: &Words) -> Option<(usize, u64)> {
         b"HSETEX" | b"HGETEX" | b"GETEX" => 2,
         b"SET" => 3,
         b"RESTORE" => 4,
+        // The options follow the name, the number of keys, and that many pairs of key and value.
         b"MSETEX" => usize::try_from(parse_i64(words.get(1)?)?).ok()?.checked_add(1)?.checked_mul(2)?,
         _ => return None,
     };
@@ -179,8 +180,10 @@ fn expiry_argument(words: &Words) -> Option<(usize, u64)> {
         match word.to_ascii_uppercase().as_slice() {
             b"PXAT" => return Some((index + 1, 1)),
             b"EXAT" => return Some((index + 1, 1000)),
+            // This option of `RESTORE` makes its time to live, the word at index 2, an absolute time.
             b"ABSTTL" => return Some((2, 1)),
             b"FIELDS" => return None,
+            // Skip the value to compare with, which could look like an option.
             b"IFEQ" | b"IFNE" => _ = options.next(),
             _ => {}
         }

@@ -40,6 +40,7 @@ impl Layout {
         options: &TableOptions,
     ) -> Result<Layout> {
         let mapper = RowMapper::new(options)?;
+        // Excel lets a first line such as `sep=;` declare the separator.
         let declared = match open()?.fill_buf()? {
             [b's', b'e', b'p', b'=', separator, b'\r' | b'\n', ..]
             | [b'"', b's', b'e', b'p', b'=', separator, b'"', ..] => Some(*separator),
@@ -70,6 +71,7 @@ impl Layout {
             }
         }
 
+        // The best separator gives several columns, and the most rows with as many fields as the header.
         let rank = |layout: &Layout| (layout.columns.len() > 1).then_some(layout.even_rows);
         layouts.sort_by_key(|layout| std::cmp::Reverse(rank(layout)));
         if let [best, next, ..] = &layouts[..]

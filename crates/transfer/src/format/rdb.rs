@@ -103,6 +103,7 @@ pub(crate) fn read_within(input: &mut dyn BufRead, value_bytes_max: usize, sink:
         input.input.read_exact(&mut stored).context("the file is truncated in its checksum")?;
     }
     match u64::from_le_bytes(stored) {
+        // A checksum of zero means that the file was saved without one.
         0 => Ok(false),
         stored if stored == input.digest.finalize() => Ok(true),
         _ => fail!("the checksum is wrong: the file is damaged"),
@@ -134,6 +135,8 @@ struct FileState {
 }
 
 impl FileState {
+    /// Reads Valkey's record of a running import of slots (a name, and ranges of slots), and adds these slots
+    /// to `foreign_slots`.
     fn note_slot_import(&mut self, from: &mut Reader<'_>) -> Result<()> {
         from.string()?;
         for _ in 0..from.length()? {

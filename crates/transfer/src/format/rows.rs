@@ -60,6 +60,12 @@ fn position(cells: &[Cell<'_>], name: &str) -> Result<usize, String> {
         .ok_or_else(|| format!("{name} is missing"))
 }
 
+/// Returns the text in the column `name`, or the message that the column is missing.
+fn text_in<'c>(cells: &'c [Cell<'_>], name: &str) -> Result<&'c str, String> {
+    let (_, text) = &cells[position(cells, name)?];
+    Ok(text.as_ref())
+}
+
 impl<'o> RowMapper<'o> {
     /// Parses the key template, such as `user:{id}`, into text and column names. Fails if it names no column.
     pub(super) fn new(options: &'o TableOptions) -> Result<RowMapper<'o>> {
@@ -97,9 +103,10 @@ impl<'o> RowMapper<'o> {
         let mut numeric = Vec::new();
         for name in &self.options.numbers {
             let index = position(&cells, name)?;
-            if !cells[index].1.trim().is_empty() && !numeric.contains(&index) {
-                let number = normalize_number(&cells[index].1, self.options.decimal_comma);
-                cells[index].1 =
+            let (_, text) = &mut cells[index];
+            if !text.trim().is_empty() && !numeric.contains(&index) {
+                let number = normalize_number(text, self.options.decimal_comma);
+                *text =
                     number.ok_or_else(|| format!("{name} is not a number (see --decimal)"))?.into();
                 numeric.push(index);
             }
@@ -109,7 +116,7 @@ impl<'o> RowMapper<'o> {
         for part in &self.key {
             key.extend_from_slice(match part {
                 KeyPart::Text(text) => text.as_bytes(),
-                KeyPart::Column(name) => match cells[position(&cells, name)?].1.trim() {
+                KeyPart::Column(name) => match text_in(&cells, name)?.trim() {
                     "" => return Err(format!("the key column {name} is empty")),
                     text => text.as_bytes(),
                 },
@@ -117,7 +124,7 @@ impl<'o> RowMapper<'o> {
         }
 
         let value = if let Some(name) = &self.options.value {
-            Value::string(cells[position(&cells, name)?].1.as_bytes())
+            Value::string(text_in(&cells, name)?.as_bytes())
         } else if self.options.as_json {
             Value::string(document.map_or_else(|| json_object(&cells, &numeric), str::to_owned).as_bytes())
         } else {

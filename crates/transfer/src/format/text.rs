@@ -26,6 +26,7 @@ pub(crate) fn decode<'i>(
             Some(encoding) => (encoding, 0),
             None => fail!("unknown encoding {label:?}: use a name such as windows-1252, latin2 or shift_jis"),
         },
+        // Without a mark or a label, UTF-16 is recognized by the zero bytes of two ASCII characters.
         (_, _, [1..=0x7f, 0, 1..=0x7f, 0, ..]) => (UTF_16LE, 0),
         (_, _, [0, 1..=0x7f, 0, 1..=0x7f, ..]) => (UTF_16BE, 0),
         _ => (UTF_8, 0),

@@ -177,9 +177,10 @@ fn agree_on_layout(file: &InputFile, table: &TableOptions, observer: &dyn Observ
     let open = || text::decode(file.reader()?, table.encoding.as_deref());
     let layout = Layout::detect(&|| open().map(|(text, _)| text), table)?;
 
+    let (_, encoding) = open()?;
     observer.note(&format!(
         "{}, {}, key = {}",
-        open()?.1,
+        encoding,
         layout.describe(),
         table.key.as_deref().unwrap_or_default()
     ));
@@ -243,6 +244,7 @@ fn append_only_files(path: &Path) -> Result<Vec<PathBuf>> {
             field(b"file").filter(|name| !name.iter().any(|byte| *byte == b'/' || byte.is_ascii_control()));
         match (file.map(|name| manifest.with_file_name(OsStr::from_bytes(name))), field(b"type")) {
             _ if line.trim().is_empty() || line.starts_with('#') => {}
+            // The types are `b` for the base file, `i` for an incremental one, and `h` for an obsolete one.
             (Some(file), Some(b"b")) => files.insert(0, file),
             (Some(file), Some(b"i")) => files.push(file),
             (Some(_), Some(b"h")) => {}

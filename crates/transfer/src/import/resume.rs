@@ -53,6 +53,9 @@ pub(super) fn confirm_position(
 
 /// Returns why the saved position of an interrupted import cannot be trusted, or `None` if nothing has been read yet or
 /// the import's own keys at the target confirm it.
+///
+/// Those keys are the bookmark, which each namespace loses if it is emptied or replaced, and the position
+/// key, which has the number of the last executed command.
 fn objection(
     state: &Checkpoint,
     client: &mut Client,

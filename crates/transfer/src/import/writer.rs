@@ -26,8 +26,10 @@ pub(super) struct Writer<'o> {
     replayer: Option<Replayer>,
     /// Whether the loader has received writes since the last checkpoint.
     is_loading: bool,
-    /// The name and the number of the latest consecutive assignments.
-    streak: (Option<&'static str>, u64),
+    /// The name of the last command, if it was an assignment.
+    streak_name: Option<&'static str>,
+    /// The number of assignments with that name that directly preceded it.
+    streak_length: u64,
 }
 
 impl<'o> Writer<'o> {
@@ -46,7 +48,8 @@ impl<'o> Writer<'o> {
             namespaces,
             replayer: None,
             is_loading: false,
-            streak: (None, 0),
+            streak_name: None,
+            streak_length: 0,
         }
     }
 
@@ -59,7 +62,8 @@ impl<'o> Writer<'o> {
         Ok(())
     }
 
-    /// Places the bookmark, which must precede the first write.
+    /// Places the bookmark, a key in each namespace whose loss shows that the namespace was emptied or
+    /// replaced. This must precede the first write. Does nothing if an earlier run has written all records.
     pub(super) fn begin(&mut self, has_commands: bool, observer: &dyn Observer) -> Result<()> {
         let state = &mut self.ledger.state;
         if state.is_complete {
@@ -154,9 +158,10 @@ impl<'o> Writer<'o> {
         }
 
         let name = assignment_name(&words);
-        let continues_streak = name.is_some() && name == self.streak.0;
-        self.streak = (name, if continues_streak { self.streak.1 + 1 } else { 0 });
-        if self.streak.1 > STREAK_MIN {
+        let continues_streak = name.is_some() && name == self.streak_name;
+        self.streak_name = name;
+        self.streak_length = if continues_streak { self.streak_length + 1 } else { 0 };
+        if self.streak_length > STREAK_MIN {
             self.begin_loading()?;
             return self.loader.assign(&namespace, &words);
         }
@@ -186,6 +191,9 @@ impl<'o> Writer<'o> {
     }
 
     /// Completes all writes, and saves the position.
+    ///
+    /// Fails if a namespace has lost its bookmark key, and therefore earlier writes. Does nothing once the
+    /// import is complete.
     pub(super) fn checkpoint(&mut self) -> Result<()> {
         if self.ledger.state.is_complete {
             return Ok(());

@@ -176,6 +176,7 @@ fn missing_commands(source: &mut Client) -> Result<Vec<String>> {
     for name in statistics.0.keys().filter_map(|name| name.strip_prefix("cmdstat_")) {
         if kvorum_model::find(name.as_bytes()).is_none() {
             let spec = source.ask(&[b"COMMAND", b"INFO", name.as_bytes()])?;
+            // The third item of a command's description lists its flags.
             let has = |flag: &[u8]| spec.at(0).at(2).items().iter().any(|found| found.bytes() == flag);
             if (has(b"write") || has(b"readonly")) && !has(b"admin") {
                 missing.push(name.to_uppercase());

@@ -64,8 +64,9 @@ impl Follower {
 
         let origin = locked(&link.origin).clone();
         let copy = &mut target.state.copies[self.index];
-        if origin.0 != copy.replication_id {
-            (copy.replication_id, copy.address) = origin;
+        if origin.replication_id != copy.replication_id {
+            copy.replication_id = origin.replication_id;
+            copy.address = origin.address;
             target.save()?;
         }
 
@@ -80,6 +81,7 @@ impl Follower {
         let since_failure = self.replayer.since_failure.replace(Vec::new()).unwrap_or_default();
         for (database, words, has_succeeded) in since_failure {
             pending.note_command(&database, &words, has_succeeded);
+            // A flush names no keys, so after one that may have failed, all keys must be compared.
             if !has_succeeded && words[0].starts_with(b"FLUSH") {
                 pending.note_gap();
             }

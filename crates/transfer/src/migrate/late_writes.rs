@@ -74,6 +74,7 @@ impl Witness {
                 if position.offset == start_offset && !matches!(worker.poll(target.observer), Ok(None)) {
                     fail!("{UNKNOWN}");
                 }
+                // More may follow while the link runs, or while the stream on disk may have unread commands.
                 Ok(!worker.has_ended() || position.offset > start_offset || link.spool.end() > received)
             }
             Witness::Notifications(subscription) => {

@@ -87,6 +87,7 @@ impl FullSync {
             };
 
             file.write_all(bytes).context("cannot save the snapshot")?;
+            // Keep the last bytes received, as many as the mark has, because it can span two reads.
             tail.extend_from_slice(&bytes[bytes.len().saturating_sub(mark.len())..]);
             tail.drain(..tail.len().saturating_sub(mark.len()));
 
@@ -104,9 +105,16 @@ impl FullSync {
 pub(super) struct Link {
     pub(super) spool: Spool,
     locator: Arc<Locator>,
-    /// The replication id of the stream, and the address from which it last came.
-    pub(super) origin: Mutex<(String, String)>,
+    pub(super) origin: Mutex<Origin>,
     contact: Mutex<Contact>,
+}
+
+/// Where a replication stream comes from.
+#[derive(Clone, Default)]
+pub(super) struct Origin {
+    pub(super) replication_id: String,
+    /// The address from which the stream last came.
+    pub(super) address: String,
 }
 
 struct Contact {
@@ -124,7 +132,9 @@ impl Contact {
 }
 
 impl Link {
-    /// Starts to append to the spool. The worker's result is a snapshot that the source offers instead of the stream.
+    /// Starts a thread that appends the replication stream to the spool, its copy on disk. The thread uses
+    /// the connection `open` first, if there is one, and reconnects after failures. Its result is a snapshot
+    /// that the source offers instead of the stream.
     pub(super) fn start(
         directory: &Path,
         copy: &CopyState,
@@ -135,7 +145,7 @@ impl Link {
         let link = Arc::new(Link {
             spool,
             locator: Arc::clone(locator),
-            origin: Mutex::new((copy.replication_id.clone(), copy.address.clone())),
+            origin: Mutex::new(Origin { replication_id: copy.replication_id.clone(), address: copy.address.clone() }),
             contact: Mutex::new(Contact::before(&segment)),
         });
 
@@ -161,7 +171,7 @@ impl Link {
         segment: &mut File,
         signals: &Signals,
     ) -> Result<Option<FullSync>> {
-        let id = locked(&self.origin).0.clone();
+        let id = locked(&self.origin).replication_id.clone();
         if !continues(info, &id) {
             return Err(other_history(&primary.address));
         }
@@ -173,7 +183,7 @@ impl Link {
             return if has_kept(info, &id) { Ok(Some(sync)) } else { Err(other_history(&primary.address)) };
         };
 
-        *locked(&self.origin) = (new_id.to_owned(), primary.address.clone());
+        *locked(&self.origin) = Origin { replication_id: new_id.to_owned(), address: primary.address.clone() };
         signals.note(format!("{} continues the replication stream", primary.address));
         self.receive(connection, segment, signals).map(|()| None)
     }
@@ -186,7 +196,7 @@ impl Link {
     }
 
     fn is_source_stopping(&self) -> bool {
-        let address = locked(&self.origin).1.clone();
+        let address = locked(&self.origin).address.clone();
         let info = self.locator.connect(&address).and_then(|mut client| client.info("server"));
         info.is_ok_and(|info| info.number("shutdown_in_milliseconds") > 0)
     }

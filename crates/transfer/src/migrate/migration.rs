@@ -182,6 +182,9 @@ impl<'m> Migration<'m> {
     }
 
     /// Compares all keys of both sides. Afterwards each key is equal or pending, unless there is a new gap.
+    ///
+    /// A pending key is listed for another comparison. A gap means that keys may differ that are not listed;
+    /// a successful run clears an earlier one. `check` is called for each page, and can end the run.
     pub(super) fn compare_all(&mut self, check: Check<'_>) -> Attempt<()> {
         self.catch_up()?;
         self.target.check_still_held()?;

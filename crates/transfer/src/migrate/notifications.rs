@@ -99,8 +99,8 @@ fn listen(primary: &Endpoint, pattern: &str, inbox: &Mutex<Inbox>, signals: &Sig
     locked(inbox).events.has_gap = true;
     locked(inbox).server = Some(primary.address.clone());
 
-    let mut sent = 0;
-    let mut awaited = 0u32;
+    let mut sent_barrier = 0;
+    let mut unanswered_pings = 0u32;
     let mut keep_alive = Interval::of_seconds(KEEP_ALIVE_SECONDS);
     let mut previous = Reply::Nil;
     while signals.is_wanted() {
@@ -108,12 +108,12 @@ fn listen(primary: &Endpoint, pattern: &str, inbox: &Mutex<Inbox>, signals: &Sig
             return Err(connection.lost(&std::io::Error::other("it is no longer the primary")));
         };
 
-        if requested > sent || keep_alive.is_due() {
-            sent = requested;
-            awaited += 1;
-            connection.send(&Batch::of(&[b"PING", sent.to_string().as_bytes()]))?;
+        if requested > sent_barrier || keep_alive.is_due() {
+            sent_barrier = requested;
+            unanswered_pings += 1;
+            connection.send(&Batch::of(&[b"PING", sent_barrier.to_string().as_bytes()]))?;
         }
-        if awaited == 0 && !has_data(&mut connection)? {
+        if unanswered_pings == 0 && !has_data(&mut connection)? {
             continue;
         }
 
@@ -122,7 +122,7 @@ fn listen(primary: &Endpoint, pattern: &str, inbox: &Mutex<Inbox>, signals: &Sig
         if message.at(0).bytes() == b"pong" {
             let barrier = message.at(1).text().parse().unwrap_or(0);
             locked(inbox).passed = barrier;
-            awaited = awaited.saturating_sub(1);
+            unanswered_pings = unanswered_pings.saturating_sub(1);
         } else {
             locked(inbox).events.add(&message, &previous);
         }
@@ -147,6 +147,8 @@ impl Events {
     /// Records the key of a keyspace notification, and whether it was written rather than expired or evicted. If the
     /// recorded keys take too much memory, they are dropped and noted as lost.
     fn add(&mut self, message: &Reply, previous: &Reply) {
+        // A message consists of `pmessage`, the pattern, the channel `__keyevent@DATABASE__:EVENT`, and the
+        // key.
         let channel = printable(message.at(2).bytes());
         let key = message.at(3).bytes();
         let parts = channel.strip_prefix("__keyevent@").and_then(|rest| rest.split_once("__:"));

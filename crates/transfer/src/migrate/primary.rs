@@ -119,7 +119,7 @@ impl Primary {
                 }
 
                 // After a failover, the reader is connected to a replica.
-                let address = locked(&follower.link.origin).1.clone();
+                let address = locked(&follower.link.origin).address.clone();
                 self.reader.take_if(|reader| reader.fetcher.client.endpoint.address != address);
                 follower.advance(target, &mut self.pending)
             }
@@ -150,8 +150,9 @@ impl Primary {
         }
 
         loop {
+            // `None` means that the writes are not being received from the server that was just inspected.
             let has_arrived = match &self.feed {
-                Feed::Stream(follower) => (locked(&follower.link.origin).0 == info.get("master_replid"))
+                Feed::Stream(follower) => (locked(&follower.link.origin).replication_id == info.get("master_replid"))
                     .then(|| follower.position.offset >= info.number("master_repl_offset")),
                 Feed::Notifications(subscription) => subscription.has_passed(&address),
             };

@@ -123,6 +123,7 @@ impl Round<'_, '_> {
         self.target.claim(&namespace)?;
 
         let keys = Vec::from_iter(items.iter().map(|(key, _)| *key));
+        // The hash and the expiry time of each key that exists at the target.
         let mut stored = vec![None; items.len()];
         self.target.fetcher.fetch(&namespace, &keys, &mut |index, item| {
             stored[index] = summary(&item, has_exact_times)?;

@@ -63,7 +63,8 @@ impl Sentinels {
     }
 
     pub(super) fn primary(&self) -> Result<String> {
-        Ok(address_of(&self.best()?.1))
+        let (_, primary) = self.best()?;
+        Ok(address_of(&primary))
     }
 
     /// Returns the timeouts of all sentinels that respond. Fails if the others could start a failover.

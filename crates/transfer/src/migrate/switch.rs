@@ -134,12 +134,14 @@ fn conclude(
 
     copy_libraries(migration)?;
     copy_search_indexes(migration)?;
+    // After a quarter of the pause, only empty keys and those that may have missed a write are read.
     let bytes_max =
         || if began.elapsed() < pause / 4 { pause.as_secs().max(1) * COMPARED_BYTES_PER_SECOND } else { 0 };
     migration.catch_up()?;
 
     // Without a pause, keys go on expiring, but the target lets them expire too.
     let overdue = Vec::from_iter(migration.primaries.iter().map(|primary| primary.pending.list(None)));
+    // A key stays pending if a write to it arrives while it is read, so there are a few rounds.
     for _ in 0..3 {
         migration.reconcile_pending(None, &|| is_in_time().map(|()| bytes_max()))?;
     }
@@ -148,6 +150,7 @@ fn conclude(
     if writes(migration) != writes_before {
         return decline("the source has accepted writes during the switch");
     }
+    // A gap means that keys may differ that are not listed as pending.
     if migration.has_gap() {
         return decline(
             "the source has failed over or changed whole databases during the comparison; try again, if necessary with a longer --pause",

@@ -73,6 +73,8 @@ pub(super) fn node_id(client: &mut Client) -> Result<String> {
 fn parse_line(line: &str) -> (&str, Slots) {
     let mut slots = Slots::new();
     let mut moving = Slots::new();
+    // The epoch is the seventh field. From the ninth on, each is a slot, a range such as `0-99`, or a slot in
+    // migration such as `[5->-NODE]`.
     for word in line.split(' ').skip(8) {
         if let Some(migration) = word.strip_prefix('[') {
             moving.extend(migration.split('-').next().and_then(|slot| slot.parse::<u16>().ok()));
@@ -93,6 +95,7 @@ pub(crate) fn owners(client: &mut Client) -> Result<BTreeMap<String, Slots>> {
     let mut owners = BTreeMap::<_, Slots>::new();
     let own_host = client.endpoint.address.rsplit_once(':').map_or("", |(host, _)| host);
     for range in ranges.items() {
+        // A range consists of its first slot, its last slot, and the primary as `[host, port, …]`.
         let slot_at = |index| range.at(index).number().and_then(|slot| u16::try_from(slot).ok());
         let (Some(first), Some(last), Some(port)) = (slot_at(0), slot_at(1), range.at(2).at(1).number())
         else {

@@ -64,6 +64,7 @@ fn fetch(
         }
     };
 
+    // The number of reply items for each element.
     let width = if matches!(value_type, ValueType::Hash | ValueType::SortedSet) { 2 } else { 1 };
     let mut value = Value::new(value_type);
     let mut top_id = 0;
@@ -264,6 +265,7 @@ fn read_consumers(
             return Ok(());
         }
 
+        // An entry consists of its id, its consumer, its idle time and its number of deliveries.
         for entry in page.items() {
             let index = group.consumers.iter().position(|known| known.name == entry.at(1).bytes());
             let consumer = index.unwrap_or_else(|| {

@@ -65,6 +65,7 @@ pub(super) fn read_pages(
         fail!("invalid reply to {}", length_command.escape_ascii())
     };
 
+    // The number of elements of average size that fit into one page.
     let fitting = IN_FLIGHT_BYTES_MAX.saturating_mul(length).checked_div(bytes).unwrap_or(u64::MAX);
     let mut next = Some("0".to_owned());
     let mut count = fitting.clamp(1, PAGE_ELEMENTS_MAX);

@@ -12,6 +12,8 @@ const IMPLIED: [[&str; 2]; 3] =
 
 /// Gives the namespace `into` each index of the database `from`, in place of another definition with the same name.
 /// Returns a description of each index that the target has refused, or why the source does not list them.
+///
+/// The outer error is a failure of a connection or a server. A source without search has no indexes.
 pub(crate) fn copy_indexes(
     source: &mut Client,
     from: &str,

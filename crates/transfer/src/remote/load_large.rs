@@ -39,6 +39,8 @@ pub(crate) fn build(connection: &mut Connection, temporary: &[u8], record: &Reco
     let renewal = [b"EXPIRE", temporary, LIFETIME_SECONDS];
     let mut exists = false;
     rebuild(temporary, &record.value, &mut |piece| {
+        // `EXPIRE` returns 1 if the key exists, so the first and last replies show that before and after the
+        // piece.
         let mut batch = Batch::of(&renewal);
         batch.append(piece);
         batch.push(&renewal);
@@ -82,6 +84,7 @@ fn publish(connection: &mut Connection, temporary: &[u8], record: &Record) -> Re
     push_rename(&mut batch, temporary, record);
     batch.push(&[b"EXEC"]);
 
+    // The second reply within that of `EXEC` belongs to `RENAME`. It is nil if `WATCH` has aborted.
     match connection.pipeline(&batch)?.last().map_or(&Reply::Nil, |replies| replies.at(1)) {
         Reply::Nil => Err(disturbed()),
         Reply::Error(text) if have_all_fields_expired(text, record) => {

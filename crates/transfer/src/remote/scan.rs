@@ -139,7 +139,8 @@ impl Scanner {
         node.map_or(Ok(()), |node| self.reader.connect(&node))
     }
 
-    /// Returns whether the scan may have passed on a key twice, because its slot has moved.
+    /// Returns whether the scan may have passed on a key twice: a slot was read again after it had moved, and
+    /// the set of seen keys no longer remembers all of them.
     pub(crate) fn may_repeat_keys(&self) -> bool {
         self.seen.has_forgotten && self.position.cluster.as_ref().is_some_and(|cluster| cluster.repeats_slots)
     }

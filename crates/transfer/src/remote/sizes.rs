@@ -57,10 +57,16 @@ fn estimate_by_lengths(client: &mut Client, namespace: &str, keys: &[&[u8]]) -> 
     };
 
     let lengths =
-        ask_each(client, namespace, keys, |batch, index, key| batch.push(&[measure(index).0, key]))?;
+        ask_each(client, namespace, keys, |batch, index, key| {
+            let (length_command, _) = measure(index);
+            batch.push(&[length_command, key]);
+        })?;
 
     let size = |(index, length): (usize, &Result<Reply, String>)| match length {
-        Ok(length) => length.number().unwrap_or(0).saturating_mul(measure(index).1),
+        Ok(length) => {
+            let (_, unit_bytes) = measure(index);
+            length.number().unwrap_or(0).saturating_mul(unit_bytes)
+        }
         // A key of unknown size is requested by itself.
         Err(_) => IN_FLIGHT_BYTES_MAX,
     };

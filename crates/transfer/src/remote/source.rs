@@ -96,6 +96,7 @@ impl SourceReader {
         let expirations = if missing.is_empty() { None } else { self.count_expirations()? };
         for (index, elapsed_ms) in missing {
             let has_expired = match &lifetimes[index] {
+                // `PTTL` returns -1 for a key without a time to live.
                 Ok(Reply::Integer(-1)) => false,
                 Ok(Reply::Integer(ms @ 0..)) => ms.cast_unsigned() <= elapsed_ms + EXPIRY_MARGIN_MS,
                 // The key was gone before its time to live could be read.
@@ -211,6 +212,7 @@ fn read_unchanged(
     let is_watched = refusable(connection.call(&[b"WATCH", key]))?.is_ok();
     let value = fetch_in_pages(connection, key, bytes, &mut |bytes| throttle.wait(bytes))?;
 
+    // An empty transaction is aborted, with a nil reply, if the watched key has changed.
     let mut check = Batch::of(&[b"MULTI"]);
     check.push(&[b"EXEC"]);
     if is_watched && connection.pipeline(&check)?.last() == Some(&Reply::Nil) {

@@ -21,7 +21,12 @@ const COMPARED_BYTES_MAX: u64 = 8 << 20;
 const ELEMENTS_PER_SCRIPT: usize = 200;
 
 /// The value of an element as the script takes it, and its expiry time.
-type State = (Vec<u8>, Option<u64>);
+#[derive(Default, PartialEq)]
+struct State {
+    /// Empty if the element is absent, and otherwise `=` followed by its value.
+    value: Vec<u8>,
+    expires_at: Option<u64>,
+}
 
 pub(super) struct ElementRestorer {
     /// Reads the end of the period.
@@ -149,6 +154,7 @@ impl ElementWriter {
             &times[1],
         ];
 
+        // A script without elements changes only the expiry time of the key.
         if times[0] != times[1] {
             scripts.batch.push(&head);
             scripts.keys.push(index);
@@ -197,15 +203,17 @@ impl ElementWriter {
         }
 
         let arguments = |(name, [mut past, mut until]): (Vec<u8>, [State; 2])| {
-            if until.1.is_some_and(|time| time <= now_ms) {
+            if until.expires_at.is_some_and(|time| time <= now_ms) {
                 until = State::default();
             }
-            if past.1.is_some_and(|time| time <= now_ms) {
-                past = if self.expires || until.0.is_empty() { State::default() } else { (past.0, until.1) };
+            // The past value would have expired by now. It gets the expiry time from the end of the period,
+            // unless such values are to be deleted or the element is gone anyway.
+            if past.expires_at.is_some_and(|time| time <= now_ms) {
+                past = if self.expires || until.value.is_empty() { State::default() } else { State { value: past.value, expires_at: until.expires_at } };
             }
 
-            let text = |(value, time): State| {
-                if value.is_empty() { value } else { [time_text(time), value].concat() }
+            let text = |State { value, expires_at }: State| {
+                if value.is_empty() { value } else { [time_text(expires_at), value].concat() }
             };
             (past != until).then(|| [name, text(past), text(until)])
         };
@@ -237,9 +245,9 @@ fn time_text(time: Option<u64>) -> Vec<u8> {
 fn state_of<'e>(element: &Element<'e>) -> Option<(&'e [u8], State)> {
     let marked = |value: &[u8]| [b"=", value].concat();
     match *element {
-        Element::Item(member) => Some((member, (marked(b""), None))),
-        Element::Scored(member, score) => Some((member, (marked(double_text(score).as_bytes()), None))),
-        Element::Field(field, value, time) => Some((field, (marked(value), time))),
+        Element::Item(member) => Some((member, State { value: marked(b""), expires_at: None })),
+        Element::Scored(member, score) => Some((member, State { value: marked(double_text(score).as_bytes()), expires_at: None })),
+        Element::Field(field, value, time) => Some((field, State { value: marked(value), expires_at: time })),
         Element::Entry(..) => None,
     }
 }

@@ -110,6 +110,8 @@ impl Feed {
     /// whether it has removed the key. Both are false for a key without changes.
     pub(super) fn last_changes(&mut self, keys: &[&[u8]]) -> Result<Vec<LastChange>> {
         let newest = self.newest_changes(keys, None)?;
+        // Times cannot order the changes within the period's last millisecond. A change there belongs to the
+        // period if it is also its key's newest one before the first change after the period.
         let earlier = match self.first_later(newest.iter().flatten())? {
             Some(cursor) => Some(self.newest_changes(keys, Some(&cursor))?),
             None => None,

@@ -207,6 +207,8 @@ impl Rewind {
     }
 
     /// Opens the connections that rewind the namespace with this index: for its change feed, its past, and its present.
+    ///
+    /// The past is the state at the moment to which the rewind returns.
     fn connect(&self, index: usize) -> Result<NamespaceRun> {
         let endpoint = &self.client.endpoint;
         let name = self.namespaces[index].as_str();

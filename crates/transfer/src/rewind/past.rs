@@ -42,6 +42,9 @@ pub(super) fn record_of(item: Item) -> Result<Option<Record>> {
 }
 
 /// Reads `keys` with a fetcher of the past, and passes them to `each` in groups.
+///
+/// The fetcher reads the namespace as of an earlier moment. Values beyond `MEMORY_BYTES_MAX` are dropped at
+/// first, and read again in later requests.
 pub(super) fn read_groups(
     fetcher: &mut Fetcher,
     namespace: &Namespace,

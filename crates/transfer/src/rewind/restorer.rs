@@ -329,6 +329,8 @@ impl Restorer {
 
         let changes = self.feed.last_changes(&keys)?;
         let existing: Vec<_> = (0..keys.len()).filter(|index| !changes[*index].has_removed_key).collect();
+        // Unless such keys are to be deleted, a past time to live that has ended is replaced by the present
+        // one.
         let (states, time_ms) = self.read_present(
             &existing.iter().map(|index| keys[*index]).collect::<Vec<_>>(),
             &mut |index, present, now_ms| {
@@ -427,7 +429,8 @@ impl Restorer {
 
         // A flush, another rewind, or a late write of an earlier attempt may have changed it before the `WATCH`.
         let (states, time_ms) = self.read_present(&[temporary], &mut |_, _, _| Ok(()))?;
-        if states[0].0.map(|(digest, _)| digest) != exact_digest(record, time_ms)? {
+        let (state, _bytes) = states[0];
+        if state.map(|(digest, _)| digest) != exact_digest(record, time_ms)? {
             let key = describe_key(&self.namespace, &record.key);
             return Err(Error::Transient(format!(
                 "the temporary copy of the {key} differs from its past value"
@@ -438,6 +441,8 @@ impl Restorer {
 }
 
 /// Executes `writes` as a transaction. Returns `false` if a watched key has changed.
+///
+/// A `RENAME` that fails because all fields of one of the `pending` hashes have expired is not an error.
 fn commit(connection: &mut Connection, writes: &Batch, pending: &[Pending]) -> Result<bool> {
     // If `MULTI` were refused within a pipeline, the writes would be executed without their condition.
     connection.call(&[b"MULTI"])?;

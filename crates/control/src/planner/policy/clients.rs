@@ -35,6 +35,7 @@ impl Pass<'_> {
     /// not move back and forth.
     pub(super) fn follow_clients(&mut self, groups: &[Group<'_>]) -> BTreeMap<ShardId, StoreId> {
         let traffic = self.traffic(groups);
+        // The commands per second of all groups that each node leads.
         let mut led: BTreeMap<StoreId, u64> = BTreeMap::new();
         for (group, traffic) in groups.iter().zip(&traffic) {
             *led.entry(group.leader).or_default() += traffic.total;

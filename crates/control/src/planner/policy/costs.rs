@@ -16,13 +16,18 @@ const RELIEF_MIN: f64 = 0.1;
 
 impl Pass<'_> {
     /// Returns whether moving the smaller part of a group to another node is expected to be worth its costs.
+    ///
+    /// `cut` is the proposed boundary between the two parts. Costs are relative to that of a simple command.
     pub(super) fn pays(&self, group: &Group<'_>, cut: &Cut) -> bool {
         let usage = group.usage;
         let rate = usage.rate.max(1.0);
 
         // The time under the latch moves completely. The rest is the handling of commands and messages.
         let handling = rate / usage.work().max(1.0);
+        // The share of the moved load that the old leader keeps: it follows the new group, and forwards the
+        // commands that its own clients send there.
         let stays = handling * (FOLLOWER_COST + (FORWARD_COST - FOLLOWER_COST) * usage.received / rate);
+        // The new load from commands that would use both groups.
         let added = usage.load * handling * CROSSING_COST * cut.crossing() / rate;
         let relief = cut.smaller(|usage| usage.load) * (1.0 - stays) - added;
 

@@ -128,7 +128,7 @@ struct NodeWork {
     led: f64,
     followed: f64,
     /// A hash of the groups that the node leads.
-    groups: u64,
+    groups_hash: u64,
 }
 
 /// The moving averages of all shards.
@@ -145,6 +145,7 @@ impl Loads {
     pub(super) fn sample(&mut self, map: &Map, view: &View, limits: &Limits) {
         let mut latest = Usages::reported(map, view);
         let costs = self.costs(map, view, &latest, limits);
+        // The weight of the new sample in the exponential moving averages.
         let weight = limits.report_every as f64 / (limits.report_every + limits.smoothing) as f64;
 
         for (first, row) in &map.groups {
@@ -152,7 +153,8 @@ impl Loads {
             let group = latest.sum(shards);
             let before = self.usages.each(shards);
             let load = limits.full_rate.map(|full| group.rate / full).or_else(|| {
-                let cost = costs.get(&row.manager()?.1)?;
+                let (_, leader) = row.manager()?;
+                let cost = costs.get(&leader)?;
                 // Cap the load, because a group with few commands and little latch time cannot be what keeps its
                 // node busy.
                 Some((group.work() * cost).min((group.rate / FULL_RATE_MIN).max(2.0 * group.latch)))
@@ -167,6 +169,7 @@ impl Loads {
 
                 let Some(before) = before.get(offset) else { continue };
                 let average = |old: f64, new: f64| old + (new - old) * weight;
+                // The steady rate gives a new sample less weight, so it averages over a longer time.
                 usage.steady_rate = before.steady_rate + (usage.rate - before.steady_rate) * weight / 2.5;
                 usage.pipelined = average(before.pipelined, usage.pipelined);
                 usage.received = average(before.received, usage.received);
@@ -195,7 +198,7 @@ impl Loads {
                 let node = nodes.entry(*member).or_default();
                 if *member == leader {
                     node.led += usage.work();
-                    node.groups ^= placement::weight(*first, StoreId(row.shards.into()));
+                    node.groups_hash ^= placement::weight(*first, StoreId(row.shards.into()));
                 } else {
                     node.followed += usage.rate * FOLLOWER_COST;
                 }
@@ -205,15 +208,15 @@ impl Loads {
         let mut costs = BTreeMap::new();
         for (store, report) in &view.loads {
             let node = nodes.remove(store).unwrap_or_default();
-            let (groups, from) = self.valid_from.entry(*store).or_insert((node.groups, 0));
-            if std::mem::replace(groups, node.groups) != node.groups {
-                *from = view.now + 2 * limits.report_every;
+            let (groups_hash, valid_from) = self.valid_from.entry(*store).or_insert((node.groups_hash, 0));
+            if std::mem::replace(groups_hash, node.groups_hash) != node.groups_hash {
+                *valid_from = view.now + 2 * limits.report_every;
             }
 
             // A node that mostly forwards or follows must not blame the few commands that it leads.
             let received: f64 = by_shard(&report.commands).map(|(_, rate)| rate as f64).sum();
             let work = node.led.max(received).max(node.followed).max(1.0);
-            if view.now >= *from {
+            if view.now >= *valid_from {
                 costs.insert(*store, report.busy_permille as f64 / 1000.0 / work);
             }
         }

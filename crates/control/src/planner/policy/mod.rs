@@ -65,7 +65,8 @@ impl Policy {
         let groups = map.groups.iter().filter_map(|(first, row)| {
             let shards = row.range(*first);
             let is_automatic = map.has_automatic_groups(first.namespace);
-            Some(Group { shards, row, leader: row.manager()?.1, usage: usages.sum(shards), is_automatic })
+            let (_, leader) = row.manager()?;
+            Some(Group { shards, row, leader, usage: usages.sum(shards), is_automatic })
         });
         let groups: Vec<Group<'_>> = groups.collect();
 

@@ -19,6 +19,7 @@ impl Pass<'_> {
         for group in groups {
             let first = group.shards.first;
             let load = self.bottleneck(group);
+            // The group counts as a cause if it accounts for at least a third of the overload.
             let is_cause = load > OVERLOADED && group.usage.load.max(group.usage.latch) >= load / 3.0;
             if is_cause
                 && !self.map.decisions.is_on_trial(group.shards)
@@ -65,11 +66,12 @@ impl Pass<'_> {
         let usage = group.usage;
         let mut cuts = self.cuts(group);
         cuts.retain(|cut| cut.smaller(|usage| usage.load.max(usage.latch)) >= SPLIT_OFF_MIN);
-        let Some(fewest) = cuts.iter().map(Cut::crossing).min_by(f64::total_cmp) else {
+        let Some(lowest_crossing_rate) = cuts.iter().map(Cut::crossing).min_by(f64::total_cmp) else {
             return Some(self.obstacle_without_cuts(group));
         };
 
-        let crossing = if usage.pipelined > fewest / 2.0 { Obstacle::Pipelines } else { Obstacle::Crossing };
+        // The obstacle to report if commands across the boundaries turn out to be the cause.
+        let crossing = if usage.pipelined > lowest_crossing_rate / 2.0 { Obstacle::Pipelines } else { Obstacle::Crossing };
         cuts.retain(|cut| cut.crossing() < CROSSING_LOW * usage.rate);
         if cuts.is_empty() {
             return Some(crossing);
@@ -78,6 +80,7 @@ impl Pass<'_> {
         } else if self.headroom.is_held(Hold::Splits(group.shards.first.namespace)) {
             return Some(Obstacle::Held);
         } else if usage.latch > OVERLOADED {
+            // A split relieves the latch even if no other node takes a part.
             return None;
         }
 
@@ -90,7 +93,7 @@ impl Pass<'_> {
         } else if usage.received > usage.rate / 2.0 {
             Some(Obstacle::Forwarding)
         } else {
-            Some(if usage.pipelined + fewest >= 1.0 { crossing } else { Obstacle::HotShard })
+            Some(if usage.pipelined + lowest_crossing_rate >= 1.0 { crossing } else { Obstacle::HotShard })
         }
     }
 }

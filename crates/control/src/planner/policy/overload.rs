@@ -20,7 +20,7 @@ impl Pass<'_> {
         }
 
         let mut led: Vec<_> = led.into_iter().collect();
-        led.sort_by(|one, other| self.headroom.load(other.0).total_cmp(&self.headroom.load(one.0)));
+        led.sort_by(|(one, _), (other, _)| self.headroom.load(*other).total_cmp(&self.headroom.load(*one)));
         for (store, groups) in led {
             if self.relieve(store, &groups) {
                 self.hold(Hold::Node(store));
@@ -73,11 +73,12 @@ impl Pass<'_> {
         groups
             .iter()
             .filter_map(best_cut)
-            .max_by(|one, other| one.0.total_cmp(&other.0))
+            .max_by(|(one_load, _), (other_load, _)| one_load.total_cmp(other_load))
             .map(|(_, best)| best)
     }
 
-    /// Returns whether one of `targets` could take over the smaller part of a group.
+    /// Returns whether the first of `targets` that may lead the group could take over the part with less load
+    /// after a split at `cut`. `targets` are sorted with the least busy node first.
     pub(super) fn has_room(&self, targets: &[StoreId], group: &Group<'_>, cut: &Cut) -> bool {
         let to = targets.iter().find(|to| self.may_lead(group, **to));
         to.is_some_and(|to| self.improves(group.leader, *to, cut.smaller(|usage| usage.load)))
@@ -87,18 +88,18 @@ impl Pass<'_> {
     pub(super) fn targets(&self) -> Vec<StoreId> {
         let mut nodes: Vec<_> =
             self.ready.nodes.iter().map(|store| (self.headroom.load(*store), *store)).collect();
-        nodes.sort_by(|one, other| one.0.total_cmp(&other.0));
+        nodes.sort_by(|(one_load, _), (other_load, _)| one_load.total_cmp(other_load));
         nodes.into_iter().map(|(_, store)| store).collect()
     }
 
     /// Returns whether moving `load` to the node `to` leaves that node clearly less busy than `from` is now.
     fn improves(&self, from: StoreId, to: StoreId, load: f64) -> bool {
-        let present = self.headroom.load(to);
+        let target_load = self.headroom.load(to);
         // The load that a group will cause elsewhere is only an estimate. A node that has been overloaded
         // needs a wider margin, or two nodes could pass a group back and forth.
-        let overloads = if present < SPLIT_OFF_MIN { 0 } else { self.headroom.overloads(to).min(3) };
+        let overloads = if target_load < SPLIT_OFF_MIN { 0 } else { self.headroom.overloads(to).min(3) };
         let fraction = IMPROVEMENT * CAUTION.powf(overloads.into());
-        present < OVERLOADED && present + load <= fraction * self.headroom.load(from)
+        target_load < OVERLOADED && target_load + load <= fraction * self.headroom.load(from)
     }
 
     /// Returns the group and the new leader that leave the lowest load on the busier of the two nodes. With

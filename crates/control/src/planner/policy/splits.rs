@@ -32,7 +32,7 @@ impl Cut {
 /// Returns the cut that divides `measure` most evenly, and the measure of its smaller side.
 pub(super) fn most_even(cuts: &[Cut], measure: fn(Usage) -> f64) -> Option<(Cut, f64)> {
     let with_smaller = cuts.iter().map(|cut| (*cut, cut.smaller(measure)));
-    with_smaller.max_by(|one, other| one.1.total_cmp(&other.1))
+    with_smaller.max_by(|(_, one), (_, other)| one.total_cmp(other))
 }
 
 impl Pass<'_> {
@@ -129,6 +129,9 @@ impl Pass<'_> {
     }
 
     /// Splits a large group if there are other nodes to which the balancing of replicas can move a part.
+    ///
+    /// A group is split if it exceeds `GROUP_BYTES_MAX`, or from `GROUP_BYTES_MIN` on if a member has less
+    /// than half of its size free and another node has room. Either condition must have lasted for a while.
     pub(super) fn split_for_size(&mut self, group: &Group<'_>) {
         let bytes = group.usage.bytes;
         let members = group.row.members();

@@ -62,6 +62,7 @@ impl Pass<'_> {
 
         // The nodes of a test with lowered limits share one machine.
         let is_as_fast = speedup >= RATE_MIN || self.limits.full_rate.is_some();
+        // The split has helped if the rate per unit of load has risen by the factor `GAIN_MIN`.
         let has_helped = is_as_fast && speedup * former_load >= GAIN_MIN * load;
         if has_helped || !self.fits(left, trial.shards()) {
             self.steps.push(Step::EndTrial(trial.first));

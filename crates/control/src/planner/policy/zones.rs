@@ -41,14 +41,14 @@ impl Pass<'_> {
         let first = group.shards.first;
         let members = group.row.members();
         let drawbacks = |store| self.places.drawbacks(first.namespace, store);
-        let present = drawbacks(group.leader);
-        if !present.is_outside_zone && !present.is_distant {
+        let leader_drawbacks = drawbacks(group.leader);
+        if !leader_drawbacks.is_outside_zone && !leader_drawbacks.is_distant {
             return None;
         }
 
-        let better = self.ready.nodes.iter().copied().filter(|to| drawbacks(*to) < present);
+        let better = self.ready.nodes.iter().copied().filter(|to| drawbacks(*to) < leader_drawbacks);
         let possible = better.filter_map(|to| {
-            if present.is_outside_zone && !drawbacks(to).is_outside_zone {
+            if leader_drawbacks.is_outside_zone && !drawbacks(to).is_outside_zone {
                 (members.contains(to) || self.has_space(group.shards, to)).then_some((to, Reason::Zone))
             } else {
                 (members.contains(to) && self.headroom.accepts(first, to)).then_some((to, Reason::Distance))

@@ -108,6 +108,9 @@ fn with_variables(mut builder: AmazonS3Builder, names: &[&str]) -> Built<AmazonS
 }
 
 /// Returns the region and the URL of a bucket.
+///
+/// Region and endpoint come from the settings, or else from the `AWS_…` variables. The bucket is a part of
+/// the host name or of the path, as `s3_addressing` says; by default the former only at Amazon.
 fn s3_address(
     settings: &BackupSettings,
     bucket: &str,
@@ -166,7 +169,10 @@ fn azure(settings: &BackupSettings, container: &str, connector: Connector) -> Bu
     let kind = match settings.uses_role {
         true if variable("AZURE_FEDERATED_TOKEN_FILE").is_some() => "workload_identity",
         true => "managed_identity",
-        false => kinds.into_iter().find(|(name, _)| variable(name).is_some()).ok_or(advice)?.1,
+        false => {
+            let (_, kind) = kinds.into_iter().find(|(name, _)| variable(name).is_some()).ok_or(advice)?;
+            kind
+        }
     };
 
     let builder = MicrosoftAzureBuilder::from_env().with_account(account).with_container_name(container);

@@ -63,6 +63,8 @@ impl Download {
     }
 
     /// Reads all files, and describes those that are missing or damaged.
+    ///
+    /// Fails instead if a request has failed and the storage as a whole is unavailable.
     pub(crate) fn inspect(&self, show: ShowProgress<'_>) -> Result<Vec<String>, String> {
         let total = self.page.bytes();
         let mut done = 0;

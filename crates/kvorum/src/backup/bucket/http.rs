@@ -213,7 +213,8 @@ fn error_code(body: &[u8]) -> Option<&str> {
     let text = str::from_utf8(body).ok()?.trim_start_matches('\u{feff}').trim_start();
     let root =
         text.strip_prefix("<?xml").and_then(|rest| rest.split_once("?>")).map_or(text, |(_, root)| root);
-    let code = root.trim_start().strip_prefix("<Error")?.split_once("<Code>")?.1.split_once("</Code>")?.0;
+    let (_, after_tag) = root.trim_start().strip_prefix("<Error")?.split_once("<Code>")?;
+    let (code, _) = after_tag.split_once("</Code>")?;
     (code.len() <= 64 && code.bytes().all(|byte| byte.is_ascii_alphanumeric())).then_some(code)
 }
 

@@ -55,6 +55,7 @@ impl Ledger {
     pub(super) fn load(client: &Client) -> Result<Option<Ledger>, String> {
         let Some(number) = LEDGERS.newest(client)? else { return Ok(None) };
         let found = match client.find(&LEDGERS.name(number)) {
+            // If the storage works otherwise, the failure means that this object is damaged.
             Err(_) if client.is_available() => None,
             found => found?,
         };

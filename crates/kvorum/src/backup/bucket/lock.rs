@@ -92,6 +92,7 @@ impl PrefixLock {
     pub(super) fn confirm(&mut self) -> Result<u64, String> {
         self.stop_renewal();
         let mut found = self.owner.read_own()?;
+        // An ending without the word `brief` makes the lock a lasting one. A recent lasting lock is kept.
         if found.lifetime_ms() == BRIEF_MS || found.age_ms()? >= BRIEF_MS {
             found = self.owner.replace(Some(&found), "\n")?;
         }

@@ -122,6 +122,7 @@ impl Repository {
             }
         }
 
+        // No manifest is intact, so look for the owner in what remains of the newest one.
         let Some(newest_ms) = times.last() else { return Ok(None) };
         let body = self.client.find(&page_name(*newest_ms))?.map(|object| object.body).unwrap_or_default();
         let text = String::from_utf8_lossy(&body);

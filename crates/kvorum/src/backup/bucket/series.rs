@@ -22,6 +22,8 @@ impl Series {
         self.name(newest.map_or(FIRST_NUMBER, |number| number.saturating_sub(1)))
     }
 
+    /// Returns the number of the newest version, which is the lowest one. Reads only the first page of the
+    /// listing, unless that has no version.
     pub(super) fn newest(self, client: &Client) -> Result<Option<u64>, String> {
         let mut numbers = BTreeSet::new();
         let next_page = client.list_page(self.0, None, &mut |name, _| numbers.extend(number_of(name)))?;

@@ -95,7 +95,8 @@ impl<'a> Upload<'a> {
         Held::text_of(self.files.current.keys().filter_map(usable).collect())
     }
 
-    /// Returns the length of the object with this hash in its name, unless it is missing, damaged or unproven.
+    /// Returns the length of the object with this hash in its name, unless it is missing, damaged or unproven
+    /// (encrypted, with no digest from its upload to check it against).
     fn usable_bytes(&self, hash: u128) -> Option<u64> {
         let earlier = self
             .files
@@ -113,6 +114,9 @@ impl<'a> Upload<'a> {
     }
 
     /// Stores the files that follow `page` in a stream, and then the manifest. Returns the bytes uploaded.
+    ///
+    /// `page` is the manifest at the start of the stream. It marks as `held` the files that the stream omits
+    /// because the bucket has them.
     pub(crate) fn store(
         &mut self,
         page: &Page,
@@ -140,6 +144,7 @@ impl<'a> Upload<'a> {
         let mut uploaded = 0;
         for file in page.files.iter().filter(|file| !file.held) {
             if self.stored_bytes(file).is_some() {
+                // The bucket has this content already, but the stream must still be read past it.
                 copy(file, &mut io::sink())?;
                 continue;
             }

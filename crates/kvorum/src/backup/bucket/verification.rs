@@ -93,6 +93,7 @@ impl<'a> Verifier<'a> {
         for file in self.due(files, period) {
             let is_intact = match self.read(file, bytes_per_second) {
                 Ok(is_intact) => is_intact,
+                // If the storage works otherwise, the failure means that this object is damaged.
                 Err(_) if failures < FAILURES_MAX && self.repository.client.is_available() => {
                     failures += 1;
                     self.note_damage(file.id);
@@ -157,6 +158,8 @@ impl<'a> Verifier<'a> {
         let earlier = self.ledger.checks.get(&file.id).and_then(|check| Some((check.digest?, check.state)));
         let (expected, state_if_equal) = match earlier {
             Some((digest, State::Intact)) => (digest, State::Intact),
+            // A digest other than the name is that of an encrypted object, which a match does not prove
+            // intact.
             Some((digest, _)) if digest != file.id.hash => (digest, State::Unproven),
             _ if is_encrypted == Some(true) => (found, State::Unproven),
             _ => (file.id.hash, State::Intact),
