@@ -137,7 +137,9 @@ impl SteadyClockTracker {
 
         let is_trusted = match self.majority {
             // A clock that has not been stepped since startup relies on the majority after a short wait.
-            Some(is_majority_steady) if !self.was_stepped => is_majority_steady && agreed_ms >= HEARD_WITHIN_MS,
+            Some(is_majority_steady) if !self.was_stepped => {
+                is_majority_steady && agreed_ms >= HEARD_WITHIN_MS
+            }
             Some(is_majority_steady) => is_majority_steady && self.is_steady,
             None => self.is_steady,
         };

@@ -54,8 +54,10 @@ impl Map {
         // or none does.
         let sealed_in = after(above)?;
 
-        let leaders: Vec<(StoreId, Members)> =
-            rows.iter().filter_map(|row| row.manager().map(|(_, leader)| (leader, row.members().clone()))).collect();
+        let leaders: Vec<(StoreId, Members)> = rows
+            .iter()
+            .filter_map(|row| row.manager().map(|(_, leader)| (leader, row.members().clone())))
+            .collect();
         for (&(shard, last), (manager, members)) in groups.iter().zip(leaders) {
             self.nominate(shard, last, above, manager, &members)?;
             if let Some(row) = self.groups.get_mut(&shard) {

@@ -99,7 +99,8 @@ impl LeaderlessService {
             let roster = placement.roster().clone();
             let never_expires = LeaseTime { now_ms: 0, lease_ms: u64::MAX };
             let state =
-                blocking(move || service.rebuild_state.start_state(namespace, &roster, never_expires)).await?;
+                blocking(move || service.rebuild_state.start_state(namespace, &roster, never_expires))
+                    .await?;
             if !state.is_incomplete {
                 return Ok(Vec::new());
             }

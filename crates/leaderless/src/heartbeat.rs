@@ -46,7 +46,8 @@ impl LeaderlessService {
 
         for (namespace, replica) in self.opened() {
             let local = self.local(host, namespace);
-            let was_paused = previous_check_ms > 0 && now_ms.saturating_sub(previous_check_ms) > local.timeout_ms();
+            let was_paused =
+                previous_check_ms > 0 && now_ms.saturating_sub(previous_check_ms) > local.timeout_ms();
 
             let mut leases = self.leases.lock();
             let Some(lease) = leases.get_mut(&namespace) else { continue };

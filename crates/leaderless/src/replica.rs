@@ -231,7 +231,8 @@ impl LeaderlessReplica {
     /// Locks the replica's set of nodes against changes, provided that it is `placement`.
     fn lock_placement(&self, placement: &Placement) -> Result<RwLockReadGuard<'_, Option<u64>>, Refusal> {
         let placement_fingerprint = self.placement_fingerprint.read();
-        let fits = *placement_fingerprint == Some(placement.fingerprint()) || is_mutated(Mutation::PlacementsMix);
+        let fits =
+            *placement_fingerprint == Some(placement.fingerprint()) || is_mutated(Mutation::PlacementsMix);
         if fits { Ok(placement_fingerprint) } else { Err(Refusal::PlacementMismatch) }
     }
 

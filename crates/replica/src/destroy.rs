@@ -35,7 +35,8 @@ impl ShardReplica {
         // Ignore an error: a missing tree is no obstacle to removing the others.
         let trees = own_trees(parts, Some(&row)).ok();
         let is_already_discarded = row.replica_state == ReplicaState::Rebuilding { until: OpId::MAX };
-        if is_already_discarded && trees.is_some_and(|trees| trees.iter().all(|(_, tree)| tree.stats().entries == 0))
+        if is_already_discarded
+            && trees.is_some_and(|trees| trees.iter().all(|(_, tree)| tree.stats().entries == 0))
         {
             return Ok(false);
         }

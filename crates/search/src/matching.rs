@@ -201,7 +201,8 @@ impl<'d> Evaluation<'d> {
             // Try each word at which a phrase of this length can start.
             for _ in terms.len()..=text.words.len() {
                 self.meter.spend(terms.len())?;
-                if rest.clone().zip(terms).all(|(word, term)| query_terms[*term].pattern.matches(word, false)) {
+                if rest.clone().zip(terms).all(|(word, term)| query_terms[*term].pattern.matches(word, false))
+                {
                     return Ok(true);
                 }
                 rest.next();

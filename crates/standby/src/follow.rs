@@ -192,7 +192,8 @@ impl Task<'_> {
         // current.
         let is_awaited = source.last_stamp.is_some()
             || barrier.is_some_and(|barrier| barrier.0 > target.position.source.stamp);
-        let is_lag_update_due = current_ms.abs_diff(target.position.current_ms) >= WAIT.as_millis() as u64 / 2;
+        let is_lag_update_due =
+            current_ms.abs_diff(target.position.current_ms) >= WAIT.as_millis() as u64 / 2;
         if !changes.is_empty() || !has_same_members || is_awaited || is_lag_update_due {
             if is_mutated!("standby-splits-transactions") {
                 let half: Vec<_> = changes.drain(..changes.len() / 2).collect();

@@ -192,7 +192,7 @@ impl Site {
             let (page, _) = match self.node.patches(info.id, after, 1).await {
                 Err(error) if is_gone(&error) => return Ok(false),
                 other => other?,
-                };
+            };
             if let Some(first) = page.changes.first() {
                 return Ok(first.position.stamp != stamp);
             }

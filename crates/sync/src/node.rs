@@ -130,7 +130,9 @@ impl Replica {
             }
             Input::Ingested { transfer, number } => self.ingested(now, transfer, number, out),
             Input::StepDown(why) => self.step_down(now, why, out),
-            input @ (Input::PieceRead { .. } | Input::PieceFailed { .. }) => self.servings.piece_read(input, out),
+            input @ (Input::PieceRead { .. } | Input::PieceFailed { .. }) => {
+                self.servings.piece_read(input, out);
+            }
         }
 
         self.assert_invariants();

@@ -78,7 +78,8 @@ impl<'a> Round<'a> {
                 self.changes.push(Change::Seal { groups: regrouping.epochs() });
             }
 
-            if has_applied_logs || is_sealed && !is_late && row.members().as_slice().iter().all(|store| self.is_here(*store))
+            if has_applied_logs
+                || is_sealed && !is_late && row.members().as_slice().iter().all(|store| self.is_here(*store))
             {
                 stay_sealed.extend(regrouping.old.iter().map(|(shard, _)| *shard));
             }

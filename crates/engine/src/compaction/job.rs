@@ -312,7 +312,12 @@ fn cursors(levels: &Levels, inputs: &[u64], space: Space) -> Result<Vec<Box<dyn 
 
 /// Records the estimated garbage in a compaction's output tables as their baseline. The compaction could not
 /// drop this garbage, so it must not trigger another compaction.
-fn record_baselines(state: &mut TreeCompactions, context: &CompactionContext, tables: &[TableMeta], level: usize) {
+fn record_baselines(
+    state: &mut TreeCompactions,
+    context: &CompactionContext,
+    tables: &[TableMeta],
+    level: usize,
+) {
     let no_baselines = HashMap::new();
     let gc_limits = context.rules.gc_limits(context.tombstone_floor, &no_baselines);
     for table in tables {

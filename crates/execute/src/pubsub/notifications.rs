@@ -40,7 +40,11 @@ impl PubSub {
 
     /// Returns the notifications that a command in this namespace has to publish. `has_changed_keys` is whether it
     /// changed any key.
-    pub(crate) fn notices(&self, id: NamespaceId, has_changed_keys: bool) -> Option<NotificationSettings<'_>> {
+    pub(crate) fn notices(
+        &self,
+        id: NamespaceId,
+        has_changed_keys: bool,
+    ) -> Option<NotificationSettings<'_>> {
         // Check one flag first, so that commands that only read, which are the majority, do not pay for
         // notifications that are enabled only for writes.
         let wanted = if has_changed_keys { &self.enabled.is_any } else { &self.enabled.is_missed };

@@ -181,7 +181,11 @@ impl Index {
                 Err(error @ Error::DiskFull(_)) => return Err(error),
                 Err(error) => {
                     let (namespace_id, _) = id;
-                    tracing::debug!(namespace = *namespace_id, shard, "cannot update a search index: {error}");
+                    tracing::debug!(
+                        namespace = *namespace_id,
+                        shard,
+                        "cannot update a search index: {error}"
+                    );
                     local.published_indexes.set(id, shard, None);
                     self.retry_at.insert(shard, local.clock.monotonic() + RETRY_AFTER);
                 }

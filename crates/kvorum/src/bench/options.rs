@@ -213,7 +213,11 @@ impl Options {
 
         let options = Options {
             protocol: if is_http { Protocol::Http } else { Protocol::Resp },
-            addresses: addresses.into_iter().map(split).map(|(_, without_scheme)| without_scheme.to_owned()).collect(),
+            addresses: addresses
+                .into_iter()
+                .map(split)
+                .map(|(_, without_scheme)| without_scheme.to_owned())
+                .collect(),
             tls: if is_secured { Some(Tls::of(settings)?) } else { None },
             login: login(settings),
             authorization: authorization(settings),

@@ -132,7 +132,12 @@ fn argument(reply: Reply) -> (String, bool) {
             "token" => token = value.text(),
             "flags" => flags = value.into_items().iter().map(Reply::text).collect(),
             "arguments" => {
-                parts = value.into_items().into_iter().map(argument).map(|(syntax, _)| syntax).collect::<Vec<String>>();
+                parts = value
+                    .into_items()
+                    .into_iter()
+                    .map(argument)
+                    .map(|(syntax, _)| syntax)
+                    .collect::<Vec<String>>();
             }
             _ => {}
         }

@@ -130,7 +130,8 @@ fn config_change(name: &str, value: &str) -> Option<NamespaceChange> {
             let (number, unit) = value.split_at(value.bytes().take_while(u8::is_ascii_digit).count());
             // As in Redis, `kb` is 1024 and `k` is 1000.
             let base: u64 = if unit.len() == 2 { 1024 } else { 1000 };
-            let (power, _) = (0..).zip(["", "k", "m", "g"]).find(|(_, name)| *name == unit.trim_end_matches('b'))?;
+            let (power, _) =
+                (0..).zip(["", "k", "m", "g"]).find(|(_, name)| *name == unit.trim_end_matches('b'))?;
             let bytes = number.parse::<u64>().ok()?.checked_mul(base.pow(power))?;
             Some(NamespaceChange::BytesMax((bytes > 0).then_some(bytes)))
         }

@@ -137,7 +137,8 @@ fn no_such_key() -> Stop {
 fn rename<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let from = args.at(1);
     let to = args.at(2);
-    let exists = if from == to { context.meta(from)?.is_some() } else { copy_value(context, from, to, true)? };
+    let exists =
+        if from == to { context.meta(from)?.is_some() } else { copy_value(context, from, to, true)? };
     if !exists {
         return Err(no_such_key());
     }

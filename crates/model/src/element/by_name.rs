@@ -47,7 +47,11 @@ impl Context<'_, '_> {
     /// Opens a hash, set or sorted set for access by name. Returns `None` if the command has to read the named elements
     /// with [`Context::part`] instead: the collection is expanded (separate entries for each element), and either its
     /// fields have expiry times (its `state` is not empty) or the command is long (runs on the slow path).
-    fn open_without_part<'k>(&self, key: &'k [u8], value_type: ValueType) -> Result<Option<ByName<'k>>, Stop> {
+    fn open_without_part<'k>(
+        &self,
+        key: &'k [u8],
+        value_type: ValueType,
+    ) -> Result<Option<ByName<'k>>, Stop> {
         let found = self.record(key)?;
         let record = found.as_ref().filter(|record| record.value_type == value_type);
         let all = record.and_then(|record| Expanded::read(&record.value, record.expires_at));

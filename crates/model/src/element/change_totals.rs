@@ -66,7 +66,9 @@ impl ChangeTotals {
         let (earlier, rest) = buckets.split_at(place_of(&buckets, end));
         let earlier_totals = earlier.iter().fold(Totals::default(), |sum, bucket| sum + bucket.totals);
         let first = rest.first().map_or(end, |bucket| &bucket.first);
-        changes_from(first).take_while(|(key, _)| key.as_slice() < end).fold(earlier_totals, |sum, (_, one)| sum + one)
+        changes_from(first)
+            .take_while(|(key, _)| key.as_slice() < end)
+            .fold(earlier_totals, |sum, (_, one)| sum + one)
     }
 
     /// Records that the totals of `key` have changed by `difference`.

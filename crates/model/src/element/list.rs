@@ -610,7 +610,8 @@ impl<'r> LongList<'r> {
         let first_target = if is_left { ranks.len() } else { changed.start };
         for (to, (from, element)) in (first_target..).zip(retained) {
             if to != from {
-                context.set_element(&entries.at(first_position.wrapping_add(to as u64)), Value::Owned(element));
+                context
+                    .set_element(&entries.at(first_position.wrapping_add(to as u64)), Value::Owned(element));
             }
         }
 

@@ -86,7 +86,8 @@ impl Context<'_, '_> {
 
             let names_to_look_up =
                 names.as_ref().filter(|names| names.len().saturating_mul(LOOKUP_MEMBERS) < operand.size);
-            operand.elements = match names_to_look_up.zip(operand.value_type).filter(|_| operand.is_expanded) {
+            operand.elements = match names_to_look_up.zip(operand.value_type).filter(|_| operand.is_expanded)
+            {
                 Some((names, value_type)) => self.part(key, value_type, &Part::Named(names))?,
                 None => self.all_members(key, operand)?,
             };
@@ -135,7 +136,11 @@ impl Context<'_, '_> {
     }
 
     /// Returns the type and size of the set under `key`, which must have one of `value_types`, without its members.
-    pub(crate) fn operand_without_members(&self, key: &[u8], value_types: &[ValueType]) -> Result<Operand, Stop> {
+    pub(crate) fn operand_without_members(
+        &self,
+        key: &[u8],
+        value_types: &[ValueType],
+    ) -> Result<Operand, Stop> {
         let Some(value_type) = self.record(key)?.map(|record| record.value_type) else {
             return Ok(Operand::default());
         };

@@ -245,7 +245,8 @@ fn sampled(trees: &[&Tree], snapshot: &Snapshot, now_ms: u64, seed: u64) -> Resu
     for (index, tree) in trees.iter().enumerate() {
         let mut from = Bytes::from(user_key(b""));
         let is_between = |key: &Bytes| *key > from && **key < *USER_KEYS_END;
-        let boundaries: Vec<Bytes> = tree.landmarks(entries_per_part)?.into_iter().filter(is_between).collect();
+        let boundaries: Vec<Bytes> =
+            tree.landmarks(entries_per_part)?.into_iter().filter(is_between).collect();
         for end in boundaries.into_iter().chain([Bytes::from_static(USER_KEYS_END)]) {
             parts.push((index, std::mem::replace(&mut from, end.clone()), end));
         }

@@ -432,7 +432,8 @@ impl Sources {
 
     /// Removes and returns the entry with the smallest key.
     fn next(&mut self) -> Result<Option<(Bytes, Found)>> {
-        let smallest = self.heads.iter().enumerate().min_by(|(_, (key, ..)), (_, (other_key, ..))| key.cmp(other_key));
+        let smallest =
+            self.heads.iter().enumerate().min_by(|(_, (key, ..)), (_, (other_key, ..))| key.cmp(other_key));
         let Some((index, _)) = smallest else { return Ok(None) };
 
         let (key, found, mut range) = self.heads.swap_remove(index);

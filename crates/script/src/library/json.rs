@@ -258,7 +258,10 @@ impl Writer<'_> {
             }
         }
         let ratio = self.config.sparse_ratio.get();
-        if ratio > 0 && highest_key > count.saturating_mul(ratio) && highest_key > self.config.sparse_safe.get() {
+        if ratio > 0
+            && highest_key > count.saturating_mul(ratio)
+            && highest_key > self.config.sparse_safe.get()
+        {
             if !self.config.sparse_convert.get() {
                 return Err(error_at(self.lua, "Cannot serialise table: excessively sparse array"));
             }

@@ -159,7 +159,11 @@ fn each_match(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<Func
 }
 
 /// Implements `string.gsub`. `pcall` is Lua's own, through which a replacement function is called.
-fn substitute(arguments: &Arguments<'_>, meter: &Rc<Meter>, pcall: &Function) -> mlua::Result<(Value, usize)> {
+fn substitute(
+    arguments: &Arguments<'_>,
+    meter: &Rc<Meter>,
+    pcall: &Function,
+) -> mlua::Result<(Value, usize)> {
     meter.check_stack()?;
     let lua = arguments.lua;
     let source = arguments.string(1)?;

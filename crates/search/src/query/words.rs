@@ -136,7 +136,11 @@ impl Parser<'_> {
 }
 
 /// Returns the pattern for a text that may have a `*` before or after it.
-pub(super) fn affix_pattern(text: Vec<u8>, has_leading_star: bool, has_trailing_star: bool) -> Result<Pattern> {
+pub(super) fn affix_pattern(
+    text: Vec<u8>,
+    has_leading_star: bool,
+    has_trailing_star: bool,
+) -> Result<Pattern> {
     Ok(match (has_leading_star, has_trailing_star) {
         (false, false) => Pattern::Exact(text),
         (false, true) => Pattern::Prefix(text),

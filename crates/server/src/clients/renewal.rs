@@ -20,7 +20,8 @@ pub(crate) async fn change<T>(
     mut make: impl FnMut(&UserTable) -> Result<(Rows, T), ErrorReply>,
 ) -> Result<T, ErrorReply> {
     let namespaces = shared.node.namespaces();
-    let is_copied_by_standby = namespaces.begin_change_of_users().await.map_err(|error| error.error_reply())?;
+    let is_copied_by_standby =
+        namespaces.begin_change_of_users().await.map_err(|error| error.error_reply())?;
 
     for _ in 0..ATTEMPTS_MAX {
         reload_users(shared);

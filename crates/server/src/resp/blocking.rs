@@ -268,7 +268,8 @@ impl Pipeline {
         let shared = Arc::clone(&self.session.shared);
         let client = Arc::clone(&self.session.client);
         let keys = call.keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
-        let mut membership = match shared.wait_queues.join(&client, wait_kind(command.namespace, &call), keys) {
+        let mut membership = match shared.wait_queues.join(&client, wait_kind(command.namespace, &call), keys)
+        {
             Ok(membership) => membership,
             Err(error) => return self.answer(Reply::Error(error), wire).await,
         };

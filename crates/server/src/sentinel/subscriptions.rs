@@ -75,6 +75,10 @@ impl Subscriptions {
         let direct = self.channels.contains(channel).then(|| vec![Reply::text("message")]);
         let patterns = self.patterns.iter().filter(|pattern| pattern_matches(pattern, channel));
         let beginnings = patterns.map(|pattern| vec![Reply::text("pmessage"), Reply::Bulk(pattern.clone())]);
-        direct.into_iter().chain(beginnings).map(|beginning| beginning.into_iter().chain(content()).collect()).collect()
+        direct
+            .into_iter()
+            .chain(beginnings)
+            .map(|beginning| beginning.into_iter().chain(content()).collect())
+            .collect()
     }
 }

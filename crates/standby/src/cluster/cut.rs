@@ -79,7 +79,8 @@ impl Collected {
     /// stamp (place in the history) `until`, or earlier, for example after about `bytes_each` bytes.
     async fn read(&mut self, site: &Site, members: &[Located], until: Stamp, bytes_each: u32) -> Result<()> {
         let reads = members.iter().map(|member| (member.namespace, self.reached[member]));
-        let pages = for_each(reads, |(id, after)| site.node.patches_until(id, after, until, bytes_each)).await?;
+        let pages =
+            for_each(reads, |(id, after)| site.node.patches_until(id, after, until, bytes_each)).await?;
 
         for (member, page) in members.iter().zip(pages) {
             self.bytes += page.changes.iter().map(Change::bytes).sum::<usize>();
@@ -229,7 +230,9 @@ impl CutReader {
 
         let mut waits: Vec<Boxed<'_, _>> =
             vec![site.node.await_changes(holder, Position::end_of(self.barrier))];
-        waits.extend(members.iter().map(|member| site.node.await_changes(member.namespace, self.after[member.index])));
+        waits.extend(
+            members.iter().map(|member| site.node.await_changes(member.namespace, self.after[member.index])),
+        );
         let mut namespace_changes = self.namespace_changes.clone();
         tokio::select! {
             biased;

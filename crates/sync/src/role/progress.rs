@@ -253,7 +253,7 @@ impl Leader {
         position: usize,
         (first, last): (u64, u64),
         out: &mut Effects,
-        ) {
+    ) {
         self.peers[position].last_heard = now;
         if self.peers[position].state != ProgressState::Streaming {
             return;

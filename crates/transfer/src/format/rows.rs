@@ -106,8 +106,7 @@ impl<'o> RowMapper<'o> {
             let (_, text) = &mut cells[index];
             if !text.trim().is_empty() && !numeric.contains(&index) {
                 let number = normalize_number(text, self.options.decimal_comma);
-                *text =
-                    number.ok_or_else(|| format!("{name} is not a number (see --decimal)"))?.into();
+                *text = number.ok_or_else(|| format!("{name} is not a number (see --decimal)"))?.into();
                 numeric.push(index);
             }
         }

@@ -145,7 +145,10 @@ impl Link {
         let link = Arc::new(Link {
             spool,
             locator: Arc::clone(locator),
-            origin: Mutex::new(Origin { replication_id: copy.replication_id.clone(), address: copy.address.clone() }),
+            origin: Mutex::new(Origin {
+                replication_id: copy.replication_id.clone(),
+                address: copy.address.clone(),
+            }),
             contact: Mutex::new(Contact::before(&segment)),
         });
 
@@ -183,7 +186,8 @@ impl Link {
             return if has_kept(info, &id) { Ok(Some(sync)) } else { Err(other_history(&primary.address)) };
         };
 
-        *locked(&self.origin) = Origin { replication_id: new_id.to_owned(), address: primary.address.clone() };
+        *locked(&self.origin) =
+            Origin { replication_id: new_id.to_owned(), address: primary.address.clone() };
         signals.note(format!("{} continues the replication stream", primary.address));
         self.receive(connection, segment, signals).map(|()| None)
     }

@@ -152,8 +152,9 @@ impl Primary {
         loop {
             // `None` means that the writes are not being received from the server that was just inspected.
             let has_arrived = match &self.feed {
-                Feed::Stream(follower) => (locked(&follower.link.origin).replication_id == info.get("master_replid"))
-                    .then(|| follower.position.offset >= info.number("master_repl_offset")),
+                Feed::Stream(follower) => (locked(&follower.link.origin).replication_id
+                    == info.get("master_replid"))
+                .then(|| follower.position.offset >= info.number("master_repl_offset")),
                 Feed::Notifications(subscription) => subscription.has_passed(&address),
             };
 

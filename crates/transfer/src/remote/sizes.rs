@@ -56,11 +56,10 @@ fn estimate_by_lengths(client: &mut Client, namespace: &str, keys: &[&[u8]]) -> 
         }
     };
 
-    let lengths =
-        ask_each(client, namespace, keys, |batch, index, key| {
-            let (length_command, _) = measure(index);
-            batch.push(&[length_command, key]);
-        })?;
+    let lengths = ask_each(client, namespace, keys, |batch, index, key| {
+        let (length_command, _) = measure(index);
+        batch.push(&[length_command, key]);
+    })?;
 
     let size = |(index, length): (usize, &Result<Reply, String>)| match length {
         Ok(length) => {

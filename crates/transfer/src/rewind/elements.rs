@@ -209,7 +209,11 @@ impl ElementWriter {
             // The past value would have expired by now. It gets the expiry time from the end of the period,
             // unless such values are to be deleted or the element is gone anyway.
             if past.expires_at.is_some_and(|time| time <= now_ms) {
-                past = if self.expires || until.value.is_empty() { State::default() } else { State { value: past.value, expires_at: until.expires_at } };
+                past = if self.expires || until.value.is_empty() {
+                    State::default()
+                } else {
+                    State { value: past.value, expires_at: until.expires_at }
+                };
             }
 
             let text = |State { value, expires_at }: State| {
@@ -246,7 +250,9 @@ fn state_of<'e>(element: &Element<'e>) -> Option<(&'e [u8], State)> {
     let marked = |value: &[u8]| [b"=", value].concat();
     match *element {
         Element::Item(member) => Some((member, State { value: marked(b""), expires_at: None })),
-        Element::Scored(member, score) => Some((member, State { value: marked(double_text(score).as_bytes()), expires_at: None })),
+        Element::Scored(member, score) => {
+            Some((member, State { value: marked(double_text(score).as_bytes()), expires_at: None }))
+        }
         Element::Field(field, value, time) => Some((field, State { value: marked(value), expires_at: time })),
         Element::Entry(..) => None,
     }

@@ -71,7 +71,11 @@ impl Pass<'_> {
         };
 
         // The obstacle to report if commands across the boundaries turn out to be the cause.
-        let crossing = if usage.pipelined > lowest_crossing_rate / 2.0 { Obstacle::Pipelines } else { Obstacle::Crossing };
+        let crossing = if usage.pipelined > lowest_crossing_rate / 2.0 {
+            Obstacle::Pipelines
+        } else {
+            Obstacle::Crossing
+        };
         cuts.retain(|cut| cut.crossing() < CROSSING_LOW * usage.rate);
         if cuts.is_empty() {
             return Some(crossing);

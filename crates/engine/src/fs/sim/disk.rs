@@ -124,7 +124,11 @@ impl Disk {
     }
 
     /// For an atomic operation, returns whether it takes effect and the result that it reports.
-    pub(super) fn decide_atomic(&mut self, operation: Operation, path: &Path) -> io::Result<(bool, io::Result<()>)> {
+    pub(super) fn decide_atomic(
+        &mut self,
+        operation: Operation,
+        path: &Path,
+    ) -> io::Result<(bool, io::Result<()>)> {
         Ok(match self.gate(operation, path)? {
             Verdict::Go => (true, Ok(())),
             Verdict::Fail(kind) => (false, Err(error_of(kind))),

@@ -164,9 +164,14 @@ impl Buckets {
     fn index(&self, key: &[u8]) -> (usize, usize) {
         let score = score_in(key);
         let starts_by_key = |chunk_index: usize| {
-            let order = self.summaries.get(chunk_index).map_or(Ordering::Greater, |summary| summary.score.cmp(&score));
+            let order = self
+                .summaries
+                .get(chunk_index)
+                .map_or(Ordering::Greater, |summary| summary.score.cmp(&score));
             match order {
-                Ordering::Equal => self.chunks.get(chunk_index).is_some_and(|chunk| chunk.starts_at_or_before(0, key)),
+                Ordering::Equal => {
+                    self.chunks.get(chunk_index).is_some_and(|chunk| chunk.starts_at_or_before(0, key))
+                }
                 _ => order.is_lt(),
             }
         };
@@ -209,7 +214,8 @@ impl Buckets {
     /// Returns the key range and the counts of the bucket with these indexes.
     fn place(&self, (chunk_index, bucket): (usize, usize)) -> Option<BucketPosition> {
         let chunk = self.chunks.get(chunk_index)?;
-        let to = chunk.start_keys.get(bucket + 1).or_else(|| self.chunks.get(chunk_index + 1)?.start_keys.front());
+        let to =
+            chunk.start_keys.get(bucket + 1).or_else(|| self.chunks.get(chunk_index + 1)?.start_keys.front());
 
         let before = self.summaries.iter().take(chunk_index).map(|summary| summary.count).sum::<u64>()
             + chunk.counts.iter().take(bucket).sum::<u64>();
@@ -459,8 +465,9 @@ mod tests {
     }
 
     fn check(buckets: &Buckets, members: &BTreeSet<u16>) {
-        let all =
-            |chunk: &Chunk| chunk.start_keys.clone().into_iter().zip(chunk.counts.clone()).collect::<Vec<_>>();
+        let all = |chunk: &Chunk| {
+            chunk.start_keys.clone().into_iter().zip(chunk.counts.clone()).collect::<Vec<_>>()
+        };
         let all = buckets.chunks.iter().flat_map(all).map(|(from, count)| Bucket { from, count });
         let all: Vec<_> = all.collect();
         assert!(all[0].from.is_empty() && all.windows(2).all(|pair| pair[0].from < pair[1].from));

@@ -52,7 +52,11 @@ impl<S: Site> BufferView<'_, '_, S> {
                         if blocking_scans >= WINDOWS_MAX {
                             return Ok(None);
                         }
-                        return Err(self.needs_window(tree, prefix, &window(MEMBERS_MAX << (2 * blocking_scans))));
+                        return Err(self.needs_window(
+                            tree,
+                            prefix,
+                            &window(MEMBERS_MAX << (2 * blocking_scans)),
+                        ));
                     }
 
                     self.local.candidates.keep(set, self.now_ms, keys);

@@ -159,7 +159,12 @@ impl<S: Site> BufferView<'_, '_, S> {
     }
 
     /// Reads further elements ahead, as far as they are in memory.
-    fn read_further(&self, tree: &Tree, range: &ElementRange<'_>, cached: &mut ReadAhead) -> Result<(), Stop> {
+    fn read_further(
+        &self,
+        tree: &Tree,
+        range: &ElementRange<'_>,
+        cached: &mut ReadAhead,
+    ) -> Result<(), Stop> {
         let count = cached.elements.len().clamp(AHEAD_ELEMENTS_MIN, AHEAD_ELEMENTS_MAX);
         let remainder = cached.after_cached(range).limit(count);
         let summary = self.visit_entries(tree, &remainder, &mut |rest, value| {

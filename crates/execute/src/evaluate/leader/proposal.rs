@@ -147,7 +147,8 @@ pub fn keep_records(local: &LocalStore, replica: &ShardReplica, items: &mut [Ite
 
         // The record of a request must not survive if the request's own item is cancelled.
         let uncommitted = Leader::pending(replica);
-        let new_dependencies: Vec<_> = uncommitted.into_iter().filter(|op| !item.reads.contains(op)).collect();
+        let new_dependencies: Vec<_> =
+            uncommitted.into_iter().filter(|op| !item.reads.contains(op)).collect();
         item.reads.extend(new_dependencies);
     }
 }

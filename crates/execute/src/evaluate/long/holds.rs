@@ -197,7 +197,11 @@ impl KeyHolds {
 
     /// Registers a waiter with the first unit other than `own` that holds its keys and satisfies `is_met`. Returns
     /// `None` if there is no such unit. It does not block.
-    fn register_waiter(self: &Arc<Self>, own: Option<&Hold>, is_met: impl Fn(&Entry) -> bool) -> Option<Waiter> {
+    fn register_waiter(
+        self: &Arc<Self>,
+        own: Option<&Hold>,
+        is_met: impl Fn(&Entry) -> bool,
+    ) -> Option<Waiter> {
         let mut all = self.all.lock();
         let mut others = all.iter_mut().filter(|(id, _)| own.is_none_or(|own| own.id != **id));
         let (&id, entry) = others.find(|(_, entry)| entry.is_holding() && is_met(entry))?;

@@ -35,7 +35,10 @@ pub(crate) fn is_chunked(local: &Arc<LocalStore>, session: &Session, request: &R
     let has_complete_arguments = (words - 1).is_multiple_of(words_per_key);
     let keys = (words - 1) / words_per_key;
     let needs_chunks = keys > ATOMIC_KEYS_MAX || (is_long && keys > 1);
-    has_complete_arguments && needs_chunks && session.request_id.is_none() && Merged::of(request.spec).is_some()
+    has_complete_arguments
+        && needs_chunks
+        && session.request_id.is_none()
+        && Merged::of(request.spec).is_some()
 }
 
 /// Returns the exclusive end index of the chunk that starts at word `from`.

@@ -108,7 +108,8 @@ impl LocalSite<'_> {
 
         self.time_used_ms = self.now_ms;
         let recorded_time = (earliest_time_ms, durable_at);
-        self.replicated = Some(Replicated { recorded_time, drafts: BTreeMap::new(), groups, done: Vec::new() });
+        self.replicated =
+            Some(Replicated { recorded_time, drafts: BTreeMap::new(), groups, done: Vec::new() });
         Ok(())
     }
 

@@ -216,11 +216,10 @@ impl<'r> Stream<'r> {
         let count = if is_whole { self.state.length } else { context.view().count(&range)? };
         let count = usize::try_from(count).unwrap_or(usize::MAX).min(wanted.limit);
 
-        let entry =
-            |rest: &[u8], fields: &Bytes| {
-                let (id, _) = StreamId::read(rest)?;
-                Some(entry_reply(id, words(&fields.into())?))
-            };
+        let entry = |rest: &[u8], fields: &Bytes| {
+            let (id, _) = StreamId::read(rest)?;
+            Some(entry_reply(id, words(&fields.into())?))
+        };
         Ok((count > 0).then(|| LongReply::new(&range, PageItems::Each(entry), count)))
     }
 

@@ -76,7 +76,8 @@ impl Sample {
 
         let mut sampled = activity.sampled.lock();
         let (last_state, stalled_for) = *sampled;
-        let time = if last_state != state || is_excused() { Duration::ZERO } else { stalled_for + self.interval };
+        let time =
+            if last_state != state || is_excused() { Duration::ZERO } else { stalled_for + self.interval };
         *sampled = (state, time);
 
         if time >= self.limit {

@@ -66,7 +66,8 @@ impl LeaderExecutor<'_> {
     pub(super) async fn begin_long(&self, words: &[Bytes]) -> ForwardReply {
         let execute_normally = || ForwardReply::one(0, CommandOutcome::Reply(Reply::Nil));
         let list: Vec<&[u8]> = words.iter().map(Bytes::as_ref).collect();
-        let spec = resolved(std::slice::from_ref(&list)).ok().and_then(|list| list.first().map(|(spec, _)| *spec));
+        let spec =
+            resolved(std::slice::from_ref(&list)).ok().and_then(|list| list.first().map(|(spec, _)| *spec));
         let request = spec.and_then(|spec| LongRequest::of(self.namespace, spec, Args::new(&list)));
         let Some(request) = request else { return execute_normally() };
 

@@ -85,7 +85,8 @@ impl Latched<'_> {
             self.executor.check_writable()?;
         }
 
-        let stores_values = writes.shards.iter().flat_map(|changes| &changes.keys).any(|change| change.value.is_some());
+        let stores_values =
+            writes.shards.iter().flat_map(|changes| &changes.keys).any(|change| change.value.is_some());
         if let Some(full_disk) = self.batch_context.full {
             full_disk.check(writes.space.space_use(stores_values)).map_err(|error| refused(&error))?;
         }
@@ -218,10 +219,15 @@ impl LeaderExecutor<'_> {
             out.unlocked = true;
 
             // What the batch has seen expired must stay so, even if this group's clock is behind.
-            let must_log_time = expired_ms > replica.item_time_ms(replica.time_ms(self.node.inner.time.now()));
-            let items =
-                if must_log_time { vec![Item { time_ms: expired_ms, ..Item::default() }] } else { Vec::new() };
-            let reads = ReadDependencies { wanted: true, ops: pending(replica)?, on_time: must_log_time, met: None };
+            let must_log_time =
+                expired_ms > replica.item_time_ms(replica.time_ms(self.node.inner.time.now()));
+            let items = if must_log_time {
+                vec![Item { time_ms: expired_ms, ..Item::default() }]
+            } else {
+                Vec::new()
+            };
+            let reads =
+                ReadDependencies { wanted: true, ops: pending(replica)?, on_time: must_log_time, met: None };
             Ok(self.submit(replica, pending_reads, items, reads, None, batch_context, out))
         };
 

@@ -85,8 +85,9 @@ pub(crate) async fn set(
     let whole = Job { request_id: id, ..Job::atomically(database, Consistency::default()) };
     // Reserve the idempotency key, if any, for these commands. That fails if a different request has used it.
     claim(shared, id, database, &commands, &[]).await?;
-    let replies =
-        run(shared, if atomically { whole } else { job_in_database_zero(shared) }, &commands).await?.unwrap_or_default();
+    let replies = run(shared, if atomically { whole } else { job_in_database_zero(shared) }, &commands)
+        .await?
+        .unwrap_or_default();
     let (mut versions, mut errors) = (Map::new(), Map::new());
     for ((key, _), reply) in entries.iter().zip(&replies) {
         match reply {

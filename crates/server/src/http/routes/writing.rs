@@ -109,7 +109,9 @@ impl Write<'_> {
         let job = Job { request_id: self.id, ..Job::in_order(self.namespace, self.consistency) };
         match run_one(self.shared, job, &words).await? {
             // The key is absent, which is reported as version 0.
-            Reply::Nil | Reply::Integer(0) if write_condition == WriteCondition::Exists => Ok(Err("0".to_owned())),
+            Reply::Nil | Reply::Integer(0) if write_condition == WriteCondition::Exists => {
+                Ok(Err("0".to_owned()))
+            }
             Reply::Error(error) if error.code() == Code::Conflict => Ok(Err(error.message().to_owned())),
             error @ Reply::Error(_) => Err(error_response(&error)),
             reply => Ok(Ok(reply)),

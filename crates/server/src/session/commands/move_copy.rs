@@ -102,7 +102,9 @@ impl Transfer<'_> {
         let nothing: &[&[u8]] = &[b"ECHO", b""];
         let option: &[&[u8]] = if mode.replaces { &[b"REPLACE"] } else { &[] };
         if source_database == target_database {
-            let replies = self.transaction(&[(target_database, &[&[b"COPY", source_key, target_key], option].concat())]).await?;
+            let replies = self
+                .transaction(&[(target_database, &[&[b"COPY", source_key, target_key], option].concat())])
+                .await?;
             // A retry can find an idempotency record of release 0.3.0, whose reply is `OK` instead of 1.
             let is_copied = matches!(replies.first(), Some(Reply::Integer(1) | Reply::Ok));
             return Ok(Reply::Integer(i64::from(is_copied)));
