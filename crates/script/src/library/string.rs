@@ -79,6 +79,7 @@ fn plain_find(text: &[u8], part: &[u8], from: usize, meter: &Meter) -> mlua::Res
         if byte == first {
             steps += 1 + part.len() as u64 / BYTES_PER_STEP;
             if rest.get(at..).is_some_and(|rest| rest.starts_with(part)) {
+                meter.charge(steps + at as u64 / BYTES_PER_STEP)?;
                 return Ok(Some(from + at));
             }
             if steps > 1_000 {

@@ -98,6 +98,12 @@ fn long_sets_and_back_references_count_their_bytes() {
     }
 }
 
+/// Regression: a plain search paid for the bytes that it had scanned only if it found nothing.
+#[test]
+fn a_successful_plain_search_counts_its_bytes() {
+    is_over_budget("local text = ('a'):rep(1e5) .. 'b' for i = 1, 3000 do text:find('b', 1, true) end");
+}
+
 #[test]
 fn patterns_count_their_steps() {
     for text in [
