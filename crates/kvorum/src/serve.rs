@@ -176,12 +176,11 @@ fn stop_after(delay: Duration) -> Result<Arc<OnceLock<(ShutdownHandle, Node)>>, 
     Ok(running)
 }
 
-/// Checks the users file if the node is going to load it, so that an error precedes the startup message.
+/// Checks the users file if it is the only source of users, so that an error precedes the startup message.
 fn check_users(settings: &Settings, node: &Node) -> Result<(), String> {
     match &settings.users_file {
         // An empty node of a cluster needs no file if the other nodes already have users.
         Some(file) if node.is_clustered() && !file.exists() => Ok(()),
-        // While no users are stored, the file is their only source, so an error in it prevents the start.
         Some(file) if node.users().version == 0 => kvorum_server::check_users_file(file),
         _ => Ok(()),
     }
