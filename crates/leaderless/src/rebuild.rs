@@ -57,11 +57,15 @@ impl LeaderlessService {
         let name = |store: &StoreId| map.nodes.get(store).map(|row| &row.info.name);
         let local_name = name(&self.me);
 
-        // Another node that came back with an empty disk rebuilds itself, so it does not count as removed.
+        // This node owns the slots of its own earlier store without having its data, so that store counts as
+        // removed. Another node that came back with an empty disk rebuilds itself, so it does not.
+        let is_own_predecessor = |name: &String| Some(name) == local_name;
+        let is_replaced = |name: &String| map.named(name).is_some();
+
         let left = map.nodes.values().filter(|row| row.state == NodeState::Left).map(|row| &row.info.name);
         Sources {
             others: others.filter(|store| *store != self.me).collect(),
-            removed: left.filter(|name| Some(*name) == local_name || map.named(name).is_none()).count(),
+            removed: left.filter(|name| is_own_predecessor(name) || !is_replaced(name)).count(),
         }
     }
 

@@ -146,9 +146,9 @@ impl ShardReplica {
     }
 
     /// Returns the op id up to which every member has either received all deletions or been away for longer
-    /// than the tombstone grace period.
+    /// than the tombstone grace period. Returns `OpId::MAX` if space is short or mostly taken by expired history.
     fn tombstone_gc_limit(&self, now: Moment) -> OpId {
-        if now < self.floors.short_of_space_until || self.is_mostly_discarded() {
+        if now < self.floors.short_of_space_until || self.is_mostly_expired_history() {
             // Space matters more than a quick return of an absent member, which can still receive all files.
             return OpId::MAX;
         }
@@ -162,7 +162,7 @@ impl ShardReplica {
 
     /// Returns whether more than half of the replica's tables hold expired history, which is kept only so that an absent
     /// member can catch up with a delta. Sending that member all other files would then be cheaper.
-    fn is_mostly_discarded(&self) -> bool {
+    fn is_mostly_expired_history(&self) -> bool {
         let trees = || self.trees.iter().map(|(_, tree)| tree);
         let discarded_bytes: u64 = trees().map(Tree::discarded_past_bytes).sum();
         if discarded_bytes < DISCARDED_BYTES_MIN {

@@ -114,8 +114,8 @@ impl Manifest {
     /// Appends a prepared edit and makes it durable. After an error it is unknown whether the edit is on
     /// disk, so nothing more may be appended.
     pub(crate) fn append(&mut self, edit: &[u8]) -> Result<()> {
-        // Otherwise a crash could leave a file that ends within this edit. Nothing reads a file whose first
-        // edit is incomplete.
+        // Make newly reserved space durable first, or a crash could leave a file that ends within this edit. The
+        // first edit needs no such sync, because nothing reads a file whose first edit is incomplete.
         if std::mem::take(&mut self.has_grown) && self.serial > 1 {
             self.file.sync().map_err(|e| Error::io("sync", &self.path, e))?;
         }

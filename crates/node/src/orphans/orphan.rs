@@ -247,8 +247,8 @@ pub(super) fn is_still_orphan(
     Ok(is_same && orphan.owned.fate(expiry, &lookups)? == Some(CollectionState::IsOrphan))
 }
 
-/// Returns the approximate number of elements stored under the collection id `incarnation`, or `UNCOUNTED` if
-/// the scan reaches its limit.
+/// Returns the number of entries stored under the collection id `incarnation`, or `UNCOUNTED` if the scan reaches its
+/// limit. An element can have several entries.
 fn elements(tree: &Tree, incarnation: &[u8]) -> Result<u64> {
     let first = key(KeyKind::Element, incarnation);
     let end = end_of_prefix(&first).unwrap_or_default();
@@ -260,6 +260,7 @@ fn elements(tree: &Tree, incarnation: &[u8]) -> Result<u64> {
         match scan.step()? {
             Scanned::Entry(..) => count += 1,
             Scanned::LimitReached => return Ok(UNCOUNTED),
+            // This scan waits for the disk, so it never returns `WouldRead`.
             Scanned::End | Scanned::WouldRead => return Ok(count),
         }
     }

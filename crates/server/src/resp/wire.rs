@@ -55,7 +55,7 @@ pub(crate) struct ClientSocket {
     excused_at: Option<Instant>,
     ahead: Pieces<BytesMut>,
     /// The bytes of input consumed since unsent replies began to queue up for this client.
-    taken_bytes: usize,
+    input_bytes_since_backlog: usize,
     /// Whether the client has closed its side.
     ended: bool,
 }
@@ -121,7 +121,7 @@ impl ClientSocket {
             awaits_input: false,
             excused_at: None,
             ahead: Pieces::new(),
-            taken_bytes: 0,
+            input_bytes_since_backlog: 0,
             ended: false,
         }
     }
@@ -287,9 +287,11 @@ impl ClientSocket {
 
     /// Queues the part of `bytes` after the first `sent` bytes, to be sent when the client reads more.
     fn queue_rest(&mut self, mut bytes: Bytes, sent: usize) {
+        // A new backlog of replies begins. Restart the timer for a stalled client, and the count of input by which
+        // `catch_up` bounds the backlog.
         if self.unsent.bytes == 0 {
             self.moved_at = crate::base::time::now();
-            self.taken_bytes = 0;
+            self.input_bytes_since_backlog = 0;
         }
 
         bytes.advance(sent);
@@ -305,7 +307,7 @@ impl ClientSocket {
     /// input, whichever is smaller. While memory is scarce, all replies must be sent first.
     pub(crate) async fn catch_up(&mut self) -> io::Result<()> {
         loop {
-            let input_bytes = self.taken_bytes + self.ahead.bytes;
+            let input_bytes = self.input_bytes_since_backlog + self.ahead.bytes;
             let backlog_max = if self.is_memory_scarce() { 0 } else { UNSENT_BYTES.max(input_bytes) };
             if self.unsent.bytes <= backlog_max {
                 return Ok(());
@@ -504,7 +506,7 @@ impl ClientSocket {
             }
 
             ready!(read)?;
-            self.taken_bytes += room.filled().len();
+            self.input_bytes_since_backlog += room.filled().len();
             self.count_received(room.filled().len());
             return Poll::Ready(Ok(()));
         }
@@ -517,7 +519,7 @@ impl ClientSocket {
             self.ahead.advance(part_bytes);
         }
 
-        self.taken_bytes += room.filled().len();
+        self.input_bytes_since_backlog += room.filled().len();
         self.count_received(room.filled().len());
         Poll::Ready(Ok(()))
     }

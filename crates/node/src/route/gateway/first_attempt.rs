@@ -241,10 +241,10 @@ async fn send_shared(node: Node, to: Destination, members: Vec<SharedCommands>) 
     let outcome_of_member = |member: &SharedCommands| {
         let tried = match &mut joined {
             _ if !member.is_joined => separate.next()?,
-            Ok((last, all)) => {
-                Ok(ForwardReply::CommandOutcome { last: *last, all: all.take(member.count).collect() })
+            Ok((last_op, all)) => {
+                Ok(ForwardReply::CommandOutcome { last: *last_op, all: all.take(member.count).collect() })
             }
-            Err(failure) => failure.clone()?,
+            Err(outcome_for_all) => outcome_for_all.clone()?,
         };
         Some(SharedOutcome { tried, was_lost })
     };
