@@ -11,8 +11,13 @@ const PREFETCHED_BYTES_MAX: usize = 512;
 pub(crate) fn prefetch_all<T>(values: &[T]) {
     let size = size_of::<T>().max(1);
     let values = values.get(..PREFETCHED_BYTES_MAX / size).unwrap_or(values);
-    for value in values.iter().step_by((LINE_BYTES / size).max(1)).chain(values.last()) {
+    for value in values.iter().step_by((LINE_BYTES / size).max(1)) {
         prefetch(value);
+    }
+
+    // The slice need not begin at a cache line, so its end may be in one more.
+    if let Some(last) = values.last() {
+        prefetch(last);
     }
 }
 
