@@ -59,12 +59,12 @@ impl Job<'_> {
 }
 
 /// The idempotency key of a request.
-pub(super) fn request_id(headers: &HeaderMap) -> Result<Option<&[u8]>, ShortResponse> {
+pub(super) fn request_id(headers: &HeaderMap) -> Result<Option<Bytes>, ShortResponse> {
     let Some(id) = headers.get("idempotency-key").map(HeaderValue::as_bytes) else { return Ok(None) };
-    if session::request_id(id).is_none() {
+    let Some(id) = session::request_id(id) else {
         let text = format!("Idempotency-Key must be 1 to {} bytes long", session::REQUEST_ID_BYTES_MAX);
         return Err(ShortResponse::text(StatusCode::BAD_REQUEST, text));
-    }
+    };
     Ok(Some(id))
 }
 

@@ -1,10 +1,16 @@
 //! A request id covers every write of the command table, and outlasts a flush.
 
-use crate::client::{Client, TestServer, encode, start};
+use crate::client::{Client, TestServer, encode, start, start_on};
 use crate::cluster::Cluster;
+use kvorum_engine::{Clock, Parts};
 use kvorum_model::{Args, Run, resolve, table};
-use kvorum_testkit::sampled;
+use kvorum_node::{Node, NodeParts, NodeSettings};
+use kvorum_testkit::{sampled, until};
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 /// Commands that each change something when they run in this order. `DUMPED` and `SHA` stand for a serialized
 /// value and the name of [`SCRIPT`].
@@ -174,4 +180,56 @@ fn a_request_id_is_refused_where_a_retry_would_delete_again() {
         crate::http::ask(&server, "POST /v1/ns/0/commands", "Content-Type: application/json\r\n", body).2;
     assert!(String::from_utf8_lossy(&response).contains("ERR request ids do not cover FUNCTION FLUSH"));
     client.script(&[("EXISTS kept", ":1|")]);
+}
+
+/// The system's clock, on a machine that has been suspended for `suspended_ms`.
+struct SuspendedClock {
+    real: Arc<dyn Clock>,
+    suspended_ms: Arc<AtomicU64>,
+}
+
+impl Clock for SuspendedClock {
+    fn monotonic(&self) -> Duration {
+        self.real.monotonic()
+    }
+
+    fn unix_ms(&self) -> u64 {
+        self.real.unix_ms() + self.suspended_ms.load(Relaxed)
+    }
+
+    fn boot(&self) -> Duration {
+        self.real.boot() + Duration::from_millis(self.suspended_ms.load(Relaxed))
+    }
+}
+
+/// Regression test: a client's id with the prefix of the server's own ids was forgotten after a minute, like those.
+#[test]
+fn a_request_id_with_the_prefix_of_the_server_is_remembered_like_any_other() {
+    let suspended_ms = Arc::new(AtomicU64::new(0));
+    let of_nodes = Arc::clone(&suspended_ms);
+    let open = move |settings| {
+        let real = NodeParts::real()?;
+        let clock =
+            SuspendedClock { real: Arc::clone(&real.storage.clock), suspended_ms: Arc::clone(&of_nodes) };
+        let storage = Parts::new(Arc::clone(&real.storage.fs), Arc::new(clock));
+        Node::open_with(settings, NodeParts { storage, ..real })
+    };
+
+    let folder = Arc::new(tempfile::tempdir().unwrap());
+    let node = open(NodeSettings::new(folder.path().join("data"))).unwrap();
+    let standalone = start_on(node, folder, |_| {});
+    let cluster = Cluster::opened_by(open);
+    let mut clients = [standalone.connect(), cluster.connect(0)];
+    let increment = [("CLIENT REQUESTID kvorum:1", "+OK|"), ("INCR n", ":1|")];
+
+    for client in &mut clients {
+        client.script(&increment);
+        client.script(&[("SET timer 1 EX 100", "+OK|")]);
+    }
+
+    suspended_ms.store(120_000, Relaxed);
+    for client in &mut clients {
+        until("the time has passed", || client.call("EXISTS timer") == ":0|");
+        client.script(&increment);
+    }
 }

@@ -69,6 +69,7 @@ pub(crate) async fn batch(
     let expected: Vec<_> =
         operations.iter().filter_map(|operation| Some((operation.key(), operation.if_version?))).collect();
     let request_id = request_id(headers)?;
+    let request_id = request_id.as_deref();
     // Reserve the idempotency key, if any, for these commands. That fails if a different request has used it.
     claim(shared, request_id, namespace, &commands, &expected).await?;
 

@@ -64,6 +64,7 @@ pub(crate) async fn set(
     let shared = caller.shared;
     must_be_json(headers)?;
     let id = request_id(headers)?;
+    let id = id.as_deref();
     let body = collect_long(shared, body).await?.into_utf8().await?;
     let entries = strings::read(&body)?;
     if let Some(returned) = WriteBackEntry::of(&entries)? {
@@ -127,7 +128,8 @@ pub(crate) async fn delete(
     query: &Query,
 ) -> Result<Response<Body>, ShortResponse> {
     let key = parameter(query, "key")?;
-    match write(shared, request_id(headers)?, key).run(&Change::Delete, &Conditions::default()).await? {
+    let id = request_id(headers)?;
+    match write(shared, id.as_deref(), key).run(&Change::Delete, &Conditions::default()).await? {
         Reply::Integer(deleted) => {
             Ok(ShortResponse::json(StatusCode::OK, &json!({ "deleted": deleted })).into_response())
         }

@@ -61,7 +61,7 @@ pub(crate) async fn one(
     }
 
     let id = request_id(&head.headers)?;
-    let write = Write { shared, namespace, consistency, id, key };
+    let write = Write { shared, namespace, consistency, id: id.as_deref(), key };
     if head.method == Method::DELETE {
         return match write.run(&Change::Delete, &conditions).await? {
             Reply::Integer(deleted) => {

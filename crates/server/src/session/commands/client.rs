@@ -4,7 +4,8 @@ use crate::clients::Client;
 use crate::clients::blocked::Unblock;
 use crate::session::Session;
 use bytes::Bytes;
-use kvorum_model::{Args, ErrorReply, Reply, parse_i64};
+use kvorum_model::{Args, CLAIM_PREFIX, ErrorReply, Reply, parse_i64};
+use kvorum_node::OWN_KEYS;
 
 /// Longest name of a connection in bytes.
 const NAME_BYTES_MAX: usize = 1024;
@@ -16,9 +17,18 @@ pub(crate) const REQUEST_ID_BYTES_MAX: usize = 128;
 /// Longest trace id in bytes.
 const TRACE_ID_BYTES_MAX: usize = 128;
 
-/// The idempotency key, if it has a valid length.
+/// Precedes a client's idempotency key that would otherwise be taken for one of the server's own.
+const ESCAPE_PREFIX: &[u8] = b"\0client\0";
+
+/// Returns the form in which a client's idempotency key is stored, or `None` if its length is invalid. The server
+/// recognizes its own keys by their prefixes, and keeps them for a shorter time.
 pub(crate) fn request_id(id: &[u8]) -> Option<Bytes> {
-    (1..=REQUEST_ID_BYTES_MAX).contains(&id.len()).then(|| Bytes::copy_from_slice(id))
+    if !(1..=REQUEST_ID_BYTES_MAX).contains(&id.len()) {
+        return None;
+    }
+
+    let is_reserved = [OWN_KEYS, CLAIM_PREFIX, ESCAPE_PREFIX].iter().any(|prefix| id.starts_with(prefix));
+    Some(if is_reserved { [ESCAPE_PREFIX, id].concat().into() } else { Bytes::copy_from_slice(id) })
 }
 
 /// Refuses names that would break the format of `CLIENT LIST`.
