@@ -138,11 +138,13 @@ export async function remove(namespace, found) {
     if (rest !== null && rest <= 0) throw new Error("It would have expired by now.");
     return rest;
   };
-  if (value && found.isWhole) {
+  // A string needs no transaction, which an available namespace would refuse. The deletion fails if it has changed.
+  if (value && isUndoable(found)) {
     const ttl = ttlNow(found);
+    const whole = found.isWhole ? null : await query(namespace, ["GET", key]);
     const [reply] = await run(namespace, [deletion], "write");
     good(reply);
-    return () => write(namespace, key, value, { version: "0", ttl: left(ttl) });
+    return () => write(namespace, key, found.isWhole ? value : raw(whole), { version: "0", ttl: left(ttl) });
   }
   if (!isUndoable(found)) {
     const [reply] = await run(namespace, [deletion], "write");

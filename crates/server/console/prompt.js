@@ -27,6 +27,8 @@ const DANGEROUS = new Map([
   ["NAMESPACE DROP", "deletes a namespace with all its keys"],
   ["STANDBY FOLLOW", "replaces the keys of this namespace with those of its source"],
   ["STANDBY REJOIN", "discards the changes of this namespace that were not replicated"],
+  ["STANDBY CLUSTER FOLLOW", "replaces the keys of all namespaces with those of their source"],
+  ["STANDBY CLUSTER REJOIN", "discards the changes of all namespaces that were not replicated"],
 ]);
 
 /** The settings of `CONFIG SET` that change the selected namespace, with their names there. */
@@ -119,8 +121,9 @@ async function execute(namespace, line, commands) {
  */
 async function questionFor(namespace, line) {
   const all = (words(line) ?? []).map((part) => (typeof part === "string" ? part : "?"));
-  const [first, both] = [1, 2].map((length) => all.slice(0, length).join(" ").toUpperCase());
-  for (const [name, effect] of DANGEROUS) if (name === first || name === both) return { name, effect };
+  const beginnings = [1, 2, 3].map((length) => all.slice(0, length).join(" ").toUpperCase());
+  for (const [name, effect] of DANGEROUS) if (beginnings.includes(name)) return { name, effect };
+  const [, both] = beginnings;
   const isConfig = both === "CONFIG SET";
   if (!isConfig && both !== "NAMESPACE SET") return null;
   /** @type {[string, string][]} */

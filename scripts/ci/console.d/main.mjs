@@ -163,6 +163,18 @@ async function editing(browser, [node, other]) {
     assert.ok(left > 500_000 && left < 600_000, `${left} ms are left`);
     assert.equal(other.cli("LRANGE", "list", "0", "-1"), "a\nb");
   });
+  await check("a long string is deleted and restored in an available namespace", async () => {
+    other.cli("NAMESPACE", "CREATE", "spread", "mode", "available");
+    const url = new URL("v1/ns/spread/keys/long", new URL("/", node.console));
+    const value = "x".repeat(2 << 20);
+    await until("the string is stored", async () => (await fetch(url, { method: "PUT", body: value })).ok);
+    await show(page, `${node.console}#keys?ns=spread&key=long`, ".key .facts");
+    await page.click("header button.lock");
+    await page.click(".key button.danger");
+    await page.waitForSelector("text=There is no such key");
+    await page.click("text=Undo");
+    await until("the string is restored", async () => (await (await fetch(url)).text()) === value);
+  });
   await check("all keys with a prefix are deleted, and no others", async () => {
     for (let number = 0; number < 30; number += 1) other.cli("SET", `old:${number}`, "v");
     other.cli("SET", "older", "v");
@@ -307,7 +319,7 @@ async function summaries(browser, [node]) {
       await until(`${name} is ${value}`, async () => (await fact(page, name)) === `${value} change`);
     }
     await page.evaluate(() => location.assign("#prompt?ns=zoo"));
-    for (const line of ["CONFIG SET maxmemory 1mb", '"NAMESPACE" SET zoo max-size 1MiB', '"FLUSHDB"']) {
+    for (const line of ["CONFIG SET maxmemory 1mb", '"NAMESPACE" SET zoo max-size 1MiB', '"FLUSHDB"', "STANDBY CLUSTER REJOIN"]) {
       await page.fill("input[name=line]", line);
       await page.keyboard.press("Enter");
       await page.click("dialog >> text=Cancel");
