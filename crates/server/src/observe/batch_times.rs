@@ -5,7 +5,7 @@
 
 use super::measured_work;
 use crate::shared::Shared;
-use kvorum_model::Run;
+use kvorum_model::{CommandSpec, Run, SessionCommand};
 use kvorum_node::{Request, Waited};
 use std::ops::Range;
 use std::time::Duration;
@@ -100,9 +100,7 @@ impl BatchTimes {
         let mut slow = Vec::new();
         let mut suspects = Vec::new();
         let mut measured = self.measured.iter().peekable();
-        // Connection commands are left out, because some contain passwords.
-        let logged =
-            requests.iter().enumerate().filter(|(_, request)| !matches!(request.spec.run, Run::Session(_)));
+        let logged = requests.iter().enumerate().filter(|(_, request)| is_logged(request.spec));
         for (index, request) in logged.clone() {
             if let Some((_, work)) = measured.next_if(|(measured_index, _)| *measured_index == index) {
                 slow.push((index, self.common() + *work));
@@ -128,4 +126,18 @@ impl BatchTimes {
     pub(crate) fn common(&self) -> Duration {
         self.waited.total() + self.share
     }
+}
+
+/// Returns whether a command can appear in the slow log. Of those that the session executes itself, only the ones that
+/// work on keys can: the others wait by design, or may contain passwords.
+pub(crate) fn is_logged(spec: &CommandSpec) -> bool {
+    use SessionCommand::{
+        CopyToDatabase, FlushWithIndexes, IndexDrop, IndexInfo, Move, ScanPermitted, Search,
+    };
+
+    let Run::Session(command) = spec.run else { return true };
+    matches!(
+        command,
+        Search | IndexInfo | IndexDrop | FlushWithIndexes | ScanPermitted | Move | CopyToDatabase
+    )
 }

@@ -3,14 +3,14 @@
 use crate::acl::UserTable;
 use crate::base::endpoint::Endpoint;
 use crate::clients::Client;
-use crate::observe::batch_times::BatchTimes;
+use crate::observe::batch_times::{BatchTimes, is_logged};
 use crate::session::Session;
 use crate::session::replies::Replies;
 use crate::settings::ServerSettings;
 use crate::status::hot_keys;
 use crate::status::report;
 use bytes::Bytes;
-use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Run, SessionCommand, parse_i64};
+use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, SessionCommand, parse_i64};
 use kvorum_node::{Request, Waited};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -195,19 +195,9 @@ impl Session {
         )
     }
 
-    /// Like [`Session::note_latency`], for a command that the session has executed itself. Only those that work on keys
-    /// are recorded: the others wait by design, or may contain passwords.
+    /// Like [`Session::note_latency`], for a command that the session has executed itself.
     pub(crate) fn note_own_latency(&self, spec: &'static CommandSpec, args: Args<'_>, took: Duration) {
-        use SessionCommand::{
-            CopyToDatabase, FlushWithIndexes, IndexDrop, IndexInfo, Move, ScanPermitted, Search,
-        };
-
-        if matches!(
-            spec.run,
-            Run::Session(
-                Search | IndexInfo | IndexDrop | FlushWithIndexes | ScanPermitted | Move | CopyToDatabase
-            )
-        ) {
+        if is_logged(spec) {
             let request = Request { namespace: self.namespace, spec, args };
             self.note_latency(&[request], &BatchTimes::new(1, vec![(0, took)], took, Waited::default()));
         }
