@@ -171,7 +171,7 @@ async fn execute(
     if job.transaction.is_none() {
         let (replies, commit) = shared.node.run(execution, requests).await.map_err(read_failed)?;
         trace::with_client(|client| client.note_aborts(&shared.node, requests, &replies));
-        settle(commit).await?;
+        settle(shared, commit).await?;
         shared.expected.learn(requests, replies.iter().map(Reply::value_bytes).sum());
         return Ok(Some(replies));
     }
@@ -182,7 +182,7 @@ async fn execute(
     }
 
     let done = shared.node.run_transaction(execution, requests, &watched).await.map_err(read_failed)?;
-    settle(done.commit).await?;
+    settle(shared, done.commit).await?;
 
     match done.outcome {
         TransactionOutcome::Done(replies) if job.transaction == Some(TransactionMode::AllOrNothing) => {
@@ -214,11 +214,14 @@ pub(super) fn read_failed(error: io::Error) -> ShortResponse {
 }
 
 /// Waits until the request's writes are durable. Returns at once if there is no `commit`.
-pub(super) async fn settle(commit: Option<Commit>) -> Result<(), ShortResponse> {
+pub(super) async fn settle(shared: &Shared, commit: Option<Commit>) -> Result<(), ShortResponse> {
     let Some(commit) = commit else { return Ok(()) };
     let begun = crate::base::time::now();
     let outcome = commit.durable().await;
-    trace::note(|times| times.commit += begun.elapsed());
+
+    let took = begun.elapsed();
+    shared.node.commit_times().note(took, 1);
+    trace::note(|times| times.commit += took);
     outcome.map_err(|error| {
         let trace_id = trace::current();
         tracing::error!(event = "outcome_unknown", trace_id, "a write was not made durable: {error}");

@@ -18,6 +18,17 @@ fn value(text: &str, sample: &str) -> f64 {
     found.unwrap_or_else(|| panic!("no {sample} in {text}")).parse().unwrap()
 }
 
+/// Regression test: a standalone node measured only the commits of RESP clients, so their alert missed HTTP writes.
+#[test]
+fn the_commit_of_an_http_write_is_measured() {
+    let server = start();
+    let commits = || value(&scrape(&server, "GET /metrics", ""), "kvorum_commit_duration_seconds_count");
+
+    let before = commits();
+    assert_eq!(ask(&server, "PUT /v1/ns/0/keys/a", "", b"x").0, 200);
+    assert!(commits() > before);
+}
+
 #[test]
 fn commands_are_measured() {
     let server = start();

@@ -326,7 +326,7 @@ impl Running<'_> {
         let executed = session::run_queue(&mut self.execution, &queue).await.map_err(read_failed)?;
         self.execution.session.note_failure(&executed.reply, &mut self.interruption);
 
-        let settled = settle(executed.commit).await;
+        let settled = settle(self.shared, executed.commit).await;
         if let Some(invalidation) = executed.invalidation {
             self.shared.publish(invalidation, None);
         }

@@ -6,7 +6,7 @@ pub(super) const METRICS: &[Metric] = &[
     histogram(
         "commit_duration_seconds",
         &[],
-        "Time from the execution of a write until it reached the requested durability; in a cluster, until a majority had it",
+        "Time from the execution of a batch of writes until it reached the requested durability; in a cluster, until a majority had it, for strong namespaces at their leader",
         |from, to| to.one(from.measures.commit_times),
     ),
     histogram("wal_sync_duration_seconds", &[], "Duration of syncs of the write-ahead log", |from, to| {
