@@ -9,7 +9,7 @@ groups:
           severity: critical
           problem: problem
         annotations:
-          summary: "a critical problem or an error has lasted for 30 s; the label `code` names it"
+          summary: "an error, or a critical problem other than `catching_up`, has lasted for 30 s; the label `code` names it"
           remedy: "follow the advice of `kvorum cluster status`"
       - alert: KvorumNotReady
         expr: "kvorum_ready == 0"

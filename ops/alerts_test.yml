@@ -20,7 +20,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, problem: problem, job: kvorum, code: diverged}
             exp_annotations:
-              summary: "a critical problem or an error has lasted for 30 s; the label `code` names it"
+              summary: "an error, or a critical problem other than `catching_up`, has lasted for 30 s; the label `code` names it"
               remedy: "follow the advice of `kvorum cluster status`"
   - interval: 15s
     input_series:

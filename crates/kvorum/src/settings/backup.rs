@@ -171,7 +171,8 @@ pub(super) const VERIFY_EVERY: Setting = Setting {
     name: "backup_verify_every",
     value: "DURATION|off",
     default: "7d",
-    help: "Time within which every object in a bucket is read back and verified. Each backup reads its share, and replaces damaged objects.",
+    help: "Time within which every object in a bucket is read back and verified. Each backup reads its share, and replaces damaged objects\n\
+           whose files the node still has.",
     set: |settings, text| {
         let every = (text != "off").then(|| period(text)).transpose();
         settings.backup.verify_every = every.map_err(|form| format!("off or {form}"))?;
@@ -317,7 +318,8 @@ pub(super) const RESTORE_FROM: Setting = Setting {
     name: "restore_from",
     value: "DIR",
     default: "",
-    help: "Directory or URL of a backup that the node restores if its data directory is empty. With `peers`, the one whose name sorts first does, and the others join it.",
+    help: "Directory or URL of a backup that the node restores if its data directory is empty. With `peers`, the one whose name sorts first does, and the others join it.\n\
+           A node with `join` restores nothing.",
     set: |settings, text| optional(text, path).map(|source| settings.backup.restore_from = source),
     get: |settings| shown(settings.backup.restore_from.as_ref()),
     quoted: true,

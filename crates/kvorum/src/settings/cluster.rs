@@ -78,7 +78,7 @@ pub(super) const SECRET_FILE: Setting = Setting {
     name: "cluster_secret_file",
     value: "FILE",
     default: "",
-    help: "File with the secret shared by all nodes of the cluster, at least 16 bytes long. Without a secret, any client that can reach the peer port\n\
+    help: "File with the secret shared by all nodes of the cluster, at least 16 bytes long. Without a secret or TLS, any client that can reach the peer port\n\
            can read and change all data.",
     set: |settings, text| optional(text, path).map(|path| settings.cluster_secret_file = path),
     get: |settings| shown(settings.cluster_secret_file.as_ref()),
@@ -151,7 +151,8 @@ pub(super) const MAX_CLOCK_SKEW: Setting = Setting {
     value: "MILLISECONDS",
     default: "500",
     help: "Maximum difference between the clocks of the nodes of a cluster, in addition to the round-trip time. A node whose clock differs\n\
-           from the majority by more leads no shards until its clock is corrected. Use the same value on all nodes.",
+           from the majority by more leads no group that another replica can lead, until its clock is corrected.\n\
+           Use the same value on all nodes.",
     set: |settings, text| {
         duration(text, "ms", 10, CLOCK_SKEW_MS_MAX).map(|ms| settings.max_clock_skew_ms = ms)
     },

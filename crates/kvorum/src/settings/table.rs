@@ -101,7 +101,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "advertise",
         value: "HOST",
         default: "",
-        help: "Host name or IP address at which clients and other nodes reach this node. If unset, the listen addresses are used.",
+        help: "Host name or IP address at which clients and other nodes reach this node. If unset, the listen addresses are used;\n\
+               a node of a cluster that listens on all addresses then needs an entry in `peers`.",
         set: |settings, text| optional(text, host).map(|host| settings.advertise = host),
         get: |settings| settings.advertise.clone().unwrap_or_default(),
         quoted: true,
@@ -132,8 +133,9 @@ pub(crate) const TABLE: &[Setting] = &[
         help: "Memory budget of the process, kept to within 10% for budgets of 128MiB or more. `auto` uses a quarter of the memory that the\n\
                machine and the control group allow, raised to 256MiB or to two thirds of that limit, whichever is less;\n\
                set it explicitly if several nodes share a machine. A quarter goes to\n\
-               write buffers, a sixteenth to log buffers, and 104MiB (at most three eighths) to the program and background work. The rest goes to\n\
-               caches and filters, which shrink to make room for data in use by clients, up to a quarter of the total.",
+               write buffers, a sixteenth to log buffers, and 104MiB (at most three eighths) to the program and background work, plus 16MiB\n\
+               for each background job beyond two. The rest goes to caches and filters, which shrink to make room for data in use by\n\
+               clients, up to a quarter of the total.",
         set: |settings, text| {
             settings.memory = if text == "auto" { None } else { Some(bytes_from(text, MEMORY_BYTES_MIN)?) };
             Ok(())
@@ -145,8 +147,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "max_value",
         value: "SIZE",
         default: "",
-        help: "Maximum value size for the Redis protocol and HTTP; at most an eighth of `memory`. If unset, an eighth of `memory`, capped at\n\
-               512MiB.",
+        help: "Maximum value size for the Redis protocol and HTTP; at most an eighth of `memory`, and in a cluster at most 61MiB.\n\
+               If unset, an eighth of `memory`, capped at 512MiB.",
         set: |settings, text| {
             optional(text, |text| bytes_from(text, 1)).map(|bytes| settings.max_value_bytes = bytes)
         },
@@ -183,7 +185,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "wal_retention",
         value: "needed|all",
         default: "needed",
-        help: "Retention of the write-ahead log. `all` keeps the entire log, from which the data directory can be rebuilt.",
+        help: "Retention of the write-ahead log. `all` keeps the entire log, from which the data directory can be rebuilt, except for\n\
+               files that a replica received while catching up.",
         set: |settings, text| {
             settings.keep_whole_wal = match text {
                 "needed" => false,
@@ -359,7 +362,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "tls_clients",
         value: "required|optional",
         default: "",
-        help: "Whether clients must present a certificate. If unset, one is required when `tls_authority` is set. HTTP health checks never need\n\
+        help: "Whether TLS clients must present a certificate. If unset, one is required when `tls_authority` is set. HTTP health checks never need\n\
                one.",
         set: |settings, text| {
             optional(text, required).map(|required| settings.tls_clients_required = required)
@@ -390,8 +393,9 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "max_clients",
         value: "N",
         default: "10000",
-        help: "Maximum number of concurrent connections, plus 16 more from the local machine; further connections are refused with an error. The\n\
-               limit is lowered if the open file limit (`ulimit -n`) is too small for both clients and the store.",
+        help: "Maximum number of concurrent connections, plus 16 more from the local machine; further connections are refused, except for HTTP\n\
+               health checks and `/metrics`. The limit is lowered if the open file limit (`ulimit -n`) is too small for both clients\n\
+               and the store.",
         set: |settings, text| count(text, 1, CLIENTS_MAX).map(|clients| settings.max_clients = clients),
         get: |settings| settings.max_clients.to_string(),
         quoted: false,
@@ -400,7 +404,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "timeout",
         value: "SECONDS",
         default: "0",
-        help: "Close Redis protocol connections that have been idle for this many seconds, or for a duration such as 5m; 0 disables the timeout.",
+        help: "Close Redis protocol connections that have been idle for this many seconds, or for a duration such as 5m; 0 disables the timeout.\n\
+               Subscribers, monitors, Sentinel clients and blocked clients are exempt.",
         set: |settings, text| {
             duration(text, "s", 0, TIMEOUT_SECONDS_MAX).map(|seconds| settings.timeout_seconds = seconds)
         },
@@ -425,7 +430,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "console",
         value: "write|read|off",
         default: "write",
-        help: "Access level of the web console served at `http`; `read` makes it read-only. Does not restrict other HTTP clients.",
+        help: "Access level of the web console served at `http`; `read` makes it read-only. Other HTTP clients are restricted only if they use\n\
+               session tokens.",
         set: |settings, text| {
             let known = ConsoleAccess::ALL.into_iter().find(|access| access.word() == text);
             settings.console = known.ok_or("write, read or off")?;

@@ -206,14 +206,14 @@ const PAGE_HEAD: &str = "# Configuration
 A setting can be given in a TOML file (`--config FILE` or `KVORUM_CONFIG`), in the environment and as a flag. A flag takes precedence over the
 environment, and that over the file. For `max_clients` they are `max_clients = 500`, `KVORUM_MAX_CLIENTS=500` and `--max-clients 500`.
 
-`kvorum config --print` shows the settings in force, as a file. `SIGHUP` lets a node [read them again](../operations/administration.md#settings-signals-log).
+`kvorum config --print` shows the settings that these sources give, as a file. `SIGHUP` lets a node [read them again](../operations/administration.md#settings-signals-log).
 
 ## Values
 
 | kind | spellings |
 | --- | --- |
 | size | `512MiB`, `1Gi`, `1.5GB`, `512m`, or a number of bytes. Units with an `i` are powers of 1024, and the others are powers of 1000. |
-| duration | A number in the unit of the setting, or with `ms`, `s`, `m`, `h` or `d`. |
+| duration | A number in the unit of the setting, or with `ms`, `s`, `m`, `h` or `d`. `backup_every`, `backup_keep` and `backup_verify_every` require a unit. |
 | keyword | Upper or lower case. `true`, `on` and `1` mean `yes`; `false`, `off` and `0` mean `no`. |
 | list | Items separated by commas, or a TOML array of strings. |
 | path | Relative to the working directory. A leading `~/` is the home directory, unless the path exists as written. Variables are not expanded. |
@@ -224,7 +224,8 @@ the highest precedence decides, and one source cannot set both. A secret file ha
 
 Files with settings, users, secrets and certificates can be UTF-8, with or without a byte-order mark, or UTF-16 with one.
 
-An unknown variable `KVORUM_…` is an error only if it resembles a setting. [`kvorum redis-server`](../guide/redis-server.md) runs with a `redis.conf`.
+An unknown variable `KVORUM_…` is an error only if it resembles a setting of Kvorum or Redis, or contains `PASS`, `SECRET`, `TLS` or `DATA_`.
+[`kvorum redis-server`](../guide/redis-server.md) runs with a `redis.conf`.
 
 ## Settings
 

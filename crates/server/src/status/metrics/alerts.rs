@@ -38,7 +38,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "critical",
         "max by (job, code) (kvorum_problem{severity=~\"critical|error\", code!=\"catching_up\"}) == 1",
         "30s",
-        "a critical problem or an error has lasted for 30 s; the label `code` names it",
+        "an error, or a critical problem other than `catching_up`, has lasted for 30 s; the label `code` names it",
         "follow the advice of `kvorum cluster status`",
     ),
     alert(

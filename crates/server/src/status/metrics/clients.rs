@@ -192,12 +192,12 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
             }
         },
     ),
-    counter("keyspace_hits", &["namespace"], "Reads of keys that exist", |from, to| {
+    counter("keyspace_hits", &["namespace"], "RESP reads whose reply indicates a hit", |from, to| {
         for (name, counts) in from.shared.command_stats.namespaces(&from.node.namespaces) {
             to.with([&name], counts.hits);
         }
     }),
-    counter("keyspace_misses", &["namespace"], "Reads of keys that do not exist", |from, to| {
+    counter("keyspace_misses", &["namespace"], "RESP reads whose reply indicates a miss", |from, to| {
         for (name, counts) in from.shared.command_stats.namespaces(&from.node.namespaces) {
             to.with([&name], counts.misses);
         }
@@ -205,7 +205,7 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
     counter(
         "expired_keys",
         &["namespace"],
-        "Keys that have expired on this node, each counted once: when a read finds it expired, or when a flush or compaction removes it",
+        "Keys that have expired on this node, counted when a read finds them expired, or when a flush or compaction removes them",
         |from, to| of_each(from, to, |namespace| namespace.expired),
     ),
     counter("evicted_keys", &["namespace"], "Keys that this node has evicted", |from, to| {

@@ -25,12 +25,13 @@ scrape_configs:
 ```
 
 Histogram buckets double from 64 µs to 8.4 s. `redis_exporter` and its dashboards also work, because they read
-`INFO`.
+`INFO`. Operations, keys and sizes are reported separately for roughly the first 100 namespaces, and the rest
+are summed as `other`.
 
 Keys expire lazily. `kvorum_expired_keys_total` and `expired_keys` in `INFO` count a key when a read finds it
 expired, or when a flush or compaction removes it. A key that is overwritten after it has expired is counted
-only if it was read in between. In a cluster, each node counts the keys that it stores, so use the maximum over
-all nodes as the cluster's value, not the sum.
+only if it was read in between. The count is an estimate. In a cluster, each node counts the keys that it stores,
+so divide the sum by the number of replicas, or use the maximum if every node stores all keys.
 ";
 
 fn page() -> String {
@@ -53,7 +54,7 @@ fn page() -> String {
     for alert in ALERTS {
         page += &format!("| `{}` | {} | {} | {} |\n", alert.name, alert.severity, alert.when, alert.remedy);
     }
-    page += "\n## Former names\n\nThese deprecated names are also exported until version 1.0. `GET /metrics?former=no` omits them.\n\n| former name | replacement |\n| --- | --- |\n";
+    page += "\n## Former names\n\nThese deprecated names are also exported until version 1.0. `GET /metrics?former=no` omits them. The counters among them have the suffix `_total`.\n\n| former name | replacement |\n| --- | --- |\n";
     for (former, now) in FORMER {
         let now = match *now {
             "" => "none: an internal metric for developers of the storage engine".to_owned(),

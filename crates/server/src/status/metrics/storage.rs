@@ -126,7 +126,7 @@ pub(super) const METRICS: &[Metric] = &[
             to.with(["miss"], from.measures.store.cache_misses);
         },
     ),
-    counter("cache_misses", &[], "Blocks that were not in the cache", |from, to| {
+    counter("cache_misses", &[], "Blocks and large values not found in the cache", |from, to| {
         to.one(from.measures.store.cache_misses);
     }),
     gauge(
@@ -141,7 +141,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "backup_last_success_timestamp_seconds",
         &[],
-        "Time at which this node last finished sending a backup or, without `backup_to`, created a checkpoint; absent until the first one",
+        "Time of the newest backup that this node has sent or found in `backup_to`; without that setting, checkpoints count too. Absent until the first one",
         |from, to| {
             if let Some(taken_ms) = from.node.saves.last_success_ms {
                 to.one(taken_ms as f64 / 1000.0);
