@@ -93,7 +93,11 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     ),
     translated("enable-debug-command", "debug_commands", "`local` counts as `no`."),
     translated("loglevel", "log", "`nothing` still logs errors."),
-    translated("include logfile pidfile daemonize supervised", "", "As in Redis."),
+    translated(
+        "include logfile pidfile daemonize supervised",
+        "",
+        "As in Redis, but the only wildcard of `include` is one `*` in the file name, and only systemd is notified.",
+    ),
     refused(
         "replicaof slaveof",
         "no one",
