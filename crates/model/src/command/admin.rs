@@ -52,14 +52,14 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .flags(ANY_TIME.with(Flags::FAST).with(Flags::NOSCRIPT))
         .category(Categories::ADMIN.with(Categories::DANGEROUS))
         .differs(
-            "Every node accepts writes, so each reports itself as a master without replicas. `kvorum cluster \
-             status` shows where the replicas are.",
+            "Every node accepts writes, so each reports itself as a master without replicas, except on the \
+             `--resp-replica` listener. `kvorum cluster status` shows where the replicas are.",
         )
         .docs("2.8.12", "Returns the role of the server."),
     session("monitor", 1, SessionCommand::Monitor)
         .differs(
-            "Shows the commands of this node's clients, but not commands called by scripts. Commands \
-             are truncated to 128 arguments of 1,024 bytes each. Passwords are redacted.",
+            "Shows the commands of this node's Redis protocol clients, but not commands called by scripts. \
+             Commands are truncated to 128 arguments of 1,024 bytes each. Passwords are redacted.",
         )
         .docs("1.0.0", "Streams the commands of all clients as they arrive."),
     container("latency", LATENCY, "2.8.13", "A container for commands about latency."),

@@ -44,8 +44,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .arguments(&[KEY, OPERATION.optional().multiple()])
         .available(Available::No)
         .differs(
-            "With `OVERFLOW SAT`, `SET` clamps every value below the minimum to the minimum. Redis turns the \
-             most negative values into the maximum.",
+            "With `OVERFLOW SAT`, `SET` clamps every value below the minimum of a signed field to the \
+             minimum. Redis turns the most negative values into the maximum.",
         )
         .events(|change| change.written(EventClasses::STRING, "setbit"))
         .key_access(key_access)

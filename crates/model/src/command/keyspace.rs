@@ -51,7 +51,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .arguments(&[PATTERN])
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
         .costs("O(N) where N is the number of keys in the namespace.")
-        .differs("Reads from a snapshot and does not block other commands.")
+        .differs("Does not block other commands, except in a transaction or script.")
         .docs("1.0.0", "Returns all keys that match a pattern."),
     spec("randomkey", 1, Group::Generic, Keyspace::RandomKey)
         .flags(Flags::READONLY)
@@ -62,7 +62,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .flags(Flags::READONLY.with(Flags::FAST))
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
         .costs("O(N) where N is the number of keys in the namespace.")
-        .differs("Counts exactly. It reads all keys the first time, and after that only those that were written since the last call, if that was within 90 seconds. During this time the space of deleted data is not freed. `INFO` reports an estimate for large namespaces.")
+        .differs("Counts exactly. It reads all keys the first time, and after that usually only those that were written since the last call, if that was within 90 seconds. During this time the space of deleted data is not freed. In an available namespace of a cluster, it always reads all keys. `INFO` reports an estimate for large namespaces.")
         .docs("1.0.0", "Counts the keys of the namespace."),
     flush("flushdb", Keyspace::FlushDb)
         .available(Available::No)

@@ -38,9 +38,9 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .available(Available::No)
         .costs("O(N) where N is the number of keys.")
         .differs(
-            "Outside `MULTI`, a command with more than 10,000 keys, or larger than an eighth of `memory`, is \
-             executed in several parts on a standalone node, each of which is atomic. A cluster never splits it, and \
-             refuses it beyond that size.",
+            "Outside `MULTI` and scripts, and without `CLIENT REQUESTID`, a command with more than 10,000 \
+             keys, or larger than an eighth of `memory`, is executed in several parts on a standalone node, \
+             each of which is atomic. A cluster never splits it, and refuses it beyond that size.",
         )
         .events(string_set)
         .docs("1.0.1", "Sets the values of several keys atomically, except that a standalone node splits a very large command."),

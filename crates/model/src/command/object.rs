@@ -29,7 +29,7 @@ const fn spec(name: &'static str, run: DataFn) -> CommandSpec {
 
 const OBJECT: &[CommandSpec] = &[
     spec("object|encoding", encoding_of)
-        .differs("Returns the encoding that Redis would use for the value, not Kvorum's own.")
+        .differs("Returns the encoding that Redis would use for a new key with this value, not Kvorum's own.")
         .docs("2.2.3", "Returns the name of the encoding of a value."),
     spec("object|refcount", refcount)
         .differs("Always 1: values are not shared.")

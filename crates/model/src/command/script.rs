@@ -45,9 +45,9 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .key_specs(UPDATED)
         .arguments(BY_TEXT)
         .differs(
-            "See [Scripts](scripts.md) for limits and key access. `redis.call` rejects `FLUSHALL` and \
-             commands that change the state of the connection. A command that the user may not run raises `NOPERM`, \
-             where Redis has `ERR`.",
+            "See [Scripts](scripts.md) for limits and key access. `redis.call` rejects `FLUSHALL`, commands \
+             that change the state of the connection, and most commands about the server, such as `SLOWLOG \
+             GET`. A command that the user may not run raises `NOPERM`, where Redis has `ERR`.",
         )
         .docs("2.6.0", "Runs a Lua script atomically."),
     runs("evalsha", evalsha)
@@ -98,7 +98,8 @@ const SCRIPT: &[CommandSpec] = &[
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
         .differs(
             "Aborts a long-running script even if it has called write commands, and discards its writes. If \
-             this node runs none, each other node aborts its oldest one.",
+             this node runs none, each other node aborts its oldest one, except on the `--resp-cluster` \
+             listener.",
         )
         .docs("2.6.0", "Aborts a long-running script."),
     CommandSpec::new("script|help", 2, Group::Scripting, Run::Answer(explain))

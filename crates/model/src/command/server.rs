@@ -48,7 +48,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             Argument::word("force", "FORCE").since("7.0.0").optional(),
             Argument::word("abort", "ABORT").since("7.0.0").optional(),
         ])
-        .differs("Keeps all acknowledged writes, even with `NOSAVE`. `SAVE` replaces `dump.rdb` first, if the node keeps that file.")
+        .differs("Keeps all acknowledged writes, even with `NOSAVE`, unless the store is [temporary](redis-server.md). `SAVE` replaces `dump.rdb` first, if the node keeps that file.")
         .docs("1.0.0", "Stops the server."),
     session("bgsave", -1, SessionCommand::BgSave)
         .flags(SAVING)
@@ -58,11 +58,11 @@ pub(crate) const SPECS: &[CommandSpec] = &[
              directory. Only the latest one is kept. See [Backups](../operations/backups.md#checkpoints). \
              [In the place of `redis-server`](../guide/redis-server.md#snapshots), it also writes `dump.rdb`.",
         )
-        .docs("1.0.0", "Creates a checkpoint of all data in the background."),
+        .docs("1.0.0", "Creates a checkpoint of this node's data in the background."),
     session("save", 1, SessionCommand::Save)
         .flags(SAVING.with(Flags::NO_MULTI))
         .differs("Like `BGSAVE`, but returns when the checkpoint is complete. Does not block other clients.")
-        .docs("1.0.0", "Creates a checkpoint of all data."),
+        .docs("1.0.0", "Creates a checkpoint of this node's data."),
     session("lastsave", 1, SessionCommand::LastSave)
         .flags(ANY_TIME.with(Flags::FAST))
         .category(Categories::ADMIN.with(Categories::DANGEROUS))
@@ -76,7 +76,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     session("sync", 1, SessionCommand::Sync)
         .flags(SAVING.with(Flags::NO_MULTI))
         .differs("Serves only [`redis-cli --rdb`](../guide/redis-server.md#snapshots). A Redis replica cannot follow Kvorum.")
-        .docs("1.0.0", "Returns a snapshot of all data in the RDB format."),
+        .docs("1.0.0", "Returns a snapshot of the numbered databases in the RDB format."),
     CommandSpec::new("config", -2, Group::Server, Run::Container)
         .subcommands(CONFIG)
         .costs("Depends on subcommand.")
@@ -117,8 +117,8 @@ const CONFIG: &[CommandSpec] = &[
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .differs(
             "Writes the settings that both `CONFIG SET` and the file support: `durability`, `log`, \
-             `max_clients`, `protected_mode`, `requirepass`, `timeout`, `tls-cert-file`, `tls-key-file`. \
-             [In the place of `redis-server`](redis-server.md), it writes the changed directives and users.",
+             `max_clients`, `protected_mode`, `requirepass`, `timeout`, `tls_certificate`, `tls_key`. [In \
+             the place of `redis-server`](redis-server.md), it writes the changed directives and users.",
         )
         .docs("2.8.0", "Writes changed settings into the configuration file."),
     CommandSpec::new("config|help", 2, Group::Server, Run::Answer(config_help))
