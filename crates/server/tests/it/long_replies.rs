@@ -179,3 +179,22 @@ fn any_node_pages_a_reply_that_is_too_long_for_one_message() {
         assert_eq!(client.reply(), format!(":{}|", node + 1));
     }
 }
+
+/// Regression test: `LRANGE` charged its items to the reply limit before it read them, so a standalone node refused a
+/// long list instead of sending it page by page.
+#[test]
+fn a_list_with_more_items_than_fit_into_one_reply_is_paged() {
+    const COUNT: usize = 120_000;
+    let server = start_small();
+    let cluster = Cluster::with_settings(|settings| settings.memory_bytes = 32 << 20);
+
+    for mut client in [server.connect(), cluster.connect(0)] {
+        let push = format!("RPUSH list{}", " x".repeat(1_000));
+        for _ in 0..COUNT / 1_000 {
+            assert!(client.call(&push).starts_with(':'));
+        }
+
+        let reply = client.call("LRANGE list 0 -1");
+        assert!(reply == format!("*{COUNT}|{}", "$1|x|".repeat(COUNT)), "{reply:.200}");
+    }
+}

@@ -36,16 +36,17 @@ pub(super) fn lrange<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
 
     let list = context.list(args.at(1))?;
     let wanted = number::places(start, stop, list.len());
-    let mut room = context.room();
-    room.take_items(wanted.len())?;
 
     let list = match list {
         List::Packed(list) => list,
         List::Long(list) => {
+            let mut room = context.room();
             let mut elements = StringArray::new(wanted.len());
             let mut fits = Ok(());
+            // The items are charged as they are read. A long range then exhausts the budget of work first, which lets
+            // the caller send it page by page instead of refusing it.
             list.visit(context, wanted, false, |element| {
-                fits = room.take(element.len());
+                fits = room.take_items(1).and_then(|()| room.take(element.len()));
                 elements.push(element);
                 if fits.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             })?;
