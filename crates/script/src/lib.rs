@@ -7,6 +7,7 @@
 
 mod cache;
 mod functions;
+mod hook;
 mod host;
 mod interpreter;
 mod library;

@@ -1,6 +1,7 @@
 //! A Lua state with the globals of Redis, and nothing else.
 
 use crate::functions;
+use crate::hook;
 use crate::library::{Library, base, bit, json, msgpack, os, packed, random, redis, string};
 use crate::meter::{HOOK_INSTRUCTIONS, Meter};
 use crate::raise::SANDBOX_CHUNK;
@@ -111,6 +112,7 @@ impl Sandbox {
             hook_meter.collect(lua)?;
             Ok(VmState::Continue)
         })?;
+        hook::postpone_on_full_stack(&lua)?;
 
         let globals = lua.create_registry_value(globals)?;
         let run = lua.create_registry_value(run)?;

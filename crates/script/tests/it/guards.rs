@@ -134,6 +134,7 @@ fn endless_loops_exhaust_the_budget_even_inside_pcall() {
         "local t = setmetatable({}, {__index = function() while true do end end}) while true do pcall(function() return t.x end) end",
         "while true do pcall(string.rep, '', 2^31) end",
         "while true do collectgarbage() end",
+        "while true do local count = #{unpack({}, 1, 7990)} end",
         "while true do pcall(redis.call, 'get', 'x') end",
         "local t = {} for i = 1, 1000 do t[i] = i end while true do cjson.encode(t) end",
         "local t = {} for i = 1, 1000 do t[i] = i end while true do cmsgpack.pack(t) end",
@@ -315,6 +316,19 @@ fn commands_work_on_a_full_stack_and_in_coroutines() {
         return {redis.call('get', 'k'), select(2, pcall(redis.call, 'incr', 'k')), redis.pcall('get', {}).err} end)()";
     let errors = "\"ERR value is not an integer or out of range\", \"ERR Lua redis lib command arguments must be strings or integers\"";
     assert_eq!(bench.show(nested), format!("[\"1.5\", {errors}]"));
+}
+
+/// Regression test: the hook that counts instructions failed with a stack overflow whenever it happened to run while the
+/// results of `unpack` filled the stack.
+#[test]
+fn the_instruction_hook_does_not_fail_on_a_full_stack() {
+    let mut bench = Bench::new();
+    // The loop shifts the instruction at which the hook runs.
+    let text = "local count for shift = 1, 400 do for _ = 1, shift % 7 do end count = #{unpack({1}, 1, 7990)} end return 'done'";
+    assert_eq!(bench.show(text), "\"done\"");
+
+    let in_coroutine = format!("return coroutine.wrap(function() {text} end)()");
+    assert_eq!(bench.show(&in_coroutine), "\"done\"");
 }
 
 #[test]
