@@ -15,7 +15,16 @@ impl Tree {
     /// # Errors
     /// `Io` and `Damaged` from reading files.
     pub fn live_bytes(&self, budget: &mut CountBudget) -> Result<Option<u64>> {
+        self.live_bytes_after(0, budget)
+    }
+
+    /// Like [`Tree::live_bytes`], but also leaves out the entries that expired at or before `time`, if that is later
+    /// than the expiry floor.
+    ///
+    /// # Errors
+    /// `Io` and `Damaged` from reading files.
+    pub fn live_bytes_after(&self, time: u64, budget: &mut CountBudget) -> Result<Option<u64>> {
         let scan = self.scan(.., &View::newest(), Direction::Forward, ScanLimit::NONE)?;
-        scan.sum_bytes(self.state.expired_by(), budget)
+        scan.sum_bytes(self.state.expired_by().max(time), budget)
     }
 }

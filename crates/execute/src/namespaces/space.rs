@@ -9,7 +9,7 @@
 use super::usage::{LocalShare, Usage, UsageMeter};
 use super::{Namespace, Table};
 use kvorum_catalog::settings::{NamespaceSettings, size_text};
-use kvorum_catalog::{Error, NamespaceId, Result};
+use kvorum_catalog::{Error, Mode, NamespaceId, Result};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -240,12 +240,15 @@ impl Namespace {
 
     /// Measures the namespace. Returns whether its memtables should be flushed, so that compaction can
     /// reclaim garbage. The result corrects the space left under `bytes_max`. `share` is the part of the namespace that
-    /// this node stores.
-    pub fn measure(&self, share: LocalShare, bytes_max: u64, now: Duration) -> bool {
+    /// this node stores. `now` is the monotonic time, and `unix_ms` the time by which keys expire.
+    pub fn measure(&self, share: LocalShare, bytes_max: u64, now: Duration, unix_ms: u64) -> bool {
         let space = &self.space;
         let mut meter = space.meter.lock();
         meter.share = share;
         meter.now = now;
+        // An available namespace keeps expired keys for its grace period, which is too long to wait for their space.
+        let is_available = self.id().mode() == Mode::Available;
+        meter.expired_by_ms = is_available.then(|| unix_ms.saturating_sub(1));
 
         let balance = space.left.load(Relaxed);
         let usage = meter.measure(self, bytes_max);

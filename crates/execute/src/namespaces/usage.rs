@@ -24,6 +24,9 @@ const INCARNATION_BYTES: usize = size_of::<Incarnation>();
 /// How long to wait before counting a namespace's live data again after a count was given up.
 const COUNT_BACKOFF: Duration = Duration::from_secs(30);
 
+/// How often an unchanged, full namespace is counted again if its keys can expire without a change to its trees.
+const RECOUNT_EVERY: Duration = Duration::from_secs(10);
+
 /// The part of one copy of a namespace that this node stores.
 #[derive(Debug, Clone)]
 pub struct LocalShare {
@@ -84,7 +87,10 @@ pub(super) struct UsageMeter {
     pub(super) share: LocalShare,
     /// The time of the last periodic measurement, on the node's monotonic clock.
     pub(super) now: Duration,
+    /// Keys that expired by this Unix time in milliseconds do not count, even if the trees must still keep them.
+    pub(super) expired_by_ms: Option<u64>,
     pub(super) last: Usage,
+    counted_at: Duration,
     no_count_before: Duration,
 }
 
@@ -106,10 +112,16 @@ impl UsageMeter {
         usage.stored_bytes = self.share.extrapolate(bytes);
 
         let is_near_limit = usage.stored_bytes >= bytes_max / 4 * 3;
-        if usage.is_unchanged_since(&self.last) && self.last.live_bytes.is_some() {
+        let is_recount_due = self.expired_by_ms.is_some()
+            && self.last.charged_bytes() >= bytes_max
+            && self.now >= self.counted_at + RECOUNT_EVERY;
+
+        if usage.is_unchanged_since(&self.last) && self.last.live_bytes.is_some() && !is_recount_due {
             usage = self.last;
         } else if is_near_limit && self.now >= self.no_count_before {
-            usage.live_bytes = count_live_bytes(&trees).map(|live| self.share.extrapolate(live.min(bytes)));
+            let live = count_live_bytes(&trees, self.expired_by_ms.unwrap_or(0));
+            usage.live_bytes = live.map(|live| self.share.extrapolate(live.min(bytes)));
+            self.counted_at = self.now;
             if usage.live_bytes.is_none() {
                 self.no_count_before = self.now + COUNT_BACKOFF;
             }
@@ -122,19 +134,19 @@ impl UsageMeter {
 
 /// Returns the total size of the live entries in `trees`, or `None` if the trees have too many entries for
 /// `COUNT_BUDGET` or cannot be read.
-fn count_live_bytes(trees: &[&Tree]) -> Option<u64> {
+fn count_live_bytes(trees: &[&Tree], expired_by_ms: u64) -> Option<u64> {
     let mut budget = COUNT_BUDGET;
     let count = |tree: &&Tree| {
-        let live = live_bytes(tree, &mut budget);
+        let live = live_bytes(tree, expired_by_ms, &mut budget);
         live.inspect_err(|error| tracing::debug!("cannot measure {}: {error}", tree.name())).ok().flatten()
     };
     trees.iter().map(count).sum()
 }
 
-/// Like [`Tree::live_bytes`], without the elements of collections that were deleted, replaced or trimmed.
-fn live_bytes(tree: &Tree, budget: &mut CountBudget) -> Result<Option<u64>> {
+/// Like [`Tree::live_bytes_after`], without the elements of collections that were deleted, replaced or trimmed.
+fn live_bytes(tree: &Tree, expired_by_ms: u64, budget: &mut CountBudget) -> Result<Option<u64>> {
     if tree.entries_with(KeyKind::Element as u8) == 0 {
-        return Ok(tree.live_bytes(budget)?);
+        return Ok(tree.live_bytes_after(expired_by_ms, budget)?);
     }
 
     let table_bytes = tree.stats().table_bytes;
@@ -143,7 +155,7 @@ fn live_bytes(tree: &Tree, budget: &mut CountBudget) -> Result<Option<u64>> {
 
     // The engine counts dead elements as live keys, and they must not use up the budget.
     budget.keys += dead.count;
-    let Some(bytes) = tree.live_bytes(budget)? else { return Ok(None) };
+    let Some(bytes) = tree.live_bytes_after(expired_by_ms, budget)? else { return Ok(None) };
 
     // A compaction may have removed dead elements between the two scans.
     if dead.count > 0 && tree.stats().table_bytes != table_bytes {

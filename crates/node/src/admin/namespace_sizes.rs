@@ -16,7 +16,12 @@ impl Inner {
         for namespace in self.namespaces.all() {
             if let Some(bytes_max) = namespace.settings().bytes_max
                 && !namespace.eviction.is_on()
-                && namespace.measure(self.share_of(namespace), bytes_max, self.clock.monotonic())
+                && namespace.measure(
+                    self.share_of(namespace),
+                    bytes_max,
+                    self.clock.monotonic(),
+                    self.time.now(),
+                )
             {
                 self.key_counts.forget_all();
                 self.flush(namespace)?;

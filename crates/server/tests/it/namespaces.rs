@@ -221,6 +221,29 @@ fn overwriting_hot_keys_does_not_fill_a_namespace() {
     }
 }
 
+/// Regression test: an available namespace stores expired keys for its grace period of ten days, and they counted
+/// towards `max-size` for that long.
+#[test]
+fn expired_keys_do_not_keep_an_available_namespace_full() {
+    let server = start();
+    let cluster = Cluster::new();
+    for mut client in [server.connect(), cluster.connect(0)] {
+        assert_eq!(client.call("NAMESPACE CREATE brief mode available max-size 1MiB shards 1"), "+OK|");
+        until("the node knows the namespace", || client.call("SELECT brief") == "+OK|");
+
+        let value: Vec<u8> = std::iter::repeat_with(|| fastrand::u8(..)).take(256 << 10).collect();
+        let mut keys = 0..;
+        until("the namespace is full", || {
+            let key = keys.next().unwrap().to_string();
+            client.send(&encode(&[b"SET", key.as_bytes(), &value, b"EX", b"3"]));
+            client.reply().starts_with("-OOM")
+        });
+
+        until("all keys have expired", || client.call("DBSIZE") == ":0|");
+        until("the namespace has room", || client.call("SET k v") == "+OK|");
+    }
+}
+
 #[test]
 fn history_does_not_fill_a_namespace_in_a_cluster() {
     overwrite_within_the_limit(&mut Cluster::new().connect(0), 64 << 10);
