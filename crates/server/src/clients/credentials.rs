@@ -3,7 +3,7 @@
 use super::credentials_of_nodes;
 use super::renewal::{change, reload_users};
 use crate::acl::configured::{Configured, FileUsers, Record, Rows};
-use crate::acl::{DEFAULT, UserTable, audit, file, hash};
+use crate::acl::{DEFAULT, User, UserTable, audit, file, hash};
 use crate::settings::ChangedConfiguration;
 use crate::shared::Shared;
 use kvorum_model::{ErrorReply, Reply};
@@ -135,16 +135,20 @@ async fn record_loads_of_others(shared: Arc<Shared>) {
     }
 }
 
-/// Deletes the stored user `default` if the setting `reset_default_user` asks for that, so that it has all permissions
-/// and the password from the settings again.
+/// Gives the stored user `default` all permissions and the password from the settings again, if the setting
+/// `reset_default_user` asks for that.
 async fn reset_default_user(shared: &Shared) -> Result<(), String> {
     reload_users(shared);
     if !shared.settings().reset_default_user || shared.acl.table().default_follows_settings() {
         return Ok(());
     }
 
-    let remove = |_: &UserTable| Ok((Rows::from([(Text::of(DEFAULT), None)]), ()));
-    change(shared, remove).await.map_err(|error| error.text().to_owned())?;
+    // Deleting the user makes each node use its own `requirepass`. Other nodes may have none, so a cluster stores it.
+    let password = shared.settings().requirepass.clone().filter(|_| shared.node.is_clustered());
+    let rules = password.map(|password| Text::of(&User::with_all_rights(Some(&password)).text()));
+
+    let reset = |_: &UserTable| Ok((Rows::from([(Text::of(DEFAULT), rules.clone())]), ()));
+    change(shared, reset).await.map_err(|error| error.text().to_owned())?;
     if !shared.settings().serves_temporary_copy {
         tracing::warn!(
             event = "default_user_reset",

@@ -135,3 +135,26 @@ fn the_users_of_a_node_carry_over_to_the_cluster_that_it_bootstraps() {
     assert_eq!(first.call("ACL DELUSER u"), ":1|");
     call_until(&mut client, "ACL USERS", "*1|$7|default|");
 }
+
+/// Regression test: the reset deleted the stored user, so the other nodes, which had no `requirepass`, needed no
+/// password any more.
+#[test]
+fn resetting_the_default_user_gives_the_whole_cluster_the_new_password() {
+    let mut cluster = Cluster::new();
+    assert_eq!(cluster.connect(0).call("ACL SETUSER default resetpass >lost -set"), "+OK|");
+    call_until(&mut cluster.connect(1), "AUTH lost", "+OK|");
+
+    cluster.stop(0);
+    cluster.start_with(0, |settings| {
+        settings.reset_default_user = true;
+        settings.requirepass = Some("new".into());
+    });
+
+    for at in 0..3 {
+        until("the node accepts the new password", || cluster.connect(at).call("AUTH new") == "+OK|");
+        let mut client = cluster.connect(at);
+        assert!(client.call("GET k").starts_with("-NOAUTH"));
+        assert!(client.call("AUTH lost").starts_with("-WRONGPASS"));
+        client.script(&[("AUTH new", "+OK|"), ("SET k v", "+OK|")]);
+    }
+}

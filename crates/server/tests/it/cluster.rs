@@ -2,6 +2,7 @@
 
 use crate::client::{Client, TestServer, start_on};
 use kvorum_node::{Bootstrap, ClusterSettings, ClusterStatus, Node, NodeSettings, PeerListener};
+use kvorum_server::ServerSettings;
 use kvorum_testkit::until_some;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -95,13 +96,21 @@ impl Cluster {
 
     /// Starts a node on its port, which an outgoing connection may occupy for a moment.
     pub(crate) fn start(&mut self, at: usize) {
+        self.start_with(at, |_| {});
+    }
+
+    /// Like [`Cluster::start`], with changed settings of the server.
+    pub(crate) fn start_with(&mut self, at: usize, change: impl FnOnce(&mut ServerSettings)) {
         let listener = until_some("the port is free", || match PeerListener::bind(self.peers[at]) {
             Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => None,
             bound => Some(bound.unwrap()),
         });
         let node = self.open(at, listener);
         wait_for_leaders(&node);
-        self.servers[at] = Some(start_on(node, Arc::clone(&self.folder), listen_for_cluster_clients));
+        self.servers[at] = Some(start_on(node, Arc::clone(&self.folder), |settings| {
+            listen_for_cluster_clients(settings);
+            change(settings);
+        }));
     }
 
     /// Takes a server out of the cluster. It runs until it is dropped.
@@ -118,7 +127,7 @@ impl Cluster {
     }
 }
 
-fn listen_for_cluster_clients(settings: &mut kvorum_server::ServerSettings) {
+fn listen_for_cluster_clients(settings: &mut ServerSettings) {
     settings.resp_cluster = Some((Ipv4Addr::LOCALHOST, 0).into());
 }
 
