@@ -25,7 +25,7 @@ mod settings;
 mod shared;
 mod status;
 
-pub use acl::audit::{AuditReopen, AuditTarget};
+pub use acl::audit::{AUDIT_CHANGE, AuditReopen, AuditTarget};
 pub use acl::file::check_users_file;
 pub use base::process::{host_name, machine_bytes, resident_bytes};
 pub use base::snapshots::Snapshots;

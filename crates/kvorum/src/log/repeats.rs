@@ -1,6 +1,7 @@
 //! Rate-limits repeated log lines. Within ten seconds, each call site writes each text once, and only a
 //! limited number of different texts. The rest are counted, and the last of them is written with that count
-//! when the window ends. A persistent condition therefore produces one line every ten seconds.
+//! when the window ends. A persistent condition therefore produces one line every ten seconds. Audit events that record a
+//! change are exempt.
 
 use super::entry::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,10 @@ impl Repeats {
     /// Returns whether a line should be written now; otherwise it is counted. `now` is the time since any
     /// fixed moment.
     pub(crate) fn is_new(&mut self, place: &'static str, entry: &Entry, now: Duration) -> bool {
+        if place == kvorum_server::AUDIT_CHANGE {
+            return true;
+        }
+
         let new_site = || CallSite { began: now, texts: BTreeSet::new(), left_out: 0, last: None };
         let site = self.0.entry(place).or_insert_with(new_site);
         if site.texts.len() < TEXTS_MAX && site.texts.insert(hash(entry)) {

@@ -195,6 +195,25 @@ fn an_audit_log_that_cannot_be_opened_fails_before_the_start_lines() {
     assert!(told.contains(&format!("the audit log {}", missing.display())), "{told}");
 }
 
+/// Regression test: the limit on repeated log lines dropped all but 20 changes of users in ten seconds.
+#[test]
+fn the_normal_log_records_every_administrative_change() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut program = crate::process::command_that_logs("info", &folder.path().join("data"), &[]);
+    let log_path = folder.path().join("log");
+    let node = Node::spawn(program.stderr(std::fs::File::create(&log_path).unwrap()));
+
+    let mut client = node.connect();
+    for number in 0..50 {
+        ok(&mut client, &format!("ACL SETUSER user{number} off"));
+    }
+    node.signal("TERM");
+    assert_eq!(node.wait().0, Some(0));
+
+    let log = std::fs::read_to_string(&log_path).unwrap();
+    assert_eq!(log.matches("user_changed").count(), 50, "{log}");
+}
+
 #[test]
 fn sighup_reopens_the_audit_log() {
     let folder = tempfile::tempdir().unwrap();

@@ -23,6 +23,12 @@ const QUEUE_MAX: usize = 8192;
 /// The maximum length of a name in an event, in bytes.
 const NAME_BYTES_MAX: usize = 128;
 
+/// The `tracing` name of the audit events that the normal log must write even if there are many.
+pub const AUDIT_CHANGE: &str = "audit of a change";
+
+/// The events that any client can cause at a high rate. The normal log may summarize them, like other repeated lines.
+const FREQUENT_EVENTS: [&str; 3] = ["login", "login_failed", "denied"];
+
 /// Where the audit log is written.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum AuditTarget {
@@ -167,6 +173,9 @@ impl Writer {
             "" => String::new(),
             name => format!("\"node\":{},", Value::from(name)),
         };
+        let is_frequent =
+            event.get("event").is_some_and(|name| FREQUENT_EVENTS.iter().any(|known| name == known));
+
         // The serialized event is spliced into the line without its opening brace. The result is valid JSON,
         // because an event always has at least one field, its name.
         let event = Value::Object(event).to_string();
@@ -174,7 +183,11 @@ impl Writer {
         let mut line = format!("{{\"time\":\"{}\",{node}{rest}", format_utc(time));
 
         let Some((path, file)) = &mut self.to else {
-            tracing::info!(event = "audit", "{line}");
+            if is_frequent {
+                tracing::info!(event = "audit", "{line}");
+            } else {
+                tracing::info!(name: AUDIT_CHANGE, event = "audit", "{line}");
+            }
             return Ok(());
         };
 
