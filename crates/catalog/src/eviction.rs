@@ -31,8 +31,8 @@ impl Eviction {
     pub fn from_name(name: &str) -> Option<Eviction> {
         match name.to_ascii_lowercase().as_str() {
             "noeviction" | "off" => Some(Eviction::Off),
-            "allkeys-lru" | "allkeys-lfu" | "allkeys-random" => Some(Eviction::AllKeysLru),
-            "volatile-lru" | "volatile-lfu" | "volatile-random" | "volatile-ttl" => {
+            "allkeys-lru" | "allkeys-lfu" | "allkeys-lrm" | "allkeys-random" => Some(Eviction::AllKeysLru),
+            "volatile-lru" | "volatile-lfu" | "volatile-lrm" | "volatile-random" | "volatile-ttl" => {
                 Some(Eviction::VolatileLru)
             }
             _ => None,

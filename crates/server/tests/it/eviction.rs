@@ -243,6 +243,8 @@ fn maxmemory_and_its_policy_belong_to_the_selected_namespace() {
     client.script(&[
         ("NAMESPACE CREATE cache", "+OK|"),
         ("SELECT cache", "+OK|"),
+        ("CONFIG SET maxmemory 50mb maxmemory-policy allkeys-lrm", "+OK|"),
+        ("CONFIG GET maxmemory*", &settings("52428800", "allkeys-lru")),
         ("CONFIG SET MaxMemory 100mb maxmemory-policy Volatile-LRU timeout 100", "+OK|"),
         ("CONFIG GET maxmemory*", &settings("104857600", "volatile-lru")),
     ]);
