@@ -82,10 +82,11 @@ impl Inner {
 
         if self.leads() {
             let confirmed = tokio::time::timeout(timeout, self.raft.ensure_linearizable()).await;
-            return confirmed
-                .map_err(|error| error.to_string())?
-                .map(drop)
-                .map_err(|error| error.to_string());
+            // Clients see the reason, and Raft's own error describes every member.
+            return match confirmed {
+                Ok(Ok(_)) => Ok(()),
+                Ok(Err(_)) | Err(_) => Err("no majority of the voters has confirmed the leader".to_owned()),
+            };
         }
 
         let leader = self.leader().filter(|leader| self.links.is_up(*leader));

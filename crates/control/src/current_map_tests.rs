@@ -56,3 +56,17 @@ async fn a_leader_gives_up_its_vote_although_the_map_is_read_all_the_time() {
     fourth.stop().await;
     stop_all(&mut machines).await;
 }
+
+/// Regression test: the error, which clients see, contained Raft's description of all its members.
+#[tokio::test(start_paused = true)]
+async fn a_leader_without_a_majority_gives_a_short_reason() {
+    let network = TestNetwork::new();
+    let mut machines = three(&network).await;
+    let first = leader(&machines);
+    let others = [&machines[(first + 1) % 3], &machines[(first + 2) % 3]];
+    network.set_cut(&machines[first], &others, true);
+
+    let reason = machines[first].control().0.confirm_map(None).await.unwrap_err();
+    assert_eq!(reason, "no majority of the voters has confirmed the leader");
+    stop_all(&mut machines).await;
+}
