@@ -76,11 +76,19 @@ impl<'o> Writer<'o> {
         self.ledger.save()?;
 
         for namespace in &self.namespaces {
-            if !self.ledger.state.bookmark.place(&mut self.loader.client, namespace)? {
-                observer.note(&format!(
-                    "warning: this user may not use the keys kvorum-import:* in namespace {namespace}, so the import cannot be resumed, and does not notice if the namespace is emptied"
-                ));
+            if self.ledger.state.bookmark.place(&mut self.loader.client, namespace)? {
+                continue;
             }
+
+            // The position in a file of commands is stored with each batch, in the first namespace.
+            if has_commands && self.namespaces.first() == Some(namespace) {
+                fail!(
+                    "importing a file of commands needs access to the keys kvorum-import:* in namespace {namespace}"
+                );
+            }
+            observer.note(&format!(
+                "warning: this user may not use the keys kvorum-import:* in namespace {namespace}, so the import cannot be resumed, and does not notice if the namespace is emptied"
+            ));
         }
         self.ledger.save()
     }

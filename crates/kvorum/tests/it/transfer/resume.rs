@@ -174,6 +174,21 @@ fn commands_are_neither_skipped_nor_executed_twice_after_a_loss() {
     assert_eq!(rig.call("DBSIZE"), Reply::Integer(3));
 }
 
+/// Regression test: the import warned that it could not be resumed, and then failed with the advice to resume it.
+#[test]
+fn a_file_of_commands_needs_access_to_the_keys_of_the_import() {
+    let mut rig = Rig::new();
+    rig.write("in.resp", "INCR k1\n");
+    rig.call("ACL SETUSER app on >secret ~k1 +@all");
+
+    rig.expect(
+        "import in.resp --user app --requirepass secret",
+        1,
+        "needs access to the keys kvorum-import:*",
+    );
+    assert_eq!(rig.call("DBSIZE"), Reply::Integer(0));
+}
+
 #[test]
 fn targets_that_cannot_keep_a_position_still_accept_an_import() {
     let mut rig = Rig::new();
