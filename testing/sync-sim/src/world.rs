@@ -80,6 +80,8 @@ pub(crate) struct World {
     pub(crate) clients: Clients,
     pub(crate) control: Control,
     pub(crate) cuts: CutLinks,
+    /// The time at which the latest piece of a transfer arrives, once the faults have ended.
+    last_piece_at: u64,
     pub(crate) ledger: Ledger,
     pub(crate) times: Times,
     pub(crate) trace: Trace,
@@ -109,6 +111,7 @@ impl World {
             clients: Clients::new(&plan),
             control: Control::new(&stores),
             cuts: CutLinks::default(),
+            last_piece_at: 0,
             ledger: Ledger::default(),
             times: Times::default(),
             trace: Trace::default(),
@@ -233,7 +236,14 @@ impl World {
     pub(crate) fn send(&mut self, from: usize, to: StoreId, message: &Message, payload: &Payload) {
         let Some(at) = self.index_of(to) else { return };
         let store = self.nodes[from].store;
-        for delay in self.cuts.flights((from, at), self.now, &self.plan, &mut self.dice) {
+        for mut delay in self.cuts.flights((from, at), self.now, &self.plan, &mut self.dice) {
+            // The pieces of a transfer share one connection, so a healthy network keeps their order. A piece that
+            // overtakes another is dropped, and the transfer then waits for a timeout.
+            if matches!(message, Message::Piece(_)) && self.now >= self.plan.heal_at {
+                self.last_piece_at = (self.now + delay).max(self.last_piece_at + 1);
+                delay = self.last_piece_at - self.now;
+            }
+
             let event =
                 Event::Arrives { from: store, to, message: message.clone(), payload: payload.clone() };
             self.after(delay, event);
