@@ -7,7 +7,9 @@ use bytes::Bytes;
 use kvorum_catalog::keys::end_of_prefix;
 use kvorum_execute::Request;
 use kvorum_execute::consistency::{Consistency, Quorum};
-use kvorum_execute::keyspace::{SCAN_BYTES_MAX, SCAN_COUNT_MAX, VisibleKeys};
+use kvorum_execute::keyspace::{
+    KEY_OVERHEAD_BYTES, SCAN_BYTES_MAX, SCAN_COUNT_MAX, VisibleKeys, too_many_keys,
+};
 use kvorum_leaderless::{
     KEYS_MAX, KeyRange, LeaderlessService, MergedRange, ReplicaRequest, ReplicaResponse, RequestContext,
 };
@@ -142,18 +144,25 @@ impl Keys<'_> {
         }
     }
 
-    /// Executes `KEYS`: returns all live keys that match `pattern`.
+    /// Executes `KEYS`: returns all live keys that match `pattern`, or an error if they exceed the limit on a reply.
     async fn all(&self, pattern: &[u8]) -> Done {
+        let bytes_max = self.node.inner.limits.reply_bytes_max;
         let mut keys = Vec::new();
+        let mut bytes = 0;
+
         let merged = self.read(Bytes::new(), true, &literal_prefix(pattern), KEYS_MAX);
         let take = |key: Bytes| {
             if pattern_matches(pattern, &key) {
+                bytes += (key.len() + KEY_OVERHEAD_BYTES) as u64;
                 keys.push(Reply::Bulk(key));
             }
-            true
+            bytes <= bytes_max
         };
-
         self.visit_keys(merged, take).await?;
+
+        if bytes > bytes_max {
+            return Err(too_many_keys(bytes_max).error_reply());
+        }
         Ok(Reply::Array(keys))
     }
 

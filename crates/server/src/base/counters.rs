@@ -31,8 +31,6 @@ pub(crate) struct Counters {
     pub(crate) output_bytes: AtomicU64,
     /// Commands whose data was not in memory.
     pub(crate) cold_reads: AtomicU64,
-    /// Writes with an unknown outcome.
-    pub(crate) unknown_outcomes: AtomicU64,
     /// The number of times that a blocked client found elements on a retry without having been notified of a
     /// write.
     pub(crate) late_wakeups: AtomicU64,
@@ -55,7 +53,6 @@ impl Counters {
             &self.input_bytes,
             &self.output_bytes,
             &self.cold_reads,
-            &self.unknown_outcomes,
             &self.late_wakeups,
         ] {
             counter.store(0, Relaxed);

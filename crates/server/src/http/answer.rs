@@ -14,6 +14,11 @@ pub(crate) struct ShortResponse {
     pub(super) header: Option<(hyper::header::HeaderName, HeaderValue)>,
 }
 
+/// An extension of a response with the status 504, which holds the reason. If the request was a write, its outcome is
+/// unknown.
+#[derive(Clone)]
+pub(super) struct Unconfirmed(pub(super) String);
+
 impl ShortResponse {
     pub(super) fn text(status: StatusCode, text: impl Into<String>) -> ShortResponse {
         ShortResponse {
@@ -42,7 +47,13 @@ impl ShortResponse {
     }
 
     pub(super) fn into_response(self) -> Response<Body> {
+        let is_unconfirmed = self.status == StatusCode::GATEWAY_TIMEOUT;
+        let unconfirmed = is_unconfirmed.then(|| Unconfirmed(self.text.trim_end().to_owned()));
+
         let mut response = Response::new(Body::full(self.text));
+        if let Some(unconfirmed) = unconfirmed {
+            response.extensions_mut().insert(unconfirmed);
+        }
         *response.status_mut() = self.status;
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(self.content_type));
         if let Some((name, value)) = self.header {

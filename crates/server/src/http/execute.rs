@@ -222,11 +222,7 @@ pub(super) async fn settle(shared: &Shared, commit: Option<Commit>) -> Result<()
     let took = begun.elapsed();
     shared.node.commit_times().note(took, 1);
     trace::note(|times| times.commit += took);
-    outcome.map_err(|error| {
-        let trace_id = trace::current();
-        tracing::error!(event = "outcome_unknown", trace_id, "a write was not made durable: {error}");
-        ShortResponse::of(&error)
-    })
+    outcome.map_err(|error| ShortResponse::of(&error))
 }
 
 /// The response to a command's error, or to a reply that the command should never give.

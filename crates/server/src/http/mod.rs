@@ -25,17 +25,19 @@ mod text;
 mod trace;
 mod upload;
 
-use crate::acl::audit;
+use crate::acl::{self, audit};
 use crate::base::counters;
 use crate::memory::{Account, Reservation};
 use crate::net::local::WorkerState;
 use crate::net::stream::Stream;
 use crate::net::write_timeout::WriteTimeout;
+use crate::session::FAILED_LOGIN_PAUSE;
 use crate::shared::Shared;
-use answer::ShortResponse;
+use answer::{ShortResponse, Unconfirmed};
 pub(crate) use answering::register_peer_query_handler;
 use auth::{ConnectionAuth, TokenLogin};
 use body::Body;
+use bytes::Bytes;
 use hyper::header::{
     AUTHORIZATION, CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue,
     X_CONTENT_TYPE_OPTIONS,
@@ -60,9 +62,6 @@ const IDLE_WITHIN: Duration = Duration::from_secs(75);
 /// The timeout for a client that reads nothing of a response. Otherwise a stalled backup would occupy the
 /// only backup slot.
 const WRITES_WITHIN: Duration = Duration::from_secs(60);
-
-/// The delay before the response to a wrong password, as in the Redis protocol.
-const FAILED_LOGIN_PAUSE: Duration = Duration::from_millis(100);
 
 /// Limit for the headers of a request in bytes.
 const HEADER_BYTES_MAX: usize = 64 * 1024;
@@ -113,7 +112,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// Handles a request and records it in the metrics, the slow log and, if its login fails, the audit log.
+/// Handles a request and records it in the metrics and the logs.
 async fn answer_and_record(
     shared: &Arc<Shared>,
     access: ConnectionAuth,
@@ -141,14 +140,35 @@ async fn answer_and_record(
     }
 
     if gives_password && response.status() == StatusCode::UNAUTHORIZED {
-        shared.logins.fail(account.peer().ip(), crate::base::time::now());
-        let event = audit::Event::new("login_failed").with("client", account.peer().to_string());
-        shared.audit.add(event.with("protocol", "http"));
+        record_failed_login(shared, account.peer());
         tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
+    }
+
+    if let Some(Unconfirmed(reason)) = response.extensions().get()
+        && !matches!(method, Method::GET | Method::HEAD)
+    {
+        shared.command_stats.unknown_outcomes.record(1, reason, &String::from_utf8_lossy(&traced.id));
     }
 
     shared.http_times.note(route, method.as_str(), response.status().as_u16(), begun.elapsed());
     response
+}
+
+/// Counts a wrong password, and records it in `ACL LOG` and the audit log.
+fn record_failed_login(shared: &Shared, peer: SocketAddr) {
+    shared.logins.fail(peer.ip(), crate::base::time::now());
+
+    let entry = acl::Event {
+        reason: "auth",
+        context: "toplevel",
+        object: Bytes::from_static(b"AUTH"),
+        user: Bytes::new(),
+        client: format!("addr={peer}"),
+    };
+    shared.acl.log.add(entry, shared.settings().acl_log_entries_max);
+
+    let event = audit::Event::new("login_failed").with("client", peer.to_string());
+    shared.audit.add(event.with("protocol", "http"));
 }
 
 /// Settings of the HTTP protocol.

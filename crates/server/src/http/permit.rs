@@ -199,9 +199,9 @@ impl Caller<'_> {
         names: &[Vec<u8>],
         query: &Query,
     ) -> Result<(), ShortResponse> {
-        let is_checked_later =
-            matches!((to, method), (Handler::Commands, _) | (Handler::Session, &Method::POST));
-        if self.reads_only && *method != Method::GET && !is_checked_later {
+        // Commands are checked one by one later, and logging in or out changes no data.
+        let may_write = *method != Method::GET && !matches!(to, Handler::Commands | Handler::Session);
+        if self.reads_only && may_write {
             return Err(ShortResponse::text(StatusCode::FORBIDDEN, "NOPERM this session is read-only"));
         }
 

@@ -3,8 +3,9 @@
 //!
 //! The commands of an input buffer are counted together, so that a pipeline pays for it once.
 
+use super::unknown_outcomes::UnknownOutcomes;
 use crate::base::counters::{add, read};
-use kvorum_model::{CommandSpec, ErrorReply, Flags, Reply, Run, table};
+use kvorum_model::{Code, CommandSpec, ErrorReply, Flags, Reply, Run, table};
 use kvorum_node::{DurationCounter, Durations, NamespaceId, NamespaceStats, Request};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ pub(crate) struct CommandStats {
     /// The counters of each command, in the order of the command table, followed by those of all subcommands.
     commands: Box<[CommandCounters]>,
     errors: Mutex<BTreeMap<String, u64>>,
+    pub(crate) unknown_outcomes: UnknownOutcomes,
     /// The counters of each namespace, indexed by its id. The last entry is shared by all namespaces that
     /// have none of their own.
     namespaces: Box<[NamespaceCounters]>,
@@ -71,6 +73,7 @@ impl Default for CommandStats {
         let all = table().iter().chain(table().iter().flat_map(|spec| spec.subcommands));
         CommandStats {
             commands: all.map(new_counters).collect(),
+            unknown_outcomes: UnknownOutcomes::default(),
             errors: Mutex::default(),
             namespaces: (0..=NAMESPACES_MAX).map(|_| NamespaceCounters::default()).collect(),
         }
@@ -239,6 +242,10 @@ impl CommandStats {
     /// of failed calls.
     #[cold]
     fn note_error(&self, error: &ErrorReply) -> usize {
+        if error.code() == Code::Unknown {
+            self.unknown_outcomes.record(1, error.text(), "");
+        }
+
         let code = printable_code(error);
         let mut errors = self.errors.lock();
         if let Some(count) = errors.get_mut(&code) {
@@ -274,6 +281,7 @@ impl CommandStats {
             }
         }
         self.errors.lock().clear();
+        self.unknown_outcomes.reset();
     }
 
     /// `LATENCY HISTOGRAM [command …]`: cumulative numbers of calls by duration in microseconds.

@@ -9,3 +9,4 @@ pub(crate) mod measured_work;
 pub(crate) mod measurements;
 pub(crate) mod pending_latencies;
 pub(crate) mod slow_log;
+pub(crate) mod unknown_outcomes;

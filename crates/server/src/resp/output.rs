@@ -2,7 +2,6 @@
 
 use super::wire::{ClientSocket, MemoryUse};
 use super::writer;
-use crate::base::counters;
 use crate::base::protocol::Protocol;
 use crate::net::local::WorkerState;
 use crate::observe::pending_latencies::PendingLatencies;
@@ -403,10 +402,10 @@ impl Output {
             let trace = client.facts.lock().trace.clone();
             String::from_utf8_lossy(&trace).into_owned()
         });
-        tracing::error!(event = "outcome_unknown", trace_id, "a write was not made durable: {error}");
 
         let unknown_replies: usize = self.dependent.iter().map(|part| part.replies).sum();
-        counters::add(&shared.counters.unknown_outcomes, unknown_replies);
+        let outcomes = &shared.command_stats.unknown_outcomes;
+        outcomes.record(unknown_replies, &error.to_string(), &trace_id.unwrap_or_default());
     }
 
     /// Sends as much of the buffered output as the socket accepts, and queues the rest. Must not be called

@@ -231,10 +231,10 @@ fn stats(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
         ("client_query_buffer_limit_disconnections", &counters.closed_long_command),
         ("client_output_buffer_limit_disconnections", &counters.closed_over_limit),
         ("cold_reads", &counters.cold_reads),
-        ("unknown_outcomes", &counters.unknown_outcomes),
     ] {
         write!(out, "{name}:{}\r\n", read(counter))?;
     }
+    write!(out, "unknown_outcomes:{}\r\n", shared.command_stats.unknown_outcomes.count())?;
 
     let totals = shared.command_stats.totals();
     write!(out, "keyspace_hits:{}\r\nkeyspace_misses:{}\r\n", totals.hits, totals.misses)?;

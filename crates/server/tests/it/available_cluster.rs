@@ -1,6 +1,6 @@
-//! Available namespaces on three nodes, one of which stops and returns.
+//! Available namespaces on three nodes.
 
-use crate::client::TestServer;
+use crate::client::{TestServer, encode};
 use crate::cluster::Cluster;
 use crate::http::ask;
 use kvorum_testkit::until;
@@ -30,4 +30,56 @@ fn a_request_waits_for_a_replica_that_is_reconnecting() {
     let reader = std::thread::spawn(read);
     cluster.start(2);
     reader.join().unwrap();
+}
+
+/// Regression test: `KEYS` collected the keys of all nodes without a limit.
+#[test]
+fn keys_is_refused_above_the_reply_limit() {
+    let cluster = Cluster::with_settings(|settings| settings.memory_bytes = 32 << 20);
+    let mut client = cluster.connect(0);
+    assert_eq!(client.call("SELECT entity"), "+OK|");
+
+    for number in 0..150 {
+        let key = format!("{number:03}{}", "k".repeat(60_000));
+        until("the replicas accept a write", || {
+            client.send(&encode(&[b"SET", key.as_bytes(), b"v"]));
+            client.reply() == "+OK|"
+        });
+    }
+
+    let reply = client.call("KEYS *");
+    assert!(reply.starts_with("-ERR") && reply.contains("SCAN"), "{reply:.200}");
+    assert!(client.call("KEYS 00*").starts_with("*10|"));
+}
+
+/// Regression test: only the failed commit of a standalone node counted as an unknown outcome, so the alert missed
+/// HTTP writes in a cluster.
+#[test]
+fn every_write_with_an_unknown_outcome_is_counted() {
+    let mut cluster = Cluster::new();
+    let put = "PUT /v0/entity?id=x&ack=3&from=3";
+    until("all replicas accept a write", || ask(cluster.server(0), put, "", b"v").0 == 201);
+    cluster.stop(2);
+
+    let server = cluster.server(0);
+    let mut client = server.connect();
+    client.script(&[("SELECT entity", "+OK|"), ("CONFIG RESETSTAT", "+OK|")]);
+    assert!(client.call("CONSISTENCY ACK 3 FROM 3").starts_with('*'));
+    let has_counted =
+        |count: u32| server.connect().call("INFO stats").contains(&format!("unknown_outcomes:{count}"));
+
+    assert_eq!(ask(server, "GET /v0/entity?id=x&ack=3&from=3", "", b"").0, 504);
+    assert!(has_counted(0), "a read has no outcome");
+
+    assert_eq!(ask(server, put, "", b"v").0, 504);
+    assert!(has_counted(1));
+
+    assert!(client.call("SET x v").starts_with("-UNKNOWN"));
+    assert!(has_counted(2));
+
+    let json = "Content-Type: application/json\r\n";
+    let (status, _, replies) =
+        ask(server, "POST /v1/ns/entity/commands?ack=3&from=3", json, br#"[["SET", "x", "v"]]"#);
+    assert!(status == 200 && String::from_utf8(replies).unwrap().contains("UNKNOWN"));
+    assert!(has_counted(3));
 }

@@ -143,13 +143,7 @@ fn a_token_replaces_the_password_and_a_read_only_token_cannot_write() {
     assert!(me["expires"].as_u64() > Some(0) && me["needs_password"] == true);
     assert_eq!(ask(&server, "PUT /v1/ns/0/keys/a", &write, b"1").0, 200);
     assert_eq!(ask(&server, "GET /v1/ns/0/keys/a", &read, b"").2, b"1");
-    for line in [
-        "PUT /v1/ns/0/keys/a",
-        "DELETE /v1/ns/0/keys/a",
-        "POST /set",
-        "POST /v1/backup",
-        "DELETE /v1/session",
-    ] {
+    for line in ["PUT /v1/ns/0/keys/a", "DELETE /v1/ns/0/keys/a", "POST /set", "POST /v1/backup"] {
         assert_eq!(ask(&server, line, &read, b"{}").0, 403, "{line}");
     }
     let all = table().iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
@@ -173,6 +167,36 @@ fn a_token_replaces_the_password_and_a_read_only_token_cannot_write() {
     let mut client = server.connect();
     client.script(&[("AUTH secret", "+OK|"), ("CONFIG SET requirepass other", "+OK|")]);
     assert_eq!(get(&server, "/v1/status", &read).0, 401, "the password was changed");
+}
+
+/// Regression test: logging out counted as a write, so a read-only token stayed valid.
+#[test]
+fn a_read_only_token_can_be_revoked() {
+    let server = start_with(|settings| settings.requirepass = Some("secret".into()));
+    let read = log_in(&server, &json!({"password": "secret"})).unwrap();
+
+    assert_eq!(ask(&server, "DELETE /v1/session", &read, b"").0, 200);
+    assert_eq!(get(&server, "/v1/status", &read).0, 401);
+}
+
+/// Regression test: `ACL LOG` missed wrong passwords in HTTP requests, and `AUTH` in a list of commands could guess
+/// passwords without a delay.
+#[test]
+fn a_wrong_password_over_http_is_logged_and_delayed() {
+    const GUESSES: u32 = 3;
+    const DELAY: Duration = Duration::from_millis(100);
+    let server = start_with(|settings| settings.requirepass = Some("secret".into()));
+    let mut admin = server.connect();
+    assert_eq!(admin.call("AUTH secret"), "+OK|");
+
+    assert_eq!(get(&server, "/v1/status", "Authorization: Bearer wrong\r\n").0, 401);
+    assert!(admin.call("ACL LOG").contains("|reason|$4|auth|"));
+
+    let headers = format!("Authorization: Bearer secret\r\n{JSON}");
+    let guesses = json!(vec![["AUTH", "wrong"]; GUESSES as usize]).to_string();
+    let begun = tokio::time::Instant::now();
+    assert_eq!(ask(&server, "POST /v1/ns/0/commands", &headers, guesses.as_bytes()).0, 200);
+    assert!(begun.elapsed() >= DELAY * GUESSES);
 }
 
 // Regression: on a server without a password, an expired token was treated as a password, and any password is

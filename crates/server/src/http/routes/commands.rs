@@ -15,12 +15,12 @@ use crate::http::text::JsonText;
 use crate::http::trace;
 use crate::http::upload::{Numbers, Upload, collect_json};
 use crate::memory::Reservation;
-use crate::session::{self, Admitted, Session};
+use crate::session::{self, Admitted, FAILED_LOGIN_PAUSE, Session};
 use crate::shared::Shared;
 use base64::Engine as _;
 use hyper::header::HeaderMap;
 use hyper::{Response, StatusCode};
-use kvorum_model::{Args, ErrorReply, Reply, Run, SessionCommand, double_text, parse_u64, resolve};
+use kvorum_model::{Args, Code, ErrorReply, Reply, Run, SessionCommand, double_text, parse_u64, resolve};
 use kvorum_node::{Interruption, NamespaceId, Request};
 use serde_json::Value;
 use std::sync::Arc;
@@ -200,6 +200,10 @@ impl Running<'_> {
                     let step = Step::of(refusal.map_or(admitted, Admitted::Refused));
 
                     let reply = self.step(step, Args::new(words)).await?;
+                    if reply.error().is_some_and(|error| error.code() == Code::WrongPass) {
+                        tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
+                    }
+
                     self.execution.session.note_context(Args::new(words), &reply);
                     self.add(reply);
                 }
@@ -280,6 +284,10 @@ impl Running<'_> {
     /// Publishes the messages that a reply carries, and adds it to the response.
     fn add(&mut self, mut reply: Reply) {
         publish_messages(self.shared, &mut self.execution.session.node, std::slice::from_mut(&mut reply));
+        if let Some(error) = reply.error().filter(|error| error.code() == Code::Unknown) {
+            self.shared.command_stats.unknown_outcomes.record(1, error.text(), &trace::current());
+        }
+
         self.bytes += reply.value_bytes();
         self.reservation.set(usize::try_from(self.bytes).unwrap_or(usize::MAX));
         self.replies.push(reply);

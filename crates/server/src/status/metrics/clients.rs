@@ -127,7 +127,7 @@ pub(super) const METRICS: &[Metric] = &[
         to.one(read(&from.shared.counters.output_bytes));
     }),
     counter("unknown_outcomes", &[], "Writes whose outcome was reported as unknown", |from, to| {
-        to.one(read(&from.shared.counters.unknown_outcomes));
+        to.one(from.shared.command_stats.unknown_outcomes.count());
     }),
     counter("login_failures", &[], "Failed logins", |from, to| to.one(from.shared.logins.failed())),
     gauge(
