@@ -85,6 +85,7 @@ fn row(page: &mut String, spec: &CommandSpec) {
     let available = match spec.available {
         Available::Yes => "yes",
         Available::No => "no",
+        Available::If(_) if spec.name == "delex" => "without `IFEQ`, `IFNE`, `IFDEQ`, `IFDNE`",
         Available::If(_) => "without `NX`, `XX`, `GET`, `KEEPTTL`, `IFEQ`, `IFNE`, `IFDEQ`, `IFDNE`",
     };
     line(page, format_args!("| `{syntax}` | {} | {available} |", spec.summary));
