@@ -248,16 +248,41 @@ impl World {
         view.off = self.off();
         let changes = self.planner.plan(&self.state.map, &view);
         for change in &changes {
-            self.judge(change);
+            self.judge(change, &changes);
         }
         if !changes.is_empty() {
             self.apply(changes);
         }
     }
 
+    /// Returns whether the move of a leader from `from` to `to` belongs to a chain of moves among `changes` that takes a
+    /// leader from one node, and gives one to a node that has at least two fewer. The chain may have only this move.
+    fn spreads_leaders(&self, from: StoreId, to: StoreId, changes: &[Change]) -> bool {
+        let as_move = |change: &Change| {
+            let Change::Nominate { shard, manager, .. } = change else { return None };
+            let (_, before) = self.state.map.groups[shard].manager()?;
+            Some((before, *manager))
+        };
+        let moves: Vec<(StoreId, StoreId)> = changes.iter().filter_map(as_move).collect();
+
+        let mut givers = BTreeSet::from([from]);
+        let mut takers = BTreeSet::from([to]);
+        for (giver, taker) in moves.iter().cycle().take(moves.len() * moves.len()) {
+            if givers.contains(taker) {
+                givers.insert(*giver);
+            }
+            if takers.contains(giver) {
+                takers.insert(*taker);
+            }
+        }
+
+        let managed = self.state.map.managed();
+        givers.iter().any(|giver| takers.iter().any(|taker| managed[giver] >= managed[taker] + 2))
+    }
+
     /// Checks that a working leader is not replaced if a majority has heard it throughout and it has not
     /// asked for that. The exceptions are membership changes, drains and rebalancing.
-    fn judge(&self, change: &Change) {
+    fn judge(&self, change: &Change, changes: &[Change]) {
         let Change::Nominate { shard, manager, members, .. } = change else { return };
         let row = &self.state.map.groups[shard];
         for list in [row.members(), members] {
@@ -279,8 +304,7 @@ impl World {
         let asks =
             view.wants.get(shard).is_some_and(|by| by.get(&before).is_some_and(|(above, _)| *above == epoch));
         if node.alive && leads && heard && stays && !asks {
-            let managed = self.state.map.managed();
-            let spreads = managed[&before] >= managed[manager] + 2;
+            let spreads = self.spreads_leaders(before, *manager, changes);
             let changes_members = before == *manager && members != row.members();
             let takes = |store: StoreId| view.sync_micros.get(&store).copied();
             let gets_quicker = (takes(before), takes(*manager)) == (Some(SLOW_SYNC), Some(QUICK_SYNC));
