@@ -146,6 +146,7 @@ impl World {
     /// Simulates the replicas, which act on the current map after a short delay.
     fn work(&mut self) {
         let map = self.state.map.clone();
+        let unfit = self.unfit();
         for (shard, row) in &map.groups {
             let Some(last) = &row.nomination else { continue };
             let majorities = self.majority(&last.membership.old) && self.majority(&last.membership.new);
@@ -176,11 +177,14 @@ impl World {
                     node.leads.insert(*shard, epoch);
                     node.reports.add(&Report::Led { shard: *shard, epoch }, self.now);
                     // Behave like a node that sees in the map that it should lead nothing, and that another
-                    // node could lead.
+                    // node could lead without being replaced as unfit.
                     let should_not_lead =
                         matches!(map.state(*store), NodeState::Draining | NodeState::Leaving);
                     let leader_rank = |of: &StoreId| map.state(*of).leader_rank();
-                    let transfer_target = |other: &StoreId| leader_rank(other) < leader_rank(store);
+                    let transfer_target = |other: &StoreId| {
+                        leader_rank(other) < leader_rank(store)
+                            && (!unfit.contains(other) || unfit.contains(store))
+                    };
                     if should_not_lead && last.membership.new.as_slice().iter().any(transfer_target) {
                         let why = Ask::StepDown(StepDown::Drain);
                         node.reports.add(&Report::Wants { shard: *shard, above: epoch, why }, self.now);
@@ -240,6 +244,12 @@ impl World {
         let heard = good.iter().filter(|(_, node)| node.alive).count();
         let is_known = heard * 2 > off.len() + good.len();
         off.into_iter().filter(|_| is_known).map(|(store, _)| *store).collect()
+    }
+
+    /// Returns the nodes that have a slow disk, or a clock that is known to be wrong.
+    fn unfit(&self) -> BTreeSet<StoreId> {
+        let slow = self.nodes.iter().filter(|(_, node)| node.sync_micros == SLOW_SYNC);
+        slow.map(|(store, _)| *store).chain(self.off()).collect()
     }
 
     fn plan(&mut self) {
@@ -442,12 +452,12 @@ impl World {
             let (epoch, manager) = row.manager().expect("every shard has a manager");
             assert!(row.is_led() && self.is_alive(manager), "{shard:?} is led by a living node");
             assert_eq!(self.nodes[&manager].leads.get(shard), Some(&epoch));
-            let off = self.off();
-            let is_quick =
-                |store: &StoreId| self.nodes[store].sync_micros == QUICK_SYNC && !off.contains(store);
+            let unfit = self.unfit();
+            let is_quick = |store: &StoreId| !unfit.contains(store);
             let quick = row.members().as_slice().iter().any(is_quick);
             let is_up = |store: &StoreId| map.state(*store) == NodeState::Up;
-            let is_only_one = !row.members().as_slice().iter().any(is_up);
+            let is_successor = |store: &StoreId| is_up(store) && (is_quick(store) || !is_quick(&manager));
+            let is_only_one = !row.members().as_slice().iter().any(is_successor);
             assert!(is_up(&manager) || is_only_one, "{shard:?} is led by a node that drains: {row:?}");
             let members = row.members().as_slice();
             assert_eq!(members.len(), wanted, "{shard:?} has the copies asked for: {row:?}");
@@ -464,6 +474,7 @@ impl World {
             !map.nodes.keys().any(|store| map.is_leaving(*store)),
             "every node that was to leave has left"
         );
+        assert!(self.now - self.changed > 10 * SECOND, "nothing moves any more");
         if map.nodes.values().any(|row| row.state == NodeState::Draining) {
             return;
         }
@@ -481,7 +492,6 @@ impl World {
             assert!(spread(map.managed()) <= 2, "leaders are spread: {:?}", map.managed());
             assert!(spread(map.kept()) <= 2, "shards are spread: {:?}", map.kept());
         }
-        assert!(self.now - self.changed > 10 * SECOND, "and nothing moves any more");
     }
 }
 
