@@ -135,6 +135,7 @@ impl ShardRepair {
             ReplicaResponse::Ahead => self.moved = self.moved.saturating_sub(1),
             ReplicaResponse::PlacementMismatch
             | ReplicaResponse::Rebuilding
+            | ReplicaResponse::Unreadable
             | ReplicaResponse::Status(_)
             | ReplicaResponse::HeartbeatAck { .. }
             | ReplicaResponse::StrongDigest { .. }

@@ -190,7 +190,15 @@ impl LeaderlessService {
                 let next = stream
                     .step(answer, &replica, &placement, (ceiling(&host), isolated_from))
                     .map_err(refused)?;
-                if let StreamStep::Done(streamed) = &next {
+                let streamed = match &next {
+                    StreamStep::Done(streamed) => Some(streamed),
+                    StreamStep::DoneExceptDamage(streamed) if service.can_do_without(&replica, peer) => {
+                        Some(streamed)
+                    }
+                    _ => None,
+                };
+
+                if let Some(streamed) = streamed {
                     // The received entries must be durable before the rebuild from this peer is recorded as
                     // finished.
                     host.store().commit_at(host.store().visible(), Durability::Synced).wait()?;
@@ -214,6 +222,14 @@ impl LeaderlessService {
                 }
             }
         }
+    }
+
+    /// Returns whether a rebuild may end without the entries that `peer` cannot read, because another complete replica of
+    /// each has been copied. The peer replaces its damaged store only when this replica is complete, so the two would
+    /// otherwise wait for each other.
+    fn can_do_without(&self, replica: &LeaderlessReplica, peer: StoreId) -> bool {
+        let has_third_replica = self.control.map().wanted(replica.namespace()) >= 3;
+        has_third_replica && replica.lacks_only(peer)
     }
 
     /// Copies the entries of a shard that belong to other nodes to all of their owners, and removes them

@@ -213,6 +213,11 @@ impl LeaderlessReplica {
         self.coverage.streamed(from, is_complete);
     }
 
+    /// Returns whether this replica is not stale, and has been rebuilt from the complete replicas of all nodes but `peer`.
+    pub(crate) fn lacks_only(&self, peer: StoreId) -> bool {
+        self.coverage.lacks_only(peer)
+    }
+
     /// Returns the nodes from which this replica still has to receive data for its rebuild.
     pub(crate) fn not_streamed(&self) -> Vec<StoreId> {
         self.coverage.not_streamed()

@@ -310,8 +310,16 @@ impl LeaderlessService {
             return Ok(encode_response(&ReplicaResponse::PlacementMismatch));
         }
 
-        let answered = self.answer_locally(from, &context, ask).await;
-        answered.map(|answer| encode_response(&answer)).map_err(|error| error.to_string())
+        let reads_for_repair = matches!(ask, ReplicaRequest::List { .. } | ReplicaRequest::Fetch { .. });
+        let is_damaged = || self.host().is_some_and(|host| !host.store().damage().is_empty());
+
+        match self.answer_locally(from, &context, ask).await {
+            Ok(answer) => Ok(encode_response(&answer)),
+            Err(Error::Storage(_)) if reads_for_repair && is_damaged() => {
+                Ok(encode_response(&ReplicaResponse::Unreadable))
+            }
+            Err(error) => Err(error.to_string()),
+        }
     }
 
     /// Executes a request on the local replica, and waits until the result is durable. Requests that need no

@@ -20,6 +20,8 @@ pub(super) struct Stream {
     /// The number of the peer's entries that were rejected because their version, a timestamp, is too far in
     /// the future.
     refused: usize,
+    /// Whether the rest of a shard was skipped, because the peer cannot read it.
+    has_skipped: bool,
 }
 
 /// The next step of a rebuild.
@@ -30,6 +32,8 @@ pub(super) enum StreamStep {
     /// The peer has no more entries. The received ones must be durable before [`StreamedPeer::note`] is
     /// called.
     Done(StreamedPeer),
+    /// Like `Done`, but the peer could not read some of its shards to their end.
+    DoneExceptDamage(StreamedPeer),
     /// The rebuild from this peer cannot be completed, at least for now.
     Failed,
 }
@@ -52,7 +56,8 @@ impl Stream {
     /// Starts rebuilding the local replica from `peer`, and returns the first request to send to it.
     pub(super) fn begin(peer: StoreId) -> (Stream, ReplicaRequest) {
         let mode = RepairMode { accepts_old_entries: true, ..RepairMode::default() };
-        let stream = Stream { peer, index: 0, repair: None, mode, is_complete: false, refused: 0 };
+        let stream =
+            Stream { peer, index: 0, repair: None, mode, is_complete: false, refused: 0, has_skipped: false };
         (stream, ReplicaRequest::Status)
     }
 
@@ -86,15 +91,15 @@ impl Stream {
                 }
                 ShardRepair::for_rebuild(self.peer, 0, self.mode)
             }
+            (Some(_), ReplicaResponse::Unreadable) => {
+                self.has_skipped = true;
+                return Ok(self.next_shard(replica));
+            }
             (Some(mut repair), answer) => match repair.step(answer, replica, placement, ceiling)? {
                 RepairStep::Send(ask) => (repair, ask),
                 RepairStep::Done { refused, .. } => {
                     self.refused += refused;
-                    self.index += 1;
-                    if self.index >= replica.shards() {
-                        return Ok(if self.refused > 0 { StreamStep::Failed } else { self.done() });
-                    }
-                    ShardRepair::for_rebuild(self.peer, self.index, self.mode)
+                    return Ok(self.next_shard(replica));
                 }
             },
             _ => return Ok(StreamStep::Failed),
@@ -102,6 +107,22 @@ impl Stream {
 
         self.repair = Some(repair);
         Ok(StreamStep::Send(ask))
+    }
+
+    /// Begins the repair of the next shard, or ends the stream after the last one.
+    fn next_shard(&mut self, replica: &LeaderlessReplica) -> StreamStep {
+        self.index += 1;
+        if self.index < replica.shards() {
+            let (repair, ask) = ShardRepair::for_rebuild(self.peer, self.index, self.mode);
+            self.repair = Some(repair);
+            return StreamStep::Send(ask);
+        }
+
+        match (self.refused, self.has_skipped) {
+            (0, false) => self.done(),
+            (0, true) => StreamStep::DoneExceptDamage(StreamedPeer { peer: self.peer, is_complete: false }),
+            _ => StreamStep::Failed,
+        }
     }
 
     fn done(&self) -> StreamStep {

@@ -110,6 +110,9 @@ pub enum ReplicaResponse {
     Rebuilding,
     /// The request was not executed, because its version comes from a clock that is too far ahead.
     Ahead,
+    /// The keys or entries that a repair has asked for are in a damaged file. Earlier releases take this for a malformed
+    /// response, and so for a refusal.
+    Unreadable,
     /// The replica's applied index and the requested digest. The digest is `None` if the replica has not
     /// reached that version or no longer retains it.
     StrongDigest { checkpoint: u64, digest: Option<u64> },
@@ -356,6 +359,7 @@ pub(crate) fn encode_response(answer: &ReplicaResponse) -> Bytes {
         }
         ReplicaResponse::Rebuilding => to.put_u8(7),
         ReplicaResponse::Ahead => to.put_u8(10),
+        ReplicaResponse::Unreadable => to.put_u8(12),
         ReplicaResponse::HeartbeatAck { now_ms, is_unused, suspected } => {
             to.put_u8(11);
             to.put_u64_le(*now_ms);
@@ -433,6 +437,7 @@ pub(crate) fn decode_response(mut from: Bytes) -> Read<ReplicaResponse> {
             let suspected = all(&mut from, 8, |from| from.try_get_u64_le().ok().map(StoreId))?;
             ReplicaResponse::HeartbeatAck { now_ms, is_unused, suspected }
         }
+        12 => ReplicaResponse::Unreadable,
         _ => return None,
     };
     from.is_empty().then_some(answer)

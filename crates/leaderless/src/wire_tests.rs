@@ -84,6 +84,7 @@ fn answers() -> Vec<ReplicaResponse> {
         },
         ReplicaResponse::Rebuilding,
         ReplicaResponse::Ahead,
+        ReplicaResponse::Unreadable,
         ReplicaResponse::Key(None),
         ReplicaResponse::Key(Some("key".into())),
         ReplicaResponse::StrongDigest { checkpoint: 7, digest: Some(u64::MAX) },

@@ -185,6 +185,35 @@ fn a_node_with_a_damaged_available_namespace_restarts_with_a_new_store() {
     wait_healthy(&nodes[..2]);
 }
 
+/// Regression test: the empty node waited for the entries in a damaged file, and the node with that file waited for the
+/// empty node before it replaced its store.
+#[test]
+fn an_empty_node_and_a_damaged_one_do_not_wait_for_each_other() {
+    let cluster = Cluster::new(3);
+    let nodes = cluster.start_all();
+    wait_healthy(&nodes);
+    let entity = |name: &str| format!("/v0/entity?id={name}&ack=3&from=3");
+    let names: Vec<String> =
+        (0..40).map(|number| format!("other{number}")).chain(["precious".into()]).collect();
+    for name in &names {
+        assert_eq!(nodes[0].http(&format!("PUT {}", entity(name)), b"value").status, 201);
+    }
+
+    assert_eq!(nodes[0].connect().call(&["SAVE"]), Reply::ok());
+    nodes.into_iter().for_each(Node::kill);
+    damage_tables(&cluster, 0, "precious");
+    std::fs::remove_dir_all(cluster.data(2)).expect("its data");
+
+    let nodes = [cluster.start(0), cluster.start(1), cluster.join(2, 1)];
+    until("the damaged store is replaced", || cluster.data(0).join("damaged").exists());
+    for name in &names {
+        until("all replicas have the value", || {
+            nodes[1].http(&format!("GET {}", entity(name)), b"").raw == b"value"
+        });
+    }
+    wait_healthy(&nodes[1..]);
+}
+
 #[test]
 fn the_scrub_reports_damage_that_no_client_has_read() {
     let cluster = Cluster::new(1);

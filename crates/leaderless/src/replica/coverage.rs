@@ -148,6 +148,12 @@ impl Coverage {
         self.publish(&state);
     }
 
+    /// Returns whether the replica is not stale, and has been rebuilt from the complete replicas of all nodes but `peer`.
+    pub(super) fn lacks_only(&self, peer: StoreId) -> bool {
+        let state = self.state.lock();
+        !state.is_stale && state.partial.is_empty() && state.not_streamed.iter().eq([&peer])
+    }
+
     pub(super) fn is_stale(&self) -> bool {
         self.is_stale.load(Acquire)
     }

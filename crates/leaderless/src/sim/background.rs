@@ -189,7 +189,7 @@ impl World {
                         }
                         None
                     }
-                    Ok(StreamStep::Failed) | Err(_) => None,
+                    Ok(StreamStep::Failed | StreamStep::DoneExceptDamage(_)) | Err(_) => None,
                 }
             }
             (What::Move(handoff), _, answer) => match handoff.step(answer.as_ref(), &up.replica, placement) {

@@ -49,7 +49,7 @@ impl<'a> Replacement<'a> {
             return Ok(());
         }
 
-        let why = "a file with the node's own state is damaged";
+        let why = "a file with the node's own state or with an available namespace is damaged";
         if self.wait_for_permission(why, REQUEST_TRIES)? {
             return self.set_aside();
         }
