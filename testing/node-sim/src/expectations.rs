@@ -111,6 +111,14 @@ impl Expectations {
     }
 
     pub(crate) fn allows_error(&self, node: Option<&Node>, event: &str) -> bool {
+        // One full disk and one other impaired node leave a group without a majority that accepts writes, which every
+        // node reports.
+        let recently = self.world.now().saturating_sub(LOG_DELAY_MAX);
+        let was_full = self.full_disk_until.get() > recently;
+        if event == "group_full" && was_full && self.impaired_since(recently).len() >= 2 {
+            return true;
+        }
+
         let allowed = self.allowed_errors.borrow();
         [None, node.map(|node| node.number)]
             .iter()
