@@ -49,7 +49,7 @@ pub(crate) struct Stall {
     pauses: Pacer,
     refusals: Pacer,
     refused: AtomicU64,
-    /// The time of the first refusal for full memtables since the last progress, in nanoseconds, or 0.
+    /// The time at which nearly full memtables first held up a write since the last progress, in nanoseconds, or 0.
     blocked_since: AtomicU64,
     longest_pause_micros: AtomicU64,
     turn: Mutex<()>,
@@ -93,16 +93,16 @@ impl Stall {
     }
 
     /// Fails with `Busy` if the write buffers are full, or if writes are too far ahead of `limit` for one of this
-    /// size. The first refusal for full buffers starts the time that `blocked_for` reports.
+    /// size.
     fn check_within(&self, bytes: u64, limit: Limit) -> Result<()> {
-        if self.used() >= self.limit {
+        let is_full = self.used() >= self.limit;
+        let wait = if is_full { Some(RETRY_MAX / 4) } else { self.refusals.wait_before(bytes, limit) };
+        let Some(wait) = wait else { return Ok(()) };
+
+        if self.is_at_lowest_rate() {
             _ = self.blocked_since.compare_exchange(0, nanos(limit.now), Relaxed, Relaxed);
-            return Err(busy(RETRY_MAX / 4));
         }
-        match self.refusals.wait_before(bytes, limit) {
-            Some(wait) => Err(busy(wait)),
-            None => Ok(()),
-        }
+        Err(busy(wait))
     }
 
     /// Counts a write that was accepted.
@@ -146,14 +146,23 @@ impl Stall {
     /// Returns the flush throughput, and less as the memory fills up. The rate is lowest while there is still room for
     /// writes that are ahead of it.
     fn rate_for_memory(&self, used: u64, now: Duration) -> f64 {
-        let full = self.limit - 2 * self.limit / TOLERANCE_PART;
-        let room = full.saturating_sub(used) as f64 / (full - self.slow_from) as f64;
-
         // A flush that takes longer than expected shows that the estimate is too high.
         let running = now.saturating_sub(Duration::from_nanos(self.flush_begun.load(Relaxed)));
         let rate_so_far = self.flush_from as f64 / running.as_secs_f64();
         let flush_rate = rate_so_far.min(self.flush_bytes_per_second.load(Relaxed) as f64);
-        flush_rate * room.max(ROOM_MIN)
+        flush_rate * self.room(used).max(ROOM_MIN)
+    }
+
+    /// Returns the free share of the memory in which writes are slowed down: 1 where that begins, and 0 at its end.
+    fn room(&self, used: u64) -> f64 {
+        let full = self.limit - 2 * self.limit / TOLERANCE_PART;
+        full.saturating_sub(used) as f64 / (full - self.slow_from) as f64
+    }
+
+    /// Returns whether the write buffers are full, or so nearly full that writes have their lowest rate. That rate keeps
+    /// falling while a flush hangs, so the buffers may never fill up.
+    fn is_at_lowest_rate(&self) -> bool {
+        self.room(self.used()) <= ROOM_MIN
     }
 
     /// Returns whether writes are slowed down because the write buffers are nearly full.
@@ -211,10 +220,10 @@ impl Stall {
         self.longest_pause_micros.fetch_max(u64::try_from(time.as_micros()).unwrap_or(u64::MAX), Relaxed);
     }
 
-    /// Returns how long writes have been refused for full write buffers without any progress. If the buffers have
+    /// Returns how long writes have been refused for nearly full write buffers without any progress. If the buffers have
     /// room again or the disk is full, resets that time and returns zero.
     pub(crate) fn blocked_for(&self, is_disk_full: bool, clock: &dyn Clock) -> Duration {
-        if self.used() < self.limit || is_disk_full {
+        if !self.is_at_lowest_rate() || is_disk_full {
             self.blocked_since.store(0, Relaxed);
         }
         match self.blocked_since.load(Relaxed) {
@@ -327,6 +336,29 @@ mod tests {
         stall.add(stall.limit / 8);
         clock.0.fetch_add(1 << 40, Relaxed);
         assert!(matches!(stall.check(1, &clock), Err(Error::Busy { .. })));
+    }
+
+    /// Regression test: while a flush hung, writes became so slow that the buffers never filled up. The store did not
+    /// count as blocked, so its node kept leading.
+    #[test]
+    fn a_hung_flush_blocks_the_store_before_the_buffers_are_full() {
+        let stall = small_stall();
+        let clock = ManualClock(AtomicU64::new(1));
+        stall.add(stall.flush_from);
+        stall.flush_begins(clock.monotonic());
+
+        for _ in 0..6000 {
+            clock.0.fetch_add(10_000_000, Relaxed);
+            if stall.check(10_000, &clock).is_ok() {
+                stall.charge(10_000, &clock);
+                stall.add(10_000);
+            }
+        }
+        assert!(stall.used() < stall.limit);
+        assert!(stall.blocked_for(false, &clock) > Duration::from_secs(5));
+
+        stall.sub(stall.flush_from);
+        assert_eq!(stall.blocked_for(false, &clock), Duration::ZERO);
     }
 
     #[test]

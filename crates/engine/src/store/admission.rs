@@ -132,7 +132,7 @@ impl Store {
         Room { easings_at_creation: self.shared.stall.easings(), shared: Arc::clone(&self.shared) }
     }
 
-    /// Returns how long all writes have been refused because the write buffers are full and no flush has ended.
+    /// Returns how long writes have been refused because the write buffers are full, or nearly so, and no flush has ended.
     /// Time in which flushes wait for a compaction that advances does not count.
     pub fn blocked_for(&self) -> Duration {
         self.shared.stall.blocked_for(self.shared.disk.is_full(), &*self.shared.parts.clock)
