@@ -119,6 +119,7 @@ def expiring_fields(rig: Rig) -> None:
     for number in range(8000):
         source.pipeline(command for key in ("busy", number) for command in [("HSET", key, number, 1), ("HPEXPIRE", key, 1000 + 10 * number, "FIELDS", 1, number)])
     rig.start("migrate", f"redis://{source.address}", "--scan", "--no-pause")
+    until("the keys are copied", 120, lambda: "compared all" in rig.log())
     rig.run("migrate", "--switch")
 
 

@@ -15,6 +15,8 @@ from kvtools.harness.processes import kill
 from kvtools.harness.resp import Command, Connection, Error, Word
 
 DATABASES = (0, 3)
+# The entries of a stream that one reply describes. All of a very long stream would exceed the limit on a reply.
+STREAM_PAGE = 10_000
 
 
 class Client:
@@ -47,6 +49,16 @@ def pairs(items: list[Any]) -> dict[Any, Any]:
     return dict(zip(items[::2], items[1::2]))
 
 
+def all_pending(client: Client, key: bytes, group: bytes) -> list[Any]:
+    """Returns the id, consumer and delivery count of each pending entry of a consumer group."""
+    found: list[Any] = []
+    start = b"-"
+    while page := client("XPENDING", key, group, start, "+", STREAM_PAGE):
+        found += [(entry_id, consumer, deliveries) for entry_id, consumer, _, deliveries in page]
+        start = b"(" + page[-1][0]
+    return found
+
+
 def normalized(client: Client, key: bytes, kind: bytes, value: Any) -> Any:
     if key.startswith(b"hll"):
         return client("PFCOUNT", key, "no such key")
@@ -56,7 +68,10 @@ def normalized(client: Client, key: bytes, kind: bytes, value: Any) -> Any:
     if kind == b"stream":
         info = pairs(value)
         groups = [(group[b"name"], group[b"last-delivered-id"], group[b"pending"]) for group in map(pairs, info[b"groups"])]
-        return [info[name] for name in (b"entries", b"last-generated-id", b"entries-added", b"max-deleted-entry-id")], groups
+        described = [info[name] for name in (b"entries", b"last-generated-id", b"entries-added", b"max-deleted-entry-id")]
+        if info[b"entries-added"] <= STREAM_PAGE:
+            return described, groups
+        return described, groups, client("XRANGE", key, "-", "+"), [all_pending(client, key, name) for name, _, _ in groups]
     if kind == b"zset":
         return [(member, float(score)) for member, score in pairs(value).items()]
     return sorted(pairs(value).items()) if kind == b"hash" else sorted(value) if kind == b"set" else value
@@ -69,7 +84,7 @@ def read_command(key: bytes, kind: bytes) -> Command:
         b"set": ("SMEMBERS", key),
         b"hash": ("HGETALL", key),
         b"zset": ("ZRANGE", key, 0, -1, "WITHSCORES"),
-        b"stream": ("XINFO", "STREAM", key, "FULL", "COUNT", 0),
+        b"stream": ("XINFO", "STREAM", key, "FULL", "COUNT", STREAM_PAGE),
     }
     return commands[kind]
 
