@@ -82,7 +82,7 @@ impl Inner {
 
         if self.leads() {
             let confirmed = tokio::time::timeout(timeout, self.raft.ensure_linearizable()).await;
-            // Clients see the reason, and Raft's own error describes every member.
+            // This error reaches clients. Raft's own text is replaced, because it dumps the state of every member.
             return match confirmed {
                 Ok(Ok(_)) => Ok(()),
                 Ok(Err(_)) | Err(_) => Err("no majority of the voters has confirmed the leader".to_owned()),

@@ -8,7 +8,7 @@
 //!
 //! - A *link* connects a source with its standbys. It is stored in the settings of one namespace, its *holder*.
 //! - The *members* of a link are the namespaces whose keys it replicates. Usually the only member is the holder. The link
-//!   of a whole cluster is held by a namespace without keys, and [`cluster`] has the steps that only such a link needs.
+//!   of a whole cluster is held by a namespace without keys, and `cluster` has the steps that only such a link needs.
 //! - A *stamp* is a place in the history of a namespace. The *position* of a standby is the state of the source that it has.
 //! - A *cut* is a page of the changes of all members, which ends at the same stamp in each of them.
 //! - A *barrier* is a stamp of the holder of a cluster's link. A standby that has reached it has every write that the

@@ -1,6 +1,6 @@
 //! Requests with an idempotency key. The record `{fingerprint of the commands, reply}` is stored atomically
 //! with their changes and supplies the reply to a retry with the same key. A shard keeps the record for
-//! [`IDEMPOTENCY_MS`], so a retry must arrive within that time.
+//! `IDEMPOTENCY_MS`, so a retry must arrive within that time.
 
 pub use super::idempotency_record::{
     CALL_KEYS, IdempotencyRecord, OWN_AGE_MS_MAX, OWN_KEYS, OWN_MS, idempotency_record_key,

@@ -24,7 +24,8 @@ const INCARNATION_BYTES: usize = size_of::<Incarnation>();
 /// How long to wait before counting a namespace's live data again after a count was given up.
 const COUNT_BACKOFF: Duration = Duration::from_secs(30);
 
-/// How often an unchanged, full namespace is counted again if its keys can expire without a change to its trees.
+/// How often the live data of a full available namespace is counted even if nothing was written, because keys may have
+/// expired meanwhile.
 const RECOUNT_EVERY: Duration = Duration::from_secs(10);
 
 /// The part of one copy of a namespace that this node stores.

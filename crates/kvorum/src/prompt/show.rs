@@ -190,7 +190,7 @@ fn csv(reply: &Reply) -> Vec<u8> {
     to
 }
 
-/// Returns the text of [`json`], but with objects for maps. Their members keep their order.
+/// Returns the text of [`json()`], but with objects for maps. Their members keep their order.
 fn json_with_objects(reply: &Reply) -> String {
     let member = |(key, value): &(Reply, Reply)| {
         let name = match json(key) {

@@ -143,7 +143,8 @@ async fn reset_default_user(shared: &Shared) -> Result<(), String> {
         return Ok(());
     }
 
-    // Deleting the user makes each node use its own `requirepass`. Other nodes may have none, so a cluster stores it.
+    // Without a stored user `default`, each node uses its own `requirepass`, and a node that has none needs no password.
+    // In a cluster, the user is therefore stored with this node's password instead of being deleted.
     let password = shared.settings().requirepass.clone().filter(|_| shared.node.is_clustered());
     let rules = password.map(|password| Text::of(&User::with_all_rights(Some(&password)).text()));
 

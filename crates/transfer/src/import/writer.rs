@@ -80,7 +80,8 @@ impl<'o> Writer<'o> {
                 continue;
             }
 
-            // The position in a file of commands is stored with each batch, in the first namespace.
+            // Each batch of commands also writes its position in the file to such a key of the first namespace, so that a
+            // retry does not repeat commands. The import cannot run without that.
             if has_commands && self.namespaces.first() == Some(namespace) {
                 fail!(
                     "importing a file of commands needs access to the keys kvorum-import:* in namespace {namespace}"

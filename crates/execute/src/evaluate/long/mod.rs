@@ -1,13 +1,13 @@
 //! The slow path, for a *unit* (a command, script or transaction) that needs too much work or too many disk reads to
 //! be evaluated under the latches.
 //!
-//! 1. The unit is copied ([`unit`]), and waits until it [holds](holds) its keys ([`job`]).
-//! 2. It takes a snapshot and the time ([`basis`]), and is evaluated as a whole on a thread that may block ([`commands`]).
-//!    Other keys are held when it first uses them ([`footprint`]). Large results are stored in [pieces].
-//! 3. Under the latches again, its writes are stored if nothing that it has used has changed ([`adoption`]).
+//! 1. The unit is copied (`unit`), and waits until it holds its keys (`holds`, `job`).
+//! 2. It takes a snapshot and the time (`basis`), and is evaluated as a whole on a thread that may block (`commands`).
+//!    Other keys are held when it first uses them (`footprint`). Large results are stored in pieces (`pieces`).
+//! 3. Under the latches again, its writes are stored if nothing that it has used has changed (`adoption`).
 //!
 //! Correctness depends only on the last step, and the holds make it succeed. If it fails, the next run holds more
-//! ([`state`]). A unit that writes nothing has taken effect at its snapshot, so it cannot fail there.
+//! (`state`). A unit that writes nothing has taken effect at its snapshot, so it cannot fail there.
 
 mod adoption;
 mod anchors;
