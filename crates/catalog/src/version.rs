@@ -65,7 +65,7 @@ pub enum Feature {
     /// The [use of space](kvorum_model::SpaceUse) of a transaction across groups, in the messages to their leaders.
     SpaceUses,
     /// Forwarded scripts without their text. The leader refuses the whole message if it lacks one of them. A transaction
-    /// has each text once.
+    /// has the text of a long script only once.
     ScriptDigests,
     /// The planner's advice to raise the number of shards.
     ShardAdvice,

@@ -1,5 +1,5 @@
 //! The durable state of a replica apart from its log entries, like Raft's `HardState`. The state is one entry
-//! in the store's system tree, written in the same batch as the changes that it describes.
+//! in the store's system tree. It is written in the same batch as the changes that it describes, or after them.
 
 use crate::bytes_in::{Expected, Reader, put_u64, put_varint};
 use crate::group::Group;

@@ -83,8 +83,8 @@ pub enum Rule {
     /// An incremental (delta) transfer is served only if it starts at or above the tombstone GC watermark
     /// `gc_floor` (`delta_after_tombstone_gc`).
     DeltaAboveGcFloor,
-    /// A replica that has installed transferred table files serves no reads until its applied index has
-    /// caught up with them, because the files replaced the history that a read at the older index would need.
+    /// A replica serves no reads while its floor is above its applied index, because its trees may lack the history
+    /// that a read at that index needs.
     ReadableAboveFloor,
     /// The GC watermarks do not rise above the op id from which a running transfer brings committed data,
     /// because the transferred data could resurrect purged values (`piece_brings_back_collected_value`).

@@ -4,7 +4,7 @@
 //! ```text
 //! MANIFEST-NNNNNN = head · edit · edit · edit · …     every edit is written twice in a row
 //! head   = "KVMF" · format: u32 · number: u64 · crc32c of these: u32
-//! edit   = "EDIT" · length: u32 · serial: u64 · crc32c over number, length, serial and body: u32 · body (edit.rs)
+//! edit   = "EDIT" · length: u32 · serial: u64 · crc32c over number, serial, length as u64 and body: u32 · body (edit.rs)
 //! CURRENT = "MANIFEST-NNNNNN" · space · crc32c of the name in hex · line feed
 //! ```
 //! Edits are written twice, so that one copy survives a flipped bit. An edit is synced before anything
