@@ -30,10 +30,10 @@ pub(crate) const SPECS: &[CommandSpec] = &[CommandSpec::new("acl", -2, Group::Se
     .subcommands(ACL)
     .costs("Depends on subcommand.")
     .differs(
-        "All nodes of a cluster share the same users. Subcommands that change users are not allowed \
-             inside `MULTI`. The rule `db=0,users` restricts a user to these namespaces, and `alldbs` \
-             removes the restriction. `SCAN` and `KEYS` list only keys that the user may access; `FLUSHDB`, \
-             `FLUSHALL` and `RANDOMKEY` require `~*`.",
+        "All nodes of a cluster share the same users. Subcommands that change users are not allowed inside \
+         `MULTI`. The rule `db=0,users` restricts a user to these namespaces, and `alldbs` removes the \
+         restriction. `SCAN` and `KEYS` list only keys that the user may access; `FLUSHDB`, `FLUSHALL` and \
+         `RANDOMKEY` require access to all keys.",
     )
     .docs("6.0.0", "A container for commands about users and their permissions.")];
 
@@ -76,8 +76,8 @@ const ACL: &[CommandSpec] = &[
         .optional()])
         .costs("O(N) with N being the number of entries shown.")
         .differs(
-            "Each node logs only its own clients. A failed login includes the user name only if that user \
-             exists.",
+            "Each node logs only its own clients and the scripts that it runs. A failed login includes the \
+             user name only if that user exists.",
         )
         .docs("6.0.0", "Lists denied commands and failed logins."),
     session("acl|save", 2, SessionCommand::AclSave)

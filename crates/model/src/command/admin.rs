@@ -52,8 +52,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .flags(ANY_TIME.with(Flags::FAST).with(Flags::NOSCRIPT))
         .category(Categories::ADMIN.with(Categories::DANGEROUS))
         .differs(
-            "Every node accepts writes, so each reports itself as a master without replicas, except on the \
-             `--resp-replica` listener. `kvorum cluster status` shows where the replicas are.",
+            "Every node reports itself as a master without replicas, except on the `--resp-replica` and \
+             `--sentinel` listeners. `kvorum cluster status` shows where the replicas are.",
         )
         .docs("2.8.12", "Returns the role of the server."),
     session("monitor", 1, SessionCommand::Monitor)
@@ -88,7 +88,10 @@ const LATENCY: &[CommandSpec] = &[
         ),
     session("latency|latest", 2, SessionCommand::LatencyLatest)
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-        .differs("The events are `command` and `fast-command`. Latencies include waiting time.")
+        .differs(
+            "The events are `command` and `fast-command`. Latencies include waits for disk reads and for \
+             other nodes.",
+        )
         .docs("2.8.13", "Returns the latest sample of each event."),
     session("latency|reset", -2, SessionCommand::LatencyReset)
         .arguments(&[EVENT.optional().multiple()])
@@ -113,10 +116,10 @@ const HOT_KEYS: &[CommandSpec] = &[
     session("hotkeys|get", 2, SessionCommand::HotKeysGet)
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
         .differs(
-            "As in Valkey, but always enabled. Each entry also has the `reads`, `writes` and `bytes` of \
-             about the last minute, and `error`, the number of further accesses that may have occurred. A \
-             node reports the commands that it executes, mostly those of the groups that it leads; \
-             `/v1/hotkeys?scope=cluster` queries all nodes.",
+            "As in Valkey, but always enabled. Each entry also has the sampled `reads`, `writes` and \
+             `bytes` of about the last minute, and `error`, the number of further accesses that may have \
+             occurred. A node reports the commands that it executes, mostly those of the groups that it \
+             leads; `/v1/hotkeys?scope=cluster` queries all nodes.",
         )
         .docs(super::SINCE_0_2, "Returns the most frequently accessed keys."),
     session("hotkeys|reset", 2, SessionCommand::HotKeysReset)

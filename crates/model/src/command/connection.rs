@@ -35,7 +35,10 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     session("select", 2, SessionCommand::Select)
         .flags(ANY_TIME.with(Flags::FAST))
         .arguments(&[Argument::integer("index")])
-        .differs("Accepts a number below the setting `databases`, or the name of a namespace.")
+        .differs(
+            "Accepts a number below the setting `databases`, or the name of a namespace. The \
+             `--resp-cluster` listener accepts only 0.",
+        )
         .docs("1.0.0", "Selects the connection's namespace."),
     session("auth", -2, SessionCommand::Auth)
         .flags(BEFORE_AUTH)

@@ -104,7 +104,8 @@ const FUNCTION: &[CommandSpec] = &[
         .flags(Flags::NOSCRIPT.with(Flags::ALLOW_BUSY))
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .differs(
-            "Reports only this node's long-running function. Shorter ones finish before a client can ask.",
+            "Reports a running function only if it is the oldest long-running script or function on this \
+             node.",
         )
         .docs("7.0.0", "Returns the running function and the number of libraries and functions."),
     sub("function|kill", 2, SessionCommand::FunctionKill)

@@ -65,8 +65,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .arguments(&[Argument::integer("numreplicas"), Argument::integer("timeout")])
         .differs(
             "Counts the other replicas of a group that have synced the connection's writes to disk, in \
-             strong namespaces only; for several groups, the minimum. A standalone node returns 0 \
-             immediately.",
+             strong namespaces only; for several groups, the minimum. Without such writes, it counts the \
+             other reachable nodes. A standalone node returns 0 immediately.",
         )
         .docs("3.0.0", "Waits until a number of replicas have the connection's writes."),
     waiting("waitaof", 4, SessionCommand::WaitAof)

@@ -43,7 +43,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         ])
         .tips(&["nondeterministic_output", "request_policy:special"])
         .costs("O(1) per call, O(N) for a complete iteration over N keys.")
-        .differs("A cursor is valid on every node, even after a restart.")
+        .differs("In a strong namespace, a cursor is valid on every node, even after a restart.")
         .docs("2.8.0", "Iterates over the keys of the namespace."),
     spec("keys", 2, Group::Generic, Keyspace::Keys)
         .flags(Flags::READONLY)
@@ -62,7 +62,12 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .flags(Flags::READONLY.with(Flags::FAST))
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
         .costs("O(N) where N is the number of keys in the namespace.")
-        .differs("Counts exactly. It reads all keys the first time, and after that usually only those that were written since the last call, if that was within 90 seconds. During this time the space of deleted data is not freed. In an available namespace of a cluster, it always reads all keys. `INFO` reports an estimate for large namespaces.")
+        .differs(
+            "Counts exactly. It reads all keys the first time, and in a large namespace after that usually \
+             only those that were written since the last call, if that was within 90 seconds. During this \
+             time the space of deleted data may not be freed. In an available namespace of a cluster, it \
+             always reads all keys. `INFO` reports an estimate for large namespaces.",
+        )
         .docs("1.0.0", "Counts the keys of the namespace."),
     flush("flushdb", Keyspace::FlushDb)
         .available(Available::No)

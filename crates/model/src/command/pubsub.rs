@@ -77,7 +77,10 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     CommandSpec::new("pubsub", -2, Group::PubSub, Run::Container)
         .subcommands(PUBSUB)
         .costs("Depends on subcommand.")
-        .differs("Reports the subscribers of all nodes, except on the `--resp-cluster` listener.")
+        .differs(
+            "Reports the subscribers of all reachable nodes, or only this node's if it is sent to the \
+             `--resp-cluster` listener.",
+        )
         .docs("2.8.0", "A container for commands about publish/subscribe."),
 ];
 

@@ -45,9 +45,10 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .key_specs(UPDATED)
         .arguments(BY_TEXT)
         .differs(
-            "See [Scripts](scripts.md) for limits and key access. `redis.call` rejects `FLUSHALL`, commands \
-             that change the state of the connection, and most commands about the server, such as `SLOWLOG \
-             GET`. A command that the user may not run raises `NOPERM`, where Redis has `ERR`.",
+            "See [Scripts](scripts.md) for limits and key access. `redis.call` rejects `FLUSHALL`, `SELECT` \
+             of another namespace, commands that change the state of the connection, and most commands \
+             about the server, such as `SLOWLOG GET`. A command that the user may not run raises `NOPERM`, \
+             where Redis has `ERR`.",
         )
         .docs("2.6.0", "Runs a Lua script atomically."),
     runs("evalsha", evalsha)

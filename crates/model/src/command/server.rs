@@ -48,7 +48,11 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             Argument::word("force", "FORCE").since("7.0.0").optional(),
             Argument::word("abort", "ABORT").since("7.0.0").optional(),
         ])
-        .differs("Keeps all acknowledged writes, even with `NOSAVE`, unless the store is [temporary](redis-server.md). `SAVE` replaces `dump.rdb` first, if the node keeps that file.")
+        .differs(
+            "Keeps all acknowledged writes, even with `NOSAVE`, unless the store is \
+             [temporary](redis-server.md). `SHUTDOWN SAVE` replaces `dump.rdb` first, if the node keeps \
+             that file.",
+        )
         .docs("1.0.0", "Stops the server."),
     session("bgsave", -1, SessionCommand::BgSave)
         .flags(SAVING)
@@ -56,7 +60,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .differs(
             "Flushes the memtables and creates a checkpoint in the `checkpoints` subdirectory of the data \
              directory. Only the latest one is kept. See [Backups](../operations/backups.md#checkpoints). \
-             [In the place of `redis-server`](../guide/redis-server.md#snapshots), it also writes `dump.rdb`.",
+             It also replaces `dump.rdb`, if the node [keeps that \
+             file](../guide/redis-server.md#snapshots).",
         )
         .docs("1.0.0", "Creates a checkpoint of this node's data in the background."),
     session("save", 1, SessionCommand::Save)
@@ -133,8 +138,9 @@ const SLOWLOG: &[CommandSpec] = &[
         .tips(&["request_policy:all_nodes", "nondeterministic_output"])
         .costs("O(N) where N is the number of entries returned.")
         .differs(
-            "Records only commands and HTTP requests that access keys, the latter as `HTTP method target`. \
-             Durations include waiting time. `slowlog-max-len` is at most 1,024.",
+            "Records scripts and commands on data, but not commands about the connection or the server. \
+             HTTP requests on keys appear as `HTTP method target`. Durations include waits for disk reads \
+             and for other nodes. `slowlog-max-len` is at most 1,024.",
         )
         .docs("2.2.12", "Returns the most recent entries of the slow log."),
     session("slowlog|len", 2, SessionCommand::SlowlogLen)

@@ -17,7 +17,7 @@ const fn spec(name: &'static str, arity: i32, run: SessionCommand) -> CommandSpe
 
 pub(crate) const SPECS: &[CommandSpec] = &[
     spec("multi", 1, SessionCommand::Multi)
-        .differs("A transaction is stored as one batch, so a crash never leaves it partly applied.")
+        .differs("A crash never leaves a transaction partly applied.")
         .docs("1.2.0", "Starts a transaction: the commands that follow are queued."),
     spec("exec", 1, SessionCommand::Exec)
         .flags(QUIET.with(Flags::SKIP_SLOWLOG))
@@ -32,7 +32,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .costs("O(1) for every key.")
         .differs(
             "Compares versions, so a key that was changed and changed back counts as modified. `FLUSHDB` \
-             also counts as modifying keys that do not exist.",
+             can also count as modifying keys that do not exist.",
         )
         .docs("2.2.0", "Makes the next transaction fail if any of the keys is modified before it."),
     spec("unwatch", 1, SessionCommand::Unwatch).docs("2.2.0", "Stops watching all keys."),

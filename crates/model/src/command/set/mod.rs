@@ -84,8 +84,9 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .tips(RANDOM)
         .costs("O(N) amortised, where N is the number of members returned.")
         .differs(
-            "In a set of more than 4,096 members, single pops within 20 ms of each other choose from the \
-             same random window of up to about 128 members, which excludes members added in the meantime.",
+            "In a set of more than 4,096 members, single pops within 20 ms of each other may choose from \
+             the same random window of up to about 128 members, which excludes members added in the \
+             meantime.",
         )
         .docs("1.0.0", "Removes random members from a set and returns them."),
     spec("srandmember", -2, random::srandmember)

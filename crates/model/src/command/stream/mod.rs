@@ -336,7 +336,7 @@ const XINFO: &[CommandSpec] = &[
     sub("xinfo|stream", -3, info::stream, ACCESSED)
         .flags(READ)
         .arguments(&[KEY, Argument::block("full-block", &[Argument::word("full", "FULL"), COUNT]).optional()])
-        .differs("The radix tree statistics are those that Redis would report for short entries.")
+        .differs("The radix tree statistics are estimated from the length of the stream.")
         .docs("5.0.0", "Describes a stream, with `FULL` also its groups, consumers and pending entries."),
     sub("xinfo|groups", 3, info::groups, ACCESSED)
         .flags(READ)
