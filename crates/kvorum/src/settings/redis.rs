@@ -61,7 +61,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     ),
     copied("maxclients", "max_clients"),
     copied("timeout", "timeout"),
-    translated("tls-port", "resp", "Needs `port 0`, because all ports of a node have the same rule for TLS."),
+    translated("tls-port", "resp", "Needs `port 0`, because Kvorum cannot serve both ports."),
     translated("tls-cert-file", "tls_certificate", "As in Redis."),
     translated("tls-key-file", "tls_key", "As in Redis."),
     translated("tls-ca-cert-file", "tls_authority", "As in Redis."),
@@ -76,16 +76,16 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     translated(
         "save appendonly appendfsync shutdown-on-sigint shutdown-on-sigterm",
         "durability",
-        "Any kind of persistence gives `written`, or with `appendfsync always`, `synced`. Without any, a new store is temporary.",
+        "Persistence gives `written`, or `synced` with `appendfsync always`, unless `durability` is given. Without persistence, a new store is temporary.",
     ),
     translated("databases", "databases", "There are at least 16, and at most 256."),
     configured(
         "maxmemory maxmemory-policy",
-        "`maxmemory` is the memory budget, if it exceeds 256 MiB. With a policy that evicts, it is also the `max-size` of each database.",
+        "Unless `memory` is given, `maxmemory` sets the memory budget, but does not lower it below 256 MiB. With a policy that evicts, it is also the `max-size` of each database.",
     ),
     configured(
         "notify-keyspace-events acllog-max-len slowlog-log-slower-than slowlog-max-len latency-monitor-threshold",
-        "As in Redis, but a greater length than `CONFIG SET` accepts is lowered.",
+        "As in Redis, but a greater length than `CONFIG SET` accepts is lowered, and a class of events that Kvorum lacks is an error.",
     ),
     configured(
         "client-output-buffer-limit client-query-buffer-limit proto-max-bulk-len",
@@ -96,7 +96,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     translated(
         "include logfile pidfile daemonize supervised",
         "",
-        "As in Redis, but the only wildcard of `include` is one `*` in the file name, and only systemd is notified.",
+        "As in Redis, but the only wildcard of `include` is one `*` in the file name, `pidfile` has no default, and only systemd is notified.",
     ),
     refused(
         "replicaof slaveof",
@@ -132,7 +132,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
         "repl-* replica-* slave-* masterauth masteruser primaryauth primaryuser min-replicas-max-lag min-slaves-max-lag \
          dual-channel-replication-enabled propagation-error-behavior shutdown-timeout cluster-* slot-migration-* \
          availability-zone bind-source-addr tls-replication tls-cluster tls-client-*",
-        "The server has no replicas, and connects to no other.",
+        "The server has no replicas and no primary, and is not in a cluster.",
     ),
     ignored(
         "aof-* auto-aof-* no-appendfsync-on-rewrite rdb-* rdbchecksum rdbcompression stop-writes-on-bgsave-error \
@@ -151,7 +151,10 @@ pub(crate) const DIRECTIVES: &[Row] = &[
          tls-auto-reload-interval",
         "The network options are fixed, and changed certificates are always reloaded.",
     ),
-    ignored("maxmemory-clients tracking-table-max-keys", "The memory budget limits the memory of clients."),
+    ignored(
+        "maxmemory-clients tracking-table-max-keys",
+        "The memory budget limits the memory of clients, and the table of tracked keys has a fixed limit.",
+    ),
     ignored(
         "lua-time-limit busy-reply-threshold",
         "A long script does not block the server. `max-script-time` aborts it.",
