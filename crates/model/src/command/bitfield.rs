@@ -49,13 +49,17 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         )
         .events(|change| change.written(EventClasses::STRING, "setbit"))
         .key_access(key_access)
-        .docs("3.2.0", "Reads, sets and increments integers of up to 64 bits at any bit offset of a string."),
+        .docs(
+            "3.2.0",
+            "Reads, sets and increments integers of up to 64 bits (63 if unsigned) at bit offsets of a \
+             string.",
+        ),
     spec("bitfield_ro", bitfield_ro)
         .key(RO_ACCESS)
         .flags(Flags::READONLY.with(Flags::FAST))
         .arguments(&[KEY, GET.optional().multiple_with_token()])
         .costs("O(1) for every operation.")
-        .docs("6.0.0", "Reads integers of up to 64 bits at any bit offset of a string."),
+        .docs("6.0.0", "Reads integers of up to 64 bits (63 if unsigned) at bit offsets of a string."),
 ];
 
 /// The handling of a result that does not fit the encoding.

@@ -49,7 +49,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         )
         .uses_version(|_| true)
         .permitted_as("del")
-        .docs("8.4.0", "Deletes a key if its value, digest or version meets a condition."),
+        .docs("8.4.0", "Deletes a key, optionally only if its value, digest or version meets a condition."),
     spec("delifeq", 3, delifeq)
         .key(RM_ACCESS_DELETE)
         .flags(Flags::WRITE.with(Flags::FAST))

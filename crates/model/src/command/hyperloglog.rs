@@ -54,8 +54,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .costs("N/A")
         .docs(
             "2.8.9",
-            "Inspects a HyperLogLog (ENCODING, DECODE, GETREG) or converts it to the dense encoding \
-             (TODENSE).",
+            "Inspects a HyperLogLog (ENCODING, DECODE), converts it to the dense encoding (TODENSE), or \
+             converts it and returns its registers (GETREG).",
         ),
 ];
 

@@ -34,7 +34,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[CommandSpec::new("msetex", -4, Group:
     .available(Available::No)
     .costs("O(N) where N is the number of keys.")
     .events(events)
-    .docs("8.4.0", "Sets the values of several keys atomically, with a common time to live.")];
+    .docs("8.4.0", "Sets the values of several keys atomically, optionally with a common time to live.")];
 
 /// A parsed `MSETEX`.
 struct Request<'r> {

@@ -60,8 +60,9 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .permitted_as("get")
         .docs(
             super::SINCE_0_1,
-            "Returns the value, version and label of a key. The label is `stable`, `old` or `new` while a \
-             write is in flight, or `stale:` and the age in milliseconds for a stale read.",
+            "Returns the value, version and label of a key. The label is normally `stable`. In a strong \
+             namespace, it can be `old` or `new` while a write is in flight, or `stale:` and the age in \
+             milliseconds for a stale read.",
         ),
     spec("conflicts", 2, conflicts).key(RO_ACCESS).flags(READ).arguments(&[KEY]).docs(
         super::SINCE_0_1,
@@ -82,7 +83,11 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .events(set_events)
         .key_access(set_access)
         .uses_version(|args| SetOptions::mentions(args, &["IFVERSION"]))
-        .docs("1.0.0", "Sets the value of a key, replacing a value of any type."),
+        .docs(
+            "1.0.0",
+            "Sets the value of a key, normally replacing a value of any type. `IFVERSION` cannot be combined \
+             with another condition.",
+        ),
     spec("setv", -3, setv)
         .key(&["RW", "access", "update", "variable_flags"])
         .flags(WRITE)
@@ -94,7 +99,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .permitted_as("set")
         .docs(
             super::SINCE_0_1,
-            "Like SET, but returns the new version; with GET, the previous value and the new version.",
+            "Like SET, but returns the new version instead of OK; with GET, the previous value and the new \
+             version.",
         ),
     spec("setnx", 3, setnx)
         .key(OW_INSERT)
@@ -137,7 +143,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .arguments(&[KEY, EXPIRATION_OF_GETEX])
         .available(Available::No)
         .events(getex_events)
-        .docs("6.2.0", "Returns the value of a key and changes its time to live."),
+        .docs("6.2.0", "Returns the value of a key and optionally changes its time to live."),
 ];
 
 /// Returns whether a `SET` neither reads nor preserves any of the key's previous state, so that an available

@@ -125,7 +125,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .arguments(&[KEY, EXPIRATION_OF_GETEX, COUNTED_FIELDS])
         .costs(PER_FIELD)
         .events(only_deletion)
-        .docs(SINCE_8, "Returns the values of hash fields, and sets or removes their time to live."),
+        .docs(SINCE_8, "Returns the values of hash fields, and optionally changes their time to live."),
     expiring("hexpire", expire::hexpire)
         .arguments(&[KEY, SECONDS, CONDITION.since(SINCE_7_4), COUNTED_FIELDS])
         .docs(SINCE_7_4, "Sets the time to live of fields of a hash in seconds."),

@@ -78,7 +78,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs(SINCE, "Sets values in several documents atomically."),
     write("json.merge", -4, set::merge)
         .arguments(&[KEY, PATH, JSON, Argument::one_of("format", &[Argument::word("json", "JSON")]).token("FORMAT").optional()])
-        .docs(SINCE, "Applies a merge patch (RFC 7396) to the values at a path."),
+        .docs(SINCE, "Applies a merge patch (RFC 7396) to the values at a path, or adds it unchanged as a member or a document."),
     removal("json.del", -2, set::del)
         .differs("The remaining members of an object keep their order.")
         .docs(SINCE, "Removes the values at a path, and the key if its root is removed or becomes empty."),
@@ -96,7 +96,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             PATH.optional().multiple(),
         ])
         .differs("`FORMAT` is also accepted with RESP2, here and in `JSON.ARRPOP`.")
-        .docs(SINCE, "Returns the values at one or more paths as JSON text."),
+        .docs(SINCE, "Returns the values at one or more paths, by default as JSON text."),
     read("json.mget", -3, get::mget)
         .keys(-2, 1, RO_ACCESS)
         .arguments(&[KEYS, PATH])

@@ -140,7 +140,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             Argument::integer("len").token("MAXLEN").optional(),
         ])
         .costs(PER_LIST)
-        .docs("6.0.6", "Returns the indexes of matching elements in a list."),
+        .docs("6.0.6", "Returns the index of a matching element in a list, or with COUNT several indexes."),
     spec("lset", 4, change::lset)
         .key(RW_UPDATE)
         .flags(GROWING)

@@ -62,12 +62,13 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("7.0.0", "Pops members from the first non-empty sorted set."),
     wait("bzpopmin", bzpopmin).events(|change| pop_events(change, End::Lowest)).docs(
         "5.0.0",
-        "Pops the lowest-scored member of the first non-empty sorted set. Blocks until one is available.",
+        "Pops the lowest-scored member of the first non-empty sorted set. Blocks until one is available or \
+         the timeout expires.",
     ),
     wait("bzpopmax", bzpopmax).events(|change| pop_events(change, End::Highest)).docs(
         "5.0.0",
-        "Pops the highest-scored member of the first non-empty sorted set. Blocks until one is \
-             available.",
+        "Pops the highest-scored member of the first non-empty sorted set. Blocks until one is available or \
+         the timeout expires.",
     ),
     spec("bzmpop", -5, bzmpop)
         .category(WAITING)
@@ -84,7 +85,11 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .events(|change| pop_several_events(change, 2))
         .blocking(parse_bzmpop, Some(undo_bzmpop))
         .costs(PER_KEY_AND_POPPED)
-        .docs("7.0.0", "Pops members from the first non-empty sorted set. Blocks until one is available."),
+        .docs(
+            "7.0.0",
+            "Pops members from the first non-empty sorted set. Blocks until one is available or the timeout \
+             expires.",
+        ),
 ];
 
 /// Which end members are taken from.

@@ -198,8 +198,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .blocking(|args| read_options::blocking_call(args, true), None)
         .docs(
             "5.0.0",
-            "Returns entries not yet delivered to the group, or the consumer's pending entries. With BLOCK, \
-             waits for new entries.",
+            "Returns entries not yet delivered to the group (id `>`), or the consumer's pending entries. \
+             With `>`, CLAIM also takes over idle pending entries, and BLOCK waits for entries.",
         ),
     spec("xack", -4, pending::xack)
         .key(RW_UPDATE)
