@@ -161,7 +161,7 @@ pub(super) const KEEP: Setting = Setting {
     name: "backup_keep",
     value: "DURATION",
     default: "",
-    help: "Age at which the backups in `backup_to` are deleted, such as 14d. The newest is always kept. If unset, nothing is deleted.",
+    help: "Age at which the backups in `backup_to` expire, such as 14d. Each scheduled backup deletes the expired ones, but the newest is always kept. If unset, none expires.",
     set: |settings, text| optional(text, period).map(|keep| settings.backup.keep = keep),
     get: |settings| settings.backup.keep.map(show_period).unwrap_or_default(),
     quoted: true,
@@ -171,7 +171,7 @@ pub(super) const VERIFY_EVERY: Setting = Setting {
     name: "backup_verify_every",
     value: "DURATION|off",
     default: "7d",
-    help: "Time within which every object in a bucket is read back and verified. Each backup reads its share, and replaces damaged objects\n\
+    help: "Time over which the backed-up files in a bucket are all read back and verified. Each backup reads its share, and replaces damaged objects\n\
            whose files the node still has.",
     set: |settings, text| {
         let every = (text != "off").then(|| period(text)).transpose();
@@ -217,7 +217,8 @@ pub(super) const ADDRESSING: Setting = Setting {
     name: "s3_addressing",
     value: "auto|path|host",
     default: "auto",
-    help: "Whether the name of the bucket is a part of the path or of the host name. With `auto`, it is in the host name only for Amazon S3.",
+    help: "Whether the name of the bucket is a part of the path or of the host name. With `auto`, it is in the host name if no endpoint is given\n\
+           and the name has only lower-case letters, digits and hyphens.",
     set: |settings, text| {
         let choice = [("auto", None), ("path", Some(false)), ("host", Some(true))]
             .into_iter()
@@ -264,7 +265,7 @@ pub(super) const RETRY_FOR: Setting = Setting {
     name: "backup_retry_for",
     value: "DURATION",
     default: "4m",
-    help: "How long a failing request to the bucket is repeated, at most 4m.",
+    help: "How long a request to the bucket is repeated after temporary failures, at most 4m. Until the storage has first responded, the limit is 3s.",
     // All attempts of a request must end before the lock of the prefix can expire.
     set: |settings, text| {
         duration(text, "s", 0, 240)
@@ -318,7 +319,7 @@ pub(super) const RESTORE_FROM: Setting = Setting {
     name: "restore_from",
     value: "DIR",
     default: "",
-    help: "Directory or URL of a backup that the node restores if its data directory is empty. With `peers`, the one whose name sorts first does, and the others join it.\n\
+    help: "Directory or URL of a backup that the node restores if its data directory is empty. With `peers`, only the node whose name sorts first restores it, and the others join that node.\n\
            A node with `join` restores nothing.",
     set: |settings, text| optional(text, path).map(|source| settings.backup.restore_from = source),
     get: |settings| shown(settings.backup.restore_from.as_ref()),

@@ -32,7 +32,7 @@ pub(super) const PEER: Setting = Setting {
     value: "ADDR",
     default: "",
     help: "Listen address for the other nodes of a cluster; setting it enables cluster mode. If unset, the address listed for `name` in\n\
-           `peers`, or 127.0.0.1:7379 with `join`. Without any of these settings the node is standalone.",
+           `peers`, or 127.0.0.1:7379 with `join`. Without `peer`, `peers` or `join`, the node is standalone.",
     set: |settings, text| optional(text, address).map(|address| settings.peer = address),
     get: |settings| settings.peer.clone().unwrap_or_default(),
     quoted: true,
@@ -43,7 +43,7 @@ pub(super) const PEERS: Setting = Setting {
     value: "NAME=ADDR,…",
     default: "",
     help: "All nodes of a new cluster, including this one; start each node with the same list. After bootstrap the cluster tracks its own\n\
-           members, and these addresses are used only to find unreachable nodes.",
+           members, and the addresses of the others only help to find them.",
     set: |settings, text| peers(text).map(|peers| settings.peers = peers),
     get: |settings| {
         let each = settings.peers.iter().map(|(name, address)| format!("{name}={address}"));
@@ -56,7 +56,7 @@ pub(super) const JOIN: Setting = Setting {
     name: "join",
     value: "ADDR",
     default: "",
-    help: "Join a running cluster through the peer address of any of its nodes. This node must be empty.",
+    help: "Join a running cluster through the peer address of any of its nodes. This node must be empty, unless it is already a member.",
     set: |settings, text| optional(text, address).map(|address| settings.join = address),
     get: |settings| settings.join.clone().unwrap_or_default(),
     quoted: true,
@@ -66,7 +66,7 @@ pub(super) const REPLACE: Setting = Setting {
     name: "replace",
     value: "yes|no",
     default: "no",
-    help: "Replace a permanently lost node right away, instead of after it has been unreachable for ten minutes. An empty node started with\n\
+    help: "Replace a permanently lost node after it has been unreachable for a few seconds, instead of up to ten minutes. An empty node started with\n\
            `join` replaces the node of the same name at another address. A node with a copied data directory replaces the node that it was\n\
            copied from.",
     set: |settings, text| yes_no(text).map(|flag| settings.replace = flag),
@@ -120,7 +120,7 @@ pub(super) const TLS_CERTIFICATE: Setting = Setting {
     value: "FILE",
     default: "",
     help: "Certificate of this node for mutual TLS between nodes (PEM), including any intermediate certificates. It must be valid for the\n\
-           host in the peer address. Set it together with `cluster_tls_key` and `cluster_tls_authority`, or set none of them.",
+           host at which other nodes reach it. Set it together with `cluster_tls_key` and `cluster_tls_authority`, or set none of them.",
     set: |settings, text| optional(text, path).map(|path| settings.cluster_tls_certificate = path),
     get: |settings| shown(settings.cluster_tls_certificate.as_ref()),
     quoted: true,
@@ -151,7 +151,7 @@ pub(super) const MAX_CLOCK_SKEW: Setting = Setting {
     value: "MILLISECONDS",
     default: "500",
     help: "Maximum difference between the clocks of the nodes of a cluster, in addition to the round-trip time. A node whose clock differs\n\
-           from the majority by more leads no group that another replica can lead, until its clock is corrected.\n\
+           from the majority by more hands over the groups that another replica can lead, until its clock is corrected.\n\
            Use the same value on all nodes.",
     set: |settings, text| {
         duration(text, "ms", 10, CLOCK_SKEW_MS_MAX).map(|ms| settings.max_clock_skew_ms = ms)

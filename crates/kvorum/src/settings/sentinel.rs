@@ -18,7 +18,7 @@ pub(super) const NAME: Setting = Setting {
     value: "NAME",
     default: "mymaster",
     help: "Service name under which Sentinel clients find the namespace 0. Every namespace is also a service of its own name,\n\
-           so the numbers of the other databases are not allowed.",
+           which takes precedence. The names 1 to 15 are not allowed.",
     set: |settings, text| sentinel_name(text).map(|name| settings.sentinel_name = name),
     get: |settings| settings.sentinel_name.clone(),
     quoted: true,

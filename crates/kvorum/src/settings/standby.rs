@@ -22,7 +22,7 @@ pub(super) const USER: Setting = Setting {
     name: "standby_user",
     value: "NAME",
     default: "",
-    help: "User as which this node logs in to the clusters of its sources and standbys. It only needs to read.",
+    help: "User as which this node logs in to the clusters of its sources and standbys. It needs the rules `~* +@read +select`, and `+standby|users` to copy users.",
     set: |settings, text| optional(text, |name| Ok(name.to_owned())).map(|user| settings.standby.user = user),
     get: |settings| settings.standby.user.clone().unwrap_or_default(),
     quoted: true,

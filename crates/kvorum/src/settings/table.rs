@@ -78,7 +78,7 @@ pub(crate) const TABLE: &[Setting] = &[
         value: "ADDR",
         default: "",
         help: "Listen address for Redis Cluster clients, which route keys to nodes themselves (CLUSTER SLOTS, MOVED). If unset, this listener is\n\
-               disabled; every node still accepts any command at `resp`.",
+               disabled; every node still serves all keys at `resp`.",
         set: |settings, text| optional(text, address).map(|address| settings.resp_cluster = address),
         get: |settings| settings.resp_cluster.clone().unwrap_or_default(),
         quoted: true,
@@ -87,8 +87,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "resp_replica",
         value: "ADDR",
         default: "",
-        help: "Listen address at which the node reports the role of a replica, and otherwise behaves as at `resp`. Sentinels list it in place of\n\
-               `resp`, for clients that check the role of a replica. If unset, this listener is disabled.",
+        help: "Listen address at which the node reports the role of a replica, and otherwise behaves as at `resp`. Sentinels list replicas by it in\n\
+               place of `resp`, for clients that check the role of a replica. If unset, this listener is disabled.",
         set: |settings, text| optional(text, address).map(|address| settings.resp_replica = address),
         get: |settings| settings.resp_replica.clone().unwrap_or_default(),
         quoted: true,
@@ -101,8 +101,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "advertise",
         value: "HOST",
         default: "",
-        help: "Host name or IP address at which clients and other nodes reach this node. If unset, the listen addresses are used;\n\
-               a node of a cluster that listens on all addresses then needs an entry in `peers`.",
+        help: "Host name or IP address at which clients reach this node, and other nodes too unless `peers` lists it. If unset, the listen\n\
+               addresses are used; a node of a cluster that listens on all addresses then needs an entry in `peers`.",
         set: |settings, text| optional(text, host).map(|host| settings.advertise = host),
         get: |settings| settings.advertise.clone().unwrap_or_default(),
         quoted: true,
@@ -120,8 +120,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "durability",
         value: "CLASS",
         default: "synced",
-        help: "Durability of acknowledged writes. `synced` survives a power failure. `written` survives a killed process, but a power failure may\n\
-               lose the last second of writes. `buffered` survives neither.",
+        help: "Default durability of acknowledged writes. `synced` survives a power failure. `written` survives a killed process, but a power failure may\n\
+               lose the last second of writes. `buffered` survives neither. In a cluster of several nodes, strong namespaces always sync.",
         set: |settings, text| durability(text).map(|class| settings.durability = class),
         get: |settings| show_durability(settings.durability),
         quoted: true,
@@ -135,7 +135,7 @@ pub(crate) const TABLE: &[Setting] = &[
                set it explicitly if several nodes share a machine. A quarter goes to\n\
                write buffers, a sixteenth to log buffers, and 104MiB (at most three eighths) to the program and background work, plus 16MiB\n\
                for each background job beyond two. The rest goes to caches and filters, which shrink to make room for data in use by\n\
-               clients, up to a quarter of the total.",
+               clients.",
         set: |settings, text| {
             settings.memory = if text == "auto" { None } else { Some(bytes_from(text, MEMORY_BYTES_MIN)?) };
             Ok(())
@@ -159,7 +159,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "max_script_time",
         value: "MILLISECONDS",
         default: "",
-        help: "CPU time after which a script or function is aborted without changes. If empty: a minute, or 3 seconds for a script that would delay others.",
+        help: "CPU time after which a script or function is aborted without changes. If unset, a minute, but as little as 3 seconds for a script that\n\
+               would delay others or waste disk space.",
         set: |settings, text| {
             optional(text, |text| duration(text, "ms", 10, 3_600_000))
                 .map(|ms| settings.max_script_time_ms = ms)
@@ -172,7 +173,7 @@ pub(crate) const TABLE: &[Setting] = &[
         value: "SIZE",
         default: "0",
         help: "Maximum bytes per second that flushes and compactions read and write; 0 means no limit. Flushes count towards the limit but are\n\
-               never throttled. Compactions are throttled unless their backlog is about to slow down writes.",
+               never throttled. Compactions are throttled unless they are urgent, as when writes are about to slow down or the disk is nearly full.",
         set: |settings, text| bytes_from(text, 0).map(|bytes| settings.background_bytes_per_second = bytes),
         get: |settings| show_bytes(settings.background_bytes_per_second),
         quoted: true,
@@ -186,7 +187,7 @@ pub(crate) const TABLE: &[Setting] = &[
         value: "needed|all",
         default: "needed",
         help: "Retention of the write-ahead log. `all` keeps the entire log, from which the data directory can be rebuilt, except for\n\
-               files that a replica received while catching up.",
+               restored data and files that a replica received while catching up.",
         set: |settings, text| {
             settings.keep_whole_wal = match text {
                 "needed" => false,
@@ -244,7 +245,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "audit",
         value: "FILE|log|off",
         default: "log",
-        help: "Destination of the audit log, which records logins, refused commands and administrative changes as JSON lines. `log` writes them\n\
+        help: "Destination of the audit log, which records logins, commands denied by ACL rules and administrative changes as JSON lines. `log` writes them\n\
                to the normal log. SIGHUP reopens the file.",
         set: |settings, text| audit_target(text).map(|target| settings.audit = target),
         get: |settings| match &settings.audit {
@@ -277,7 +278,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "protected_mode",
         value: "yes|no",
         default: "yes",
-        help: "Refuse clients from other machines if no password is set.",
+        help: "Refuse clients that do not come from a loopback address or the Unix socket while the user `default` needs no password.",
         set: |settings, text| yes_no(text).map(|flag| settings.protected_mode = flag),
         get: |settings| show_yes_no(settings.protected_mode),
         quoted: true,
@@ -304,7 +305,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "threshold_seed",
         value: "NUMBER",
         default: "0",
-        help: "For tests only. Unless it is 0, draws tiny budgets, page sizes and packing limits for commands from this seed.",
+        help: "For tests only. Unless it is 0, draws budgets, page sizes and packing limits for commands from this seed, many of them tiny.",
         set: |settings, text| count(text, 0, usize::MAX).map(|seed| settings.threshold_seed = seed),
         get: |settings| settings.threshold_seed.to_string(),
         quoted: false,
@@ -394,7 +395,7 @@ pub(crate) const TABLE: &[Setting] = &[
         value: "N",
         default: "10000",
         help: "Maximum number of concurrent connections, plus 16 more from the local machine; further connections are refused, except for HTTP\n\
-               health checks and `/metrics`. The limit is lowered if the open file limit (`ulimit -n`) is too small for both clients\n\
+               health checks and `/metrics`. The limit is lowered if the hard limit of open files (`ulimit -Hn`) is too small for both clients\n\
                and the store.",
         set: |settings, text| count(text, 1, CLIENTS_MAX).map(|clients| settings.max_clients = clients),
         get: |settings| settings.max_clients.to_string(),
@@ -417,7 +418,7 @@ pub(crate) const TABLE: &[Setting] = &[
         value: "NAME,…",
         default: "",
         help: "Host names, besides localhost and IP addresses, by which HTTP clients without a password may address this server. Web pages that a\n\
-               proxy serves under one of these names may write.",
+               proxy serves under one of these names may write; if their URL has a port, also list NAME:PORT.",
         set: |settings, text| {
             let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
             settings.http_hosts = names.map(str::to_ascii_lowercase).collect();
@@ -460,7 +461,7 @@ pub(crate) const TABLE: &[Setting] = &[
         value: "N",
         default: "16",
         help: "Number of numbered databases, from 16 to 256. The node creates the missing ones, in a cluster for all nodes. A lower value\n\
-               removes none.",
+               removes none. More than 16 need cluster version 5 or later.",
         set: |settings, text| {
             count(text, STRONG_NAMESPACES.into(), DATABASES_MAX.into())
                 .map(|count| settings.databases = count)
@@ -484,7 +485,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "initial_version",
         value: "N",
         default: "6",
-        help: "Cluster version of a new cluster or a new standalone node. Until it is finalized, release 0.4.0 can use version 5, 0.3.0 version 4, and 0.2.0 version 3.",
+        help: "Cluster version of a new cluster or a new standalone node. To be able to go back to an older release, choose 5 for 0.4.0, 4 for 0.3.0, or 3 for 0.2.0.",
         set: |settings, text| {
             count(text, OLDEST.into(), NEWEST.into()).map(|version| settings.initial_version = version)
         },
