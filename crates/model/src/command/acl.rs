@@ -67,7 +67,10 @@ const ACL: &[CommandSpec] = &[
             "Reads this node's `users_file` and changes the users of all nodes. A file without `default` \
              leaves that user unchanged.",
         )
-        .docs("6.0.0", "Replaces all users with those in the ACL file."),
+        .docs(
+            "6.0.0",
+            "Replaces the users with those in the ACL file, but keeps `default` if the file lacks it.",
+        ),
     session("acl|log", -2, SessionCommand::AclLog)
         .arguments(&[Argument::one_of(
             "operation",
@@ -79,7 +82,7 @@ const ACL: &[CommandSpec] = &[
             "Each node logs only its own clients and the scripts that it runs. A failed login includes the \
              user name only if that user exists.",
         )
-        .docs("6.0.0", "Lists denied commands and failed logins."),
+        .docs("6.0.0", "Lists this node's denied commands and failed logins, or clears that list."),
     session("acl|save", 2, SessionCommand::AclSave)
         .costs("O(N). Where N is the number of configured users.")
         .docs("6.0.0", "Writes all users to the ACL file."),

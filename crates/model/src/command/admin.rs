@@ -61,7 +61,10 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             "Shows the commands of this node's Redis protocol clients, but not commands called by scripts. \
              Commands are truncated to 128 arguments of 1,024 bytes each. Passwords are redacted.",
         )
-        .docs("1.0.0", "Streams the commands of all clients as they arrive."),
+        .docs(
+            "1.0.0",
+            "Streams the commands of this node's Redis protocol clients, except administrative ones.",
+        ),
     container("latency", LATENCY, "2.8.13", "A container for commands about latency."),
     container(
         "hotkeys",
@@ -121,7 +124,7 @@ const HOT_KEYS: &[CommandSpec] = &[
              occurred. A node reports the commands that it executes, mostly those of the groups that it \
              leads; `/v1/hotkeys?scope=cluster` queries all nodes.",
         )
-        .docs(super::SINCE_0_2, "Returns the most frequently accessed keys."),
+        .docs(super::SINCE_0_2, "Returns the most frequently accessed keys on this node."),
     session("hotkeys|reset", 2, SessionCommand::HotKeysReset)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs(super::SINCE_0_2, "Resets the access counts of keys."),
@@ -149,12 +152,12 @@ const MEMORY: &[CommandSpec] = &[
         .flags(Flags::NONE)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .differs("Does nothing, as in Redis without jemalloc: the allocator releases memory automatically.")
-        .docs("4.0.0", "Asks the allocator to release memory."),
+        .docs("4.0.0", "Has no effect, and exists for compatibility with Redis."),
     session("memory|malloc-stats", 2, SessionCommand::MemoryMallocStats)
         .flags(Flags::NONE)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .differs("Returns no statistics, as in Redis without jemalloc.")
-        .docs("4.0.0", "Returns the allocator's statistics."),
+        .docs("4.0.0", "Replies that the allocator's statistics are not supported."),
     help("memory|help", memory_help).docs("4.0.0", "Lists the subcommands of MEMORY."),
 ];
 
@@ -163,7 +166,7 @@ const MODULE: &[CommandSpec] = &[
         .flags(Flags::ADMIN.with(Flags::NOSCRIPT))
         .tips(&["nondeterministic_output_order"])
         .differs("Lists `ReJSON`, `bf` and `search`, whose commands are built in, because clients look for them. Modules cannot be loaded.")
-        .docs("4.0.0", "Returns the loaded modules."),
+        .docs("4.0.0", "Lists the Redis modules whose commands are built in."),
     help("module|help", module_help).docs("5.0.0", "Lists the subcommands of MODULE."),
 ];
 

@@ -63,11 +63,11 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("1.0.0", "Closes the connection."),
     session("ready", 1, SessionCommand::Ready).flags(BEFORE_AUTH).tips(&["nondeterministic_output"]).docs(
         super::SINCE_0_5,
-        "Returns 1 if the node serves reads and writes, and otherwise 0. Needs no password.",
+        "Returns 1 if the node is ready, as `/readyz` reports it, and otherwise 0. Needs no password.",
     ),
     session("reset", 1, SessionCommand::Reset)
         .flags(BEFORE_AUTH)
-        .docs("6.2.0", "Resets the connection to its initial state."),
+        .docs("6.2.0", "Resets the connection, except for what CLIENT SETINFO has set."),
     CommandSpec::new("client", -2, Group::Connection, Run::Container)
         .category(Categories::NONE)
         .subcommands(CLIENT)
@@ -123,15 +123,15 @@ const CLIENT: &[CommandSpec] = &[
         .arguments(&[Argument::string("request-id")])
         .docs(
             super::SINCE_0_1,
-            "Sets the idempotency key of the next writing command or transaction, which is executed only \
-             once even if it is repeated with this key.",
+            "Sets the idempotency key of the next write or transaction. If that changes keys, a repetition \
+             with this key within ten minutes returns the first reply.",
         ),
     session("client|trace", 3, SessionCommand::ClientTrace)
         .flags(QUIET)
         .arguments(&[Argument::string("trace-id")])
         .docs(
             super::SINCE_0_2,
-            "Sets the trace id that the slow log records for the following commands. An empty id clears it.",
+            "Sets the trace id that `/v1/slowlog` shows for the following commands. An empty id clears it.",
         ),
     session("client|info", 2, SessionCommand::ClientInfo)
         .flags(QUIET)
@@ -156,7 +156,7 @@ const CLIENT: &[CommandSpec] = &[
         ])
         .tips(&["nondeterministic_output"])
         .costs("O(N) where N is the number of client connections.")
-        .docs("2.4.0", "Lists the open connections."),
+        .docs("2.4.0", "Lists this node's connections."),
     session("client|kill", -3, SessionCommand::ClientKill)
         .flags(QUIET.with(Flags::ADMIN))
         .arguments(&[Argument::one_of(
@@ -181,7 +181,7 @@ const CLIENT: &[CommandSpec] = &[
             "Affects only this node's Redis protocol clients. `CLIENT PAUSE` and `CLIENT UNPAUSE` are never \
              suspended.",
         )
-        .docs("3.0.0", "Suspends the commands of clients."),
+        .docs("3.0.0", "Suspends the commands of this node's Redis protocol clients."),
     session("client|unpause", 2, SessionCommand::ClientUnpause)
         .flags(QUIET.with(Flags::ADMIN))
         .costs("O(N) where N is the number of paused clients.")

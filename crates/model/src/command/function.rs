@@ -107,7 +107,10 @@ const FUNCTION: &[CommandSpec] = &[
             "Reports a running function only if it is the oldest long-running script or function on this \
              node.",
         )
-        .docs("7.0.0", "Returns the running function and the number of libraries and functions."),
+        .docs(
+            "7.0.0",
+            "Returns the numbers of libraries and functions, and may name a long-running function.",
+        ),
     sub("function|kill", 2, SessionCommand::FunctionKill)
         .flags(Flags::NOSCRIPT.with(Flags::ALLOW_BUSY))
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])

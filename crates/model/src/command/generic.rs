@@ -47,8 +47,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .events(reap_events)
         .docs(
             super::SINCE_0_2,
-            "Deletes those of the keys, and their hash fields, that have expired. Publishes `expired` and \
-             `hexpired`.",
+            "Deletes those of the keys that have expired, and up to 1,000 expired fields of each hash. Its \
+             keyspace events are `expired` and `hexpired`.",
         ),
     of_keys("exists", exists, RO)
         .flags(READ.with(Flags::COUNTS_KEYS).with(Flags::KEEPS_IDLE))
@@ -68,7 +68,11 @@ pub(crate) const SPECS: &[CommandSpec] = &[
              strong namespaces only; for several groups, the minimum. Without such writes, it counts the \
              other reachable nodes. A standalone node returns 0 immediately.",
         )
-        .docs("3.0.0", "Waits until a number of replicas have the connection's writes."),
+        .docs(
+            "3.0.0",
+            "Waits until a number of replicas have the connection's writes to strong namespaces, or the \
+             timeout expires.",
+        ),
     waiting("waitaof", 4, SessionCommand::WaitAof)
         .arguments(&[
             Argument::integer("numlocal"),
@@ -78,7 +82,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .differs("The local count refers to the group's leader, or to the standalone node.")
         .docs(
             "7.2.0",
-            "Waits until the connection's writes survive a power loss, locally and on a number of replicas.",
+            "Waits until the connection's writes to strong namespaces survive a power loss, locally and on \
+             a number of replicas, or the timeout expires.",
         ),
 ];
 

@@ -69,10 +69,14 @@ pub(crate) const SPECS: &[CommandSpec] = &[
              always reads all keys. `INFO` reports an estimate for large namespaces.",
         )
         .docs("1.0.0", "Counts the keys of the namespace."),
-    flush("flushdb", Keyspace::FlushDb)
-        .available(Available::No)
-        .docs("1.0.0", "Removes all keys of the selected namespace."),
-    flush("flushall", Keyspace::FlushAll).docs("1.0.0", "Removes all keys of all numbered databases."),
+    flush("flushdb", Keyspace::FlushDb).available(Available::No).docs(
+        "1.0.0",
+        "Removes all keys of the selected namespace and, outside MULTI and scripts, its search indexes.",
+    ),
+    flush("flushall", Keyspace::FlushAll).docs(
+        "1.0.0",
+        "Removes all keys of all numbered databases and, outside MULTI, their search indexes.",
+    ),
 ];
 
 /// The number of keys that one `SCAN` call examines if `COUNT` is not given.

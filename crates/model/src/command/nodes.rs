@@ -23,14 +23,18 @@ pub(crate) const SPECS: &[CommandSpec] = &[CommandSpec::new("node", -2, Group::C
 const NODE: &[CommandSpec] = &[
     session("node|drain", SessionCommand::NodeDrain)
         .arguments(&[NAME, Argument::word("end", "END").optional()])
-        .docs(SINCE_0_2, "Moves all leaders off a node. With END, allows the node to lead again."),
+        .docs(
+            SINCE_0_2,
+            "Starts moving a node's leaders to other nodes that can lead. With END, allows the node to lead \
+             again.",
+        ),
     session("node|remove", SessionCommand::NodeRemove)
         .category(Categories::DANGEROUS)
         .arguments(&[NAME, Argument::word("force", "FORCE").optional()])
         .docs(
             SINCE_0_2,
-            "Removes a node permanently and returns its state. Moves its data away first, or with FORCE \
-             treats the data as lost.",
+            "Starts removing a node permanently and returns its state. Moves its data away first, or with \
+             FORCE treats the data of a stopped node as lost.",
         ),
     CommandSpec::new("node|help", 2, Group::Cluster, Run::Answer(explain))
         .flags(Flags::LOADING.with(Flags::STALE))

@@ -24,11 +24,14 @@ const fn flag(name: &'static str, token: &'static str) -> Argument {
 }
 
 /// A count, and that many words.
-const COUNTED: &[Argument] = &[Argument::integer("count"), Argument::string("argument").multiple()];
+const COUNTED: &[Argument] =
+    &[Argument::integer("count"), Argument::string("argument").optional().multiple()];
 
 const fn counted(name: &'static str, token: &'static str) -> Argument {
     Argument::block(name, COUNTED).token(token).optional()
 }
+
+const LANGUAGE: Argument = Argument::string("language").token("LANGUAGE").optional();
 
 const CREATE: &[Argument] = &[
     INDEX,
@@ -36,7 +39,10 @@ const CREATE: &[Argument] = &[
         .token("ON")
         .optional(),
     counted("prefixes", "PREFIX"),
+    LANGUAGE,
     Argument::string("score").token("SCORE").optional(),
+    flag("maxtextfields", "MAXTEXTFIELDS"),
+    flag("nohl", "NOHL"),
     counted("stopwords", "STOPWORDS"),
     Argument::word("schema", "SCHEMA"),
     Argument::block(
@@ -66,9 +72,15 @@ const SEARCH: &[Argument] = &[
     flag("verbatim", "VERBATIM"),
     flag("withscores", "WITHSCORES"),
     flag("withsortkeys", "WITHSORTKEYS"),
+    Argument::block("filter", &[Argument::string("field"), Argument::string("min"), Argument::string("max")])
+        .token("FILTER")
+        .optional()
+        .multiple_with_token(),
     counted("keys", "INKEYS"),
     counted("fields", "INFIELDS"),
     counted("returned", "RETURN"),
+    LANGUAGE,
+    Argument::one_of("scorer", &[Argument::word("bm25std", "BM25STD")]).token("SCORER").optional(),
     Argument::block(
         "sort",
         &[
@@ -78,6 +90,11 @@ const SEARCH: &[Argument] = &[
         ],
     )
     .token("SORTBY")
+    .optional(),
+    Argument::one_of(
+        "counting",
+        &[Argument::word("withcount", "WITHCOUNT"), Argument::word("withoutcount", "WITHOUTCOUNT")],
+    )
     .optional(),
     Argument::block("limit", &[Argument::integer("offset"), Argument::integer("count")])
         .token("LIMIT")

@@ -53,7 +53,10 @@ pub(crate) const SPECS: &[CommandSpec] = &[
              [temporary](redis-server.md). `SHUTDOWN SAVE` replaces `dump.rdb` first, if the node keeps \
              that file.",
         )
-        .docs("1.0.0", "Stops the server."),
+        .docs(
+            "1.0.0",
+            "Stops this node. ABORT only returns an error, because a shutdown cannot be cancelled.",
+        ),
     session("bgsave", -1, SessionCommand::BgSave)
         .flags(SAVING)
         .arguments(&[Argument::word("schedule", "SCHEDULE").since("3.2.2").optional()])
@@ -72,7 +75,10 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .flags(ANY_TIME.with(Flags::FAST))
         .category(Categories::ADMIN.with(Categories::DANGEROUS))
         .tips(&["nondeterministic_output"])
-        .docs("1.0.0", "Returns the Unix time of the last checkpoint in seconds."),
+        .docs(
+            "1.0.0",
+            "Returns the Unix time in seconds of the last checkpoint, or else of the node's start.",
+        ),
     session("replconf", -1, SessionCommand::ReplConf)
         .flags(ANY_TIME.with(Flags::ADMIN).with(Flags::NOSCRIPT))
         .arguments(&[Argument::string("option-and-value").multiple().optional()])
@@ -81,7 +87,11 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     session("sync", 1, SessionCommand::Sync)
         .flags(SAVING.with(Flags::NO_MULTI))
         .differs("Serves only [`redis-cli --rdb`](../guide/redis-server.md#snapshots). A Redis replica cannot follow Kvorum.")
-        .docs("1.0.0", "Returns a snapshot of the numbered databases in the RDB format."),
+        .docs(
+            "1.0.0",
+            "Returns a snapshot of the numbered databases in the RDB format. Needs `REPLCONF rdb-only 1` \
+             first.",
+        ),
     CommandSpec::new("config", -2, Group::Server, Run::Container)
         .subcommands(CONFIG)
         .costs("Depends on subcommand.")
@@ -116,7 +126,7 @@ const CONFIG: &[CommandSpec] = &[
     session("config|resetstat", 2, SessionCommand::ConfigResetStat)
         .flags(ADMIN)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .docs("2.0.0", "Resets the statistics that INFO reports."),
+        .docs("2.0.0", "Resets the counters of commands, connections, and expired and evicted keys in INFO."),
     session("config|rewrite", 2, SessionCommand::ConfigRewrite)
         .flags(ADMIN)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -125,7 +135,7 @@ const CONFIG: &[CommandSpec] = &[
              `max_clients`, `protected_mode`, `requirepass`, `timeout`, `tls_certificate`, `tls_key`. [In \
              the place of `redis-server`](redis-server.md), it writes the changed directives and users.",
         )
-        .docs("2.8.0", "Writes changed settings into the configuration file."),
+        .docs("2.8.0", "Writes the changed settings that the configuration file supports into that file."),
     CommandSpec::new("config|help", 2, Group::Server, Run::Answer(config_help))
         .flags(ANY_TIME)
         .docs("5.0.0", "Lists the subcommands of CONFIG."),
@@ -185,7 +195,7 @@ const COMMAND: &[CommandSpec] = &[
         .optional()])
         .tips(&["nondeterministic_output_order"])
         .costs("O(N) where N is the number of commands.")
-        .docs("7.0.0", "Returns the names of commands."),
+        .docs("7.0.0", "Returns the names of commands. MODULE matches none."),
     about_table("command|getkeys", -3, answer::command_getkeys)
         .arguments(CALL)
         .costs("O(N) where N is the number of arguments of the command.")

@@ -38,11 +38,16 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .docs(SINCE_0_4, "Makes the selected namespace a standby. With REPLACE, its keys may be discarded."),
     change("standby|switch", -2).arguments(&[STANDBY.optional()]).docs(
         SINCE_0_4,
-        "Exchanges the roles of the selected namespace and its standby, without losing a write.",
+        "Exchanges the roles of the selected namespace and its standby, without losing a write. Within \
+         one cluster, they also exchange their names.",
     ),
     change("standby|promote", -2)
         .arguments(&[Argument::word("force", "FORCE").optional()])
-        .docs(SINCE_0_4, "Makes the selected namespace accept writes, without waiting for its source."),
+        .docs(
+            SINCE_0_4,
+            "Makes the selected namespace accept writes, without waiting for its source. A source in the \
+             same cluster must first remove this standby.",
+        ),
     change("standby|rejoin", 2).docs(
         SINCE_0_4,
         "Undoes the unreplicated changes of a former primary, and makes it follow its successor.",
@@ -62,7 +67,11 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     spec("standby|wait", -3)
         .flags(WAITS.with(Flags::READONLY).with(Flags::SKIP_SLOWLOG))
         .arguments(&[Argument::integer("timeout"), Argument::integer("term").token("TERM").optional()])
-        .docs(SINCE_0_5, "Waits until the standby in another cluster has all acknowledged writes."),
+        .docs(
+            SINCE_0_5,
+            "Waits until the standby in another cluster has all acknowledged writes, or the timeout \
+             expires.",
+        ),
     change("standby|users", 2)
         .docs(SINCE_0_5, "An internal command with which a standby reads the users of its source."),
     spec("standby|status", 2)
