@@ -63,7 +63,7 @@ groups:
           severity: warning
           problem: file_damaged
         annotations:
-          summary: "a node has found a damaged file in the last hour"
+          summary: "a node has reported a damaged file in the last hour"
           remedy: "check its disk, even if the cluster has repaired the damage"
       - alert: KvorumBackupFailing
         expr: "max by (job) (max_over_time(kvorum_problem{code=\"backup_old\"}[5m])) == 1"
@@ -72,7 +72,7 @@ groups:
           severity: critical
           problem: backup_failing
         annotations:
-          summary: "scheduled backups have been failing for more than 10 min"
+          summary: "the problem `backup_old` (a failed, delayed or cancelled scheduled backup) has lasted for more than 10 min"
           remedy: "`kvorum cluster status` shows the reason"
       - alert: KvorumShardWithoutLeader
         expr: "max by (job, namespace) (kvorum_shards{state=\"no_leader\"}) > 0"
@@ -81,7 +81,7 @@ groups:
           severity: critical
           problem: shard_without_leader
         annotations:
-          summary: "some keys of a namespace have been unavailable for reads and writes for 5 s"
+          summary: "at least one node has reported shards of a strong namespace without a leader for 5 s"
           remedy: "start the nodes that store them; see `kvorum cluster status --shards`"
       - alert: KvorumNodeUnreachable
         expr: "min by (job, node) (kvorum_peer_up) == 0 or up{job=\"kvorum\"} == 0"
@@ -135,7 +135,7 @@ groups:
           severity: warning
           problem: hints_dropped
         annotations:
-          summary: "hints were dropped in the last 10 min because a replica was down for a long time"
+          summary: "hints were dropped in the last 10 min, usually because those for a node that is down have reached their size limit"
           remedy: "anti-entropy repairs the entries automatically; start the node that is down"
       - alert: KvorumDiskFilling
         expr: "kvorum_disk_free_bytes / on (job, instance) (kvorum_disk_free_bytes + on (job, instance) sum by (job, instance) (kvorum_storage_bytes{kind!=\"dead_blobs\"})) < 0.1 or predict_linear(kvorum_disk_free_bytes[6h], 86400) < 0"
@@ -144,7 +144,7 @@ groups:
           severity: warning
           problem: disk_filling
         annotations:
-          summary: "free space is below 10% of data plus free space, or the disk will be full within 24 h at the rate of the last 6 h"
+          summary: "for 10 min, free space has been below 10% of data plus free space, or the trend of the last 6 h has predicted a full disk within 24 h"
           remedy: "free disk space, or add a node"
       - alert: KvorumWriteStalls
         expr: "rate(kvorum_write_stall_seconds_total[1m]) > 0.05"
@@ -153,7 +153,7 @@ groups:
           severity: warning
           problem: write_stalls
         annotations:
-          summary: "writes were stalled for more than 5% of the last minute"
+          summary: "writes have been stalled for more than 5% of the time for a minute"
           remedy: "flushes and compaction cannot keep up with the writes: add memory, cores, a faster disk or nodes"
       - alert: KvorumSlowCommits
         expr: "histogram_quantile(0.99, sum by (job, instance, le) (rate(kvorum_commit_duration_seconds_bucket[5m]))) > 0.1"
@@ -180,7 +180,7 @@ groups:
           severity: warning
           problem: no_cluster_secret
         annotations:
-          summary: "the peer port is reachable from other machines and accepts unauthenticated peers"
+          summary: "the peer port is not bound to a loopback address and accepts unauthenticated peers"
           remedy: "give all nodes the same `--cluster-secret-file`"
       - alert: KvorumCertificateExpires
         expr: "kvorum_problem{code=~\"(client_)?certificate_(expires|refused)\"} == 1"
@@ -189,7 +189,7 @@ groups:
           severity: warning
           problem: certificate_expires
         annotations:
-          summary: "a certificate expires soon or is unusable"
+          summary: "a certificate expires soon, has expired or is unusable"
           remedy: "replace the certificate file with a renewed one"
       - alert: KvorumBackupOld
         expr: "time() - topk by (job) (1, kvorum_backup_last_success_timestamp_seconds) > 2 * 86400"
@@ -198,7 +198,7 @@ groups:
           severity: warning
           problem: backup_old
         annotations:
-          summary: "the last backup is older than 2 days; does not fire before the first backup"
+          summary: "the last backup has been older than 2 days for an hour; without `backup_to`, checkpoints count too; does not fire before the first one"
           remedy: "run `kvorum backup TARGET`, or set `backup_to`"
       - alert: KvorumBackupUnverified
         expr: "max by (job) (kvorum_backup_unverified_age_seconds) > 14 * 86400"
@@ -207,5 +207,5 @@ groups:
           severity: warning
           problem: backup_unverified
         annotations:
-          summary: "a stored object of the scheduled backups has not been read back for 14 days"
+          summary: "a stored object of the scheduled backups has not been read back for 14 days and an hour"
           remedy: "check `backup_verify_every` and the log, or run `kvorum backup TARGET --verify`"

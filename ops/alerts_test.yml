@@ -140,7 +140,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: file_damaged, job: kvorum, instance: 'n1:8379', code: file_damaged}
             exp_annotations:
-              summary: "a node has found a damaged file in the last hour"
+              summary: "a node has reported a damaged file in the last hour"
               remedy: "check its disk, even if the cluster has repaired the damage"
   - interval: 15s
     input_series:
@@ -160,7 +160,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, problem: backup_failing, job: kvorum, }
             exp_annotations:
-              summary: "scheduled backups have been failing for more than 10 min"
+              summary: "the problem `backup_old` (a failed, delayed or cancelled scheduled backup) has lasted for more than 10 min"
               remedy: "`kvorum cluster status` shows the reason"
   - interval: 15s
     input_series:
@@ -180,7 +180,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, problem: shard_without_leader, job: kvorum, namespace: '0'}
             exp_annotations:
-              summary: "some keys of a namespace have been unavailable for reads and writes for 5 s"
+              summary: "at least one node has reported shards of a strong namespace without a leader for 5 s"
               remedy: "start the nodes that store them; see `kvorum cluster status --shards`"
   - interval: 15s
     input_series:
@@ -300,7 +300,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: hints_dropped, job: kvorum, instance: 'n1:8379', outcome: dropped}
             exp_annotations:
-              summary: "hints were dropped in the last 10 min because a replica was down for a long time"
+              summary: "hints were dropped in the last 10 min, usually because those for a node that is down have reached their size limit"
               remedy: "anti-entropy repairs the entries automatically; start the node that is down"
   - interval: 15s
     input_series:
@@ -324,7 +324,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: disk_filling, job: kvorum, instance: 'n1:8379'}
             exp_annotations:
-              summary: "free space is below 10% of data plus free space, or the disk will be full within 24 h at the rate of the last 6 h"
+              summary: "for 10 min, free space has been below 10% of data plus free space, or the trend of the last 6 h has predicted a full disk within 24 h"
               remedy: "free disk space, or add a node"
   - interval: 15s
     input_series:
@@ -344,7 +344,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: write_stalls, job: kvorum, instance: 'n1:8379'}
             exp_annotations:
-              summary: "writes were stalled for more than 5% of the last minute"
+              summary: "writes have been stalled for more than 5% of the time for a minute"
               remedy: "flushes and compaction cannot keep up with the writes: add memory, cores, a faster disk or nodes"
   - interval: 15s
     input_series:
@@ -412,7 +412,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: no_cluster_secret, job: kvorum, instance: 'n1:8379', code: no_cluster_secret}
             exp_annotations:
-              summary: "the peer port is reachable from other machines and accepts unauthenticated peers"
+              summary: "the peer port is not bound to a loopback address and accepts unauthenticated peers"
               remedy: "give all nodes the same `--cluster-secret-file`"
   - interval: 15s
     input_series:
@@ -432,7 +432,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: certificate_expires, job: kvorum, instance: 'n1:8379', code: certificate_refused}
             exp_annotations:
-              summary: "a certificate expires soon or is unusable"
+              summary: "a certificate expires soon, has expired or is unusable"
               remedy: "replace the certificate file with a renewed one"
   - interval: 15s
     input_series:
@@ -452,7 +452,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: backup_old, job: kvorum, instance: 'n1:8379'}
             exp_annotations:
-              summary: "the last backup is older than 2 days; does not fire before the first backup"
+              summary: "the last backup has been older than 2 days for an hour; without `backup_to`, checkpoints count too; does not fire before the first one"
               remedy: "run `kvorum backup TARGET`, or set `backup_to`"
   - interval: 15s
     input_series:
@@ -472,7 +472,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: backup_unverified, job: kvorum, }
             exp_annotations:
-              summary: "a stored object of the scheduled backups has not been read back for 14 days"
+              summary: "a stored object of the scheduled backups has not been read back for 14 days and an hour"
               remedy: "check `backup_verify_every` and the log, or run `kvorum backup TARGET --verify`"
   - interval: 1m
     input_series:

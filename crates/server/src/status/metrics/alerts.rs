@@ -86,7 +86,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "max_over_time(kvorum_problem{code=\"file_damaged\", node=\"\"}[1h]) == 1",
         "0s",
-        "a node has found a damaged file in the last hour",
+        "a node has reported a damaged file in the last hour",
         "check its disk, even if the cluster has repaired the damage",
     ),
     alert(
@@ -94,7 +94,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "critical",
         "max by (job) (max_over_time(kvorum_problem{code=\"backup_old\"}[5m])) == 1",
         "15m",
-        "scheduled backups have been failing for more than 10 min",
+        "the problem `backup_old` (a failed, delayed or cancelled scheduled backup) has lasted for more than 10 min",
         "`kvorum cluster status` shows the reason",
     ),
     alert(
@@ -102,7 +102,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "critical",
         "max by (job, namespace) (kvorum_shards{state=\"no_leader\"}) > 0",
         "5s",
-        "some keys of a namespace have been unavailable for reads and writes for 5 s",
+        "at least one node has reported shards of a strong namespace without a leader for 5 s",
         "start the nodes that store them; see `kvorum cluster status --shards`",
     ),
     alert(
@@ -150,7 +150,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "increase(kvorum_hints_total{outcome=\"dropped\"}[10m]) > 0",
         "0s",
-        "hints were dropped in the last 10 min because a replica was down for a long time",
+        "hints were dropped in the last 10 min, usually because those for a node that is down have reached their size limit",
         "anti-entropy repairs the entries automatically; start the node that is down",
     ),
     alert(
@@ -158,7 +158,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "kvorum_disk_free_bytes / on (job, instance) (kvorum_disk_free_bytes + on (job, instance) sum by (job, instance) (kvorum_storage_bytes{kind!=\"dead_blobs\"})) < 0.1 or predict_linear(kvorum_disk_free_bytes[6h], 86400) < 0",
         "10m",
-        "free space is below 10% of data plus free space, or the disk will be full within 24 h at the rate of the last 6 h",
+        "for 10 min, free space has been below 10% of data plus free space, or the trend of the last 6 h has predicted a full disk within 24 h",
         "free disk space, or add a node",
     ),
     alert(
@@ -166,7 +166,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "rate(kvorum_write_stall_seconds_total[1m]) > 0.05",
         "1m",
-        "writes were stalled for more than 5% of the last minute",
+        "writes have been stalled for more than 5% of the time for a minute",
         "flushes and compaction cannot keep up with the writes: add memory, cores, a faster disk or nodes",
     ),
     alert(
@@ -190,7 +190,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "kvorum_problem{code=\"no_cluster_secret\"} == 1",
         "0s",
-        "the peer port is reachable from other machines and accepts unauthenticated peers",
+        "the peer port is not bound to a loopback address and accepts unauthenticated peers",
         "give all nodes the same `--cluster-secret-file`",
     ),
     alert(
@@ -198,7 +198,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "kvorum_problem{code=~\"(client_)?certificate_(expires|refused)\"} == 1",
         "0s",
-        "a certificate expires soon or is unusable",
+        "a certificate expires soon, has expired or is unusable",
         "replace the certificate file with a renewed one",
     ),
     alert(
@@ -206,7 +206,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "time() - topk by (job) (1, kvorum_backup_last_success_timestamp_seconds) > 2 * 86400",
         "1h",
-        "the last backup is older than 2 days; does not fire before the first backup",
+        "the last backup has been older than 2 days for an hour; without `backup_to`, checkpoints count too; does not fire before the first one",
         "run `kvorum backup TARGET`, or set `backup_to`",
     ),
     alert(
@@ -214,7 +214,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "max by (job) (kvorum_backup_unverified_age_seconds) > 14 * 86400",
         "1h",
-        "a stored object of the scheduled backups has not been read back for 14 days",
+        "a stored object of the scheduled backups has not been read back for 14 days and an hour",
         "check `backup_verify_every` and the log, or run `kvorum backup TARGET --verify`",
     ),
 ];

@@ -37,7 +37,7 @@ pub(super) const METRICS: &[Metric] = &[
     histogram(
         "command_duration_seconds",
         &["command"],
-        "Duration of Redis protocol commands, including the whole wait for their commit and for other nodes",
+        "Duration of Redis protocol commands, including the whole wait for their commit and for other nodes, but not the wait for data in a blocking command",
         |from, to| {
             for (name, times) in from.shared.command_stats.times() {
                 to.with([name], times);
@@ -60,7 +60,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "errors",
         &["code"],
-        "Error replies sent to Redis protocol clients, by error code",
+        "Errors from executing or refusing Redis protocol commands, by error code; uncommon codes are summed as other",
         |from, to| {
             let errors = from.shared.command_stats.errors();
             let mut other = 0;
@@ -97,15 +97,20 @@ pub(super) const METRICS: &[Metric] = &[
         to.with(["resp"], read(&from.shared.counters.connections).saturating_sub(http));
         to.with(["http"], http);
     }),
-    counter("connections_rejected", &["reason"], "Rejected connections", |from, to| {
-        to.with(["maxclients"], read(&from.shared.counters.refused));
-        to.with(["plain"], read(&from.shared.counters.plain_refused));
-        to.with(["tls_handshake"], read(&from.shared.counters.handshakes_failed));
-    }),
+    counter(
+        "connections_rejected",
+        &["reason"],
+        "Connections rejected because of `maxclients`, missing TLS (plain) or a failed handshake (tls_handshake)",
+        |from, to| {
+            to.with(["maxclients"], read(&from.shared.counters.refused));
+            to.with(["plain"], read(&from.shared.counters.plain_refused));
+            to.with(["tls_handshake"], read(&from.shared.counters.handshakes_failed));
+        },
+    ),
     counter(
         "client_output_buffer_limit_disconnections",
         &[],
-        "Connections closed because they exceeded the per-client or the shared memory limit",
+        "Connections closed because they exceeded the per-client or the shared memory limit, or stopped reading their replies",
         |from, to| to.one(read(&from.shared.counters.closed_over_limit)),
     ),
     counter(
@@ -117,7 +122,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "client_query_buffer_limit_disconnections",
         &[],
-        "Connections closed because a command exceeded the query buffer limit",
+        "Connections closed because a command exceeded the query buffer limit, or a transaction was too large to buffer",
         |from, to| to.one(read(&from.shared.counters.closed_long_command)),
     ),
     counter("input_bytes", &[], "Bytes received over the Redis protocol", |from, to| {
@@ -126,9 +131,14 @@ pub(super) const METRICS: &[Metric] = &[
     counter("output_bytes", &[], "Bytes sent over the Redis protocol", |from, to| {
         to.one(read(&from.shared.counters.output_bytes));
     }),
-    counter("unknown_outcomes", &[], "Writes whose outcome was reported as unknown", |from, to| {
-        to.one(from.shared.command_stats.unknown_outcomes.count());
-    }),
+    counter(
+        "unknown_outcomes",
+        &[],
+        "Writes whose outcome was reported as unknown, and RESP reads that depended on a failed commit",
+        |from, to| {
+            to.one(from.shared.command_stats.unknown_outcomes.count());
+        },
+    ),
     counter("login_failures", &[], "Failed logins", |from, to| to.one(from.shared.logins.failed())),
     gauge(
         "tls_certificate_seconds_left",
@@ -175,7 +185,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "pubsub_messages_lost",
         &[],
-        "Messages for subscribers on other nodes that were dropped because there was no connection or its queue was full",
+        "Messages for subscribers on other nodes that were dropped, usually because there was no connection or its queue was full",
         |from, to| to.one(from.pubsub.lost),
     ),
 ];
@@ -192,16 +202,26 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
             }
         },
     ),
-    counter("keyspace_hits", &["namespace"], "RESP reads whose reply indicates a hit", |from, to| {
-        for (name, counts) in from.shared.command_stats.namespaces(&from.node.namespaces) {
-            to.with([&name], counts.hits);
-        }
-    }),
-    counter("keyspace_misses", &["namespace"], "RESP reads whose reply indicates a miss", |from, to| {
-        for (name, counts) in from.shared.command_stats.namespaces(&from.node.namespaces) {
-            to.with([&name], counts.misses);
-        }
-    }),
+    counter(
+        "keyspace_hits",
+        &["namespace"],
+        "Keys that RESP reads found, estimated from their replies; reads in transactions may be left out",
+        |from, to| {
+            for (name, counts) in from.shared.command_stats.namespaces(&from.node.namespaces) {
+                to.with([&name], counts.hits);
+            }
+        },
+    ),
+    counter(
+        "keyspace_misses",
+        &["namespace"],
+        "Keys that RESP reads did not find, estimated in the same way as `kvorum_keyspace_hits_total`",
+        |from, to| {
+            for (name, counts) in from.shared.command_stats.namespaces(&from.node.namespaces) {
+                to.with([&name], counts.misses);
+            }
+        },
+    ),
     counter(
         "expired_keys",
         &["namespace"],
@@ -250,7 +270,7 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
     gauge(
         "namespace_bytes",
         &["namespace"],
-        "Size of the data on this node, in memory and in tables",
+        "Size of the data on this node, in memtables, tables and blobs",
         |from, to| {
             of_each(from, to, |namespace| namespace.bytes);
         },

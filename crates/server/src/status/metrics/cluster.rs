@@ -16,9 +16,14 @@ macro_rules! of_cluster {
 }
 
 pub(super) const METRICS: &[Metric] = &[
-    gauge("ready", &[], "Whether this node serves reads and writes", |from, to| {
-        to.one(!from.problems.iter().any(Problem::is_unready));
-    }),
+    gauge(
+        "ready",
+        &[],
+        "0 if this node has a critical problem, and 1 otherwise; a node that is catching up reports 0 although it accepts commands",
+        |from, to| {
+            to.one(!from.problems.iter().any(Problem::is_unready));
+        },
+    ),
     gauge(
         "problems",
         &[],
@@ -30,7 +35,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "problem",
         &["code", "severity", "node"],
-        "1 for each current problem; node is empty unless the problem concerns another node",
+        "1 for each current problem; node names the node concerned, but is empty for problems of the cluster and for most of this node's own",
         |from, to| {
             for problem in &from.problems {
                 let node = problem.node.as_deref().unwrap_or_default();
@@ -47,7 +52,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "shards",
         &["namespace", "state"],
-        "Shards by state: led, no_leader, under_replicated, or rebuilding (a replica is being filled)",
+        "Shards of strong namespaces by state, as this node sees them: led, no_leader, under_replicated, or rebuilding (a replica is being filled)",
         shards,
     ),
     counter(
@@ -127,9 +132,11 @@ pub(super) const METRICS: &[Metric] = &[
         "Nodes that this node is connected to, including itself",
         |cluster| cluster.nodes.iter().filter(|node| node.reachable).count()
     ),
-    of_cluster!("cluster_members", "Shards that have a replica on this node", |cluster| {
-        cluster.count_shards(|group| group.local_role().is_some())
-    }),
+    of_cluster!(
+        "cluster_members",
+        "Shards of strong namespaces that have a replica on this node",
+        |cluster| { cluster.count_shards(|group| group.local_role().is_some()) }
+    ),
     of_cluster!("cluster_leads", "Shards that this node leads", |cluster| {
         cluster.count_shards(|group| group.local_role() == Some("leader"))
     }),
@@ -138,7 +145,7 @@ pub(super) const METRICS: &[Metric] = &[
     }),
     of_cluster!(
         "clock_difference_seconds",
-        "Offset of this node's clock from the majority of nodes; positive if it is ahead",
+        "Offset of this node's clock from the majority of nodes; positive if it is ahead, and 0 if the offset is unknown",
         |cluster| {
             let this_node = cluster.nodes.iter().find(|node| node.id == cluster.me);
             this_node.and_then(|node| node.clock_ahead_ms).unwrap_or(0) as f64 / 1000.0
@@ -150,28 +157,38 @@ pub(super) const OF_AVAILABLE: &[Metric] = &[
     gauge(
         "hints_bytes",
         &[],
-        "Size of the hints, which are writes stored for replicas that are down",
+        "Size of the hints, which are writes stored for replicas that missed them",
         |from, to| {
             to.one(from.available("hint_bytes"));
         },
     ),
-    counter("hints", &["outcome"], "Hints by outcome: kept, delivered or dropped", |from, to| {
-        for outcome in ["kept", "delivered", "dropped"] {
-            to.with([outcome], from.available(&format!("hints_{outcome}")));
-        }
-    }),
+    counter(
+        "hints",
+        &["outcome"],
+        "Hints by outcome: kept, delivered (which includes those found obsolete at delivery) or dropped (not stored because of a size limit)",
+        |from, to| {
+            for outcome in ["kept", "delivered", "dropped"] {
+                to.with([outcome], from.available(&format!("hints_{outcome}")));
+            }
+        },
+    ),
     counter(
         "repaired_entries",
         &["by"],
-        "Missing entries that were repaired on a replica, by read repair (read) or by anti-entropy (comparison)",
+        "Missing or outdated entries that this node has sent for read repair (read), or has sent or fetched for anti-entropy (comparison)",
         |from, to| {
             to.with(["read"], from.available("entries_repaired"));
             to.with(["comparison"], from.available("entries_compared_and_moved"));
         },
     ),
-    counter("superseded_writes", &[], "Acknowledged writes that found a newer version", |from, to| {
-        to.one(from.available("writes_superseded"));
-    }),
+    counter(
+        "superseded_writes",
+        &[],
+        "Attempts to write a key that found a newer version on a replica; a write that is retried can count several times",
+        |from, to| {
+            to.one(from.available("writes_superseded"));
+        },
+    ),
     counter(
         "versions_refused",
         &[],

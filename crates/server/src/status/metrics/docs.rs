@@ -15,7 +15,7 @@ const HEAD: &str = "# Metrics
 Every node exports its metrics at `GET /metrics` in the OpenMetrics text format, or in the older Prometheus
 format if the request has `Accept: text/plain`. If a password is set, send it as `Authorization: Bearer`.
 [`ops/alerts.yml`](../../ops/alerts.yml) contains alert rules and [`ops/grafana.json`](../../ops/grafana.json) a
-dashboard. Both expect one job that scrapes all nodes.
+dashboard. Both expect one job that scrapes all nodes, and the rules expect it to be named `kvorum`.
 
 ```yaml
 scrape_configs:
@@ -24,13 +24,13 @@ scrape_configs:
       - targets: [n1:8379, n2:8379, n3:8379]
 ```
 
-Histogram buckets double from 64 µs to 8.4 s. `redis_exporter` and its dashboards also work, because they read
+Histogram buckets double from 64 µs to 8.4 s. `redis_exporter` also works, because it reads
 `INFO`. Operations, keys and sizes are reported separately for roughly the first 100 namespaces, and the rest
 are summed as `other`.
 
-Keys expire lazily. `kvorum_expired_keys_total` and `expired_keys` in `INFO` count a key when a read finds it
-expired, or when a flush or compaction removes it. A key that is overwritten after it has expired is counted
-only if it was read in between. The count is an estimate. In a cluster, each node counts the keys that it stores,
+Keys normally expire lazily. `kvorum_expired_keys_total` and `expired_keys` in `INFO` count a key when a read finds
+it expired, or when a flush or compaction removes it. An expired key that is overwritten before either happens is
+usually not counted. The count is an estimate. In a cluster, each replica counts the key when it finds or removes it,
 so divide the sum by the number of replicas, or use the maximum if every node stores all keys.
 ";
 
@@ -54,7 +54,7 @@ fn page() -> String {
     for alert in ALERTS {
         page += &format!("| `{}` | {} | {} | {} |\n", alert.name, alert.severity, alert.when, alert.remedy);
     }
-    page += "\n## Former names\n\nThese deprecated names are also exported until version 1.0. `GET /metrics?former=no` omits them. The counters among them have the suffix `_total`.\n\n| former name | replacement |\n| --- | --- |\n";
+    page += "\n## Former names\n\nThese deprecated names are also exported until version 1.0. `GET /metrics?former=no` omits them. The first three and the two for CPU time have the suffix `_total`.\n\n| former name | replacement |\n| --- | --- |\n";
     for (former, now) in FORMER {
         let now = match *now {
             "" => "none: an internal metric for developers of the storage engine".to_owned(),

@@ -38,7 +38,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "cross_group_transactions",
         &[],
-        "Transactions across groups that this node has committed",
+        "Transactions across groups that this node has coordinated and committed",
         |from, to| to.one(from.measures.transactions.committed.load(Relaxed)),
     ),
     counter(
@@ -50,22 +50,27 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "cross_group_aborted_batches",
         &[],
-        "Batches of transactions across groups that were aborted",
+        "Batches of transactions across groups that this node has coordinated and that were aborted",
         |from, to| to.one(from.measures.transactions.aborted_batches.load(Relaxed)),
     ),
-    gauge("cross_group_locks", &[], "Locks that transactions across groups hold on this node", |from, to| {
-        to.one(from.measures.transactions.locks.load(Relaxed));
-    }),
+    gauge(
+        "cross_group_locks",
+        &[],
+        "Locks that transactions across groups hold in the groups that this node leads",
+        |from, to| {
+            to.one(from.measures.transactions.locks.load(Relaxed));
+        },
+    ),
     gauge(
         "cross_group_prepare_records",
         &[],
-        "Records of prepared transactions on this node that await their outcome",
+        "Records of prepared transactions that await their outcome, in the groups that this node leads",
         |from, to| to.one(from.measures.transactions.prepare_records.load(Relaxed)),
     ),
     gauge(
         "cross_group_decision_records",
         &[],
-        "Records of committed transactions on this node that other groups may still need",
+        "Records of committed transactions that have not been deleted yet, in the groups that this node leads",
         |from, to| to.one(from.measures.transactions.decision_records.load(Relaxed)),
     ),
 ];

@@ -21,7 +21,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "storage_bytes",
         &["kind"],
-        "Disk space in use: tables, blobs (large values), wal, obsolete (files that are still being read), checkpoints, ballast and other; dead_blobs is the obsolete part of blobs",
+        "Disk space in use: tables, blobs (large values), wal, obsolete (files that are still being read or await removal), checkpoints, ballast and other; dead_blobs is the part of blobs that no table refers to",
         |from, to| {
             let store = &from.measures.store;
             to.with(["tables"], store.table_bytes);
@@ -47,7 +47,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "skipped_entries",
         &[],
-        "Deleted, expired and overwritten entries that scans have passed over; compaction removes those that are passed over often",
+        "Deleted, expired and overwritten entries that scans have passed over, except in scans that met few; compaction removes those that are passed over often",
         |from, to| to.one(from.measures.store.skipped_entries),
     ),
     gauge("level_bytes", &["level"], "Size of the tables in each level", |from, to| {
@@ -76,7 +76,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "written_bytes",
         &["by"],
-        "Bytes written by clients, and the resulting writes by the log, flushes and compactions",
+        "Bytes given to the store (clients, which includes replicated and internal writes), and the resulting writes by the log (wal), flushes and compactions",
         |from, to| {
             let store = &from.measures.store;
             to.with(["clients"], store.user_bytes);
@@ -85,7 +85,7 @@ pub(super) const METRICS: &[Metric] = &[
             to.with(["compactions"], store.compaction.written_bytes);
         },
     ),
-    counter("flushes", &[], "Memtables that were written to tables", |from, to| {
+    counter("flushes", &[], "Flushes, each of which writes one or more memtables to tables", |from, to| {
         to.one(from.measures.store.flushes);
     }),
     counter("compactions", &[], "Compactions that rewrote tables", |from, to| {
@@ -94,7 +94,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "orphans_purged",
         &[],
-        "Large collections that were purged because their key was overwritten or had expired",
+        "Large collections that were purged because no key referred to them, for example after their key was overwritten or had expired",
         |from, to| to.one(from.node.orphans_purged),
     ),
     counter(
@@ -132,7 +132,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "read_only",
         &["reason"],
-        "1 if the store refuses writes; reason is disk_full, or failure after a failed write or sync",
+        "1 if the store refuses writes; reason is disk_full (writes that add data) or failure (all writes, after a failed write or sync)",
         |from, to| {
             to.with(["disk_full"], from.measures.is_full);
             to.with(["failure"], from.measures.has_failed);
