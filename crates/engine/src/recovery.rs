@@ -77,6 +77,11 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
     }
     let (log, stored) = Log::open(Arc::clone(&fs), &log_dir, &log_settings)?;
 
+    // This must precede the first manifest, with which the next start would take the log for that of an empty store.
+    if is_fresh && stored.has_records() {
+        return Err(log_without_manifest(path, &log_dir));
+    }
+
     // On a full disk, a new manifest needs the space of the ballast file (an emergency reserve) and of the
     // unused log segments.
     ballast::release_if_short(&*fs, path, settings.disk_reserve_bytes);
@@ -103,7 +108,7 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
     });
 
     let begun = shared.parts.clock.monotonic();
-    let (replayed, operations) = shared.replay(&stored, is_fresh)?;
+    let (replayed, operations) = shared.replay(&stored)?;
     // After a clean shutdown the log ends at the recorded sequence, and there is no recovery to report.
     if operations > 0 && replayed.next_sequence - 1 > log_settings.reaches {
         let took = shared.parts.clock.monotonic().saturating_sub(begun).as_millis();
@@ -191,7 +196,7 @@ pub(crate) fn bad_record(log_dir: &Path, first: Sequence, what: &str) -> Error {
 }
 
 /// Returns the error for a store that has a log but no manifest.
-pub(crate) fn log_without_manifest(path: &Path, log_dir: &Path) -> Error {
+fn log_without_manifest(path: &Path, log_dir: &Path) -> Error {
     Error::damaged(
         &path.join("CURRENT"),
         0,

@@ -5,7 +5,7 @@ use crate::error::Result;
 use crate::mutations::{Mutation, is_mutated};
 use crate::options::WalRetention;
 use crate::record::Operations;
-use crate::recovery::{bad_record, log_without_manifest};
+use crate::recovery::bad_record;
 use crate::tree::TreeState;
 use crate::types::{Sequence, Space};
 use crate::wal::{Recovered, Replay, UnreplayedLog};
@@ -18,8 +18,6 @@ const FLUSHED_BYTES_MIN: u64 = 256 << 10;
 /// The progress of a replay.
 struct Replayer<'s> {
     shared: &'s Shared,
-    /// Whether there is no manifest, so that the log must have no records.
-    is_fresh: bool,
     operations: u64,
     /// The size of the memtables at which the next flush for lack of memory is tried.
     flush_from: u64,
@@ -28,14 +26,10 @@ struct Replayer<'s> {
 }
 
 impl Replay for Replayer<'_> {
-    /// Replays one log record into the memtables, and flushes the largest of them if memory runs short. Fails if the
-    /// store has no manifest, because its log must then be empty.
+    /// Replays one log record into the memtables, and flushes the largest of them if memory runs short.
     fn record(&mut self, first: Sequence, record: &[u8]) -> Result<()> {
         let shared = self.shared;
         let log_dir = || shared.settings.log_dir(&shared.path);
-        if self.is_fresh {
-            return Err(log_without_manifest(&shared.path, &log_dir()));
-        }
 
         let (last, count) =
             shared.replay_record(first, record).map_err(|what| bad_record(&log_dir(), first, what))?;
@@ -74,10 +68,10 @@ impl Shared {
     /// the number of replayed operations.
     ///
     /// A log that was written with larger settings may exceed the write buffers; memtables are then flushed
-    /// during the replay. `is_fresh` means that there is no manifest, so the log must have no records.
-    pub(crate) fn replay(&self, stored: &UnreplayedLog, is_fresh: bool) -> Result<(Recovered, u64)> {
+    /// during the replay.
+    pub(crate) fn replay(&self, stored: &UnreplayedLog) -> Result<(Recovered, u64)> {
         let can_make_space = self.settings.wal_retention == WalRetention::Freed;
-        let mut replayer = Replayer { shared: self, is_fresh, operations: 0, flush_from: 0, can_make_space };
+        let mut replayer = Replayer { shared: self, operations: 0, flush_from: 0, can_make_space };
 
         self.replaying.store(true, Release);
         let recovered = stored.replay(&*self.parts.fs, &mut replayer)?;

@@ -485,9 +485,16 @@ fn a_store_can_be_rebuilt_from_a_fully_retained_log() {
     node.signal("TERM");
     assert_eq!(node.wait().0, Some(0));
     std::fs::remove_dir_all(&data).unwrap();
-    let error =
-        refused(&run(kvorum(&[]).arg("--data").arg(&data).args(&flags).args(["--resp", "127.0.0.1:0"])));
-    assert!(error.contains(&format!("kvorum check {} --rebuild", log.display())), "{error}");
+
+    // Regression: the refused start had written a manifest. The next one served an empty store, and erased the names
+    // of the trees from the log.
+    for _ in 0..2 {
+        let error =
+            refused(&run(kvorum(&[]).arg("--data").arg(&data).args(&flags).args(["--resp", "127.0.0.1:0"])));
+        assert!(error.contains(&format!("kvorum check {} --rebuild", log.display())), "{error}");
+        assert!(!data.join("CURRENT").exists());
+    }
+
     let text = succeeded(&run(kvorum(&["check"]).arg(&log).arg("--rebuild").arg(&again)));
     assert!(text.contains("no damage") && text.contains("serve it with"), "{text}");
     let node = Node::start(&again, &[]);
