@@ -23,6 +23,14 @@ impl ExpirySpread {
         self.share * self.times.partition_point(|expires_at| *expires_at <= time) as u64 / PARTS as u64
     }
 
+    /// Like [`ExpirySpread::expired_by`], but also counts the part that is expiring at `time`. The first entry must have
+    /// expired by then.
+    pub(crate) fn expired_at_most(&self, time: u64) -> u64 {
+        let whole_parts = self.times.partition_point(|expires_at| *expires_at <= time);
+        let parts = PARTS.min(whole_parts + 1);
+        (self.share * parts as u64).div_ceil(PARTS as u64)
+    }
+
     /// Encodes the share, and each time as its distance from the previous one.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();

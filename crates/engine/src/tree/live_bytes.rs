@@ -3,6 +3,7 @@
 use super::Tree;
 use crate::error::Result;
 use crate::iter::{CountBudget, ScanLimit};
+use crate::sst::Properties;
 use crate::view::{Direction, View};
 
 impl Tree {
@@ -26,5 +27,30 @@ impl Tree {
     pub fn live_bytes_after(&self, time: u64, budget: &mut CountBudget) -> Result<Option<u64>> {
         let scan = self.scan(.., &View::newest(), Direction::Forward, ScanLimit::NONE)?;
         scan.sum_bytes(self.state.expired_by().max(time), budget)
+    }
+
+    /// Estimates how many bytes of the tree's tables and blob files belong to entries that expired at or before `time`.
+    /// Reads no files. The estimate can be too high by a sixteenth of each table in which an entry has expired.
+    pub fn expired_bytes(&self, time: u64) -> u64 {
+        let sources = self.state.sources.load();
+
+        let mut expired_bytes = 0;
+        for table in sources.tables() {
+            let properties = &table.meta.properties;
+            let blob_bytes: u64 = properties.blobs.iter().map(|blob| blob.bytes).sum();
+            let bytes = table.meta.file_bytes + blob_bytes;
+            expired_bytes += bytes * expired_thousandths(properties, time) / 1000;
+        }
+        expired_bytes
+    }
+}
+
+/// Estimates the share of a table's bytes that have expired by `time`.
+fn expired_thousandths(properties: &Properties, time: u64) -> u64 {
+    match (properties.expiry, &properties.expiry_spread) {
+        (Some((earliest, _)), Some(spread)) if earliest <= time => spread.expired_at_most(time),
+        // A table of release 0.4.0 or earlier records only its earliest and latest expiry.
+        (Some((_, latest)), None) if latest <= time => 1000 * properties.expiring / properties.entries.max(1),
+        _ => 0,
     }
 }

@@ -300,3 +300,35 @@ fn files_are_accessible_only_to_their_owner() {
     let open: Vec<_> = all.iter().filter(|(_, mode)| mode & 0o077 != 0).collect();
     assert!(open.is_empty(), "{open:?}");
 }
+
+#[test]
+fn the_estimate_of_expired_bytes_covers_the_expired_entries_and_little_more() {
+    const KEYS: u64 = 400;
+
+    for value_bytes in [500, LARGE_BYTES] {
+        let fs = SimFs::new(1);
+        let store = open(&fs, settings()).unwrap();
+        let tree = store.tree("t", TreeSettings::default()).unwrap();
+
+        // Every other key expires, at the time that is its number.
+        for number in 1..=KEYS {
+            let mut dice = kvorum_engine::fs::sim::Dice::new(number);
+            let value: Vec<u8> = (0..value_bytes / 8).flat_map(|_| dice.next_u64().to_le_bytes()).collect();
+            let attributes = Attributes { expires_at: (number % 2 == 0).then_some(number), tag: 0 };
+
+            let mut batch = Batch::new();
+            batch.put(&tree, &number.to_be_bytes(), number, &value, attributes);
+            write(&store, &batch).unwrap();
+        }
+        store.flush().unwrap();
+
+        let stats = tree.stats();
+        let stored_bytes = stats.table_bytes + stats.blob_bytes;
+        assert_eq!(tree.expired_bytes(1), 0);
+
+        for (time, percent) in [(KEYS / 4, 12), (KEYS / 2, 25), (KEYS, 50)] {
+            let estimate = 100 * tree.expired_bytes(time) / stored_bytes;
+            assert!((percent - 3..=percent + 7).contains(&estimate), "{estimate} % at {time}");
+        }
+    }
+}
