@@ -78,7 +78,7 @@ pub(super) fn store(local: &LocalStore, shard: ShardId, records: &[RequestRecord
     let version = writer.write();
     let mut batch = Batch::new();
     for RequestRecord { key, value, expires_at, .. } in records {
-        writer.pending_reads.written(key);
+        writer.pending_reads.outdate_readers(key);
         batch.put(tree, key, version, value, Attributes { expires_at: Some(*expires_at), tag: 0 });
     }
 

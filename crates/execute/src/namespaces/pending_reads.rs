@@ -15,7 +15,7 @@ use std::time::Duration;
 #[derive(Default)]
 pub struct PendingReads {
     keys: HashMap<Box<[u8]>, KeyReaders>,
-    /// The number of writes of any key, for commands that have read all keys.
+    /// The number of writes of any user key, for commands that have read all keys.
     write_count: u64,
 }
 
@@ -92,14 +92,20 @@ impl PendingReads {
         !self.keys.is_empty() && self.keys.contains_key(key)
     }
 
-    /// Returns a number that rises with each write of any key.
+    /// Returns a number that rises with each write of any user key.
     pub(crate) fn write_count(&self) -> u64 {
         self.write_count
     }
 
-    /// Notes that a key is written.
+    /// Notes that a user key is written.
     pub fn written(&mut self, key: &[u8]) {
         self.write_count += 1;
+        self.outdate_readers(key);
+    }
+
+    /// Invalidates the disk reads of `key` without counting a write. That suits an idempotency record, which commands
+    /// cannot see. No hold delays a record, so a script that reads all keys could otherwise lose every run to them.
+    pub(crate) fn outdate_readers(&mut self, key: &[u8]) {
         if !self.keys.is_empty()
             && let Some(entry) = self.keys.get_mut(key)
         {

@@ -112,7 +112,7 @@ impl Item<'_> {
             pending_reads.written(effect.key());
         }
         for (_, record) in &self.records {
-            pending_reads.written(&record.key);
+            pending_reads.outdate_readers(&record.key);
         }
     }
 }

@@ -519,7 +519,7 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
         } else if let Some(tree) = self.local.tree(shard) {
             // Only the cancellation of a read can find no tree, and it has nothing to prevent.
             let writer = self.latches.writer(shard);
-            writer.pending_reads.written(&key);
+            writer.pending_reads.outdate_readers(&key);
             self.batch.put(tree, &key, writer.write(), &value, attributes);
         }
     }

@@ -33,6 +33,42 @@ fn a_cancelled_request_is_refused_even_after_a_flush_and_by_the_next_leader() {
     });
 }
 
+/// Regression test: the record of each cancellation counted as a write, so a long script that had read all keys lost
+/// every run, although it held them, and failed with `TRYAGAIN`.
+#[test]
+fn cancellations_do_not_interrupt_a_script_that_holds_all_keys() {
+    const SCRIPT: &str = "redis.call('RANDOMKEY') for i = 1, 2e7 do end return redis.call('INCR', 'runs')";
+
+    run(async {
+        for nodes in [1, 3] {
+            let world = World::new(nodes);
+            world.wait_for_leaders().await;
+            let node = world.node(0);
+
+            let script_words = [vec![&b"EVAL"[..], SCRIPT.as_bytes(), b"0"]];
+            let script = requests(NamespaceId::ZERO, &script_words);
+            let pop_words = words(["BRPOP queue 0"]);
+            let pop = requests(NamespaceId::ZERO, &pop_words);
+
+            let cancel_pops = async {
+                for number in 0_u64.. {
+                    let id = format!("kvorum:{number}");
+                    assert_eq!(node.cancel(&pop, id.as_bytes()).await, Ok(Cancellation::Cancelled));
+                    tokio::task::yield_now().await;
+                }
+            };
+
+            let mut session = Session::new();
+            tokio::select! {
+                replies = node.serve(&mut session, &script) => {
+                    assert_eq!(replies, [Reply::Integer(1)], "on {nodes} nodes");
+                }
+                () = cancel_pops => unreachable!("the pops never end"),
+            }
+        }
+    });
+}
+
 #[test]
 fn a_write_whose_first_attempt_got_no_reply_is_executed_once() {
     run(async {
