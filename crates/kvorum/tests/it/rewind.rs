@@ -1,6 +1,7 @@
 //! `kvorum rewind` and `kvorum export --at` on one node. `scripts/ci/history` compares both with Redis, also in a
 //! cluster.
 
+mod locks;
 mod max_size;
 
 use crate::process::{Client, Reply};
@@ -253,6 +254,26 @@ fn keys_whose_time_to_live_has_ended_stay_gone() {
     until("the deadline has passed", || rig.now_ms() > deadline);
     rig.rewind(&format!("--to {to} --expire --yes"), 0, "restored 1 key and deleted 1; 1 has expired since");
     assert_eq!((rig.run("KEYS *"), rig.run("HKEYS hash")), ("hash".to_owned(), "long".to_owned()));
+}
+
+/// Regression test: with `--elements`, only the time to live of the fields was compared with the present.
+#[test]
+fn a_collection_whose_time_to_live_has_ended_is_deleted_although_its_elements_are_rewound() {
+    let mut rig = Rig::with_history();
+    let to = loop {
+        rig.run("HSET hash field old; PEXPIRE hash 200");
+        let to = rig.cursor();
+        // A slow machine may need several attempts.
+        if rig.run("PERSIST hash") == "1" {
+            break to;
+        }
+    };
+    rig.run("HSET hash field new");
+
+    let deadline = rig.now_ms() + 200;
+    until("the deadline has passed", || rig.now_ms() > deadline);
+    rig.rewind(&format!("--to {to} --elements --expire --yes"), 0, "restored 0 keys and deleted 1");
+    assert_eq!(rig.run("EXISTS hash"), "0");
 }
 
 #[test]

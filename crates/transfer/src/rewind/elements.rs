@@ -65,7 +65,8 @@ impl ElementRestorer {
             record_of(item)?,
         ) {
             (Some(past), Some(until))
-                if past.value.value_type == until.value.value_type
+                if !writer.deletes_as_expired(past, now_ms)
+                    && past.value.value_type == until.value.value_type
                     && matches!(
                         past.value.value_type,
                         ValueType::Hash | ValueType::Set | ValueType::SortedSet
@@ -101,6 +102,12 @@ impl ElementRestorer {
 }
 
 impl ElementWriter {
+    /// Returns whether the whole key is to be deleted, because its time to live in `past` has ended.
+    fn deletes_as_expired(&self, past: &Record, now_ms: u64) -> bool {
+        let has_expired = past.expires_at.is_some_and(|time| time <= now_ms);
+        has_expired && self.expires && self.names.is_empty()
+    }
+
     /// Returns whether the selection covers a whole key: either no elements are named, or the key was a hash, set or
     /// sorted set with only named elements, with the last of which it may have been deleted.
     fn selects_all_of(&self, past: &PastKey) -> Result<bool> {

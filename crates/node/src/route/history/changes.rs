@@ -5,11 +5,12 @@ use super::calls::{ANY_AGE, unexpected};
 use super::pages::{ChangeOptions, ChangePage, FeedRequest, PAGE_BYTES, ReplyMemory};
 use super::points::HistoryPoint;
 use crate::node::Node;
+use crate::route::wire::hindrance::Hindrance;
 use bytes::Bytes;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::tasks::{Boxed, first};
 use kvorum_catalog::version::Feature;
-use kvorum_catalog::{NamespaceId, ShardRange};
+use kvorum_catalog::{Error, NamespaceId, ShardRange};
 use kvorum_execute::Request;
 use kvorum_execute::history::{HistoryReply, HistoryRequest, HistoryWork, PastMoment};
 use kvorum_history::Wanted;
@@ -26,6 +27,10 @@ const CURSOR_AGE_MS_MAX: u64 = 1_000;
 /// asks for.
 const FILTERED_READS_MAX: u32 = 32;
 const FILTERED_COUNT_MAX: usize = 10_000;
+
+/// The number of reads after which a page fails if locks have kept all of them from advancing. Each waits for half a
+/// second.
+const STALLED_READS_MAX: u32 = 10;
 
 /// The most prefixes that a query carries. Beyond that, the groups only know what they have in common.
 const PREFIXES_MAX: usize = 256;
@@ -73,7 +78,8 @@ impl Node {
     }
 
     /// Makes one attempt at the page of changes after `from`. It reads repeatedly if a filter hides changes or a
-    /// transaction is incomplete, until the page is full, reaches the present, or has taken too many reads.
+    /// transaction is incomplete, until the page is full, reaches the present, or has taken too many reads. Fails with
+    /// `TRYAGAIN` if locks keep it from advancing.
     async fn try_changes(
         &self,
         request: FeedRequest<'_>,
@@ -93,6 +99,17 @@ impl Node {
             memory.reserve(collected_bytes + expected_bytes(options)).await;
 
             let page = self.read_feed(namespace, collected.end, present, prefixes, &query).await?;
+
+            // A transaction across groups keeps the next stamps open. A page that ends at `after` would tell the client
+            // that it has caught up, and an earlier end would make a cursor for the present miss acknowledged writes.
+            let is_stalled = page.end <= after && page.end < present;
+            if is_stalled && reads < STALLED_READS_MAX {
+                continue;
+            }
+            if is_stalled {
+                return Err(Error::TryAgain(Hindrance::Locked.to_string()).error_reply());
+            }
+
             let is_over = page.end == present || page.end <= collected.end;
             collected.changes.extend(page.changes.into_iter().filter(|change| request.shows(change)));
             collected.end = page.end;
