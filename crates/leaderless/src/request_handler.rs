@@ -124,6 +124,9 @@ impl LeaderlessService {
             CachedResult::Refused(Refusal::Rebuilding) => {
                 Reply::Now(encode_response(&ReplicaResponse::Rebuilding))
             }
+            CachedResult::Refused(refusal @ Refusal::Ahead { .. }) => {
+                Reply::Now(encode_response(&self.ahead(from, &refusal)))
+            }
             CachedResult::Refused(refusal) => {
                 tracing::debug!(store = from.0, %refusal, "refused a request from another node");
                 Reply::Now(REFUSED)

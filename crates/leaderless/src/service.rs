@@ -454,7 +454,8 @@ impl LeaderlessService {
         }
     }
 
-    fn ahead(&self, from: StoreId, refusal: &Refusal) -> ReplicaResponse {
+    /// Counts a write of the node `from` whose version is too far ahead, and returns the response that refuses it.
+    pub(super) fn ahead(&self, from: StoreId, refusal: &Refusal) -> ReplicaResponse {
         counts::add(&self.counts.ahead, 1);
         tracing::debug!(store = from.0, "refused: {refusal}");
         ReplicaResponse::Ahead

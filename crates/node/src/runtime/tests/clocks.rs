@@ -192,6 +192,29 @@ fn a_write_with_a_future_timestamp_loses_against_later_writes() {
     });
 }
 
+/// Regression: only the refusals of repairs were counted, and not those of the writes of clients.
+#[test]
+fn a_replica_counts_the_writes_that_it_refuses_as_too_far_ahead() {
+    run(async {
+        let world = World::new(3);
+        wait_until_connected(&world, 3).await;
+        world.node(0).entity().put(b"k", b"before", quorum(3, 3)).await.unwrap();
+
+        let refused = || {
+            let counts = world.node(1).stats().available;
+            counts.into_iter().find(|(name, _)| *name == "versions_refused_ahead").unwrap().1
+        };
+        let ahead_ms = world.node(0).now_ms().saturating_add_signed(HOUR_MS);
+
+        // The node may notice that its versions are ahead and move them back, so each attempt moves them ahead again.
+        for _ in 0..200 {
+            world.node(0).inner.hybrid.stamp(ahead_ms);
+            _ = world.node(0).entity().put(b"k", b"ahead", quorum(3, 3)).await;
+        }
+        assert!(refused() >= 100, "{} refusals were counted", refused());
+    });
+}
+
 /// Regression: replicas in a cluster received no GC watermarks, so they kept every version of every key
 /// forever.
 #[test]
