@@ -314,6 +314,15 @@ impl Shared {
         self.settings.generation.fetch_add(1, Ordering::Release);
     }
 
+    /// Revokes the session tokens that a change of users or passwords has outdated, and ends the HTTP requests that are
+    /// no longer allowed.
+    pub(crate) fn end_revoked_logins(&self) {
+        let settings = self.settings();
+        let table = self.acl.table();
+        self.tokens.end_outdated(|user| table.passwords(&settings, user));
+        self.clients.end_revoked_requests();
+    }
+
     /// Publishes a message. `by`: the client whose command caused it, if any.
     pub(crate) fn publish(&self, publication: Publication, by: Option<u64>) {
         self.wake_waiting(&publication);

@@ -2,7 +2,7 @@
 //! once it has recovered.
 
 use crate::cluster::{Cluster, call_with_retry, wait_formed};
-use crate::process::{Client, Node, Reply, encode};
+use crate::process::{Client, Node, Reply, encode, http};
 use kvorum_testkit::until;
 
 const INCREMENT: &[&str] = &["INCR", "count"];
@@ -82,4 +82,25 @@ fn a_connection_has_the_state_that_its_client_expects_after_an_isolation() {
     assert!(!has_code(&client.call(&["FUNCTION", "FLUSH"]), "ERR"));
     call_with_retry(&mut client, &["SET", "count", "1"]);
     assert_eq!(call_with_retry(&mut nodes[0].connect(), &["GET", "count"]), Reply::Nil);
+}
+
+/// Regression: a login has no user yet, and so was refused like the users other than `default`.
+#[test]
+fn only_the_default_user_gets_a_session_token_from_an_isolated_node() {
+    let cluster = Cluster::new(3);
+    let mut nodes = cluster.start_all();
+    wait_formed(&nodes);
+
+    let mut client = nodes[0].connect();
+    call_with_retry(&mut client, &["ACL", "SETUSER", "u", "on", ">secret", "~*", "&*", "+@all"]);
+    call_with_retry(&mut client, &["ACL", "SETUSER", "default", "resetpass", ">secret"]);
+    assert_eq!(client.call(&["AUTH", "u", "secret"]), Reply::ok());
+    nodes.split_off(1).into_iter().for_each(Node::kill);
+    until("the user is refused", || has_code(&client.call(&["PUBLISH", "news", "1"]), "CLUSTERDOWN"));
+
+    for (user, status) in [("default", 201), ("u", 503)] {
+        let body = format!(r#"{{"user": "{user}", "password": "secret"}}"#);
+        let headers = ["Content-Type: application/json"];
+        assert_eq!(http(nodes[0].http, "POST /v1/session", &headers, body.as_bytes()).status, status);
+    }
 }

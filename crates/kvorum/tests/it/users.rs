@@ -81,6 +81,22 @@ fn an_acl_file_is_read_at_the_first_start_and_by_command() {
     assert!(!output.status.success() && text.contains("users.acl:2"), "{text}");
 }
 
+/// Regression test: the reset was only in the normal log.
+#[test]
+fn the_reset_of_the_default_user_is_audited() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("data");
+    let node = Node::start(&data, &[]);
+    ok(&mut node.connect(), "ACL SETUSER default resetpass >lost");
+    node.kill();
+
+    let audit = folder.path().join("audit.log");
+    let _node = Node::start(&data, &["--reset-default-user", "--audit", audit.to_str().unwrap()]);
+    kvorum_testkit::until("the reset is in the audit log", || {
+        std::fs::read_to_string(&audit).is_ok_and(|text| text.contains("user_changed"))
+    });
+}
+
 /// Regression test: a file without the user `default` stored that user with `nopass`, which overrode
 /// `requirepass`.
 #[test]

@@ -112,6 +112,11 @@ impl Tokens {
         None
     }
 
+    /// Revokes the tokens of users whose credentials have changed, so that changing them back does not revive a token.
+    pub(crate) fn end_outdated(&self, passwords: impl Fn(&[u8]) -> Option<String>) {
+        self.0.lock().retain(|_, known| passwords(&known.login.user).as_ref() == Some(&known.passwords));
+    }
+
     /// Revokes a token.
     pub(crate) fn end(&self, token: &[u8]) {
         self.0.lock().remove(&hash(token));

@@ -151,6 +151,9 @@ async fn reset_default_user(shared: &Shared) -> Result<(), String> {
     let reset = |_: &UserTable| Ok((Rows::from([(Text::of(DEFAULT), rules.clone())]), ()));
     change(shared, reset).await.map_err(|error| error.text().to_owned())?;
     if !shared.settings().serves_temporary_copy {
+        shared
+            .audit
+            .add(audit::Event::new("user_changed").with("protocol", "settings").with("object", DEFAULT));
         tracing::warn!(
             event = "default_user_reset",
             "the user default was reset to full permissions and the password from the settings"

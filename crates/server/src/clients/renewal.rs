@@ -70,7 +70,7 @@ pub(crate) fn reload_users(shared: &Shared) {
     shared.invalidate_sessions();
 
     let mut subscribers: HashMap<u64, (Arc<Client>, Arc<crate::acl::Rights>)> = HashMap::new();
-    shared.clients.end_revoked_requests();
+    shared.end_revoked_logins();
     for client in shared.clients.with_requests() {
         match client.rights(&table) {
             None => client.disconnect_for_acl(),

@@ -217,7 +217,9 @@ impl Caller<'_> {
                 | Handler::StopPermit
                 | Handler::Recover
         );
-        if !is_for_recovery && self.shared.acl.is_stale(self.rights.user()) {
+        // A login has no user yet, so its route checks the one that it names.
+        let is_login = matches!(to, Handler::Session) && *method == Method::POST;
+        if !is_for_recovery && !is_login && self.shared.acl.is_stale(self.rights.user()) {
             return Err(ShortResponse::text(StatusCode::SERVICE_UNAVAILABLE, crate::acl::STALE_USERS));
         }
 

@@ -260,6 +260,9 @@ impl Session {
             Run::Data(_)
                 | Run::Keyspace(_)
                 | Run::Session(SessionCommand::History | SessionCommand::Changes | SessionCommand::Search)
+                | Run::Session(
+                    SessionCommand::Move | SessionCommand::CopyToDatabase | SessionCommand::FlushWithIndexes
+                )
         ) || spec.is_publish();
         if !is_counted {
             return Ok(());

@@ -3,6 +3,7 @@
 use crate::client::{TestServer, encode, start_with};
 use crate::cluster::Cluster;
 use crate::http::ask;
+use crate::long_scripts::on_one_node_and_on_three;
 use crate::openapi::Api;
 use kvorum_model::{Flags, table};
 use kvorum_server::ConsoleAccess;
@@ -177,6 +178,28 @@ fn a_read_only_token_can_be_revoked() {
 
     assert_eq!(ask(&server, "DELETE /v1/session", &read, b"").0, 200);
     assert_eq!(get(&server, "/v1/status", &read).0, 401);
+}
+
+/// Regression test: a token was only compared with its user's credentials when it was used, so it was valid again
+/// once they had been changed back.
+#[test]
+fn a_revoked_token_stays_revoked() {
+    on_one_node_and_on_three(|server| {
+        let mut admin = server.connect();
+        admin.script(&[("ACL SETUSER u on >secret ~* +@all", "+OK|")]);
+
+        for [change, undo] in [["off", "on"], ["resetpass >other", "resetpass >secret"]] {
+            let token = log_in(server, &json!({"user": "u", "password": "secret"})).unwrap();
+            assert_eq!(admin.call(&format!("ACL SETUSER u {change}")), "+OK|");
+            assert_eq!(admin.call(&format!("ACL SETUSER u {undo}")), "+OK|");
+            assert_eq!(get(server, "/v1/status", &token).0, 401, "after {change}");
+        }
+
+        admin.script(&[("CONFIG SET requirepass first", "+OK|")]);
+        let token = log_in(server, &json!({"password": "first"})).unwrap();
+        admin.script(&[("CONFIG SET requirepass second", "+OK|"), ("CONFIG SET requirepass first", "+OK|")]);
+        assert_eq!(get(server, "/v1/status", &token).0, 401);
+    });
 }
 
 /// Regression test: `ACL LOG` missed wrong passwords in HTTP requests, and `AUTH` in a list of commands could guess

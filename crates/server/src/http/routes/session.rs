@@ -117,6 +117,10 @@ async fn begin(
         return Err(ShortResponse::text(StatusCode::UNAUTHORIZED, "invalid user name or password"));
     };
 
+    if shared.acl.is_stale(rights.user()) {
+        return Err(ShortResponse::text(StatusCode::SERVICE_UNAVAILABLE, crate::acl::STALE_USERS));
+    }
+
     let now = (crate::base::time::now(), crate::base::time::since_epoch());
     let begun = shared.tokens.begin(rights.user().clone(), reads_only, passwords, now);
     let (token, login) = begun.map_err(|error| {

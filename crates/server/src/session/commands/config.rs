@@ -268,7 +268,7 @@ impl Session {
 
         // A new password revokes tokens, possibly that of this request.
         self.client.postpone_acl_disconnect();
-        self.shared.clients.end_revoked_requests();
+        self.shared.end_revoked_logins();
         self.closing |= self.client.take_acl_disconnect();
 
         if had_password && self.shared.settings().requirepass.is_none() {
