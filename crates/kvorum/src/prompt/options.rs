@@ -6,7 +6,7 @@ use super::show::OutputFormat;
 use super::tls::Tls;
 use super::url::Url;
 use crate::address::split;
-use crate::reach::is_secured;
+use crate::reach::is_own_node_secured;
 use crate::settings::Settings;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
@@ -119,13 +119,11 @@ fn target(matches: &ArgMatches, settings: &Settings) -> Result<Target, String> {
     })
 }
 
-/// Returns the URL of the node that the settings name. Configured certificates imply TLS only for that node,
-/// and only if it requires TLS.
+/// Returns the URL of the node that the settings name. Configured certificates imply TLS only for that node.
 fn configured_url(matches: &ArgMatches, settings: &Settings) -> Result<Url, String> {
     let (scheme, address) = split(&settings.resp);
     let is_other_server = matches.contains_id("host") || matches.contains_id("port");
-    let is_implied =
-        !is_other_server && settings.tls_required != Some(false) && is_secured(address, settings);
+    let is_implied = !is_other_server && is_own_node_secured(address, settings);
     Ok(Url { is_secured: scheme.unwrap_or(is_implied), ..Url::parse(&format!("redis://{address}"))? })
 }
 

@@ -2,7 +2,7 @@
 
 use crate::address::split;
 use crate::prompt::{Tls, Url};
-use crate::reach::is_secured;
+use crate::reach::{is_own_node_secured, is_secured};
 use crate::settings::Settings;
 use clap::ArgMatches;
 use kvorum_node::text_file::{decode, read_at_most};
@@ -15,7 +15,7 @@ const PASSWORD_BYTES_MAX: u64 = 64 << 10;
 /// Returns the node that the settings name.
 pub(crate) fn endpoint(settings: &Settings) -> Result<Endpoint, String> {
     let (scheme, address) = split(&settings.resp);
-    let uses_tls = scheme.unwrap_or(settings.tls_required != Some(false) && is_secured(address, settings));
+    let uses_tls = scheme.unwrap_or(is_own_node_secured(address, settings));
     let tls = if uses_tls { Some(handshake(settings)?) } else { None };
     Ok(Endpoint {
         user: settings.user.clone(),

@@ -34,4 +34,13 @@ fn every_subcommand_reaches_a_node_whose_certificate_lacks_its_address() {
         succeeds(format!("{trusting} --{prefix}sni other.example.com")).unwrap_err();
         succeeds(trusting).unwrap_err();
     }
+
+    succeeds(format!("ready --server {resp} --tls-authority certificate.pem --sni db.example.com")).unwrap();
+
+    // Regression: these flags did not imply TLS if the settings made it optional, so a password was sent in plaintext.
+    let mut export = program();
+    export.current_dir(&dir).env("KVORUM_TLS", "optional");
+    let output =
+        run(export.args(["export", "all.jsonl", "--overwrite", "--insecure", "--resp", &resp.to_string()]));
+    assert!(output.status.success(), "{output:?}");
 }
