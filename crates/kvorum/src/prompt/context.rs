@@ -45,6 +45,11 @@ pub(super) struct Changes {
 }
 
 impl Changes {
+    /// Returns whether the input is inside a transaction.
+    pub(super) fn is_queueing(&self) -> bool {
+        self.queued.is_some()
+    }
+
     /// Records the next command of the input. Returns how to check its reply if later commands rely on its success: it is
     /// a command such as `SELECT` or `MULTI`, or an `EXEC` whose transaction contains one.
     pub(super) fn note(&mut self, words: &[Vec<u8>]) -> Option<Change> {

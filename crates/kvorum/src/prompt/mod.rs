@@ -301,7 +301,11 @@ impl Prompt {
 
         let reply = match reply {
             Ok(reply) => reply,
-            Err(outcome) if outcome == session::SHUTTING_DOWN && !self.fails_on_errors => {
+            Err(outcome) if outcome == session::SHUTTING_DOWN => {
+                // redis-cli prints nothing.
+                if self.fails_on_errors {
+                    complain(&outcome);
+                }
                 return Outcome::Done;
             }
             Err(problem) => {

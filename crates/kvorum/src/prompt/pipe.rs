@@ -86,10 +86,11 @@ impl Pipe {
         encode(words, &mut self.batch);
         self.commands += 1;
 
+        let is_nested = self.changes.is_queueing();
         let Some(change) = self.changes.note(words) else { return Ok(()) };
         let is_multi = name == b"multi" && words.len() == 1;
         // Another plain `MULTI` after one that has succeeded is not checked, which saves a round trip.
-        let is_known_to_succeed = is_multi && self.accepts_multi;
+        let is_known_to_succeed = is_multi && self.accepts_multi && !is_nested;
         self.accepts_multi = is_multi;
         if !is_known_to_succeed && self.flush()?.is_some_and(|reply| change.has_failed(&reply)) {
             return self.stop("they would run in the wrong context");

@@ -177,8 +177,11 @@ impl Session {
         if flags.is_err() {
             self.disconnect();
         }
-        let may_have_written =
-            runs_script || flags.ok().flatten().is_none_or(|flags| flags.iter().any(|flag| flag == "write"));
+        // The server refuses to drop a namespace under a request id, which uses the id up.
+        let drops_namespace = is(words, 0, "NAMESPACE") && is(words, 1, "DROP");
+        let may_have_written = runs_script
+            || drops_namespace
+            || flags.ok().flatten().is_none_or(|flags| flags.iter().any(|flag| flag == "write"));
         if may_have_written {
             self.state.request_id = None;
         }

@@ -89,6 +89,10 @@ fn pipe_mode_counts_replies_and_stops_at_malformed_input() {
         let error = pipe(&format!("INCR n\n{malformed}DEL n\n")).unwrap_err();
         assert!(error.contains("command 2 and those after it were not sent"), "{error}");
     }
+
+    // Regression: a `MULTI` after one that had succeeded was not checked, even if it was nested.
+    let error = pipe("MULTI\nMULTI\nINCR n\nEXEC\n").unwrap_err();
+    assert!(error.contains("wrong context"), "{error}");
     assert_eq!(node.connect().call(&["GET", "n"]), Reply::bulk("104"));
 }
 
@@ -108,4 +112,13 @@ fn redirects_are_followed_on_request() {
     let cli = |flag: &str| cli(&node, folder.path(), &format!("{flag} -p {port} INCR n"), b"");
     assert!(cli("").unwrap_err().starts_with("MOVED"));
     assert_eq!(cli("-c").unwrap(), "1\n");
+}
+
+/// Regression test: the closed connection counted as a failure.
+#[test]
+fn a_shutdown_succeeds() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::start(&folder.path().join("data"), &[]);
+    cli(&node, folder.path(), "SHUTDOWN", b"").unwrap();
+    assert_eq!(node.wait().0, Some(0));
 }

@@ -148,6 +148,27 @@ fn the_user_the_consistency_and_an_unused_request_id_are_restored() {
     scene.enter("ACL WHOAMI", "\"default\"");
 }
 
+/// Regression: the server kept the id of an aborted transaction, and the prompt kept that of a refused drop.
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's `script`")]
+fn the_prompt_and_the_server_agree_on_which_refusals_use_up_a_request_id() {
+    let mut scene = Scene::start();
+    scene.enter("CLIENT REQUESTID aborted", "OK");
+    scene.enter("MULTI", "OK");
+    scene.enter("SET k", "wrong number");
+    assert!(!scene.enter("EXEC", "EXECABORT").contains("id="));
+    scene.enter("INCR n", "(integer) 1");
+    assert_eq!(
+        [scene.call("CLIENT REQUESTID aborted"), scene.call("INCR n")],
+        [Reply::ok(), Reply::Integer(2)]
+    );
+
+    scene.enter("CLIENT REQUESTID refused", "OK");
+    scene.terminal.press("NAMESPACE DROP shop\r");
+    scene.terminal.wait_for("Type shop to continue: ");
+    assert!(!scene.enter("shop", "request ids do not cover").contains("id="));
+}
+
 /// Regression: every new connection failed at `SELECT`, so no other namespace could be selected.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's `script`")]

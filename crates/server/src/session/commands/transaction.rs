@@ -113,6 +113,7 @@ impl Session {
     /// Ends the transaction, if there is one, because its `EXEC` is malformed. Returns the error for that `EXEC`.
     pub(crate) fn abort_transaction(&mut self, error: &ErrorReply) -> ErrorReply {
         if let Some(queue) = self.leave_multi() {
+            self.node.request_id = None;
             self.note_abandoned(&queue, &Reply::Error(error.clone()));
         }
 
@@ -140,6 +141,8 @@ impl Session {
 
         queue.refusal = queue.refusal.or(failed_beginning);
         if let Err(error) = self.check_executable(&mut queue) {
+            // The request id would otherwise apply to the next, unrelated write.
+            self.node.request_id = None;
             self.watched.clear();
             self.note_abandoned(&queue, &Reply::Error(error.clone()));
             return Err(error);
@@ -154,14 +157,12 @@ impl Session {
     /// The context is the state that an earlier command of the pipeline, such as `SELECT`, has failed to change.
     fn check_executable(&mut self, queue: &mut Queue) -> Result<(), ErrorReply> {
         if let Some(refusal) = self.watched.refusal.take() {
-            self.node.request_id = None;
             return Err(refusal);
         }
         if queue.is_aborted {
             return Err(ErrorReply::new("EXECABORT Transaction discarded because of previous errors."));
         }
         if let Some(refusal) = queue.refusal.take() {
-            self.node.request_id = None;
             return Err(refusal);
         }
 
@@ -172,7 +173,6 @@ impl Session {
         }
 
         if let Some(error) = self.failing_select(queue).or_else(|| queue.refused_publish()) {
-            self.node.request_id = None;
             return Err(self.abort_transaction(&error));
         }
         Ok(())
