@@ -9,6 +9,7 @@ import { isSame, keyOf, percent, raw, wrapped } from "./bytes.js";
  * @property {Bytes} key
  * @property {string} type
  * @property {number | null} bytes in memory
+ * @property {number} [sentBytes] the size of a string or a Bloom filter when it is sent, which includes its empty pages
  * @property {number | null} ttl milliseconds at `readAt`; null if the key does not expire
  * @property {number} readAt
  * @property {string} version
@@ -76,10 +77,15 @@ export async function read(namespace, key) {
     const [length, ttl] = (await browse(namespace, [[counting, key], ["PTTL", key]])).map(good);
     return { ...found, length, ttl: ttl > 0 ? ttl : null };
   }
+  if (row.type === "MBbloom--") {
+    const [[sentBytes]] = (await browse(namespace, [["BF.INFO", key, "SIZE"]])).map(good);
+    return { ...found, sentBytes };
+  }
   if (row.type !== "string") return found;
-  if (row.bytes > WHOLE_BYTES) {
+  const [sentBytes] = (await browse(namespace, [["STRLEN", key]])).map(good);
+  if (sentBytes > WHOLE_BYTES) {
     const [part] = await browse(namespace, [["GETRANGE", key, 0, PART_BYTES - 1]]);
-    return { ...found, value: raw(good(part)), isWhole: false };
+    return { ...found, sentBytes, value: raw(good(part)), isWhole: false };
   }
   const [all, left, lost] = await browse(namespace, [["GETV", key], ["PTTL", key], ["CONFLICTS", key]]);
   const [value, version] = good(all);
@@ -121,7 +127,11 @@ export async function expire(namespace, found, ttl) {
 }
 
 /** Whether a deletion can be undone. @param {Found} found */
-export const isUndoable = (found) => (found.value !== null && found.isWhole) || (found.type !== "stream" && found.bytes !== null && found.bytes <= RESTORABLE_BYTES);
+export function isUndoable(found) {
+  if (found.value !== null && found.isWhole) return true;
+  const bytes = found.sentBytes ?? found.bytes;
+  return found.type !== "stream" && bytes !== null && bytes <= RESTORABLE_BYTES;
+}
 
 /** Deletes a key if its version is unchanged. Returns a function that restores it with its remaining time to live, or null if that is impossible.
  * @param {string} namespace

@@ -61,7 +61,7 @@ function Actions({ namespace, found, params, propose, edit, onChange, onGone }) 
     <${Trouble} of=${trouble} />
     ${dialog === "expiry" && html`<${SetExpiry} namespace=${namespace} found=${found} onClose=${() => open("")} onChange=${onChange} />`}
     ${dialog === "delete" && html`<${Confirmation} title="Delete permanently" name=${plain(found.key)} label="Delete" act=${erase} onClose=${() => open("")}>
-      <p>${found.type === "stream" ? "A stream" : `A value of ${size(found.bytes)}`} cannot be restored.</p></${Confirmation}>`}`;
+      <p>${found.type === "stream" ? "A stream" : `A value of ${size(found.sentBytes ?? found.bytes)}`} cannot be restored.</p></${Confirmation}>`}`;
 }
 
 /** @param {{ namespace: string, id: Bytes, params: Params, onChange: () => void }} props `id`: the key */

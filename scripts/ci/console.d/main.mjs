@@ -163,6 +163,16 @@ async function editing(browser, [node, other]) {
     assert.ok(left > 500_000 && left < 600_000, `${left} ms are left`);
     assert.equal(other.cli("LRANGE", "list", "0", "-1"), "a\nb");
   });
+  await check("a sparse value that is too large to restore is deleted only after a confirmation", async () => {
+    for (const command of [["SETBIT", "sparse", "200000000", "1"], ["BF.RESERVE", "sparse", "0.001", "20000000"]]) {
+      other.cli(...command);
+      await show(page, `${node.console}#keys?prefix=sparse&key=sparse`, ".key .facts");
+      await page.click("header button.lock");
+      await page.click(".key button.danger");
+      await page.waitForSelector("dialog >> text=cannot be restored");
+      assert.equal(other.cli("DEL", "sparse"), "1");
+    }
+  });
   await check("a long string is deleted and restored in an available namespace", async () => {
     other.cli("NAMESPACE", "CREATE", "spread", "mode", "available");
     const url = new URL("v1/ns/spread/keys/long", new URL("/", node.console));
