@@ -196,8 +196,11 @@ impl ClusterLoad {
         // A user that was created at a standby, or at a primary that was then lost, stays there alone.
         let users = lists[2].texts().into_iter().map(|name| format!("user {name}"));
         let users = users.filter(|user| self.safe_definitions.borrow().contains(user));
-        let namespaces =
-            names(&lists[0], "name").into_iter().filter(|name| !name.starts_with("_copy")).collect();
+
+        // A cluster that becomes a standby keeps its own available namespaces, which may have the only copy of a key.
+        let is_shared = |(name, mode): &(String, String)| !name.starts_with("_copy") && mode != "available";
+        let rows = names(&lists[0], "name").into_iter().zip(names(&lists[0], "mode"));
+        let namespaces = rows.filter(is_shared).map(|(name, _)| name).collect();
         Some(State { ids, namespaces, definitions: libraries.chain(users).collect() })
     }
 
