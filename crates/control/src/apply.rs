@@ -402,7 +402,7 @@ impl Map {
 
     fn drop_namespace(&mut self, id: u16) -> Answer {
         if id < BUILT_IN || self.namespaces.get(&id).is_some_and(|row| row.is_recreated_database(id)) {
-            return refuse("this namespace is there from the start, and can't be dropped");
+            return refuse("a built-in namespace cannot be dropped");
         }
 
         self.living_mut(id)?.dropped = true;

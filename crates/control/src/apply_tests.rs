@@ -290,7 +290,7 @@ fn a_numbered_database_can_be_recreated_unless_it_may_hold_keys() {
     assert_eq!(map.apply(&anew("0", false)), Ok(Applied::Namespace(22)));
     assert_eq!(map.apply(&Change::Activate { id: 22 }), Ok(Applied::Done));
     assert_eq!(map.groups.len(), 1);
-    refused(map.apply(&Change::DropNamespace { id: 22 }), "there from the start");
+    refused(map.apply(&Change::DropNamespace { id: 22 }), "built-in namespace");
 }
 
 // A node of release 0.1.0 drops the `protocol` field from what it passes on. Setting the field must

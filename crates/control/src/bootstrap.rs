@@ -5,7 +5,7 @@
 //! already has a log ──► continues, regardless of its bootstrap settings
 //! already admitted ───► like Join, through any node that it knows
 //! Alone ──────────────► initializes the log with itself, unless it is empty and a cluster claims it
-//! Peers ─ asks all ───► all new, with the same list ─ the first one ─► initializes the log with all of them
+//! Peers ─ asks all ───► all new, with the same list ─ the first one ─► initializes the log with the founders
 //!            ▲        │                             └ the others ────► wait for the log, and ask again
 //!            └────────┴ some are members ── asks them in turn for admission
 //! Join ── asks one ───► is admitted (gets a row in the map) ──────────► waits for the log

@@ -114,7 +114,7 @@ pub(crate) fn run_node_command(settings: &Settings, command: &NodeCommand) -> Re
                 client.json(&format!("/v1/cluster/nodes/{}/force", part(name)), &HttpRequest::Delete)?;
             say_notes(&removal);
             print_line!(
-                "{name} was removed and cannot rejoin: the other nodes create new replicas from the data they have"
+                "{name} was removed and cannot rejoin with its data: groups that still have a majority get new replicas"
             );
             Ok(())
         }

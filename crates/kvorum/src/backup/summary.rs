@@ -1,7 +1,7 @@
 //! Describes backups to the user.
 
 use super::location::Source;
-use crate::settings::{Settings, show_bytes};
+use crate::settings::Settings;
 use kvorum_node::backup::{OnDamage, Page, Restored};
 
 /// Returns the lines of a warning about the data that a partial backup lacks, or nothing.
@@ -71,8 +71,5 @@ pub(crate) fn about(page: &Page) -> String {
 
 /// Formats a size in human-readable units; exactly if it is below 1 KiB.
 pub(crate) fn show_size(bytes: u64) -> String {
-    match bytes {
-        0..1024 => show_bytes(bytes),
-        _ => indicatif::HumanBytes(bytes).to_string(),
-    }
+    indicatif::HumanBytes(bytes).to_string()
 }

@@ -40,6 +40,13 @@ fn persistence_follows_save_and_appendonly() {
     }
 }
 
+/// Regression test: these lines were refused only because of their order or their further words.
+#[test]
+fn a_directive_with_several_values_is_accepted_in_any_order() {
+    translate("--tls-protocols 'TLSv1.3 TLSv1.2'").unwrap();
+    translate("--client-output-buffer-limit pubsub 32mb 8mb 60 normal 0 1mb 10").unwrap();
+}
+
 #[test]
 fn only_the_addresses_of_redis_are_opened() {
     let addresses = |line| -> Vec<_> {

@@ -101,7 +101,7 @@ fn apply(
 
     let arguments = directive.arguments.join(" ");
     match row.treatment {
-        Treatment::Refused { unless } if is_final && !arguments.eq_ignore_ascii_case(unless) => {
+        Treatment::Refused { unless } if is_final && sorted_words(&arguments) != sorted_words(unless) => {
             return Err(directive.error(format_args!("not supported. {}", row.note)));
         }
         Treatment::Copied => return copy_to(row.setting),
@@ -111,6 +111,13 @@ fn apply(
         Treatment::Translated | Treatment::Ignored | Treatment::Refused { .. } => {}
     }
     Ok(None)
+}
+
+/// Returns the words of a value in a form that depends neither on their order nor on their case.
+fn sorted_words(value: &str) -> Vec<String> {
+    let mut words: Vec<String> = value.split_whitespace().map(str::to_ascii_lowercase).collect();
+    words.sort_unstable();
+    words
 }
 
 fn own_setting(flag: &str) -> Option<&'static str> {

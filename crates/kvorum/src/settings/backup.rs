@@ -109,7 +109,7 @@ fn is_plain(name: &str) -> bool {
 
 /// Parses a period. The unit is required, because `14` read as seconds would delete two weeks of backups.
 pub(crate) fn period(text: &str) -> Result<Duration, String> {
-    let has_unit = text.ends_with(|letter: char| letter.is_ascii_lowercase());
+    let has_unit = text.ends_with(|letter: char| letter.is_ascii_alphabetic());
     match duration(text, "s", 1, PERIOD_SECONDS_MAX) {
         Ok(seconds) if has_unit => Ok(Duration::from_secs(seconds as u64)),
         _ => Err("a duration of at least 1s with a unit, such as 30m, 12h or 14d".to_owned()),

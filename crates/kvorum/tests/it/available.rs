@@ -159,3 +159,15 @@ fn all_keys_survive_the_loss_of_a_zone_once_the_upgrade_is_finalized() {
     until("all keys are counted", || select(&nodes[1], "carts").call(&["DBSIZE"]) == Reply::Integer(1000));
     assert_backup_has_all(&cluster, &nodes[2], "carts", FEW);
 }
+
+/// Regression test: a cluster named the request id that it had generated as the reason.
+#[test]
+fn a_blocking_pop_is_refused_because_it_needs_a_strong_namespace() {
+    let cluster = Cluster::new(3);
+    let nodes = cluster.start_all();
+    wait_formed(&nodes);
+
+    let mut client = nodes[0].connect();
+    assert_eq!(client.call(&["SELECT", "entity"]), Reply::ok());
+    assert_eq!(client.call(&["BLPOP", "queue", "1"]), Reply::Error("ERR needs a strong namespace".into()));
+}

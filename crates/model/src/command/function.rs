@@ -103,10 +103,7 @@ const FUNCTION: &[CommandSpec] = &[
     sub("function|stats", 2, SessionCommand::FunctionStats)
         .flags(Flags::NOSCRIPT.with(Flags::ALLOW_BUSY))
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .differs(
-            "Reports a running function only if it is the oldest long-running script or function on this \
-             node.",
-        )
+        .differs("Reports only this node's oldest long-running function.")
         .docs(
             "7.0.0",
             "Returns the numbers of libraries and functions, and may name a long-running function.",

@@ -1,9 +1,10 @@
 //! Generates the manual pages "Coming from Redis" and "Commands". Each consists of a template in this
 //! directory, followed by text from the command table.
 
+use crate::SessionCommand;
 use crate::spec::argument::Argument;
 use crate::spec::flags::Group;
-use crate::spec::{Available, CommandSpec};
+use crate::spec::{Available, CommandSpec, Run};
 use crate::table::table;
 use std::fmt::Write;
 
@@ -82,7 +83,18 @@ fn row(page: &mut String, spec: &CommandSpec) {
     let name = spec.name.to_ascii_uppercase().replace('|', " ");
     let words = spec.arguments.iter().map(Argument::syntax);
     let syntax = std::iter::once(name).chain(words).collect::<Vec<_>>().join(" ").replace('|', "\\|");
+    let needs_strong_feature = matches!(
+        spec.run,
+        Run::Session(
+            SessionCommand::History
+                | SessionCommand::Changes
+                | SessionCommand::AsOf
+                | SessionCommand::ClientRequestId
+        )
+    );
     let available = match spec.available {
+        _ if matches!(spec.run, Run::Answer(_)) => "yes",
+        _ if needs_strong_feature => "no",
         Available::Yes => "yes",
         Available::No => "no",
         Available::If(_) if spec.name == "delex" => "without `IFEQ`, `IFNE`, `IFDEQ`, `IFDNE`",

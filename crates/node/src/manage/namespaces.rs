@@ -6,6 +6,7 @@ use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings, check_name};
 use kvorum_catalog::tasks::{Boxed, blocking};
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result};
+use kvorum_engine::Durability;
 use kvorum_execute::consistency::{Consistency, EffectiveConsistency, NODES, Quorum};
 use kvorum_execute::namespaces::{Namespace, NamespaceInfo, info};
 use std::ops::Range;
@@ -53,11 +54,15 @@ impl Node {
             Mode::Strong => (Some(asked.read.unwrap_or(settings.read)), None),
             Mode::Available => (None, Some(quorum)),
         };
-        Ok(EffectiveConsistency {
-            read,
-            quorum,
-            durability: entry.durability(asked.durability, self.durability()),
-        })
+
+        // The replicas of a strong namespace sync every write, whatever the class.
+        let is_replicated_log = namespace.mode() == Mode::Strong && self.inner.standalone().is_none();
+        let durability = if is_replicated_log {
+            Durability::Synced
+        } else {
+            entry.durability(asked.durability, self.durability())
+        };
+        Ok(EffectiveConsistency { read, quorum, durability })
     }
 }
 

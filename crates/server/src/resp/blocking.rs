@@ -18,7 +18,7 @@ use crate::execute::retryable_errors;
 use crate::memory::overhead::{BLOCKED_BYTES, Overhead};
 use bytes::Bytes;
 use kvorum_model::{Args, BlockingCall, Code, ErrorReply, Reply, ValueType, lookup};
-use kvorum_node::{Commit, NamespaceId, Request, Waited};
+use kvorum_node::{Commit, Mode, NamespaceId, Request, Waited};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -163,7 +163,7 @@ impl Pipeline {
         wire: &mut ClientSocket,
     ) -> io::Result<()> {
         let until = call.timeout.and_then(|timeout| time::now().checked_add(timeout));
-        let mut tries = self.tries();
+        let mut tries = self.tries(request.namespace);
 
         // A command with a client's idempotency key may be a retry, which must get its original reply even if
         // other clients are blocked on the key by now.
@@ -205,11 +205,12 @@ impl Pipeline {
     }
 
     /// Returns the retry state for a new blocking command, which takes the idempotency key that the client has set.
-    pub(super) fn tries(&mut self) -> RetryState {
+    pub(super) fn tries(&mut self, namespace: NamespaceId) -> RetryState {
         let client_request_id = self.session.node.request_id.take();
         let has_client_request_id = client_request_id.is_some();
         let shared = self.shared();
-        let id = client_request_id.or_else(|| shared.node.is_clustered().then(|| shared.request_ids.make()));
+        let needs_id = shared.node.is_clustered() && namespace.mode() == Mode::Strong;
+        let id = client_request_id.or_else(|| needs_id.then(|| shared.request_ids.make()));
 
         // A command gets no grace period if it may have waited for long before it was read, because its client
         // may have left long ago. A cluster node can listen for seconds before it serves.

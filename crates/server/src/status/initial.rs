@@ -80,10 +80,21 @@ impl InitialConfiguration {
 fn within_limits(name: &str, value: &str) -> String {
     let at_most =
         |most: usize| value.parse().map_or(value.to_owned(), |count: usize| count.min(most).to_string());
-    match (name, &Vec::from_iter(value.split_whitespace())[..]) {
-        ("slowlog-max-len", _) => at_most(crate::observe::slow_log::ENTRIES_MAX),
-        ("acllog-max-len", _) => at_most(crate::acl::ENTRIES_MAX),
-        ("client-output-buffer-limit", ["normal", hard, _, _]) => format!("normal {hard} 0 0"),
+    match name {
+        "slowlog-max-len" => at_most(crate::observe::slow_log::ENTRIES_MAX),
+        "acllog-max-len" => at_most(crate::acl::ENTRIES_MAX),
+        "client-output-buffer-limit" => without_normal_soft_limit(value),
         _ => value.to_owned(),
     }
+}
+
+/// Removes the soft limit of the class `normal` from a list of classes, each with its three limits.
+fn without_normal_soft_limit(limits: &str) -> String {
+    let mut words: Vec<&str> = limits.split_whitespace().collect();
+    for class in words.chunks_exact_mut(4) {
+        if class[0].eq_ignore_ascii_case("normal") {
+            class[2..].fill("0");
+        }
+    }
+    words.join(" ")
 }

@@ -65,6 +65,18 @@ fn pipelined_changes_are_answered_in_order() {
     assert_eq!(client.reply(), "-ERR no such namespace|");
 }
 
+/// Regression test: a cluster reported the class that the connection had asked for, although it syncs every write.
+#[test]
+fn consistency_reports_that_a_cluster_syncs_strong_namespaces() {
+    let cluster = Cluster::new();
+    let mut client = cluster.connect(0);
+    client.script(&[
+        ("CONSISTENCY DURABILITY buffered", "*4|$4|read|$6|leader|$10|durability|$6|synced|"),
+        ("SELECT entity", "+OK|"),
+        ("CONSISTENCY ACK 1 FROM 1", "*6|$3|ack|:1|$4|from|:1|$10|durability|$8|buffered|"),
+    ]);
+}
+
 #[test]
 fn consistency_reports_the_effective_settings() {
     let server = start();

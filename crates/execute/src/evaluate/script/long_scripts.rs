@@ -59,9 +59,11 @@ impl LongScripts {
         Ok(())
     }
 
-    /// Returns the oldest running script or function.
+    /// Returns the oldest running function, or else the oldest running script.
     pub fn running(&self) -> Option<RunningCode> {
-        self.running.lock().first().map(|run| run.code.clone())
+        let running = self.running.lock();
+        let function = running.iter().find(|run| run.code.is_function);
+        function.or(running.first()).map(|run| run.code.clone())
     }
 }
 

@@ -32,7 +32,7 @@ fields!(enum Hindrance {
 impl fmt::Display for Hindrance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Hindrance::Overloaded => "the leader has too much unfinished work",
+            Hindrance::Overloaded => "the leader is overloaded, or waits for a majority",
             Hindrance::Unconfirmed => "a majority has not confirmed the leader",
             Hindrance::Sealed => "the replica group is being split or merged",
             Hindrance::Damaged => "the leader's replica is damaged",

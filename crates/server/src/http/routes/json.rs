@@ -82,7 +82,7 @@ pub(crate) async fn set(
     let first = shards.next();
     // Set the keys in one transaction if they share a shard, the node is standalone, or an idempotency key
     // covers the request. Otherwise each key is set separately.
-    let atomically = id.is_some() || !shared.node.is_clustered() || shards.all(|shard| Some(shard) == first);
+    let atomically = id.is_some() || shared.node.is_standalone() || shards.all(|shard| Some(shard) == first);
     let whole = Job { request_id: id, ..Job::atomically(database, Consistency::default()) };
     // Reserve the idempotency key, if any, for these commands. That fails if a different request has used it.
     claim(shared, id, database, &commands, &[]).await?;

@@ -135,7 +135,7 @@ pub(super) const METRICS: &[Metric] = &[
     of_cluster!(
         "cluster_members",
         "Shards of strong namespaces that have a replica on this node",
-        |cluster| { cluster.count_shards(|group| group.local_role().is_some()) }
+        |cluster| cluster.count_shards(|group| group.local_role().is_some())
     ),
     of_cluster!("cluster_leads", "Shards that this node leads", |cluster| {
         cluster.count_shards(|group| group.local_role() == Some("leader"))

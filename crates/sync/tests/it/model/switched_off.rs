@@ -1,4 +1,4 @@
-//! Disables one rule at a time, and checks that the search finds the violation that the rule prevents.
+//! Disables rules, usually one at a time, and checks that the search finds the violation that they prevent.
 
 use super::properties::{CANCELLED, COMMITTED, FRESH, ONE_ITEM, ONE_LEADER, PREFIX, READS_KEPT};
 use super::rules::{Bounds, Rules};
