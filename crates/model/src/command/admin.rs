@@ -58,8 +58,9 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("2.8.12", "Returns the role of the server."),
     session("monitor", 1, SessionCommand::Monitor)
         .differs(
-            "Shows the commands of this node's Redis protocol clients, but not commands called by scripts. \
-             Commands are truncated to 128 arguments of 1,024 bytes each. Passwords are redacted.",
+            "Shows the commands of this node's Redis protocol clients, but not administrative commands or \
+             those called by scripts. Commands are truncated to 128 arguments of 1,024 bytes each. Passwords \
+             are redacted.",
         )
         .docs(
             "1.0.0",
@@ -135,8 +136,9 @@ const MEMORY: &[CommandSpec] = &[
     of_key("memory|usage", -3, usage)
         .arguments(&[KEY, Argument::integer("count").token("SAMPLES").optional()])
         .differs(
-            "Counts the key, the value and 40 bytes per entry, before compression. The size of a large \
-             collection is extrapolated from its first `SAMPLES` elements (default 5; 0 reads all).",
+            "Counts the key, the value and 40 bytes, before compression. A large collection adds 40 bytes per \
+             element, and its size is extrapolated from its first `SAMPLES` elements (default 5; 0 reads \
+             all).",
         )
         .costs("O(N) where N is the number of samples.")
         .docs("4.0.0", "Estimates the size of a key and its value in bytes."),

@@ -23,14 +23,14 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .costs("Depends on subcommand.")
         .differs(
             "Available only on the `--resp-cluster` listener; the other listeners behave like Redis without \
-             cluster support. Every node is reported as a primary, and a slot's other replicas are not \
-             listed.",
+             cluster support. Every node with that listener is reported as a primary, and a slot's other \
+             replicas are not listed.",
         )
         .docs("3.0.0", "A container for commands about the cluster."),
     session("readonly", 1, SessionCommand::ReadOnly)
         .flags(QUICK)
         .category(Categories::CONNECTION)
-        .differs("This node then serves reads, which are as fresh as the leader's.")
+        .differs("Needs the `--resp-cluster` listener. This node's reads are as fresh as the leader's.")
         .docs("3.0.0", "Allows this node to serve reads of slots that another node leads."),
     session("readwrite", 1, SessionCommand::ReadWrite)
         .flags(QUICK)

@@ -29,13 +29,13 @@ const fn spec(name: &'static str, run: DataFn) -> CommandSpec {
 
 const OBJECT: &[CommandSpec] = &[
     spec("object|encoding", encoding_of)
-        .differs("Returns the encoding that Redis would use for a new key with this value, not Kvorum's own.")
+        .differs("Estimates the encoding that Redis would use for a new key with this value.")
         .docs("2.2.3", "Returns the encoding that Redis would use for a value."),
     spec("object|refcount", refcount)
         .differs("Always 1: values are not shared.")
         .docs("2.2.3", "Returns the reference count of a value."),
     spec("object|idletime", idletime)
-        .differs("Returns a lower bound, because uses are recorded only in memory, and only after the first call in a namespace.")
+        .differs("Returns a lower bound, because uses are recorded only in memory, and it counts from the first call in a namespace at the earliest.")
         .reads_access_count()
         .docs("2.2.3", "Returns a lower bound of the seconds since a key was last accessed."),
     spec("object|freq", freq)

@@ -65,14 +65,14 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             "O(N+M) where N is the number of clients subscribed to the channel and M is the number of \
              subscribed patterns.",
         )
-        .differs("Reaches and counts the subscribers of all nodes.")
+        .differs("Reaches and counts the subscribers of all reachable nodes.")
         .docs("2.0.0", "Sends a message to a channel."),
     session("spublish", 3, SessionCommand::SPublish)
         .flags(ANY_TIME.with(Flags::FAST))
         .key(NO_KEY)
         .arguments(&[SHARD_CHANNEL, MESSAGE])
         .costs("O(N) where N is the number of clients subscribed to the shard channel.")
-        .differs("Reaches and counts the subscribers of all nodes.")
+        .differs("Reaches and counts the subscribers of all reachable nodes.")
         .docs("7.0.0", "Sends a message to a shard channel."),
     CommandSpec::new("pubsub", -2, Group::PubSub, Run::Container)
         .subcommands(PUBSUB)

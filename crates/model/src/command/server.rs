@@ -148,7 +148,7 @@ const SLOWLOG: &[CommandSpec] = &[
         .tips(&["request_policy:all_nodes", "nondeterministic_output"])
         .costs("O(N) where N is the number of entries returned.")
         .differs(
-            "Records scripts and commands on data, but not commands about the connection or the server. \
+            "Records scripts and most commands on data, but not commands about the connection or the server. \
              HTTP requests on keys appear as `HTTP method target`. Durations include waits for disk reads \
              and for other nodes. `slowlog-max-len` is at most 1,024.",
         )

@@ -39,7 +39,7 @@ const fn write(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {
 pub(crate) const SPECS: &[CommandSpec] = &[
     write("bf.reserve", -4, items::reserve)
         .arguments(&[KEY, ERROR_RATE, CAPACITY, EXPANSION, NONSCALING])
-        .differs("Takes no space until items are added. Unknown options are refused.")
+        .differs("The filter's bits take no space until items are added. Unknown options are refused.")
         .docs(SINCE, "Creates an empty Bloom filter with an error rate and a capacity."),
     write("bf.add", 3, items::add)
         .arguments(&[KEY, ITEM])
