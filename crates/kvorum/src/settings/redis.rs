@@ -78,7 +78,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
         "durability",
         "Persistence gives `written`, or `synced` with `appendfsync always`, unless `durability` is given. Without persistence, a new store is temporary.",
     ),
-    translated("databases", "databases", "There are at least 16, and at most 256."),
+    translated("databases", "databases", "A value below 16 counts as 16. One above 256 is an error."),
     configured(
         "maxmemory maxmemory-policy",
         "Unless `memory` is given, `maxmemory` sets the memory budget, but does not lower it below 256 MiB. With a policy that evicts, it is also the `max-size` of each database.",
@@ -89,7 +89,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     ),
     configured(
         "client-output-buffer-limit client-query-buffer-limit proto-max-bulk-len",
-        "As in Redis, as far as the memory budget allows. Normal clients have no soft limit.",
+        "As in Redis, as far as the memory budget allows, but a value is limited to 512 MiB. Normal clients have no soft limit.",
     ),
     translated("enable-debug-command", "debug_commands", "`local` counts as `no`."),
     translated("loglevel", "log", "`nothing` still logs errors."),
@@ -137,7 +137,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     ignored(
         "aof-* auto-aof-* no-appendfsync-on-rewrite rdb-* rdbchecksum rdbcompression stop-writes-on-bgsave-error \
          sanitize-dump-payload",
-        "Kvorum has its own files. It always checks what it loads, and refuses the writes that it cannot store.",
+        "Kvorum has its own files. It checks what it loads, and refuses the writes that it cannot store.",
     ),
     ignored(
         "hash-* list-* set-max-* zset-* stream-* hll-* array-* vset-* active-* activedefrag activerehashing lazyfree-* \
@@ -149,7 +149,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     ignored(
         "tcp-backlog tcp-keepalive max-new-* mptcp rdma-* tls-session-* tls-dh-params-file tls-prefer-server-ciphers \
          tls-auto-reload-interval",
-        "The network options are fixed, and changed certificates are always reloaded.",
+        "The network options are fixed, and changed certificates are reloaded automatically.",
     ),
     ignored(
         "maxmemory-clients tracking-table-max-keys",
@@ -157,7 +157,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     ),
     ignored(
         "lua-time-limit busy-reply-threshold",
-        "A long script does not block the server. `max-script-time` aborts it.",
+        "A long script does not block the server, but can delay other writes. `max-script-time` aborts it.",
     ),
     ignored(
         "enable-protected-configs enable-module-command",
