@@ -200,7 +200,7 @@ impl RedisServer {
 
         if let Some(bytes) = self.translation.initial.cache_bytes() {
             tracing::info!(
-                "each database evicts keys above {}; small collections count several times as much as in Redis",
+                "each database evicts keys above {}; collections of many short elements can count many times as much as in Redis",
                 show_bytes(bytes)
             );
         }

@@ -196,7 +196,7 @@ pub(super) const REGION: Setting = Setting {
     name: "s3_region",
     value: "REGION",
     default: "",
-    help: "Region of the bucket. If unset, AWS_REGION or AWS_DEFAULT_REGION is used, or else us-east-1.",
+    help: "Region of the S3 bucket. If unset, AWS_REGION or AWS_DEFAULT_REGION is used, or else us-east-1.",
     set: |settings, text| optional(text, region).map(|region| settings.backup.region = region),
     get: |settings| settings.backup.region.clone().unwrap_or_default(),
     quoted: true,
@@ -206,7 +206,7 @@ pub(super) const CREDENTIALS_FILE: Setting = Setting {
     name: "s3_credentials_file",
     value: "FILE",
     default: "",
-    help: "File with the keys for the bucket, in the format of ~/.aws/credentials; it is read again for each request. If unset,\n\
+    help: "File with the keys for the S3 bucket, in the format of ~/.aws/credentials; it is read again for each request. If unset,\n\
            AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN are used.",
     set: |settings, text| optional(text, path).map(|file| settings.backup.credentials_file = file),
     get: |settings| shown(settings.backup.credentials_file.as_ref()),
@@ -291,7 +291,8 @@ pub(super) const RECIPIENTS: Setting = Setting {
     name: "backup_recipients",
     value: "KEY,…",
     default: "",
-    help: "Public keys of age (age1…) to which backups are encrypted. Any one of their private keys can read them.",
+    help: "Public keys of age (age1…) to which a node encrypts its scheduled backups, and `kvorum backup` the backup that it takes.\n\
+           Any one of their private keys can read them.",
     set: |settings, text| {
         let keys = text.split(',').map(str::trim).filter(|key| !key.is_empty());
         let keys: BTreeSet<String> = keys.map(str::to_ascii_lowercase).collect();
@@ -346,8 +347,8 @@ pub(super) const RESTORE_DAMAGED: Setting = Setting {
     name: "restore_damaged",
     value: "refuse|omit|salvage",
     default: "refuse",
-    help: "What a restore does if files of the backup are damaged or missing: it fails, leaves their shards empty, or takes what is readable in those\n\
-           shards, including outdated values.",
+    help: "What a restore does if files of the backup are damaged or missing: it fails, omits the affected replicas of shards, or takes\n\
+           what is readable in them, including outdated values.",
     set: |settings, text| {
         let choice = ON_DAMAGE.into_iter().find(|(word, _)| *word == text);
         let (_, on_damage) = choice.ok_or("refuse, omit or salvage")?;

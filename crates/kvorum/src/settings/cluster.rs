@@ -11,7 +11,8 @@ pub(super) const NAME: Setting = Setting {
     value: "NAME",
     default: "",
     help: "Name of this node in its cluster. If unset, the name listed for its address in `peers`, or else the host name and peer port. A\n\
-           new, empty node with the name and peer address of a lost node replaces that node; see also `replace`.",
+           new, empty node with the name and peer address of a lost node replaces that node, but may need `replace` if that node had the only\n\
+           copy of some keys.",
     set: |settings, text| optional(text, node_name).map(|name| settings.name = name),
     get: |settings| settings.name.clone().unwrap_or_default(),
     quoted: true,
@@ -99,7 +100,7 @@ pub(super) const PREVIOUS_SECRET_FILE: Setting = Setting {
     name: "cluster_previous_secret_file",
     value: "FILE",
     default: "",
-    help: "File with the secret that other nodes may still have while it is being changed, or `none` while the first secret is introduced.",
+    help: "File with the secret that other nodes may still have while it is being changed, or `none` (in lower case) while the first secret is introduced.",
     set: |settings, text| optional(text, path).map(|path| settings.cluster_previous_secret_file = path),
     get: |settings| shown(settings.cluster_previous_secret_file.as_ref()),
     quoted: true,
@@ -150,8 +151,8 @@ pub(super) const MAX_CLOCK_SKEW: Setting = Setting {
     name: "max_clock_skew",
     value: "MILLISECONDS",
     default: "500",
-    help: "Maximum difference between the clocks of the nodes of a cluster, in addition to the round-trip time. A node whose clock differs\n\
-           from the majority by more hands over the groups that another replica can lead, until its clock is corrected.\n\
+    help: "Maximum difference between a node's clock and the median clock of its cluster, beyond the error of measurement. If a majority\n\
+           is within this limit, a node outside it hands over the groups that another replica can lead, until its clock is corrected.\n\
            Use the same value on all nodes.",
     set: |settings, text| {
         duration(text, "ms", 10, CLOCK_SKEW_MS_MAX).map(|ms| settings.max_clock_skew_ms = ms)

@@ -32,7 +32,7 @@ pub(super) const BACKUP: Setting = Setting {
     name: "backup_rate",
     value: "SIZE",
     default: "0",
-    help: "Maximum bytes per second of a backup through this node, and of the download for a restore or check; 0 means no limit.",
+    help: "Maximum bytes per second of a backup through this node, and of the download from a bucket for a restore or check; 0 means no limit.",
     set: |settings, text| limit(text).map(|bytes| settings.rates.backup = bytes),
     get: |settings| show_bytes(settings.rates.backup),
     quoted: true,

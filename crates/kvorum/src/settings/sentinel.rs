@@ -17,8 +17,8 @@ pub(super) const NAME: Setting = Setting {
     name: "sentinel_name",
     value: "NAME",
     default: "mymaster",
-    help: "Service name under which Sentinel clients find the namespace 0. Every namespace is also a service of its own name,\n\
-           which takes precedence. The names 1 to 15 are not allowed.",
+    help: "Service name under which Sentinel clients find the namespace 0. The names of the namespaces are service names too,\n\
+           and take precedence. The names 1 to 15 are not allowed.",
     set: |settings, text| sentinel_name(text).map(|name| settings.sentinel_name = name),
     get: |settings| settings.sentinel_name.clone(),
     quoted: true,
@@ -45,8 +45,8 @@ pub(super) const AUTH: Setting = Setting {
     name: "sentinel_auth",
     value: "yes|no",
     default: "yes",
-    help: "Require the same authentication at `sentinel` as at `resp`. With no, any client can learn the addresses of the nodes and\n\
-           the names of the namespaces.",
+    help: "Require the same authentication at `sentinel` as at `resp`. With `no`, clients need no password to learn the addresses\n\
+           of the nodes and the names of the namespaces.",
     set: |settings, text| yes_no(text).map(|flag| settings.sentinel_auth = flag),
     get: |settings| show_yes_no(settings.sentinel_auth),
     quoted: true,

@@ -186,7 +186,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "wal_retention",
         value: "needed|all",
         default: "needed",
-        help: "Retention of the write-ahead log. `all` keeps the entire log, from which the data directory can be rebuilt, except for\n\
+        help: "Retention of the write-ahead log. With `all` from the first start, the data directory can be rebuilt from the log, except for\n\
                restored data and files that a replica received while catching up.",
         set: |settings, text| {
             settings.keep_whole_wal = match text {
@@ -203,8 +203,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "requirepass",
         value: "SECRET",
         default: "",
-        help: "Password of the user `default` for RESP (AUTH) and HTTP (Basic or Bearer). An ACL command overrides it until it is changed. Other\n\
-               users of the machine can see command-line flags, so prefer `requirepass_file`, the settings file or the environment.",
+        help: "Password of the user `default` for RESP (AUTH) and HTTP (Basic or Bearer). An ACL command or `users_file` can override it until\n\
+               this setting is changed. Other users of the machine can see command-line flags, so prefer `requirepass_file`, the settings file or the environment.",
         set: |settings, text| {
             settings.requirepass = (!text.is_empty()).then(|| text.to_owned());
             Ok(())
@@ -246,7 +246,7 @@ pub(crate) const TABLE: &[Setting] = &[
         value: "FILE|log|off",
         default: "log",
         help: "Destination of the audit log, which records logins, commands denied by ACL rules and administrative changes as JSON lines. `log` writes them\n\
-               to the normal log. SIGHUP reopens the file.",
+               to the normal log, at the level `info`. SIGHUP reopens the file.",
         set: |settings, text| audit_target(text).map(|target| settings.audit = target),
         get: |settings| match &settings.audit {
             AuditTarget::Log => String::from("log"),
@@ -341,7 +341,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "tls",
         value: "required|optional",
         default: "",
-        help: "Whether clients must use TLS. `optional` also accepts unencrypted connections, for use while clients migrate. If unset, TLS is\n\
+        help: "Whether TCP clients must use TLS. `optional` also accepts unencrypted connections, for use while clients migrate. If unset, TLS is\n\
                required when a certificate is configured.",
         set: |settings, text| optional(text, required).map(|required| settings.tls_required = required),
         get: |settings| show_required(settings.tls_required),
@@ -352,7 +352,7 @@ pub(crate) const TABLE: &[Setting] = &[
         value: "FILE",
         default: "",
         help: "Trusted CA certificates (PEM). A server uses them to verify client certificates; subcommands use them to verify the certificate of\n\
-               the node.",
+               the node, except that `kvorum ready` verifies none over HTTP.",
         set: |settings, text| optional(text, path).map(|path| settings.tls_authority = path),
         get: |settings| shown(settings.tls_authority.as_ref()),
         quoted: true,
@@ -375,8 +375,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "tls_user",
         value: "off|cn|uri|dns",
         default: "off",
-        help: "Log clients in as the user named in their certificate: by its common name, or by a subject alternative name of type URI or DNS. A\n\
-               client whose certificate names no user is not logged in.",
+        help: "Log clients in as the user named in their certificate: by its common name, or by a subject alternative name of type URI or DNS. If the\n\
+               certificate names no user, the client logs in as usual.",
         set: |settings, text| name_field(text).map(|field| settings.tls_user = field),
         get: |settings| show_name_field(settings.tls_user),
         quoted: true,
@@ -445,7 +445,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "entity_namespace",
         value: "NAME",
         default: "entity",
-        help: "Name of the available namespace that /v0/entity uses.",
+        help: "Name of the built-in available namespace, which /v0/entity uses. A cluster keeps the name with which it was created.",
         set: |settings, text| {
             if text.is_empty() || text.len() > 64 || text.bytes().all(|byte| byte.is_ascii_digit()) {
                 return Err(String::from("a name of 1 to 64 bytes that is not a number"));

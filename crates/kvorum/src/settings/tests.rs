@@ -204,7 +204,7 @@ const PAGE_HEAD: &str = "# Configuration
 <!-- Made from the table of settings by `UPDATE_DOCS=1 cargo test -p kvorum --bins`; a test keeps it current. -->
 
 A setting can be given in a TOML file (`--config FILE` or `KVORUM_CONFIG`), in the environment and as a flag. A flag takes precedence over the
-environment, and that over the file. For `max_clients` they are `max_clients = 500`, `KVORUM_MAX_CLIENTS=500` and `--max-clients 500`.
+environment, and that over the file. For example, `max_clients = 500`, `KVORUM_MAX_CLIENTS=500` and `--max-clients 500` give the same setting.
 
 `kvorum config --print` shows the settings that these sources give, as a file. `SIGHUP` lets a node [read them again](../operations/administration.md#settings-signals-log).
 
