@@ -45,7 +45,7 @@ groups:
           severity: warning
           problem: stalled
         annotations:
-          summary: "a request or a background task has made no progress for 90 s"
+          summary: "the problem `request_stalled` or `task_stalled` has lasted for a minute"
           remedy: "`kvorum cluster status` names the task, or the command and its client"
       - alert: KvorumScriptsAborted
         expr: "kvorum_problem{code=\"scripts_aborted\", node=\"\"} == 1"
@@ -72,7 +72,7 @@ groups:
           severity: critical
           problem: backup_failing
         annotations:
-          summary: "the problem `backup_old` (a failed, delayed or cancelled scheduled backup) has lasted for more than 10 min"
+          summary: "the problem `backup_old`, which concerns scheduled backups, has lasted or kept recurring for more than 10 min"
           remedy: "`kvorum cluster status` shows the reason"
       - alert: KvorumShardWithoutLeader
         expr: "max by (job, namespace) (kvorum_shards{state=\"no_leader\"}) > 0"
@@ -90,7 +90,7 @@ groups:
           severity: warning
           problem: node_unreachable
         annotations:
-          summary: "a node has been unreachable for 30 s"
+          summary: "Prometheus or another node has been unable to reach a node for 30 s"
           remedy: "start the node; if it is permanently lost, run `kvorum cluster remove --force NAME`"
       - alert: KvorumReadOnly
         expr: "kvorum_read_only == 1"
@@ -108,7 +108,7 @@ groups:
           severity: warning
           problem: under_replicated
         annotations:
-          summary: "shards have had fewer live replicas than their namespace requires for 5 min"
+          summary: "for 5 min, shards have had fewer live replicas than their namespace requires, or than there are nodes if that number is lower"
           remedy: "start the nodes that are down, or add one"
       - alert: KvorumReplicaLag
         expr: "max by (job, namespace, node) (kvorum_replication_lag_seconds) > 10"

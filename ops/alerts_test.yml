@@ -100,7 +100,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: stalled, job: kvorum, instance: 'n1:8379', code: request_stalled}
             exp_annotations:
-              summary: "a request or a background task has made no progress for 90 s"
+              summary: "the problem `request_stalled` or `task_stalled` has lasted for a minute"
               remedy: "`kvorum cluster status` names the task, or the command and its client"
   - interval: 15s
     input_series:
@@ -160,7 +160,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, problem: backup_failing, job: kvorum, }
             exp_annotations:
-              summary: "the problem `backup_old` (a failed, delayed or cancelled scheduled backup) has lasted for more than 10 min"
+              summary: "the problem `backup_old`, which concerns scheduled backups, has lasted or kept recurring for more than 10 min"
               remedy: "`kvorum cluster status` shows the reason"
   - interval: 15s
     input_series:
@@ -200,7 +200,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: node_unreachable, job: kvorum, node: n2}
             exp_annotations:
-              summary: "a node has been unreachable for 30 s"
+              summary: "Prometheus or another node has been unable to reach a node for 30 s"
               remedy: "start the node; if it is permanently lost, run `kvorum cluster remove --force NAME`"
   - interval: 15s
     input_series:
@@ -240,7 +240,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: under_replicated, job: kvorum, namespace: '0'}
             exp_annotations:
-              summary: "shards have had fewer live replicas than their namespace requires for 5 min"
+              summary: "for 5 min, shards have had fewer live replicas than their namespace requires, or than there are nodes if that number is lower"
               remedy: "start the nodes that are down, or add one"
   - interval: 15s
     input_series:

@@ -70,7 +70,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "kvorum_problem{code=~\"(request|task)_stalled\", node=\"\"} == 1",
         "1m",
-        "a request or a background task has made no progress for 90 s",
+        "the problem `request_stalled` or `task_stalled` has lasted for a minute",
         "`kvorum cluster status` names the task, or the command and its client",
     ),
     alert(
@@ -94,7 +94,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "critical",
         "max by (job) (max_over_time(kvorum_problem{code=\"backup_old\"}[5m])) == 1",
         "15m",
-        "the problem `backup_old` (a failed, delayed or cancelled scheduled backup) has lasted for more than 10 min",
+        "the problem `backup_old`, which concerns scheduled backups, has lasted or kept recurring for more than 10 min",
         "`kvorum cluster status` shows the reason",
     ),
     alert(
@@ -110,7 +110,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "min by (job, node) (kvorum_peer_up) == 0 or up{job=\"kvorum\"} == 0",
         "30s",
-        "a node has been unreachable for 30 s",
+        "Prometheus or another node has been unable to reach a node for 30 s",
         "start the node; if it is permanently lost, run `kvorum cluster remove --force NAME`",
     ),
     alert(
@@ -126,7 +126,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "max by (job, namespace) (kvorum_shards{state=\"under_replicated\"}) > 0",
         "5m",
-        "shards have had fewer live replicas than their namespace requires for 5 min",
+        "for 5 min, shards have had fewer live replicas than their namespace requires, or than there are nodes if that number is lower",
         "start the nodes that are down, or add one",
     ),
     alert(

@@ -194,7 +194,7 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
     counter(
         "namespace_operations",
         &["namespace", "kind"],
-        "Data commands that this node received over the Redis protocol; kind is read or write",
+        "Data commands and scripts that this node has executed for RESP clients, except blocking commands that timed out; kind is read or write",
         |from, to| {
             for (name, counts) in from.shared.command_stats.namespaces(&from.node.namespaces) {
                 to.with([&name, "read"], counts.reads);
@@ -255,7 +255,7 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
     gauge(
         "standby_lag_seconds",
         &["namespace"],
-        "Upper bound on the time since the source was in the state that a standby has. Both sides report it",
+        "Upper bound on how far a standby is behind its source. The source reports it too, once it has learnt the lag",
         |from, to| {
             for link in from.shared.node.links() {
                 if let Some(lag) = link.lag_seconds {

@@ -123,7 +123,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "replica_groups",
         &["namespace", "leader"],
-        "Replica groups by namespace and by the node that leads them",
+        "Replica groups by namespace and by the node that was last chosen to lead them",
         groups,
     ),
     of_cluster!("cluster_nodes", "Nodes in the cluster", |cluster| cluster.nodes.len()),

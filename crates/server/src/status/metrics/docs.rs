@@ -14,6 +14,7 @@ const HEAD: &str = "# Metrics
 
 Every node exports its metrics at `GET /metrics` in the OpenMetrics text format, or in the older Prometheus
 format if the request has `Accept: text/plain`. If a password is set, send it as `Authorization: Bearer`.
+Without a password, host names such as those in the example below must be listed in the setting `http_hosts`.
 [`ops/alerts.yml`](../../ops/alerts.yml) contains alert rules and [`ops/grafana.json`](../../ops/grafana.json) a
 dashboard. Both expect one job that scrapes all nodes, and the rules expect it to be named `kvorum`.
 
@@ -25,8 +26,8 @@ scrape_configs:
 ```
 
 Histogram buckets double from 64 µs to 8.4 s. `redis_exporter` also works, because it reads
-`INFO`. Operations, keys and sizes are reported separately for roughly the first 100 namespaces, and the rest
-are summed as `other`.
+`INFO`. Operations, keys and sizes are reported separately for databases 0 to 15 and roughly the first 80 other
+namespaces that were created, including dropped ones. The rest are summed as `other`.
 
 Keys normally expire lazily. `kvorum_expired_keys_total` and `expired_keys` in `INFO` count a key when a read finds
 it expired, or when a flush or compaction removes it. An expired key that is overwritten before either happens is

@@ -10,10 +10,15 @@ pub(super) const METRICS: &[Metric] = &[
         }
     }),
     gauge("process_resident_memory_bytes", &[], "Resident memory", |_, to| to.one(process::resident_bytes())),
-    gauge("process_start_time_seconds", &[], "Start time of the process, in Unix time", |from, to| {
-        let uptime = crate::base::time::now().duration_since(from.shared.started);
-        to.one(crate::base::time::since_epoch().saturating_sub(uptime).as_secs_f64().round());
-    }),
+    gauge(
+        "process_start_time_seconds",
+        &[],
+        "Unix time at which the server started, after opening its store",
+        |from, to| {
+            let uptime = crate::base::time::now().duration_since(from.shared.started);
+            to.one(crate::base::time::since_epoch().saturating_sub(uptime).as_secs_f64().round());
+        },
+    ),
     gauge("process_open_fds", &[], "Open file descriptors", |_, to| {
         if let Some(count) = process::open_files() {
             to.one(count);

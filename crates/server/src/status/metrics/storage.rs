@@ -6,7 +6,7 @@ pub(super) const METRICS: &[Metric] = &[
     histogram(
         "commit_duration_seconds",
         &[],
-        "Time from the execution of a batch of writes until it reached the requested durability; in a cluster, until a majority had it, for strong namespaces at their leader",
+        "Time for which a batch of commands waited for its commit; in a cluster, the leaders of strong namespaces measure it",
         |from, to| to.one(from.measures.commit_times),
     ),
     histogram("wal_sync_duration_seconds", &[], "Duration of syncs of the write-ahead log", |from, to| {
@@ -50,11 +50,16 @@ pub(super) const METRICS: &[Metric] = &[
         "Deleted, expired and overwritten entries that scans have passed over, except in scans that met few; compaction removes those that are passed over often",
         |from, to| to.one(from.measures.store.skipped_entries),
     ),
-    gauge("level_bytes", &["level"], "Size of the tables in each level", |from, to| {
-        for (number, level) in from.measures.store.levels.iter().enumerate() {
-            to.with([&number.to_string()], level.bytes);
-        }
-    }),
+    gauge(
+        "level_bytes",
+        &["level"],
+        "Size of the tables in each level, excluding `kvorum_past_bytes`",
+        |from, to| {
+            for (number, level) in from.measures.store.levels.iter().enumerate() {
+                to.with([&number.to_string()], level.bytes);
+            }
+        },
+    ),
     gauge("disk_free_bytes", &[], "Free space on the disk that holds the data directory", |from, to| {
         if let Some(bytes) = from.measures.disk_free_bytes {
             to.one(bytes);
@@ -151,7 +156,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "backup_unverified_age_seconds",
         &[],
-        "Longest time for which an object in `backup_to` has not been read back; only at the node that takes the backups",
+        "Longest time for which an object in `backup_to` has not been read back; only at the node that takes the backups, and absent if `backup_verify_every` is off",
         |from, to| {
             if let Some(age_ms) = from.node.saves.unverified_ms {
                 to.one(age_ms as f64 / 1000.0);
