@@ -182,7 +182,7 @@ const DEBUG: &[CommandSpec] = &[
     session("debug|sleep", 3, SessionCommand::DebugSleep)
         .arguments(&[Argument::new("seconds", crate::spec::argument::ArgumentKind::Double)])
         .differs("Blocks only the calling connection, for at most a minute.")
-        .docs("1.0.0", "Sleeps for a number of seconds."),
+        .docs("1.0.0", "Sleeps for a number of seconds, at most 60."),
     of_key("debug|object", 3, describe)
         .flags(Flags::READONLY.with(Flags::ADMIN).with(Flags::NOSCRIPT))
         .arguments(&[KEY])

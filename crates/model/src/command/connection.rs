@@ -124,7 +124,7 @@ const CLIENT: &[CommandSpec] = &[
         .docs(
             super::SINCE_0_1,
             "Sets the idempotency key of the next write or transaction. If that changes keys, a repetition \
-             with this key within ten minutes returns the first reply.",
+             with this key within ten minutes normally returns the first reply.",
         ),
     session("client|trace", 3, SessionCommand::ClientTrace)
         .flags(QUIET)
@@ -156,7 +156,7 @@ const CLIENT: &[CommandSpec] = &[
         ])
         .tips(&["nondeterministic_output"])
         .costs("O(N) where N is the number of client connections.")
-        .docs("2.4.0", "Lists this node's connections."),
+        .docs("2.4.0", "Lists this node's Redis protocol connections and running HTTP requests."),
     session("client|kill", -3, SessionCommand::ClientKill)
         .flags(QUIET.with(Flags::ADMIN))
         .arguments(&[Argument::one_of(
@@ -198,7 +198,7 @@ const CLIENT: &[CommandSpec] = &[
         ])
         .costs("O(log N) where N is the number of client connections")
         .differs("Affects only this node's clients, and does not interrupt `WAIT`.")
-        .docs("5.0.0", "Unblocks a client that is waiting in a blocking command."),
+        .docs("5.0.0", "Unblocks a client that is waiting for a list, sorted set or stream."),
     session("client|reply", 3, SessionCommand::ClientReply)
         .flags(QUIET)
         .arguments(&[Argument::one_of(

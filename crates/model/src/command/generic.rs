@@ -48,7 +48,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs(
             super::SINCE_0_2,
             "Deletes those of the keys that have expired, and up to 1,000 expired fields of each hash. Its \
-             keyspace events are `expired` and `hexpired`.",
+             keyspace events are `expired`, `hexpired`, and `del` for a hash that loses its last field.",
         ),
     of_keys("exists", exists, RO)
         .flags(READ.with(Flags::COUNTS_KEYS).with(Flags::KEEPS_IDLE))
@@ -71,7 +71,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs(
             "3.0.0",
             "Waits until a number of replicas have the connection's writes to strong namespaces, or the \
-             timeout expires.",
+             timeout expires. A standalone node does not wait.",
         ),
     waiting("waitaof", 4, SessionCommand::WaitAof)
         .arguments(&[
@@ -83,7 +83,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs(
             "7.2.0",
             "Waits until the connection's writes to strong namespaces survive a power loss, locally and on \
-             a number of replicas, or the timeout expires.",
+             a number of replicas, or the timeout expires. A standalone node does not wait for replicas.",
         ),
 ];
 

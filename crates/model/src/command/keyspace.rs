@@ -52,7 +52,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
         .costs("O(N) where N is the number of keys in the namespace.")
         .differs("Does not block other commands, except in a transaction or script.")
-        .docs("1.0.0", "Returns all keys that match a pattern."),
+        .docs("1.0.0", "Returns the keys that match a pattern."),
     spec("randomkey", 1, Group::Generic, Keyspace::RandomKey)
         .flags(Flags::READONLY)
         .tips(&["request_policy:all_shards", "nondeterministic_output"])

@@ -91,7 +91,11 @@ const NAMESPACE: &[CommandSpec] = &[
         .category(Categories::DANGEROUS)
         .arguments(&[NAME])
         .costs("O(1) per shard, regardless of the number of keys.")
-        .docs(SINCE_0_1, "Deletes a namespace, other than entity, and all its data. A numbered database is emptied and remains."),
+        .docs(
+            SINCE_0_1,
+            "Deletes a namespace and all its data. A numbered database is emptied and remains. The \
+             namespace of `/v0/entity` cannot be dropped.",
+        ),
     CommandSpec::new("namespace|help", 2, Group::Server, Run::Answer(namespace_help))
         .flags(ANY_TIME)
         .docs(SINCE_0_1, "Lists the subcommands of NAMESPACE."),

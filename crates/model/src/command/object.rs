@@ -37,7 +37,11 @@ const OBJECT: &[CommandSpec] = &[
     spec("object|idletime", idletime)
         .differs("Returns a lower bound, because uses are recorded only in memory, and it counts from the first call in a namespace at the earliest.")
         .reads_access_count()
-        .docs("2.2.3", "Returns a lower bound of the seconds since a key was last accessed."),
+        .docs(
+            "2.2.3",
+            "Returns a lower bound of the seconds since a key was last accessed, ignoring reads that a \
+             follower served.",
+        ),
     spec("object|freq", freq)
         .differs(
             "Always available, so `redis-cli --hotkeys` works. Returns the accesses of about the last minute \

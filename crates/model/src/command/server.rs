@@ -90,7 +90,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs(
             "1.0.0",
             "Returns a snapshot of the numbered databases in the RDB format. Needs `REPLCONF rdb-only 1` \
-             first.",
+             first, and fails if a named namespace has keys.",
         ),
     CommandSpec::new("config", -2, Group::Server, Run::Container)
         .subcommands(CONFIG)

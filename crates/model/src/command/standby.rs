@@ -39,7 +39,8 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     change("standby|switch", -2).arguments(&[STANDBY.optional()]).docs(
         SINCE_0_4,
         "Exchanges the roles of the selected namespace and its standby, without losing a write. Within \
-         one cluster, they also exchange their names.",
+         one cluster, the standby replaces the namespace and takes its name, and a new standby is \
+         created.",
     ),
     change("standby|promote", -2)
         .arguments(&[Argument::word("force", "FORCE").optional()])
@@ -52,25 +53,28 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         SINCE_0_4,
         "Undoes the unreplicated changes of a former primary, and makes it follow its successor.",
     ),
-    change("standby|check", -2)
-        .arguments(&[STANDBY.optional()])
-        .docs(SINCE_0_5, "Lists what would be missing or different after a switch or a promotion."),
+    change("standby|check", -2).arguments(&[STANDBY.optional()]).docs(
+        SINCE_0_5,
+        "Checks a switch or a promotion without performing it, and lists the problems that it finds.",
+    ),
     change("standby|cluster", -3)
         .arguments(&[Argument::string("subcommand"), Argument::string("argument").optional().multiple()])
         .docs(
             SINCE_0_5,
             "Executes ADD, REMOVE, FOLLOW, SWITCH, PROMOTE, REJOIN, CHECK, VERIFY or STATUS for the whole cluster.",
         ),
-    change("standby|verify", -2)
-        .arguments(&[Argument::string("cursor").optional()])
-        .docs(SINCE_0_5, "Compares a part of a standby with its source, at one position."),
+    change("standby|verify", -2).arguments(&[Argument::string("cursor").optional()]).docs(
+        SINCE_0_5,
+        "Compares the part of a standby that the cursor names with its source. Without a cursor, it \
+         returns the first cursors. The standby needs a history.",
+    ),
     spec("standby|wait", -3)
         .flags(WAITS.with(Flags::READONLY).with(Flags::SKIP_SLOWLOG))
         .arguments(&[Argument::integer("timeout"), Argument::integer("term").token("TERM").optional()])
         .docs(
             SINCE_0_5,
-            "Waits until the standby in another cluster has all acknowledged writes, or the timeout \
-             expires.",
+            "Waits until the standby in another cluster has the acknowledged writes of the selected \
+             namespace, or the timeout expires.",
         ),
     change("standby|users", 2)
         .docs(SINCE_0_5, "An internal command with which a standby reads the users of its source."),
