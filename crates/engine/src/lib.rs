@@ -163,6 +163,7 @@ pub mod fuzz;
 mod idle_trees;
 mod invariant;
 mod iter;
+mod log_owner;
 mod make_dir;
 mod memtable;
 mod mutations;

@@ -6,6 +6,7 @@ use crate::cache::{Cache, CacheSettings};
 use crate::closed;
 use crate::error::{Error, Result};
 use crate::fs::{Fs, replace_file};
+use crate::log_owner;
 use crate::make_dir::make_dir;
 use crate::mutations::{Mutation, is_mutated};
 use crate::options::{Parts, Settings, WalRetention};
@@ -40,6 +41,7 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
     let fs = Arc::clone(&parts.fs);
     let files = files_in(path, &settings, &parts);
 
+    refuse_log_without_manifest(&*fs, path, &settings)?;
     make_dir(&*fs, path)?;
     let lock = take_lock(&*fs, path)?;
 
@@ -70,17 +72,13 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
     }
 
     let log_settings = log_settings(&*fs, path, &settings, &state)?;
-    let is_fresh = state.trees.is_empty() && number == 0;
     let log_dir = settings.log_dir(path);
     if settings.wal_dir.is_some() && fs.exists(&log_dir).unwrap_or(false) {
         warn_if_open_to_others(&*fs, &log_dir);
     }
     let (log, stored) = Log::open(Arc::clone(&fs), &log_dir, &log_settings)?;
-
-    // This must precede the first manifest, with which the next start would take the log for that of an empty store.
-    if is_fresh && stored.has_records() {
-        return Err(log_without_manifest(path, &log_dir));
-    }
+    let is_log_used = stored.next_sequence() > log_settings.begins_at;
+    log_owner::check(&*fs, path, &log_dir, is_log_used)?;
 
     // On a full disk, a new manifest needs the space of the ballast file (an emergency reserve) and of the
     // unused log segments.
@@ -121,11 +119,44 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
 
     ballast::allocate_ballast_from_free_space(&*fs, path, shared.settings.disk_reserve_bytes);
     shared.disk.measure();
+    describe_log(&shared, &log_dir, is_log_used)?;
+    Ok(shared)
+}
+
+/// Fails if there is a log with records, but no store. Nothing may be written before this check, because the next start
+/// would take the log for that of the new store.
+fn refuse_log_without_manifest(fs: &dyn Fs, path: &Path, settings: &Settings) -> Result<()> {
+    let exists = |path: &Path| fs.exists(path).map_err(|e| Error::io("look for", path, e));
+    let log_dir = settings.log_dir(path);
+    // If there are data files, the missing manifest gets a more specific error later.
+    let has_store = exists(&path.join("CURRENT"))? || exists(path)? && holds_data(fs, path)?;
+    if has_store || !exists(&log_dir)? {
+        return Ok(());
+    }
+
+    let log_settings = log_settings(fs, path, settings, &StoreState::default())?;
+    let refusal = || log_without_manifest(path, &log_dir);
+    match wal::inspect(fs, &log_dir, &log_settings, &mut |_, _| Err(refusal())) {
+        // The first segments of an older log have been reused, which a new store takes for damage.
+        Err(Error::Damaged { .. }) => Err(refusal()),
+        inspected => inspected.map(drop),
+    }
+}
+
+/// Brings the files beside the log's segments up to date: its owner, and the names of the trees.
+fn describe_log(shared: &Shared, log_dir: &Path, is_used: bool) -> Result<()> {
+    // A full disk must not keep the store from opening.
+    if shared.settings.wal_dir.is_some()
+        && let Err(error) = log_owner::claim(&shared.parts, &shared.path, log_dir, is_used)
+    {
+        tracing::warn!("cannot record which store the log belongs to: {error}");
+    }
+
     if shared.settings.wal_retention == WalRetention::All {
         // A crash may have occurred between a change of tree names and the update of the catalog.
-        shared.versions.read(|state| write_catalog(&*fs, &log_dir, state))?;
+        shared.versions.read(|state| write_catalog(&*shared.parts.fs, log_dir, state))?;
     }
-    Ok(shared)
+    Ok(())
 }
 
 fn files_in(path: &Path, settings: &Settings, parts: &Parts) -> Arc<Files> {
@@ -202,7 +233,8 @@ fn log_without_manifest(path: &Path, log_dir: &Path) -> Error {
         0,
         format!(
             "the manifest of the store that wrote the log in {0} (if wal_retention = all kept the whole log, \
-             `kvorum check {0} --rebuild TARGET` rebuilds the store from it)",
+             `kvorum check {0} --rebuild TARGET` rebuilds the store from it; to start with a new store instead, empty \
+             that directory)",
             log_dir.display()
         ),
         "no file",

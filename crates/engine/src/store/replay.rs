@@ -93,8 +93,13 @@ impl Shared {
             if is_mutated(Mutation::HalfBatchReplayed) && sequence > first {
                 continue;
             }
-            // A missing tree was dropped after this record was written.
-            let Some(state) = trees.by_id.get(&operation.tree) else { continue };
+            let Some(state) = trees.by_id.get(&operation.tree) else {
+                // The tree was dropped after this record was written, unless the manifest is older than the log.
+                if operation.tree >= self.versions.next_tree() {
+                    return Err("a tree that the manifest knows (is the data directory older than the log?)");
+                }
+                continue;
+            };
             if sequence > state.flushed.load(Acquire) {
                 let hash =
                     if operation.space == Space::Data { self.settings.index_hash(operation.key) } else { 0 };

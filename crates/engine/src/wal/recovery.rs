@@ -159,11 +159,6 @@ impl UnreplayedLog {
         first.unwrap_or(self.next_sequence).saturating_sub(1)
     }
 
-    /// Returns whether the log contains any record.
-    pub(crate) fn has_records(&self) -> bool {
-        self.next_sequence > self.before_first() + 1
-    }
-
     /// Returns the sequence of the next operation.
     pub(crate) fn next_sequence(&self) -> Sequence {
         self.next_sequence

@@ -79,3 +79,21 @@ fn an_empty_data_directory_with_an_existing_log_is_refused() {
     assert!(refused.to_string().contains("kvorum check /log --rebuild"), "{refused}");
     assert!(fs.exists(Path::new("/log/CURRENT")).expect("a look"));
 }
+
+/// Regression test: only the sequence numbers were compared, so a store replayed a longer log of another store.
+#[test]
+fn a_store_refuses_the_separate_log_of_another_store() {
+    let fs = SimFs::new(4);
+    let expected = live(&fs);
+
+    let mut own_log = archived();
+    own_log.wal_dir = Some("/other-log".into());
+    drop(Store::open("/other", own_log.clone(), parts(&fs)).expect("a new store"));
+
+    let refused = Store::open("/other", archived(), parts(&fs)).expect_err("a foreign log");
+    assert!(refused.to_string().contains("/log holds the log of another store"), "{refused}");
+
+    drop(Store::open("/other", own_log, parts(&fs)).expect("its own log"));
+    let store = Store::open("/store", archived(), parts(&fs)).expect("the log's owner");
+    assert_eq!(content(&store).expect("it can be read"), expected);
+}

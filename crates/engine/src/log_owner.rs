@@ -1,0 +1,77 @@
+//! Ties a log in a separate directory to its store.
+//!
+//! The records of a log do not name their store, so a store would replay another one's log, or start without its
+//! own. Both directories therefore have a file with the same id. Releases up to 0.4.0 ignore these files.
+
+use crate::error::{Error, Result};
+use crate::fs::{Fs, replace_file};
+use crate::options::Parts;
+use crate::version::read_whole;
+use std::path::Path;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The file in the store's directory.
+const IN_STORE: &str = "LOG_ID";
+/// The file in the log's directory, which may be the same one.
+const IN_LOG: &str = "OWNER";
+
+const FILE_BYTES_MAX: u64 = 1 << 10;
+
+/// Fails if the log belongs to another store, or if the store's log is elsewhere. `is_used` says whether the log has
+/// ever had a record.
+pub(crate) fn check(fs: &dyn Fs, path: &Path, log_dir: &Path, is_used: bool) -> Result<()> {
+    let id_file = path.join(IN_STORE);
+    let owner_file = log_dir.join(IN_LOG);
+
+    let is_foreign = match (read_id(fs, &id_file)?, read_id(fs, &owner_file)?) {
+        (Some(id), Some(owner)) => id != owner,
+        (None, Some(_)) => is_used,
+        (Some(_), None) if !is_used => {
+            let expected =
+                "the log that this store has written to a separate directory (see the setting wal_dir)";
+            return Err(Error::damaged(log_dir, 0, expected, "an empty log"));
+        }
+        (_, None) => false,
+    };
+    if !is_foreign {
+        return Ok(());
+    }
+
+    Err(Error::Invalid(format!(
+        "{} holds the log of another store than {}: use the store's own log directory. If you are sure that they belong \
+         together, delete {}",
+        log_dir.display(),
+        path.display(),
+        owner_file.display()
+    )))
+}
+
+/// Records that the log belongs to the store, unless that is already recorded.
+pub(crate) fn claim(parts: &Parts, path: &Path, log_dir: &Path, is_used: bool) -> Result<()> {
+    let fs = &*parts.fs;
+    let id_file = path.join(IN_STORE);
+    let owner_file = log_dir.join(IN_LOG);
+    let id = read_id(fs, &id_file)?.unwrap_or_else(|| new_id(parts, path));
+
+    // In this order, `check` accepts the state that a crash between the two writes leaves.
+    let files = if is_used { [id_file, owner_file] } else { [owner_file, id_file] };
+    for file in files {
+        if read_id(fs, &file)?.as_ref() != Some(&id) {
+            replace_file(fs, &file, &id)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns an id that differs between stores. It only has to detect mistakes, so it need not be unpredictable.
+fn new_id(parts: &Parts, path: &Path) -> Vec<u8> {
+    let origin = format!("{} {:?} {}", parts.clock.unix_ms(), parts.clock.boot(), path.display());
+    format!("{:016x}\n", xxh3_64(origin.as_bytes())).into_bytes()
+}
+
+fn read_id(fs: &dyn Fs, file: &Path) -> Result<Option<Vec<u8>>> {
+    if !fs.exists(file).map_err(|e| Error::io("look for", file, e))? {
+        return Ok(None);
+    }
+    read_whole(fs, file, FILE_BYTES_MAX).map(Some)
+}
