@@ -5,6 +5,7 @@ use crate::error::Result;
 use crate::iter::{CountBudget, ScanLimit};
 use crate::sst::Properties;
 use crate::view::{Direction, View};
+use std::ops::RangeInclusive;
 
 impl Tree {
     /// Returns the uncompressed size in bytes of the newest version of every key. Deleted keys and entries
@@ -30,27 +31,46 @@ impl Tree {
     }
 
     /// Estimates how many bytes of the tree's tables and blob files belong to entries that expired at or before `time`.
-    /// Reads no files. The estimate can be too high by a sixteenth of each table in which an entry has expired.
-    pub fn expired_bytes(&self, time: u64) -> u64 {
+    /// Reads no files. The ends of the range differ by up to a sixteenth of the uncompressed size of the entries that
+    /// have an expiry time. Both can be too low if the other entries are compressed.
+    pub fn expired_bytes(&self, time: u64) -> RangeInclusive<u64> {
         let sources = self.state.sources.load();
 
-        let mut expired_bytes = 0;
+        let mut lowest = 0;
+        let mut highest = 0;
         for table in sources.tables() {
             let properties = &table.meta.properties;
-            let blob_bytes: u64 = properties.blobs.iter().map(|blob| blob.bytes).sum();
-            let bytes = table.meta.file_bytes + blob_bytes;
-            expired_bytes += bytes * expired_thousandths(properties, time) / 1000;
+            let share = expired_thousandths(properties, time);
+            lowest += bytes_of_share(properties, table.meta.file_bytes, *share.start());
+            highest += bytes_of_share(properties, table.meta.file_bytes, *share.end());
         }
-        expired_bytes
+        lowest..=highest
     }
 }
 
-/// Estimates the share of a table's bytes that have expired by `time`.
-fn expired_thousandths(properties: &Properties, time: u64) -> u64 {
+/// Estimates the share of a table's uncompressed bytes that have expired by `time`.
+fn expired_thousandths(properties: &Properties, time: u64) -> RangeInclusive<u64> {
     match (properties.expiry, &properties.expiry_spread) {
-        (Some((earliest, _)), Some(spread)) if earliest <= time => spread.expired_at_most(time),
+        (Some((earliest, _)), Some(spread)) if earliest <= time => {
+            spread.expired_by(time)..=spread.expired_at_most(time)
+        }
         // A table of release 0.4.0 or earlier records only its earliest and latest expiry.
-        (Some((_, latest)), None) if latest <= time => 1000 * properties.expiring / properties.entries.max(1),
-        _ => 0,
+        (Some((_, latest)), None) if latest <= time => {
+            let share = 1000 * properties.expiring / properties.entries.max(1);
+            share..=share
+        }
+        _ => 0..=0,
     }
+}
+
+/// Returns the stored size of a share of a table and its large values. That share may compress better than the rest,
+/// which is therefore assumed not to compress at all.
+fn bytes_of_share(properties: &Properties, file_bytes: u64, thousandths: u64) -> u64 {
+    if thousandths == 0 {
+        return 0;
+    }
+
+    let blob_bytes: u64 = properties.blobs.iter().map(|blob| blob.bytes).sum();
+    let other_bytes = (properties.raw_bytes + blob_bytes) * (1000 - thousandths) / 1000;
+    (file_bytes + blob_bytes).saturating_sub(other_bytes)
 }

@@ -324,11 +324,43 @@ fn the_estimate_of_expired_bytes_covers_the_expired_entries_and_little_more() {
 
         let stats = tree.stats();
         let stored_bytes = stats.table_bytes + stats.blob_bytes;
-        assert_eq!(tree.expired_bytes(1), 0);
+        assert_eq!(tree.expired_bytes(1), 0..=0);
 
         for (time, percent) in [(KEYS / 4, 12), (KEYS / 2, 25), (KEYS, 50)] {
-            let estimate = 100 * tree.expired_bytes(time) / stored_bytes;
-            assert!((percent - 3..=percent + 7).contains(&estimate), "{estimate} % at {time}");
+            let (lowest, highest) = tree.expired_bytes(time).into_inner();
+            let [lowest, highest] = [lowest, highest].map(|bytes| 100 * bytes / stored_bytes);
+            assert!((percent - 6..=percent + 4).contains(&lowest), "at least {lowest} % at {time}");
+            assert!((percent - 3..=percent + 7).contains(&highest), "at most {highest} % at {time}");
         }
     }
+}
+
+/// Regression test: the expired share of the uncompressed bytes was applied to the size of the file.
+#[test]
+fn expired_entries_that_compress_well_do_not_hide_the_others() {
+    let fs = SimFs::new(1);
+    let store = open(&fs, settings()).unwrap();
+    let tree = store.tree("t", TreeSettings::default()).unwrap();
+
+    let mut dice = kvorum_engine::fs::sim::Dice::new(1);
+    for number in 1..=500_u64 {
+        let mut batch = Batch::new();
+        if number % 10 == 0 {
+            let value: Vec<u8> = (0..125).flat_map(|_| dice.next_u64().to_le_bytes()).collect();
+            batch.put(&tree, &number.to_be_bytes(), number, &value, Attributes::default());
+        } else {
+            batch.put(
+                &tree,
+                &number.to_be_bytes(),
+                number,
+                &[0; 1000],
+                Attributes { expires_at: Some(1), tag: 0 },
+            );
+        }
+        write(&store, &batch).unwrap();
+    }
+    store.flush().unwrap();
+
+    let unexpired_bytes = tree.stats().table_bytes - tree.expired_bytes(1).end();
+    assert!((45_000..55_000).contains(&unexpired_bytes), "{unexpired_bytes}");
 }

@@ -24,6 +24,10 @@ const INCARNATION_BYTES: usize = size_of::<Incarnation>();
 /// How long to wait before counting a namespace's live data again after a count was given up.
 const COUNT_BACKOFF: Duration = Duration::from_secs(30);
 
+/// How often the live data of a full available namespace is counted even if nothing was written, because keys may have
+/// expired meanwhile.
+const RECOUNT_EVERY: Duration = Duration::from_secs(10);
+
 /// The part of one copy of a namespace that this node stores.
 #[derive(Debug, Clone)]
 pub struct LocalShare {
@@ -50,9 +54,11 @@ impl LocalShare {
 /// The size of one copy of a namespace.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Usage {
-    /// The size of the namespace's memtables, tables and blob files. In an available namespace, an estimate of the
-    /// expired keys is subtracted.
+    /// The size of the namespace's memtables, tables and blob files. In an available namespace, the keys that have
+    /// expired by the statistics of the tables are left out.
     pub(super) stored_bytes: u64,
+    /// The part of `stored_bytes` that may have expired too. Only a count can tell.
+    doubtful_bytes: u64,
     /// The size without garbage, if that was counted. At most `stored_bytes`.
     pub(super) live_bytes: Option<u64>,
     /// The number of entries on this node, old versions included.
@@ -69,7 +75,7 @@ impl Usage {
 
     /// The bytes that count towards `max-size`.
     pub(super) fn charged_bytes(&self) -> u64 {
-        self.live_bytes.unwrap_or(self.stored_bytes)
+        self.live_bytes.unwrap_or(self.stored_bytes.saturating_sub(self.doubtful_bytes))
     }
 
     /// Returns whether both measurements found the trees in the same state.
@@ -88,6 +94,7 @@ pub(super) struct UsageMeter {
     /// Keys that expired by this Unix time in milliseconds do not count, even if the trees must still keep them.
     pub(super) expired_by_ms: Option<u64>,
     pub(super) last: Usage,
+    counted_at: Duration,
     no_count_before: Duration,
 }
 
@@ -108,17 +115,25 @@ impl UsageMeter {
         }
 
         if let Some(time) = self.expired_by_ms {
-            let expired_bytes = trees.iter().map(|tree| tree.expired_bytes(time)).sum();
-            bytes = bytes.saturating_sub(expired_bytes);
+            for tree in &trees {
+                let (lowest, highest) = tree.expired_bytes(time).into_inner();
+                bytes = bytes.saturating_sub(lowest);
+                usage.doubtful_bytes += self.share.extrapolate(highest - lowest);
+            }
         }
         usage.stored_bytes = self.share.extrapolate(bytes);
 
         let is_near_limit = usage.stored_bytes >= bytes_max / 4 * 3;
-        if usage.is_unchanged_since(&self.last) && self.last.live_bytes.is_some() {
+        let is_recount_due = self.expired_by_ms.is_some()
+            && self.last.charged_bytes() >= bytes_max
+            && self.now >= self.counted_at + RECOUNT_EVERY;
+
+        if usage.is_unchanged_since(&self.last) && self.last.live_bytes.is_some() && !is_recount_due {
             usage = self.last;
         } else if is_near_limit && self.now >= self.no_count_before {
             let live = count_live_bytes(&trees, self.expired_by_ms.unwrap_or(0));
             usage.live_bytes = live.map(|live| self.share.extrapolate(live.min(bytes)));
+            self.counted_at = self.now;
             if usage.live_bytes.is_none() {
                 self.no_count_before = self.now + COUNT_BACKOFF;
             }

@@ -256,6 +256,25 @@ fn expired_keys_do_not_keep_an_available_namespace_full() {
     }
 }
 
+/// Regression test: the estimate of the expired keys hid a small share of keys that live longer, although there were few
+/// enough to count them.
+#[test]
+fn a_few_lasting_keys_among_many_expired_ones_fill_an_available_namespace() {
+    let server = start();
+    let mut client = server.connect();
+    client.script(&[("NAMESPACE CREATE mixed mode available shards 1", "+OK|"), ("SELECT mixed", "+OK|")]);
+
+    for key in 0..2_000 {
+        let value: Vec<u8> = std::iter::repeat_with(|| fastrand::u8(..)).take(16_000).collect();
+        let lifetime_ms: &[u8] = if key % 25 == 0 { b"3600000" } else { b"1" };
+        client.send(&encode(&[b"SET", key.to_string().as_bytes(), &value, b"PX", lifetime_ms]));
+        assert_eq!(client.reply(), "+OK|");
+    }
+
+    client.script(&[("SAVE", "+OK|"), ("NAMESPACE SET mixed max-size 1MiB", "+OK|")]);
+    until("the namespace is full", || client.call("SET k v").starts_with("-OOM"));
+}
+
 #[test]
 fn history_does_not_fill_a_namespace_in_a_cluster() {
     overwrite_within_the_limit(&mut Cluster::new().connect(0), 64 << 10);
