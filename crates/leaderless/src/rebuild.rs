@@ -193,6 +193,7 @@ impl LeaderlessService {
                 let streamed = match &next {
                     StreamStep::Done(streamed) => Some(streamed),
                     StreamStep::DoneExceptDamage(streamed) if service.can_do_without(&replica, peer) => {
+                        service.warn_of_skipped_entries(&replica, peer);
                         Some(streamed)
                     }
                     _ => None,
@@ -224,12 +225,24 @@ impl LeaderlessService {
         }
     }
 
-    /// Returns whether a rebuild may end without the entries that `peer` cannot read, because another complete replica of
-    /// each has been copied. The peer replaces its damaged store only when this replica is complete, so the two would
+    /// Returns whether a rebuild may end without the entries that `peer` cannot read, because all other nodes have been
+    /// copied, among them another replica of each entry. The peer replaces its damaged store only when this replica is complete, so the two would
     /// otherwise wait for each other.
     fn can_do_without(&self, replica: &LeaderlessReplica, peer: StoreId) -> bool {
         let has_third_replica = self.control.map().wanted(replica.namespace()) >= 3;
         has_third_replica && replica.lacks_only(peer)
+    }
+
+    fn warn_of_skipped_entries(&self, replica: &LeaderlessReplica, peer: StoreId) {
+        let namespace = self.control.map().namespace_name(replica.namespace());
+        let peer = self.control.name(peer);
+        tracing::warn!(
+            event = "entries_skipped",
+            namespace,
+            peer,
+            "{peer} cannot read all its entries of {namespace}, so this node does without the rest. If no other replica \
+             has a write, only `kvorum check --salvage` on the damaged store of {peer} can recover it"
+        );
     }
 
     /// Copies the entries of a shard that belong to other nodes to all of their owners, and removes them

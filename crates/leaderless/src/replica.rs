@@ -213,7 +213,7 @@ impl LeaderlessReplica {
         self.coverage.streamed(from, is_complete);
     }
 
-    /// Returns whether this replica is not stale, and has been rebuilt from the complete replicas of all nodes but `peer`.
+    /// Returns whether this replica needs nothing more from any node but `peer`.
     pub(crate) fn lacks_only(&self, peer: StoreId) -> bool {
         self.coverage.lacks_only(peer)
     }

@@ -214,6 +214,38 @@ fn an_empty_node_and_a_damaged_one_do_not_wait_for_each_other() {
     wait_healthy(&nodes[1..]);
 }
 
+/// Regression test: a removal makes all nodes incomplete, but a node did without damaged entries only if its other
+/// sources were complete.
+#[test]
+fn nodes_finish_their_copies_after_a_removal_although_one_of_them_is_damaged() {
+    let cluster = Cluster::new(4);
+    let nodes = cluster.start_all();
+    wait_healthy(&nodes);
+
+    let entity = |name: &str| format!("/v0/entity?id={name}&ack=3&from=3");
+    let names: Vec<String> = (0..200).map(|number| format!("precious{number}")).collect();
+    for name in &names {
+        assert_eq!(nodes[0].http(&format!("PUT {}", entity(name)), b"value").status, 201);
+    }
+
+    assert_eq!(nodes[0].connect().call(&["SAVE"]), Reply::ok());
+    nodes.into_iter().for_each(Node::kill);
+    damage_tables(&cluster, 0, "precious");
+
+    let nodes = [cluster.start(0), cluster.start(1), cluster.start(2)];
+    until("the lost node is removed", || {
+        crate::administration::kvorum(&nodes[1], "cluster remove n3 --force").is_ok()
+    });
+    for name in &names {
+        until("all replicas have the value", || {
+            nodes[1].http(&format!("GET {}", entity(name)), b"").raw == b"value"
+        });
+    }
+
+    // Regression: the removed node stayed in the metrics, so the alert for an unreachable node kept firing.
+    assert!(!nodes[1].http("GET /metrics", b"").text().contains(r#"kvorum_peer_up{node="n3"}"#));
+}
+
 #[test]
 fn the_scrub_reports_damage_that_no_client_has_read() {
     let cluster = Cluster::new(1);

@@ -148,10 +148,12 @@ impl Coverage {
         self.publish(&state);
     }
 
-    /// Returns whether the replica is not stale, and has been rebuilt from the complete replicas of all nodes but `peer`.
+    /// Returns whether the replica has been rebuilt from all nodes but `peer`. For a stale replica, these nodes must have
+    /// been complete, because only they have shown it which of its entries were deleted.
     pub(super) fn lacks_only(&self, peer: StoreId) -> bool {
         let state = self.state.lock();
-        !state.is_stale && state.partial.is_empty() && state.not_streamed.iter().eq([&peer])
+        let knows_deletions = !state.is_stale || state.partial.is_empty();
+        knows_deletions && state.not_streamed.iter().eq([&peer])
     }
 
     pub(super) fn is_stale(&self) -> bool {

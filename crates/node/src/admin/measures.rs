@@ -139,11 +139,14 @@ impl Node {
         let mut lags = Vec::new();
         if let Some(cluster) = inner.cluster.get() {
             let name = |store| cluster.control.name(store);
+            // The transport remembers a removed node, which would count as unreachable for ever.
+            let members = cluster.control.map().addresses();
             peers = cluster
                 .transport
                 .stats()
                 .peers
                 .into_iter()
+                .filter(|peer| members.iter().any(|(store, _)| *store == peer.store))
                 .map(|peer| PeerMetrics {
                     node: name(peer.store),
                     is_up: peer.up,

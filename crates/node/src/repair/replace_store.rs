@@ -73,7 +73,7 @@ impl<'a> Replacement<'a> {
                 let kept = kept.display();
                 tracing::warn!(
                     event = "store_damaged",
-                    "{why}. The store is moved to {kept}, which can be deleted later, and this node gets its data from the others"
+                    "{why}. The store is moved to {kept}, which can be salvaged or deleted later, and this node gets its data from the others"
                 );
                 return Ok(true);
             };

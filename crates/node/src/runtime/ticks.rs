@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 
-/// The tick interval of a busy group: half of the protocol's shortest timeout. Each tick may send the commit
+/// The tick interval of a busy group, which bounds how late a timeout is noticed. Each tick may send the commit
 /// index to the followers, which costs as much as a few commands.
 const TICK_EVERY: Duration = Duration::from_millis(10);
 
