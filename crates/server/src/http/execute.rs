@@ -85,6 +85,20 @@ pub(super) async fn run_one(shared: &Shared, job: Job<'_>, words: &[&[u8]]) -> R
     replies.into_iter().next().ok_or_else(|| error_response(&Reply::Nil))
 }
 
+/// Runs `GETV` for a response that cannot show its label, and therefore never returns a write that is not committed.
+pub(super) async fn get_committed(shared: &Shared, job: Job<'_>, key: &[u8]) -> Result<Reply, ShortResponse> {
+    let reply = run_one(shared, job, &[b"GETV", key]).await?;
+    let is_pending = matches!(&reply, Reply::Array(parts) if parts.last() == Some(&Reply::bulk("new")));
+    if !is_pending {
+        return Ok(reply);
+    }
+
+    // The transaction waits for the write, because its other read does.
+    let job = Job { transaction: Some(TransactionMode::AllOrNothing), ..job };
+    let replies = run(shared, job, &[&[b"GETV", key], &[b"PTTL", key]]).await?.unwrap_or_default();
+    replies.into_iter().next().ok_or_else(|| error_response(&Reply::Nil))
+}
+
 /// Runs commands and waits until their replies may be sent. `None`: nothing was executed, because a key does not have
 /// the expected version. Writes first wait while their namespace is being switched. The events and cache invalidations
 /// of the commands are published before it returns.

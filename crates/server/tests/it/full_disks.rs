@@ -37,7 +37,7 @@ fn open_on(disk: &SimFs, settings: NodeSettings) -> kvorum_node::Result<Node> {
     Node::open_with(settings, NodeParts { storage, ..real })
 }
 
-fn start_cluster() -> (Cluster, Vec<SimFs>) {
+pub(crate) fn start_cluster() -> (Cluster, Vec<SimFs>) {
     let disks = Arc::new(Mutex::new(Vec::new()));
     let opened = Arc::clone(&disks);
     let cluster = Cluster::opened_by(move |settings| {

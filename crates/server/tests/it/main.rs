@@ -70,3 +70,4 @@ mod tracking;
 mod transaction;
 mod twin_collections;
 mod types;
+mod uncommitted_writes;

@@ -4,7 +4,7 @@ use crate::http::answer::ShortResponse;
 use crate::http::body::Body;
 use crate::http::consistency::consistency;
 use crate::http::execute::{
-    Job, error_response, error_response_for_key, request_id, run, run_one, version_in,
+    Job, error_response, error_response_for_key, get_committed, request_id, run, version_in,
 };
 use crate::http::once::claim;
 use crate::http::permit::Caller;
@@ -109,7 +109,7 @@ async fn conflicts(
         let Some(expected) = operation.if_version else { continue };
 
         let job = Job::in_order(namespace, consistency);
-        let reply = run_one(shared, job, &[b"GETV", operation.key()]).await?;
+        let reply = get_committed(shared, job, operation.key()).await?;
         if reply.is_error() {
             return Err(error_response_for_key(shared, job, operation.key(), &reply).await);
         }

@@ -125,6 +125,8 @@ pub(crate) async fn feed(
         memory: reservation,
     };
 
+    let requested_ms = shared.node.now_ms();
+
     // A stream reads its first page at once too, so that an error can have a status.
     let page = if wait_ms > 0 && !is_stream {
         Box::pin(feed.next(shared, tokio::time::sleep(Duration::from_millis(wait_ms)))).await
@@ -132,6 +134,10 @@ pub(crate) async fn feed(
         feed.read(shared).await
     };
     if is_stream && page.as_ref().err().is_none_or(is_outage) {
+        // After an outage, the present would be later than the writes that the client makes once it has the response.
+        if page.is_err() && feed.from == HistoryPoint::Now {
+            feed.from = HistoryPoint::Time(requested_ms);
+        }
         return Ok(stream(shared, Some(feed), page.as_ref().ok()));
     }
     let page = page.map_err(refusal)?;

@@ -6,7 +6,7 @@ use super::writing::{Change, Write};
 use crate::http::answer::ShortResponse;
 use crate::http::body::Body;
 use crate::http::conditions::Conditions;
-use crate::http::execute::{Job, error_response, error_response_for_key, request_id, run, run_one};
+use crate::http::execute::{Job, error_response, error_response_for_key, get_committed, request_id, run};
 use crate::http::once::claim;
 use crate::http::permit::Caller;
 use crate::http::query::Query;
@@ -28,7 +28,7 @@ pub(crate) async fn get(
     reservation: Reservation,
 ) -> Result<Response<Body>, ShortResponse> {
     let key = parameter(query, "key")?;
-    let reply = run_one(shared, job_in_database_zero(shared), &[b"GETV", key]).await?;
+    let reply = get_committed(shared, job_in_database_zero(shared), key).await?;
     let Reply::Array(parts) = reply else {
         return Err(error_response_for_key(shared, job_in_database_zero(shared), key, &reply).await);
     };

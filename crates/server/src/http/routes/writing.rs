@@ -2,7 +2,7 @@
 
 use crate::http::answer::ShortResponse;
 use crate::http::conditions::{Conditions, WriteCondition, conflict};
-use crate::http::execute::{Job, error_response, error_response_for_key, run_one, version_in};
+use crate::http::execute::{Job, error_response, error_response_for_key, get_committed, run_one, version_in};
 use crate::http::once::claim;
 use crate::shared::Shared;
 use hyper::StatusCode;
@@ -54,7 +54,7 @@ impl Write<'_> {
 
         for _ in 0..TRIES_MAX {
             let job = Job::in_order(self.namespace, self.consistency);
-            let found = run_one(self.shared, job, &[b"GETV", self.key]).await?;
+            let found = get_committed(self.shared, job, self.key).await?;
             if found.is_error() {
                 return Err(error_response_for_key(self.shared, job, self.key, &found).await);
             }
