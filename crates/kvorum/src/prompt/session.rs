@@ -153,9 +153,15 @@ impl Session {
     /// the outcome of this one.
     fn note_use_of_request_id(&mut self, words: &[Vec<u8>], reply: &Reply) {
         let was_refused = matches!(reply, Reply::Error(_))
-            && ["ERR unknown", "ERR wrong number", "NOPERM"]
-                .iter()
-                .any(|start| reply.text().starts_with(start));
+            && [
+                "ERR unknown command",
+                "ERR unknown subcommand",
+                "ERR wrong number of arguments",
+                "NOPERM",
+                "READONLY the past",
+            ]
+            .iter()
+            .any(|start| reply.text().starts_with(start));
         if self.state.request_id.is_none()
             || self.is_queueing()
             || was_refused

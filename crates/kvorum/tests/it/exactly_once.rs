@@ -103,3 +103,63 @@ fn deep_pipelines_run_exactly_once_while_leaders_are_killed() {
         wait_formed(&nodes);
     }
 }
+
+/// Regression test: `XREAD BLOCK` took the id like a blocking pop, so the retry of the next write ran again. A malformed
+/// `MOVE` left its id to the next write instead.
+#[test]
+fn a_request_id_goes_to_the_next_write() {
+    let folder = tempfile::tempdir().unwrap();
+    let standalone = Node::start(folder.path(), &[]);
+    let cluster = Cluster::new(3);
+    let nodes = cluster.start_all();
+    wait_formed(&nodes);
+
+    for node in [&standalone, &nodes[0]] {
+        let mut client = node.connect();
+        call_with_retry(&mut client, &["SET", "n", "0"]);
+
+        for (id, between, counts) in [
+            ("read", &["XREAD", "BLOCK", "1", "STREAMS", "s", "$"][..], [1, 1]),
+            ("move", &["MOVE", "n", "nowhere"], [2, 3]),
+        ] {
+            assert_eq!(client.call(&["CLIENT", "REQUESTID", id]), Reply::ok());
+            client.call(between);
+            let first = client.call(&["INCR", "n"]);
+
+            assert_eq!(client.call(&["CLIENT", "REQUESTID", id]), Reply::ok());
+            let second = client.call(&["INCR", "n"]);
+            assert_eq!([first, second], counts.map(Reply::Integer), "after {between:?}");
+        }
+    }
+}
+
+/// Regression test: a pop that a pause had delayed still got the grace period of a new one, and so took an element for a
+/// client that had left long before.
+#[test]
+fn a_pop_takes_nothing_for_a_client_that_has_left_during_a_pause() {
+    let folder = tempfile::tempdir().unwrap();
+    let standalone = Node::start(folder.path(), &[]);
+    let cluster = Cluster::new(3);
+    let nodes = cluster.start_all();
+    wait_formed(&nodes);
+
+    for node in [&standalone, &nodes[0]] {
+        let mut admin = node.connect();
+        call_with_retry(&mut admin, &["LPUSH", "queue", "job"]);
+        assert_eq!(admin.call(&["CLIENT", "PAUSE", "600000", "WRITE"]), Reply::ok());
+
+        let mut consumer = node.connect();
+        consumer
+            .send(&[encode(&["CLIENT", "SETNAME", "consumer"]), encode(&["BRPOP", "queue", "0"])].concat())
+            .unwrap();
+        assert_eq!(consumer.read().unwrap(), Reply::ok());
+        drop(consumer);
+
+        assert_eq!(admin.call(&["CLIENT", "UNPAUSE"]), Reply::ok());
+        until(
+            "the consumer is gone",
+            || !matches!(admin.call(&["CLIENT", "LIST"]), Reply::Bulk(list) if String::from_utf8_lossy(&list).contains("consumer")),
+        );
+        assert_eq!(admin.call(&["LLEN", "queue"]), Reply::Integer(1));
+    }
+}

@@ -163,7 +163,7 @@ impl Pipeline {
         wire: &mut ClientSocket,
     ) -> io::Result<()> {
         let until = call.timeout.and_then(|timeout| time::now().checked_add(timeout));
-        let mut tries = self.tries(request.namespace);
+        let mut tries = self.tries(request);
 
         // A command with a client's idempotency key may be a retry, which must get its original reply even if
         // other clients are blocked on the key by now.
@@ -204,12 +204,12 @@ impl Pipeline {
         self.wait_for_elements(*waiting, wire).await
     }
 
-    /// Returns the retry state for a new blocking command, which takes the idempotency key that the client has set.
-    pub(super) fn tries(&mut self, namespace: NamespaceId) -> RetryState {
-        let client_request_id = self.session.node.request_id.take();
+    /// Returns the retry state for a new blocking command, which takes the client's idempotency key if it writes.
+    pub(super) fn tries(&mut self, request: Request<'_>) -> RetryState {
+        let client_request_id = self.session.node.request_id.take_if(|_| request.spec.is_write());
         let has_client_request_id = client_request_id.is_some();
         let shared = self.shared();
-        let needs_id = shared.node.is_clustered() && namespace.mode() == Mode::Strong;
+        let needs_id = shared.node.is_clustered() && request.namespace.mode() == Mode::Strong;
         let id = client_request_id.or_else(|| needs_id.then(|| shared.request_ids.make()));
 
         // A command gets no grace period if it may have waited for long before it was read, because its client
@@ -516,11 +516,12 @@ impl Pipeline {
         let abandon_from =
             (!tries.has_client_request_id).then(|| tries.grace_until.unwrap_or_else(time::now));
 
-        self.session.node.request_id.clone_from(&tries.id);
+        // A read leaves the client's id to the next write.
+        let unused_id = std::mem::replace(&mut self.session.node.request_id, tries.id.clone());
         self.session.note_reads(&[request], self.output.is_publishing());
         let attempt = self.run_or_abandon(request, abandon_from, wire).await;
         self.session.confirm_reads();
-        self.session.node.request_id = None;
+        self.session.node.request_id = unused_id;
         let mut attempt = attempt?;
 
         if self.session.node.has_lost_answer() {

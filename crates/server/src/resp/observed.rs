@@ -23,6 +23,7 @@ impl Pipeline {
 
         let mut has_met_switch = false;
         while let Some(until) = self.session.paused_until(spec, args) {
+            self.was_held_back = true;
             has_met_switch |= shared.node.delays_writes(self.session.namespace);
             self.execute(pending, wire).await?;
             self.flush(wire).await?;

@@ -45,7 +45,7 @@ pub(crate) struct Pipeline {
     /// The time spent on disk reads for the request that is executed next. It is added to that request's
     /// duration in the statistics.
     pub(super) disk_time: Duration,
-    /// Whether the current input was held back until the node knew the users of its cluster.
+    /// Whether the current input was held back by a pause, or until the node knew the users of its cluster.
     pub(super) was_held_back: bool,
     /// The last command of the input, if it has to wait for elements.
     pub(super) waiting: Option<Box<PendingWait>>,

@@ -37,7 +37,7 @@ impl Pipeline {
         self.session.client.facts.lock().last_command = request.spec.name;
         let (spec, words) = as_block_of_pops(pop, count);
         let block = Request { spec, args: Args::new(&words), ..request };
-        let mut tries = self.tries(request.namespace);
+        let mut tries = self.tries(request);
         let mut attempt = match Box::pin(self.attempt(block, &mut tries, wire)).await {
             Err(error) if error.kind() == CLIENT_GONE => return self.leave().map(|()| true),
             attempt => attempt?,

@@ -165,7 +165,6 @@ struct AbandonedQueue {
     node: usize,
     connected: Duration,
     pushed: Duration,
-    overlaps_resharding: bool,
 }
 
 pub(super) struct Abandoned(RefCell<Vec<AbandonedQueue>>);
@@ -212,7 +211,6 @@ impl Workload for Abandoned {
             node: node.number,
             connected,
             pushed: client.now(),
-            overlaps_resharding: connected <= client.cluster.expectations.resharding_until.get(),
         });
     }
 
@@ -225,10 +223,9 @@ impl Workload for Abandoned {
             let impaired =
                 client.cluster.expectations.impaired_between(queue.connected, queue.pushed + PUT_BACK_TIME);
             let may_be_gone = match &queue.target {
-                // Any fault, or the pause of a change of shards, can delay the cancellation until the move has run.
+                // Any fault can delay the cancellation until the move has run.
                 Some(target) => {
-                    let may_be_late = !impaired.is_empty() || queue.overlaps_resharding;
-                    may_be_late && client.retry(&[words!["LLEN", target]]).await == 1.into()
+                    !impaired.is_empty() && client.retry(&[words!["LLEN", target]]).await == 1.into()
                 }
                 None => impaired.contains(&queue.node),
             };

@@ -15,9 +15,9 @@ type DatabaseKey<'k> = (NamespaceId, &'k [u8]);
 
 /// `MOVE key db`.
 pub(crate) async fn move_key(session: &mut Session, args: Args<'_>) -> Result<Reply, ErrorReply> {
+    let id = session.node.request_id.take();
     let key = args.at(1);
     let to = session.find_namespace(args.at(2))?;
-    let id = session.node.request_id.take();
 
     let mode = TransferMode { moves: true, replaces: false };
     Transfer::new(session, id, args).run((session.namespace, key), (to, key), mode).await
@@ -25,6 +25,8 @@ pub(crate) async fn move_key(session: &mut Session, args: Args<'_>) -> Result<Re
 
 /// `COPY source destination DB db [REPLACE]`.
 pub(crate) async fn copy_key(session: &mut Session, args: Args<'_>) -> Result<Reply, ErrorReply> {
+    let id = session.node.request_id.take();
+
     let mut to = session.namespace;
     let mut replaces = false;
     let mut words = args.from(3).iter();
@@ -41,7 +43,6 @@ pub(crate) async fn copy_key(session: &mut Session, args: Args<'_>) -> Result<Re
     }
 
     let mode = TransferMode { moves: false, replaces };
-    let id = session.node.request_id.take();
     Transfer::new(session, id, args).run((session.namespace, args.at(1)), (to, args.at(2)), mode).await
 }
 
