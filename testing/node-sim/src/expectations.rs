@@ -125,6 +125,15 @@ impl Expectations {
             .any(|&node| allowed.get(&(node, event)).is_some_and(|until| self.world.now() <= *until))
     }
 
+    /// Returns whether a client may get the error of a damaged file. A damaged leader returns it while no successor can
+    /// be nominated, which takes a second fault.
+    pub(crate) fn may_reveal_damage(&self, start: Duration) -> bool {
+        let is_allowed =
+            |((_, event), until): (&(_, &str), &Duration)| *event == "file_damaged" && start <= *until;
+        let has_damage = self.allowed_errors.borrow().iter().any(is_allowed);
+        has_damage && self.impaired_since(start.saturating_sub(LOG_DELAY_MAX)).len() >= 2
+    }
+
     /// Records that the cluster has been seen whole from `time` until now.
     pub(crate) fn note_whole(&self, time: Duration) {
         let now = self.world.now();

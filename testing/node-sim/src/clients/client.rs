@@ -191,6 +191,7 @@ impl<'c> Client<'c> {
             && !self.cluster.is_below_version(5);
         let (kind, circumstance) = match error {
             _ if self.tolerated.iter().any(|start| error.starts_with(start)) => return,
+            _ if error.starts_with("ERR storage: damaged") && expectations.may_reveal_damage(start) => return,
             _ if error.starts_with("OOM ") && start > expectations.full_database_until.get() => {
                 ("reply", "needs a max-size")
             }
