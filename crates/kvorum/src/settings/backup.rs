@@ -107,9 +107,10 @@ fn is_plain(name: &str) -> bool {
     name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'))
 }
 
-/// Parses a period. The unit is required, because `14` read as seconds would delete two weeks of backups.
+/// Parses a period. The unit is required, because `14` read as seconds would delete two weeks of backups. It must
+/// be in lower case, because `6M` is more likely to mean months than minutes.
 pub(crate) fn period(text: &str) -> Result<Duration, String> {
-    let has_unit = text.ends_with(|letter: char| letter.is_ascii_alphabetic());
+    let has_unit = text.ends_with(|letter: char| letter.is_ascii_lowercase());
     match duration(text, "s", 1, PERIOD_SECONDS_MAX) {
         Ok(seconds) if has_unit => Ok(Duration::from_secs(seconds as u64)),
         _ => Err("a duration of at least 1s with a unit, such as 30m, 12h or 14d".to_owned()),
