@@ -10,6 +10,11 @@ pub(crate) fn over_resp(sources: &Sources) -> Result<Settings, String> {
     let mut settings = Settings::load(sources).map_err(|error| error.to_string())?;
     let is_given = |names: &[&str]| sources.flags.iter().any(|(name, _)| names.contains(name));
 
+    // Certificates on the command line are the client's, so they imply TLS even if the node also accepts plaintext.
+    if is_given(&["tls_authority", "tls_certificate"]) {
+        settings.tls_required = None;
+    }
+
     // A flag takes precedence over a server from the environment or the file, whose login must not go elsewhere.
     if is_given(&["resp", "http"]) {
         let had_server = settings.server.take().is_some();

@@ -12,7 +12,7 @@ pub(crate) const CA_AS_LEAF: &str = "the certificate is marked as an authority (
 pub(crate) const ENCRYPTED_KEY: &str =
     "the key is encrypted with a passphrase. Decrypt it: openssl pkey -in KEY -out NEW_KEY";
 
-pub(crate) const UNSUPPORTED_KEY: &str = "the key must be ECDSA P-256 or P-384 (not P-521), Ed25519, or RSA of 2048 to 4096 bits. \
+pub(crate) const UNSUPPORTED_KEY: &str = "the key must be ECDSA P-256 or P-384 (not P-521), Ed25519, or RSA of 2048, 3072 or 4096 bits. \
     Get a certificate for a new key: openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out NEW_KEY";
 
 pub(crate) const BINARY_FILE: &str = "the file is binary. Convert DER with `openssl x509 -inform DER -in FILE` or \

@@ -273,3 +273,24 @@ fn settings_that_do_not_protect_the_node_are_logged() {
         log.wait_for(&["WARN", warning]);
     }
 }
+
+/// Regression test: only a change of the stored users or `CONFIG SET` revoked tokens.
+#[test]
+fn a_token_stays_revoked_when_a_former_password_returns_to_the_settings() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("password");
+    std::fs::write(&file, "first").unwrap();
+    let node = Node::start(&folder.path().join("data"), &["--requirepass-file", file.to_str().unwrap()]);
+
+    let login =
+        http(node.http, "POST /v1/session", &["Content-Type: application/json"], br#"{"password": "first"}"#);
+    let login: serde_json::Value = serde_json::from_slice(&login.raw).unwrap();
+    let authorization = format!("Authorization: Bearer {}", login["token"].as_str().unwrap());
+
+    for password in ["second", "first"] {
+        std::fs::write(&file, password).unwrap();
+        node.signal("HUP");
+        until("the password is applied", || node.connect().call(&["AUTH", password]) == Reply::ok());
+    }
+    assert_eq!(http(node.http, "GET /v1/status", &[&authorization], b"").status, 401);
+}

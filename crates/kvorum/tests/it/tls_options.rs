@@ -38,9 +38,13 @@ fn every_subcommand_reaches_a_node_whose_certificate_lacks_its_address() {
     succeeds(format!("ready --server {resp} --tls-authority certificate.pem --sni db.example.com")).unwrap();
 
     // Regression: these flags did not imply TLS if the settings made it optional, so a password was sent in plaintext.
-    let mut export = program();
-    export.current_dir(&dir).env("KVORUM_TLS", "optional");
-    let output =
-        run(export.args(["export", "all.jsonl", "--overwrite", "--insecure", "--resp", &resp.to_string()]));
-    assert!(output.status.success(), "{output:?}");
+    let export = |flags: &str| {
+        let line = format!("export all.jsonl --overwrite --resp {resp} {flags}");
+        run(program().current_dir(&dir).env("KVORUM_TLS", "optional").args(line.split(' ')))
+    };
+    assert!(export("--insecure").status.success());
+
+    // The certificate lacks the address, which only a handshake can find.
+    let error = String::from_utf8(export("--tls-authority certificate.pem").stderr).unwrap();
+    assert!(error.contains("certificate") && !error.contains("only TLS"), "{error}");
 }

@@ -197,7 +197,7 @@ const CLIENT: &[CommandSpec] = &[
             .optional(),
         ])
         .costs("O(log N) where N is the number of client connections")
-        .differs("Affects only this node's clients, and does not interrupt `WAIT`.")
+        .differs("Affects only this node's clients, and does not interrupt `WAIT` or `CHANGES`.")
         .docs("5.0.0", "Unblocks a client that is waiting for a list, sorted set or stream."),
     session("client|reply", 3, SessionCommand::ClientReply)
         .flags(QUIET)

@@ -30,7 +30,7 @@ const fn spec(name: &'static str, run: DataFn) -> CommandSpec {
 const OBJECT: &[CommandSpec] = &[
     spec("object|encoding", encoding_of)
         .differs("Estimates the encoding that Redis would use for a new key with this value.")
-        .docs("2.2.3", "Returns the encoding that Redis would use for a value."),
+        .docs("2.2.3", "Returns an estimate of the encoding that Redis would use for a value."),
     spec("object|refcount", refcount)
         .differs("Always 1: values are not shared.")
         .docs("2.2.3", "Returns the reference count of a value."),

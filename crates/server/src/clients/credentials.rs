@@ -84,6 +84,8 @@ async fn follow(shared: Arc<Shared>, mut passwords: watch::Receiver<Option<Strin
             apply(&shared, password.as_deref()).await
         };
         let progress = attempt.await;
+        // If the user `default` is not stored, its password changes without a change of the users.
+        shared.end_revoked_logins();
 
         if let Err(error) = &progress {
             shared.node.set_credentials_failure(Some(error.clone()));

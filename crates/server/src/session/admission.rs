@@ -204,10 +204,12 @@ impl Session {
         (is_switching && writes).then(|| crate::base::time::now() + SWITCH_CHECK_EVERY)
     }
 
-    /// Sends a command to the connections that have run `MONITOR`. Administrative commands, those flagged
-    /// `SKIP_MONITOR` and those of unauthenticated clients are left out.
+    /// Sends a command to the connections that have run `MONITOR`. Administrative commands and those of
+    /// unauthenticated clients are left out.
     pub(crate) fn show(&self, spec: &CommandSpec, args: Args<'_>) {
-        if !self.is_authenticated() || spec.flags.has(Flags::ADMIN) || spec.flags.has(Flags::SKIP_MONITOR) {
+        // Redis gives scripts the flag `skip_monitor` only in order to show them earlier, before their commands.
+        let is_skipped = spec.flags.has(Flags::SKIP_MONITOR) && !spec.runs_scripts();
+        if !self.is_authenticated() || spec.flags.has(Flags::ADMIN) || is_skipped {
             return;
         }
 

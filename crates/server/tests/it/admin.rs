@@ -111,6 +111,18 @@ fn a_repeated_monitor_keeps_monitoring() {
     assert!(line.contains(r#""GET" "marker""#), "{line}");
 }
 
+/// Regression test: scripts have the flag `skip_monitor`, although Redis shows them.
+#[test]
+fn monitor_shows_the_call_of_a_script() {
+    let server = start();
+    let mut watcher = server.connect();
+    assert_eq!(watcher.call("MONITOR"), "+OK|");
+
+    server.connect().script(&[("EVAL return(1) 0", ":1|"), ("PING", "+PONG|")]);
+    let line = watcher.reply();
+    assert!(line.contains(r#""EVAL" "return(1)""#), "{line}");
+}
+
 #[test]
 fn monitor_shows_commands_but_no_passwords() {
     let server = start();

@@ -1,17 +1,17 @@
 //! Checks over many seeds that the replication state machine (`kvorum-sync`), with all protocol rules
-//! enabled, violates no guarantee. `SEEDS=from..to` sets the range, and `SEED=n` replays one seed.
+//! enabled, violates no guarantee. `SEEDS=n` or `SEEDS=from..to` sets the range, and `SEED=n` replays one seed.
 
 use kvorum_sim::plan::Plan;
 use kvorum_sim::run::run;
 
 fn seeds() -> std::ops::Range<u64> {
-    let number = |text: &str| text.parse().expect("SEED=n or SEEDS=from..to");
+    let number = |text: &str| text.parse().expect("SEED=n, SEEDS=n or SEEDS=from..to");
     if let Ok(seed) = std::env::var("SEED") {
         let seed = number(&seed);
         return seed..seed + 1;
     }
     let Ok(range) = std::env::var("SEEDS") else { return 1..61 };
-    let (from, to) = range.split_once("..").expect("SEEDS=from..to");
+    let (from, to) = range.split_once("..").unwrap_or(("0", &range));
     number(from)..number(to)
 }
 
