@@ -207,8 +207,8 @@ pub(super) const CREDENTIALS_FILE: Setting = Setting {
     name: "s3_credentials_file",
     value: "FILE",
     default: "",
-    help: "File with the keys for the S3 bucket, in the format of ~/.aws/credentials; it is read again for each request. If unset,\n\
-           AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN are used.",
+    help: "File with the keys for the S3 bucket, in the format of ~/.aws/credentials; it is read again for each request. Without it or\n\
+           `backup_role`, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN are used.",
     set: |settings, text| optional(text, path).map(|file| settings.backup.credentials_file = file),
     get: |settings| shown(settings.backup.credentials_file.as_ref()),
     quoted: true,

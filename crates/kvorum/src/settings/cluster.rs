@@ -152,8 +152,8 @@ pub(super) const MAX_CLOCK_SKEW: Setting = Setting {
     value: "MILLISECONDS",
     default: "500",
     help: "Maximum difference between a node's clock and the median clock of its cluster, beyond the error of measurement. If a majority\n\
-           is within this limit, a node outside it hands over the groups that another replica can lead, until its clock is corrected.\n\
-           Use the same value on all nodes.",
+           is within this limit, a node outside it transfers the leadership of the groups that another replica can lead, until its\n\
+           clock is corrected. Use the same value on all nodes.",
     set: |settings, text| {
         duration(text, "ms", 10, CLOCK_SKEW_MS_MAX).map(|ms| settings.max_clock_skew_ms = ms)
     },
