@@ -108,7 +108,7 @@ groups:
           severity: warning
           problem: under_replicated
         annotations:
-          summary: "for 5 min, shards have had fewer live replicas than their namespace requires, or than there are nodes if that number is lower"
+          summary: "for 5 min, shards have had too few live replicas"
           remedy: "start the nodes that are down, or add one"
       - alert: KvorumReplicaLag
         expr: "max by (job, namespace, node) (kvorum_replication_lag_seconds) > 10"

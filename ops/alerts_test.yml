@@ -240,7 +240,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: under_replicated, job: kvorum, namespace: '0'}
             exp_annotations:
-              summary: "for 5 min, shards have had fewer live replicas than their namespace requires, or than there are nodes if that number is lower"
+              summary: "for 5 min, shards have had too few live replicas"
               remedy: "start the nodes that are down, or add one"
   - interval: 15s
     input_series:

@@ -126,7 +126,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "max by (job, namespace) (kvorum_shards{state=\"under_replicated\"}) > 0",
         "5m",
-        "for 5 min, shards have had fewer live replicas than their namespace requires, or than there are nodes if that number is lower",
+        "for 5 min, shards have had too few live replicas",
         "start the nodes that are down, or add one",
     ),
     alert(

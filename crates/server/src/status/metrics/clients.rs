@@ -110,7 +110,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "client_output_buffer_limit_disconnections",
         &[],
-        "Connections closed because they exceeded the per-client or the shared memory limit, or stopped reading their replies",
+        "Connections closed because of a per-client or shared limit on the memory for clients",
         |from, to| to.one(read(&from.shared.counters.closed_over_limit)),
     ),
     counter(
@@ -194,7 +194,7 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
     counter(
         "namespace_operations",
         &["namespace", "kind"],
-        "Data commands and scripts that this node has executed for RESP clients, except blocking commands that timed out; kind is read or write",
+        "Data commands and scripts of this node's RESP clients, except blocking commands that timed out; kind is read or write",
         |from, to| {
             for (name, counts) in from.shared.command_stats.namespaces(&from.node.namespaces) {
                 to.with([&name, "read"], counts.reads);
@@ -205,7 +205,7 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
     counter(
         "keyspace_hits",
         &["namespace"],
-        "Keys that RESP reads found, estimated from their replies; reads in transactions may be left out",
+        "Keys that RESP reads found, estimated from their replies; transactions and scripts may be left out",
         |from, to| {
             for (name, counts) in from.shared.command_stats.namespaces(&from.node.namespaces) {
                 to.with([&name], counts.hits);

@@ -19,7 +19,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "ready",
         &[],
-        "0 if this node has a critical problem, and 1 otherwise; a node that is catching up reports 0 although it accepts commands",
+        "0 if this node has a critical problem, such as `catching_up`, and 1 otherwise",
         |from, to| {
             to.one(!from.problems.iter().any(Problem::is_unready));
         },

@@ -47,7 +47,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "skipped_entries",
         &[],
-        "Deleted, expired and overwritten entries that scans have passed over, except in scans that met few; compaction removes those that are passed over often",
+        "Deleted, expired and overwritten entries that scans have passed over, except in scans that met few",
         |from, to| to.one(from.measures.store.skipped_entries),
     ),
     gauge(
@@ -137,7 +137,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "read_only",
         &["reason"],
-        "1 if the store refuses writes; reason is disk_full (writes that add data) or failure (all writes, after a failed write or sync)",
+        "1 if the store refuses writes; reason is disk_full (writes that add data) or failure (all writes)",
         |from, to| {
             to.with(["disk_full"], from.measures.is_full);
             to.with(["failure"], from.measures.has_failed);
