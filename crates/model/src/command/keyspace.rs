@@ -63,10 +63,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
         .costs("O(N) where N is the number of keys in the namespace.")
         .differs(
-            "Counts exactly. It reads all keys the first time, and in a large namespace after that usually \
-             only those that were written since the last call, if that was within 90 seconds. During this \
-             time the space of deleted data may not be freed. In an available namespace of a cluster, it \
-             always reads all keys. `INFO` reports an estimate for large namespaces.",
+            "Counts exactly, and may have to read all keys. For about 90 seconds after a call, the space of \
+             deleted data may not be freed. `INFO` reports an estimate for large namespaces.",
         )
         .docs("1.0.0", "Counts the keys of the namespace."),
     flush("flushdb", Keyspace::FlushDb).available(Available::No).docs(

@@ -40,8 +40,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .differs(
             "Outside `MULTI` and scripts, and without `CLIENT REQUESTID`, a command with more than 10,000 \
              keys, or larger than an eighth of `memory`, is executed in several parts on a standalone node, \
-             each of which is atomic. A cluster never splits it, and refuses it if it exceeds an eighth of \
-             `memory` or 62 MiB.",
+             each of which is atomic. A cluster never splits it.",
         )
         .events(string_set)
         .docs("1.0.1", "Sets the values of several keys atomically, except that a standalone node splits a very large command."),

@@ -35,7 +35,7 @@ const OBJECT: &[CommandSpec] = &[
         .differs("Always 1: values are not shared.")
         .docs("2.2.3", "Returns the reference count of a value."),
     spec("object|idletime", idletime)
-        .differs("Returns a lower bound, because uses are recorded only in memory, and it counts from the first call in a namespace at the earliest.")
+        .differs("Counts from the first such call in a namespace at the earliest.")
         .reads_access_count()
         .docs(
             "2.2.3",
