@@ -44,7 +44,7 @@ fn persistence_follows_save_and_appendonly() {
 #[test]
 fn a_directive_with_several_values_is_accepted_in_any_order() {
     translate("--tls-protocols 'TLSv1.3 TLSv1.2'").unwrap();
-    translate("--client-output-buffer-limit pubsub 32mb 8mb 60 normal 0 1mb 10").unwrap();
+    translate("--client-output-buffer-limit pubsub 32mb 8mb 60 NORMAL 0 1mb 10").unwrap();
 }
 
 #[test]

@@ -284,7 +284,7 @@ fn set_client_limit(settings: &mut ServerSettings, text: &str) -> Result<Option<
         set_bytes(&mut soft_bytes, soft, 0)?;
         let seconds: u32 = seconds.parse().map_err(|_| "argument couldn't be parsed into an integer")?;
 
-        match *class {
+        match class.to_ascii_lowercase().as_str() {
             "normal" if soft_bytes > 0 => {
                 return Err("this class has a hard limit only: normal BYTES 0 0".into());
             }
