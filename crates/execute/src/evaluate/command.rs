@@ -57,7 +57,8 @@ impl CommandEnv<'_> {
         if (spec.uses_version)(args) {
             view.expose_versions();
         }
-        self.local.namespaces.note_command(self.namespace, spec, args, self.now_ms);
+        // The time of a read of the past would make its keys look idle.
+        self.local.namespaces.note_command(self.namespace, spec, args, || self.local.time.now());
 
         let mut reply = self.evaluate_short_or_long(call, effects)?;
         // A long script may have begun before the role changed. A read such as `PFCOUNT` only updates a cache.

@@ -50,10 +50,17 @@ impl Table {
         self.recording_uses(id).filter(|namespace| may_grow(spec) && namespace.awaits_eviction())
     }
 
-    /// Records that a command uses its keys at `now_ms`. A script uses keys only through its commands.
+    /// Records that a command uses its keys at the time that `now_ms` returns. A script uses keys only through its commands.
     #[inline]
-    pub(crate) fn note_command(&self, id: NamespaceId, spec: &CommandSpec, args: Args<'_>, now_ms: u64) {
+    pub(crate) fn note_command(
+        &self,
+        id: NamespaceId,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        now_ms: impl FnOnce() -> u64,
+    ) {
         if self.recording_uses(id).is_some() && !spec.flags.has(Flags::KEEPS_IDLE) && !spec.runs_scripts() {
+            let now_ms = now_ms();
             for key in spec.keys_of(args) {
                 self.last_uses.note(id.id(), key, now_ms);
             }

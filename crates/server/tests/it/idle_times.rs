@@ -65,3 +65,17 @@ fn idle_times_start_again_at_a_new_leader() {
         assert_used_since(&mut client, key, used_at);
     }
 }
+
+/// Regression: a read of the past recorded its own time, which made a busy key look idle if that was a minute ago.
+#[test]
+fn a_read_of_the_past_records_the_present_as_its_time() {
+    let server = start();
+    let mut client = server.connect();
+    client.script(&[("NAMESPACE SET 0 history 1h", "+OK|"), ("SET k 1", "+OK|")]);
+    let cursor = crate::history::present(&mut client);
+    until("the key becomes idle", || number(&mut client, "OBJECT IDLETIME k") >= 2);
+
+    let used_at = Instant::now();
+    client.script(&[(&format!("ASOF {cursor}"), "+OK|"), ("GET k", "$1|1|"), ("ASOF NOW", "+OK|")]);
+    assert_used_since(&mut client, "k", used_at);
+}
