@@ -76,6 +76,6 @@ fn a_read_of_the_past_records_the_present_as_its_time() {
     until("the key becomes idle", || number(&mut client, "OBJECT IDLETIME k") >= 2);
 
     let used_at = Instant::now();
-    client.script(&[(&format!("ASOF {cursor}"), "+OK|"), ("GET k", "$1|1|"), ("ASOF NOW", "+OK|")]);
+    client.script(&[(&format!("ASOF CURSOR {cursor}"), "+OK|"), ("GET k", "$1|1|"), ("ASOF NOW", "+OK|")]);
     assert_used_since(&mut client, "k", used_at);
 }
