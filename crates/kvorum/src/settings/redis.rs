@@ -89,7 +89,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     ),
     configured(
         "client-output-buffer-limit client-query-buffer-limit proto-max-bulk-len",
-        "As in Redis, as far as the memory budget allows, but a value is limited to 512 MiB. Normal clients have no soft limit.",
+        "As in Redis, within the size limits of Kvorum. Normal clients have no soft limit.",
     ),
     translated("enable-debug-command", "debug_commands", "`local` counts as `no`."),
     translated("loglevel", "log", "`nothing` still logs errors."),
@@ -132,7 +132,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
         "repl-* replica-* slave-* masterauth masteruser primaryauth primaryuser min-replicas-max-lag min-slaves-max-lag \
          dual-channel-replication-enabled propagation-error-behavior shutdown-timeout cluster-* slot-migration-* \
          availability-zone bind-source-addr tls-replication tls-cluster tls-client-*",
-        "The server has no replicas and no primary, and is not in a cluster.",
+        "Kvorum uses neither the replication nor the cluster mode of Redis.",
     ),
     ignored(
         "aof-* auto-aof-* no-appendfsync-on-rewrite rdb-* rdbchecksum rdbcompression stop-writes-on-bgsave-error \
