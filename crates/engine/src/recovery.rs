@@ -79,6 +79,9 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
     let (log, stored) = Log::open(Arc::clone(&fs), &log_dir, &log_settings)?;
     let is_log_used = stored.next_sequence() > log_settings.begins_at;
     log_owner::check(&*fs, path, &log_dir, is_log_used)?;
+    if settings.wal_dir.is_some() && !is_log_used {
+        refuse_abandoned_log(&*fs, path, &log_dir, &log_settings)?;
+    }
 
     // On a full disk, a new manifest needs the space of the ballast file (an emergency reserve) and of the
     // unused log segments.
@@ -141,6 +144,17 @@ fn refuse_log_without_manifest(fs: &dyn Fs, path: &Path, settings: &Settings) ->
         Err(Error::Damaged { .. }) => Err(refusal()),
         inspected => inspected.map(drop),
     }
+}
+
+/// Fails if the store's own directory has a log with records, which the new log in `log_dir` would replace.
+fn refuse_abandoned_log(fs: &dyn Fs, path: &Path, log_dir: &Path, log_settings: &LogSettings) -> Result<()> {
+    let own_dir = Settings::default().log_dir(path);
+    if !fs.exists(&own_dir).map_err(|e| Error::io("look for", &own_dir, e))? {
+        return Ok(());
+    }
+
+    let text = format!("the log is still in {}: move its files to {}", own_dir.display(), log_dir.display());
+    wal::inspect(fs, &own_dir, log_settings, &mut |_, _| Err(Error::Invalid(text.clone()))).map(drop)
 }
 
 /// Brings the files beside the log's segments up to date: its owner, and the names of the trees.

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::mpsc;
 
 /// Returns a command that runs a subcommand without any settings from the environment.
-fn kvorum(words: &[&str]) -> Command {
+pub(crate) fn kvorum(words: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvorum"));
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("KVORUM_") {
@@ -39,7 +39,7 @@ pub(crate) fn succeeded(output: &Output) -> String {
     text
 }
 
-fn refused(output: &Output) -> String {
+pub(crate) fn refused(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(!output.status.success(), "{text}");
     assert_eq!(text.lines().count(), 1, "{text}");
@@ -549,44 +549,4 @@ fn bgsave_keeps_the_last_checkpoint() {
     let restored = Node::start(&again, &[]);
     assert_eq!(restored.connect().call(&["GET", "key:0"]), Reply::bulk("after the first"));
     assert_eq!(restored.connect().call(&["GET", "key:49"]), Reply::bulk(&value(49)));
-}
-
-/// Regression test: before its first flush or clean shutdown, nothing showed a store that its log was missing.
-#[test]
-fn a_store_does_not_start_without_its_separate_log() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
-    let log = folder.path().join("log");
-    let flags = ["--wal-dir", log.to_str().unwrap()];
-
-    let node = Node::start(&data, &flags);
-    assert_eq!(node.connect().call(&["SET", "k", "v"]), Reply::ok());
-    node.kill();
-
-    let error = refused(&run(kvorum(&[]).arg("--data").arg(&data).args(["--resp", "127.0.0.1:0"])));
-    assert!(error.contains("wal_dir"), "{error}");
-    assert_eq!(Node::start(&data, &flags).connect().call(&["GET", "k"]), Reply::bulk("v"));
-}
-
-/// Regression test: the trees that the older directory did not know were taken for dropped ones, and their names were
-/// erased from the log.
-#[test]
-fn an_older_copy_of_the_data_directory_is_refused_if_the_log_has_newer_databases() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
-    let copy = folder.path().join("copy");
-    let log = folder.path().join("log");
-    let flags = ["--wal-dir", log.to_str().unwrap(), "--wal-retention", "all"];
-
-    Node::start(&data, &flags).kill();
-    assert!(std::process::Command::new("cp").arg("-r").args([&data, &copy]).status().unwrap().success());
-
-    let node = Node::start(&data, &flags);
-    let mut client = node.connect();
-    assert_eq!([client.call(&["SELECT", "1"]), client.call(&["SET", "k", "v"])], [Reply::ok(), Reply::ok()]);
-    node.kill();
-
-    let error =
-        refused(&run(kvorum(&[]).arg("--data").arg(&copy).args(flags).args(["--resp", "127.0.0.1:0"])));
-    assert!(error.contains("older than the log"), "{error}");
 }

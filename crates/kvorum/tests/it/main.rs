@@ -22,6 +22,7 @@ mod hangup;
 mod health;
 mod kill;
 mod log;
+mod log_directory;
 mod namespaces;
 mod old_map;
 mod openssl_files;

@@ -1,0 +1,65 @@
+//! A store must not start with a `--wal-dir` that does not fit it.
+
+use crate::backup::{kvorum, refused};
+use crate::process::{Node, Reply, run};
+
+/// Regression test: before its first flush or clean shutdown, nothing showed a store that its log was missing.
+#[test]
+fn a_store_does_not_start_without_its_separate_log() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("data");
+    let log = folder.path().join("log");
+    let flags = ["--wal-dir", log.to_str().unwrap()];
+
+    let node = Node::start(&data, &flags);
+    assert_eq!(node.connect().call(&["SET", "k", "v"]), Reply::ok());
+    node.kill();
+
+    let error = refused(&run(kvorum(&[]).arg("--data").arg(&data).args(["--resp", "127.0.0.1:0"])));
+    assert!(error.contains("wal_dir"), "{error}");
+    assert_eq!(Node::start(&data, &flags).connect().call(&["GET", "k"]), Reply::bulk("v"));
+}
+
+/// Regression test: the trees that the older directory did not know were taken for dropped ones, and their names were
+/// erased from the log.
+#[test]
+fn an_older_copy_of_the_data_directory_is_refused_if_the_log_has_newer_databases() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("data");
+    let copy = folder.path().join("copy");
+    let log = folder.path().join("log");
+    let flags = ["--wal-dir", log.to_str().unwrap(), "--wal-retention", "all"];
+
+    Node::start(&data, &flags).kill();
+    assert!(std::process::Command::new("cp").arg("-r").args([&data, &copy]).status().unwrap().success());
+
+    let node = Node::start(&data, &flags);
+    let mut client = node.connect();
+    assert_eq!([client.call(&["SELECT", "1"]), client.call(&["SET", "k", "v"])], [Reply::ok(), Reply::ok()]);
+    node.kill();
+
+    let error =
+        refused(&run(kvorum(&[]).arg("--data").arg(&copy).args(flags).args(["--resp", "127.0.0.1:0"])));
+    assert!(error.contains("older than the log"), "{error}");
+}
+
+/// Regression test: after a crash, nothing showed a new store that the empty directory could not be its log.
+#[test]
+fn a_store_does_not_leave_its_log_behind_for_a_separate_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("data");
+    let log = folder.path().join("log");
+    let flags = ["--wal-dir", log.to_str().unwrap()];
+
+    let node = Node::start(&data, &[]);
+    assert_eq!(node.connect().call(&["SET", "k", "v"]), Reply::ok());
+    node.kill();
+
+    let error =
+        refused(&run(kvorum(&[]).arg("--data").arg(&data).args(flags).args(["--resp", "127.0.0.1:0"])));
+    assert!(error.contains("move its files"), "{error}");
+
+    std::fs::remove_dir_all(&log).unwrap();
+    std::fs::rename(data.join("wal"), &log).unwrap();
+    assert_eq!(Node::start(&data, &flags).connect().call(&["GET", "k"]), Reply::bulk("v"));
+}
