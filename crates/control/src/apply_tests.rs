@@ -73,7 +73,7 @@ fn shards_of_a_namespace_get_members_when_it_is_used() {
     assert_eq!(map.groups.len(), 2);
     refused(map.apply(&Change::Activate { id: 20 }), "no namespace");
     refused(map.apply(&Change::DropNamespace { id: 20 }), "no namespace");
-    refused(map.apply(&Change::DropNamespace { id: 0 }), "from the start");
+    refused(map.apply(&Change::DropNamespace { id: 0 }), "built-in namespace");
 }
 
 #[test]
