@@ -3,25 +3,45 @@
 use crate::client::encode;
 use crate::full_disks::start_cluster;
 use crate::http::ask;
+use kvorum_engine::fs::sim::SimFs;
 use kvorum_testkit::until;
+use parking_lot::RwLock;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::mpsc;
 use std::time::Duration;
+
+/// Long enough for a node to regard its disk as slow after one sync.
+const SYNC_TIME: Duration = Duration::from_millis(100);
+
+/// Makes every sync of the log slow, and lets it wait while `gate` is locked for writing.
+///
+/// While its disk is fast, a node syncs on the threads that serve requests, so a sync that waited would stop the reads.
+#[expect(clippy::disallowed_methods, reason = "the pause is the latency of the disk")]
+fn slow_down(disk: &SimFs, gate: Arc<RwLock<()>>) {
+    let same_disk = disk.clone();
+    disk.slow_sync(".wal", Duration::ZERO, move || {
+        slow_down(&same_disk, Arc::clone(&gate));
+        std::thread::sleep(SYNC_TIME);
+        drop(gate.read());
+    });
+}
 
 /// Regression test: the route dropped the label of `GETV`, which says that a value can still be lost.
 #[test]
 fn the_json_route_does_not_return_a_value_before_it_is_committed() {
     let (cluster, disks) = start_cluster();
-    let mut reader = cluster.connect(0);
-    reader.script(&[("SET k before", "+OK|")]);
-
-    let mut releases = Vec::new();
+    let gate = Arc::new(RwLock::new(()));
     for disk in &disks {
-        let (release, released) = mpsc::channel::<()>();
-        disk.slow_sync(".wal", Duration::ZERO, move || _ = released.recv());
-        releases.push(release);
+        slow_down(disk, Arc::clone(&gate));
     }
 
+    // Each node measures its disk with these writes.
+    let mut reader = cluster.connect(0);
+    for _ in 0..5 {
+        until("the key is written", || reader.call("SET k before") == "+OK|");
+    }
+
+    let closed_gate = gate.write();
     let mut writer = cluster.connect(1);
     writer.send(&encode(&[b"SET", b"k", b"pending"]));
     until("the write is pending", || reader.call("GETV k").contains("pending"));
@@ -38,6 +58,10 @@ fn the_json_route_does_not_return_a_value_before_it_is_committed() {
             reader.call("GETV k");
         }
         may_commit.store(true, SeqCst);
-        drop(releases);
+        drop(closed_gate);
     });
+
+    for disk in &disks {
+        disk.withdraw_slow_sync();
+    }
 }
