@@ -46,6 +46,8 @@ pub(crate) struct Connection {
     socket: Socket,
     /// Whether Ctrl-C ends the wait for a reply.
     is_interruptible: bool,
+    /// The push messages that have arrived ahead of a reply.
+    messages: Vec<Reply>,
 }
 
 /// Appends a command in the Redis protocol.
@@ -105,7 +107,7 @@ impl Connection {
 
         socket.set_read_timeout(within)?;
         let is_interruptible = within.is_none() && interrupt::is_caught();
-        Ok(Connection { stream: BufReader::new(stream), socket, is_interruptible })
+        Ok(Connection { stream: BufReader::new(stream), socket, is_interruptible, messages: Vec::new() })
     }
 
     /// Sets the timeout for later replies.
@@ -113,12 +115,27 @@ impl Connection {
         self.socket.set_read_timeout(Some(time))
     }
 
-    /// Sends a command and reads its reply.
+    /// Sends a command and reads its reply. Push messages that precede it are kept for `take_messages`.
     pub(crate) fn call(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<Reply> {
         let mut bytes = Vec::new();
         encode(words, &mut bytes);
         self.send(&bytes)?;
-        self.read()
+
+        // In RESP3, the commands that begin or end a subscription have a push message as their reply.
+        let name = words.first().map(|word| word.as_ref().to_ascii_uppercase()).unwrap_or_default();
+        let expects_push = name.ends_with(b"SUBSCRIBE");
+        loop {
+            let reply = self.read()?;
+            if expects_push || !matches!(reply, Reply::Push(_)) {
+                return Ok(reply);
+            }
+            self.messages.push(reply);
+        }
+    }
+
+    /// Returns the push messages that `call` has skipped.
+    pub(super) fn take_messages(&mut self) -> Vec<Reply> {
+        std::mem::take(&mut self.messages)
     }
 
     /// Sends encoded commands.

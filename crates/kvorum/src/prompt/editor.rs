@@ -120,6 +120,10 @@ fn make_folder(path: &Path) -> std::io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
+/// The settings of Redis and Valkey whose values are passwords.
+const PASSWORD_SETTINGS: [&str; 5] =
+    ["requirepass", "masterauth", "primaryauth", "tls-key-file-pass", "tls-client-key-file-pass"];
+
 /// Returns whether a line may contain a password.
 fn has_password(line: &str) -> bool {
     let words = words::split(line.as_bytes());
@@ -137,7 +141,7 @@ fn has_password(line: &str) -> bool {
     is(first, &["AUTH"])
         || is(first, &["HELLO", "MIGRATE"]) && later(&["AUTH", "AUTH2"])
         || is(first, &["ACL"]) && later(&["SETUSER"])
-        || is(first, &["CONFIG"]) && later(&["requirepass", "masterauth", "tls-key-file-pass"])
+        || is(first, &["CONFIG"]) && later(&PASSWORD_SETTINGS)
 }
 
 /// The source of completions and hints; `None` disables them.
@@ -209,6 +213,8 @@ mod tests {
             "HELLO 3 AUTH ada secret",
             "acl setuser ada on >secret",
             "CONFIG SET timeout 5 requirepass secret",
+            "CONFIG SET primaryauth secret",
+            "CONFIG SET tls-client-key-file-pass secret",
             "\"AUTH\" secret",
             "AUTH \"secret",
         ] {

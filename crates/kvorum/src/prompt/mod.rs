@@ -313,6 +313,15 @@ impl Prompt {
                 return if change.is_some() { Outcome::WrongContext } else { Outcome::Failed };
             }
         };
+
+        // A program that reads the output expects one reply for each command.
+        let messages = self.session.take_messages();
+        if self.form == OutputFormat::Typed {
+            for message in &messages {
+                self.print(message, &[]);
+            }
+        }
+
         self.print(&reply, words);
         if begun.elapsed() >= SLOW && self.form == OutputFormat::Typed {
             print_line!("({:.2}s)", begun.elapsed().as_secs_f64());

@@ -193,6 +193,11 @@ impl Session {
         }
     }
 
+    /// Returns the push messages that have arrived ahead of replies.
+    pub(super) fn take_messages(&mut self) -> Vec<Reply> {
+        self.connection.as_mut().map(Connection::take_messages).unwrap_or_default()
+    }
+
     /// The next message of a subscription or of `MONITOR`.
     pub(super) fn next(&mut self) -> Result<Reply, String> {
         let connection = self.connection.as_mut().ok_or("there is no connection")?;

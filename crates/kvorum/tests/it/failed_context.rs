@@ -141,6 +141,19 @@ fn the_prompt_stops_at_a_failed_change() {
     }
 }
 
+/// Regression test: an invalidation was taken for a reply, so each later command was judged by the reply before its own.
+#[test]
+fn the_prompt_stops_at_a_failed_change_behind_a_push_message() {
+    let folder = tempfile::tempdir().unwrap();
+    let commands = "HELLO 3; CLIENT TRACKING ON; GET other; INCR other; SELECT 99; DEL k";
+    on_one_node_and_on_three(|node| {
+        assert_key_survives(node, &[commands], |commands| {
+            let (output, _) = piped(node.resp, folder.path(), &[], &lines(commands));
+            assert!(output.contains("wrong context"), "{output}");
+        });
+    });
+}
+
 #[test]
 fn the_commands_behind_a_temporary_failure_may_be_retried() {
     let folder = tempfile::tempdir().unwrap();
