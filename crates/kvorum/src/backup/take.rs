@@ -18,7 +18,7 @@ use kvorum_node::backup::{self, Page};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal as _, Write as _};
 use std::os::fd::AsFd as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -72,7 +72,8 @@ fn request(
 /// earlier files are read first, so that damaged ones are replaced.
 fn to_directory(node: &NodeClient<'_>, target: &Path, partial: bool, verify_all: bool) -> Result<(), String> {
     // Check the target first, so that the node does not prepare a backup in vain.
-    let mut held = backup::held(&StdFs, target).map_err(|error| error.to_string())?;
+    let directory = follow_link(target)?;
+    let mut held = backup::held(&StdFs, &directory).map_err(|error| error.to_string())?;
     if partial && !held.text().is_empty() {
         return Err(format!(
             "{} contains a backup, and a partial one could replace it with less data: choose a new directory",
@@ -85,13 +86,25 @@ fn to_directory(node: &NodeClient<'_>, target: &Path, partial: bool, verify_all:
 
     let mut body = request(node, held.text(), partial)?;
     let meter = ProgressMeter::new("backup");
-    let received = backup::receive(&StdFs, &mut body, target, &held, &mut |done| meter.show(done));
+    let received = backup::receive(&StdFs, &mut body, &directory, &held, &mut |done| meter.show(done));
     meter.end();
 
     let page = received.map_err(|error| failed(node, &error))?;
     print_line!("backup of {} in {}: {}", node.address, target.display(), about(&page));
     tell!("{}", warnings(node, &page)?);
     Ok(())
+}
+
+/// Returns the directory that `target` points to if it is a symbolic link, and otherwise `target`. A backup is
+/// assembled beside its directory and then renamed, which works neither onto a link nor across file systems.
+fn follow_link(target: &Path) -> Result<PathBuf, String> {
+    // A trailing slash would hide the link.
+    let path = target.components().as_path();
+    if !path.is_symlink() {
+        return Ok(target.to_owned());
+    }
+
+    path.canonicalize().map_err(|error| format!("cannot follow the link {}: {error}", path.display()))
 }
 
 /// Writes a whole backup to standard output, encrypted if there are recipients. The summary goes to standard error.

@@ -96,6 +96,29 @@ fn flip(path: &Path, at: usize) {
     std::fs::write(path, bytes).expect("a file");
 }
 
+/// Regression test: the first backup tried to remove a symbolic link to an empty directory as if it were the
+/// directory, and later ones were assembled beside the link, which may be on another file system.
+#[test]
+fn a_backup_follows_a_symbolic_link_to_its_directory() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::start(&folder.path().join("data"), &[]);
+    fill(&node, 10);
+
+    for (name, suffix) in [("plain", ""), ("slash", "/")] {
+        let directory = folder.path().join(format!("{name}-directory"));
+        let link = folder.path().join(name);
+        std::fs::create_dir(&directory).unwrap();
+        std::os::unix::fs::symlink(&directory, &link).unwrap();
+
+        // The second backup replaces the first.
+        for _ in 0..2 {
+            succeeded(&backup(&node, &folder.path().join(format!("{name}{suffix}")), &[]));
+            assert!(link.is_symlink());
+            succeeded(&check(&directory));
+        }
+    }
+}
+
 /// Regression test: `kvorum check` failed on a checkpoint that was never opened, because it has no log yet.
 #[test]
 fn a_backup_under_load_contains_all_writes_acknowledged_before_it() {

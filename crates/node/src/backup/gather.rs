@@ -189,8 +189,11 @@ impl ClusterBackup {
 
         let mut missing = describe_shards(&map, &without_leader);
         let taken = self.take(&map, &by_store, &namespaces).await?;
-        for namespace in namespaces {
-            match Self::check_available(&map, namespace, &taken) {
+        let of_used = namespaces.iter().map(|namespace| Self::check_available(&map, *namespace, &taken));
+        let unused = map.available_namespaces().filter(|namespace| !namespaces.contains(namespace));
+        let of_unused = unused.map(|namespace| self.check_unused(&map, namespace));
+        for checked in of_used.chain(of_unused) {
+            match checked {
                 Err(AttemptFailure::Transient(reason)) if is_partial => missing.push(reason),
                 checked => checked?,
             }
@@ -320,6 +323,23 @@ impl ClusterBackup {
         }
 
         Ok(())
+    }
+
+    /// Checks that an available namespace for which no participant has trees is really unused. A node creates the
+    /// trees at its first request, so the absent nodes may be the only ones that have acknowledged writes.
+    fn check_unused(&self, map: &Map, namespace: u16) -> AttemptResult<()> {
+        let is_absent = |store: StoreId| !self.stores.contains(&store);
+        if map.has_copy_without(namespace, is_absent) {
+            return Ok(());
+        }
+
+        let absent = map.eligible().filter(|(store, _)| is_absent(*store));
+        let names: Vec<String> = absent.map(|(store, _)| name(map, store)).collect();
+        Err(AttemptFailure::Transient(format!(
+            "namespace {} may have entries only on {}, which cannot be reached",
+            namespace_name(map, namespace),
+            names.join(", ")
+        )))
     }
 
     /// Merges the manifests of all nodes' checkpoints into the manifest of the backup.

@@ -4,8 +4,10 @@ use super::available::{end, quorum, until};
 use super::*;
 use crate::Error;
 use crate::backup::{self, Held, Page};
+use kvorum_catalog::Mode;
+use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_engine::fs::StdFs;
-use kvorum_execute::consistency::Quorum;
+use kvorum_execute::consistency::{Consistency, Quorum};
 use kvorum_model::Reply;
 use kvorum_testkit::sized;
 use std::collections::HashSet;
@@ -177,6 +179,43 @@ fn a_backup_tolerates_a_dead_node_but_not_a_shard_without_a_leader() {
         assert!(why.contains("would be incomplete") && why.contains("has no leader"), "{why}");
         let (_, damages) = backup::inspect(&StdFs, &target, &mut |_| ()).unwrap();
         assert!(damages.is_empty(), "the last whole one stays");
+    });
+}
+
+/// Regression test: an available namespace counted as unused if no responding node had trees for it, even if its
+/// only replica was down.
+#[test]
+fn a_backup_is_refused_if_only_a_dead_node_has_an_available_namespace() {
+    run(async {
+        let mut world = World::new(3);
+        world.wait_for_leaders().await;
+        available::wait_until_connected(&world, 3).await;
+
+        let mut settings = NamespaceSettings::new(Mode::Available);
+        settings.replication = Some(1);
+        let single = world.node(0).namespaces().create("single", settings).await.unwrap().id;
+        for node in world.running() {
+            until("the namespace is known", node, || node.inner.namespaces.get(single.id()).is_some()).await;
+        }
+        let replies = available::execute(world.node(0), single, Consistency::default(), &["SET k v"]).await;
+        assert_eq!(replies, ["OK"]);
+
+        let holder = (0..3).find(|at| world.node(*at).inner.has_trees(single)).unwrap();
+        end(&mut world, holder, false).await;
+        world.wait_for_leaders().await;
+
+        let taker = world.node((holder + 1) % 3);
+        let target = world.dir.path().join("backup");
+        let begun = boot_time::now();
+        loop {
+            let refused = take_once(taker, &target).await;
+            let Err(Error::NotNow(why)) = refused else { panic!("{refused:?}") };
+            if why.contains(&format!("namespace single may have entries only on n{holder}")) {
+                break;
+            }
+            // On a busy machine, an election can be the first obstacle.
+            assert!(within_timeout(begun), "{why}");
+        }
     });
 }
 
