@@ -67,6 +67,18 @@ pub(crate) fn shown_key(words: &Words) -> Option<Vec<u8>> {
     words.get(1).filter(|_| begins_with_key(words)).cloned()
 }
 
+/// Returns the length of the longest key that a command may store, or 0 if there is none. Keys that it only reads or
+/// deletes are left out, because the target treats such a key as missing if it is too long.
+pub(crate) fn longest_stored_key(words: &Words) -> usize {
+    let slices: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+    let args = Args::new(&slices);
+    let Ok(spec) = resolve(args) else { return 0 };
+
+    let may_store = |access: &[&str]| access.iter().any(|flag| matches!(*flag, "RW" | "OW"));
+    let stored = spec.keys_with_access(args).filter(|(access, _)| may_store(access));
+    stored.map(|(_, key)| key.len()).max().unwrap_or(0)
+}
+
 /// Returns a command as a message may show it.
 pub(crate) fn shown_command(words: &Words) -> String {
     if begins_with_key(words) { printable(&words.join(&b' ')) } else { shown_name(words) + " …" }
@@ -131,12 +143,24 @@ pub(crate) fn assignment_name(words: &Words) -> Option<&'static str> {
 
 /// Returns the namespace that `MOVE` or `COPY … DB` writes to.
 pub(crate) fn other_namespace(words: &Words) -> Option<Namespace> {
-    let name = match words[0].as_slice() {
-        b"MOVE" => words.get(2),
-        b"COPY" => words.iter().skip(3).skip_while(|word| !word.eq_ignore_ascii_case(b"DB")).nth(1),
+    let index = other_namespace_index(words)?;
+    Some(printable(&words[index]).into())
+}
+
+/// Makes `MOVE` or `COPY … DB` write to `namespace`. Other commands stay as they are.
+pub(crate) fn replace_other_namespace(words: &mut Words, namespace: &str) {
+    if let Some(index) = other_namespace_index(words) {
+        words[index] = namespace.as_bytes().to_vec();
+    }
+}
+
+/// Returns the index of the argument that names the namespace which `MOVE` or `COPY … DB` writes to.
+fn other_namespace_index(words: &Words) -> Option<usize> {
+    match words[0].as_slice() {
+        b"MOVE" => (words.len() > 2).then_some(2),
+        b"COPY" => (4..words.len()).find(|index| words[index - 1].eq_ignore_ascii_case(b"DB")),
         _ => None,
-    };
-    Some(printable(name?).into())
+    }
 }
 
 /// Returns whether a command is sent by itself. Repeating such a command at once changes nothing.

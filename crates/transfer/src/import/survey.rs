@@ -4,10 +4,10 @@ use super::input::Input;
 use super::options::ImportOptions;
 use crate::data::recent::RecentKeys;
 use crate::data::record::{Item, describe_unsupported};
-use crate::data::translate::{other_namespace, shown_key};
+use crate::data::translate::{longest_stored_key, other_namespace, shown_key};
 use crate::error::{Result, fail};
 use crate::format::Format;
-use crate::remote::loader::Loader;
+use crate::remote::loader::{KEY_BYTES_MAX, Loader};
 use crate::report::{Observer, Progress};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,12 @@ pub(crate) struct Survey {
 pub(crate) fn within_limits(item: Item, loader: &Loader) -> Item {
     let exceeded = match &item {
         Item::Record(record) => loader.exceeded_limit(record.key.len(), record.value.longest_word()),
-        Item::Command(_, words) => loader.exceeded_limit(0, words.iter().map(Vec::len).max().unwrap_or(0)),
+        Item::Command(_, words) => {
+            let word_bytes = words.iter().map(Vec::len).max().unwrap_or(0);
+            // Finding the keys takes time, and is needless for almost all commands.
+            let key_bytes = if word_bytes > KEY_BYTES_MAX { longest_stored_key(words) } else { 0 };
+            loader.exceeded_limit(key_bytes, word_bytes)
+        }
         _ => None,
     };
 

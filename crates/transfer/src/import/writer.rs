@@ -4,7 +4,7 @@ use super::ledger::Ledger;
 use super::options::ImportOptions;
 use super::survey::within_limits;
 use crate::data::record::{Item, Namespace, Record, Words, describe_unsupported};
-use crate::data::translate::{assignment_name, delay_expiry};
+use crate::data::translate::{assignment_name, delay_expiry, replace_other_namespace};
 use crate::error::{Result, fail};
 use crate::remote::bookmark::describe_loss;
 use crate::remote::hold::{hold, release, require_empty};
@@ -125,7 +125,11 @@ impl<'o> Writer<'o> {
                 self.begin_loading()?;
                 self.loader.load_library(&code)?;
             }
-            Item::Command(namespace, words) => {
+            Item::Command(namespace, mut words) => {
+                // `--into` requires an input with one database, so a command can name only that one.
+                if let Some(into) = &self.into {
+                    replace_other_namespace(&mut words, into);
+                }
                 self.write_command(self.into.clone().unwrap_or(namespace), words)?;
             }
             Item::Unsupported { .. } if self.options.skip_unsupported => {

@@ -18,7 +18,7 @@ const LANES: u16 = 4;
 const BATCH_COMMANDS: usize = 2000;
 const BATCH_BYTES: usize = 256 << 10;
 const BATCHES_IN_FLIGHT: usize = 2;
-const KEY_BYTES_MAX: usize = 65_534;
+pub(crate) const KEY_BYTES_MAX: usize = 65_534;
 
 /// The results of writes that have not been counted yet.
 #[derive(Default)]

@@ -1,6 +1,6 @@
 //! Files that are ambiguous or too large, or that come from servers which the tests cannot run.
 
-use crate::process::Reply;
+use crate::process::{Reply, encode};
 use crate::rig::Rig;
 use std::os::unix::fs::FileExt as _;
 
@@ -39,6 +39,32 @@ fn a_string_beyond_the_limit_of_the_target_is_skipped_unread() {
     rig.write("in.rdb", snapshot(&[b"\0\x06bitmap\xc3\x01\x80\x20\0\0\0\xff", b"\0\x01a\x01b"]));
     rig.expect("import in.rdb", 1, "max_value), such as the key \"bitmap\"");
     rig.expect("import in.rdb --skip-unsupported", 0, "1 written, 0 expired, 0 rejected, 1 skipped");
+}
+
+/// Regression test: the check before the first write measured the keys of records, but not those of commands.
+#[test]
+fn a_command_that_writes_a_key_beyond_the_limit_is_found_before_the_first_write() {
+    let mut rig = Rig::new();
+    let longest = "k".repeat(65_534);
+    let long = "k".repeat(65_535);
+    let first = encode(&["SET", "a", "1"]);
+
+    for words in [&["SET", &long, "1"][..], &["MSET", "b", "1", &long, "1"], &["RENAME", "a", &long]] {
+        rig.write("in.resp", [first.clone(), encode(words)].concat());
+        rig.expect("import in.resp", 1, "1 × key of more than 65534 bytes");
+        assert_eq!(rig.call("DBSIZE"), Reply::Integer(0));
+    }
+
+    // The limit does not apply to values, and `DEL` must still delete its other keys.
+    let commands = [
+        first,
+        encode(&["SET", &long, "1"]),
+        encode(&["SET", &longest, &long]),
+        encode(&["DEL", &long, "a"]),
+    ];
+    rig.write("in.resp", commands.concat());
+    rig.expect("import in.resp --skip-unsupported", 0, "3 written, 0 expired, 0 rejected, 1 skipped");
+    assert_eq!(rig.call("EXISTS a"), Reply::Integer(0));
 }
 
 #[test]
@@ -92,5 +118,25 @@ fn a_record_that_exceeds_the_memory_of_the_program_is_refused() {
 
         assert_eq!(output.status.code(), Some(1), "{output:?}");
         assert!(String::from_utf8_lossy(&output.stderr).contains("ulimit"), "{output:?}");
+    }
+}
+
+/// Regression test: `--into` replaced the selected database, but not the same database in `COPY … DB` and `MOVE`, so
+/// these commands wrote to another namespace.
+#[test]
+fn a_command_that_names_its_own_database_stays_in_the_namespace_of_the_import() {
+    let mut rig = Rig::new();
+    rig.write("copy.resp", "SELECT 3\nSET a 1\nCOPY a b DB 3\nSET c 2\nCOPY a c REPLACE db 3\n");
+    rig.expect("import copy.resp --into 5", 0, "4 written");
+
+    rig.write("move.resp", "SELECT 3\nMOVE a 3\n");
+    rig.expect("import move.resp --into 5", 2, "source and destination objects are the same");
+
+    rig.call("SELECT 3");
+    assert_eq!(rig.call("DBSIZE"), Reply::Integer(0));
+
+    rig.call("SELECT 5");
+    for key in ["a", "b", "c"] {
+        assert_eq!(rig.call(&format!("GET {key}")), Reply::bulk("1"), "{key}");
     }
 }
