@@ -51,6 +51,8 @@ impl Digests {
     /// digests. Reports a member that differs from at least `majority` members that agree, or reports once that all
     /// `voters` have replied and no majority agrees. `needs_majority` is false only in tests that disable that
     /// rule.
+    ///
+    /// The positions from `voters` on are those of learners, whose digests are checked but count in no majority.
     pub(crate) fn vote(
         &mut self,
         commit_index: OpId,
@@ -68,8 +70,9 @@ impl Digests {
         }
         vote.votes.push((position, digest));
 
-        let count = |digest: Digest| vote.votes.iter().filter(|(_, other)| *other == digest).count();
-        let most_common = vote.votes.iter().map(|(_, digest)| *digest).max_by_key(|digest| count(*digest));
+        let of_voters = || vote.votes.iter().filter(|(position, _)| *position < voters);
+        let count = |digest: Digest| of_voters().filter(|(_, other)| *other == digest).count();
+        let most_common = of_voters().map(|(_, digest)| *digest).max_by_key(|digest| count(*digest));
         let Some(most_common) = most_common else { return Verdict::Fine };
         let Some(&(divergent, _)) = vote.votes.iter().find(|(_, digest)| *digest != most_common) else {
             return Verdict::Fine;
@@ -78,7 +81,7 @@ impl Digests {
         if count(most_common) >= majority || !needs_majority {
             vote.votes.retain(|(position, _)| *position != divergent);
             Verdict::Divergent(divergent)
-        } else if vote.votes.len() >= voters && !vote.alarmed {
+        } else if of_voters().count() >= voters && !vote.alarmed {
             vote.alarmed = true;
             Verdict::NoMajority
         } else {

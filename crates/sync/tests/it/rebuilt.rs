@@ -1,7 +1,9 @@
 //! A member whose digest differs from the majority's is detected, rebuilt, and then counts in majorities
 //! again.
 
-use kvorum_sync::{Digest, Input, Item, Message, Promise, ReplicaState, RoleName};
+use kvorum_sync::{
+    Alarm, Digest, Durable, Effect, Input, Item, Members, Message, Promise, ReplicaState, RoleName,
+};
 
 use crate::group::{Group, config, item, op, store};
 
@@ -70,4 +72,44 @@ fn a_former_leader_asks_for_a_successor_until_one_is_nominated() {
     group.nominate(3, 2, &[1, 2, 3]);
     group.settle();
     assert!(group.leads(3) && group.replica(1).is_idle());
+}
+
+/// Regression test: the digest of a learner counted in the majority, so a learner and one of three voters could
+/// quarantine a correct replica.
+#[test]
+fn the_digest_of_a_learner_is_checked_but_counts_in_no_majority() {
+    // Each report is a member and the offset of its digest from the leader's. Member 4 is the learner.
+    let quarantined_after = |reports: &[(u64, u64)]| {
+        let mut group = Group::led(&config());
+        group.add(4, &config(), Durable::default());
+        group.input(1, Input::Learners(Members::of(&[store(4)])));
+        group.settle();
+
+        group.propose(1, &[]).unwrap();
+        group.run();
+        group.now = group.now.after_micros(1_000);
+        group.input(1, Input::Tick);
+        group.network.clear();
+        group.reported(1);
+
+        let epoch = group.replica(1).epoch();
+        let own = group.replica(1).applied().digest.0;
+        for (from, offset) in reports {
+            let message = Message::Reached { epoch, commit_index: op(1, 1), digest: Digest(own + offset) };
+            group.input(1, Input::Message { from: store(*from), message });
+        }
+        assert!(group.leads(1), "{reports:?}");
+
+        let alarms = group.member(1).reported.iter().filter_map(|effect| match effect {
+            Effect::Alarm(Alarm::Quarantined(member, _)) => Some(member.0),
+            Effect::Alarm(alarm) => panic!("{alarm:?} after {reports:?}"),
+            _ => None,
+        });
+        alarms.collect::<Vec<u64>>()
+    };
+
+    assert!(quarantined_after(&[(3, 1), (4, 1)]).is_empty(), "the learner agrees with a follower");
+    assert!(quarantined_after(&[(3, 1), (4, 0)]).is_empty(), "the learner agrees with the leader");
+    assert!(quarantined_after(&[(3, 1), (4, 2)]).is_empty(), "a voter has yet to reply");
+    assert_eq!(quarantined_after(&[(4, 1), (2, 0)]), [4]);
 }
