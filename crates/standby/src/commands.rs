@@ -145,7 +145,10 @@ impl Site {
             if link.role.access().delays_writes() {
                 return Err(wrong_role(&info, "wait for the end of the switch"));
             }
-            link.standbys.remove(chosen_standby(&info, standby)?);
+
+            // If the two are linked again, an old promotion between them must not decide which one is the primary.
+            let lineage = link.standbys.remove(chosen_standby(&info, standby)?);
+            link.fork = link.fork.filter(|fork| Some(fork.other.lineage) != lineage);
             self.set_link(&info, link).await
         })
     }

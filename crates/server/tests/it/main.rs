@@ -63,6 +63,7 @@ mod shutdown;
 mod slow_log;
 mod slow_path;
 mod stalls;
+mod standby_links;
 mod stream_trimming;
 mod streams;
 mod temporary_refusals;

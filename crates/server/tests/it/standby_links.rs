@@ -1,0 +1,38 @@
+//! Links between namespaces of different clusters.
+
+use crate::client::{TestServer, start};
+use crate::cluster::Cluster;
+use kvorum_testkit::until;
+
+/// Makes database 0 of `standby` follow that of `source`, and waits until `value` has been replicated.
+fn link(source: &TestServer, standby: &TestServer, value: &str) {
+    let add = format!("STANDBY ADD redis://{}/0", standby.resp);
+    let follow = format!("STANDBY FOLLOW redis://{}/0 REPLACE", source.resp);
+    source.connect().script(&[(&add, "+OK|")]);
+    standby.connect().script(&[(&follow, "+OK|")]);
+
+    let mut reader = standby.connect();
+    until("the standby has its copy", || reader.call("STANDBY STATUS").contains("role|$7|standby|"));
+    source.connect().script(&[(&format!("SET key {value}"), "+OK|")]);
+    until("the write is replicated", || reader.call("GET key").contains(value));
+}
+
+fn check_linking_again(source: &TestServer, standby: &TestServer) {
+    link(source, standby, "first");
+
+    source.connect().script(&[("STANDBY REMOVE", "+OK|")]);
+    let mut client = standby.connect();
+    client.script(&[("STANDBY PROMOTE", "+OK|")]);
+    until("the promotion is complete", || client.call("SET own 1") == "+OK|");
+    client.script(&[("STANDBY REMOVE", "+OK|")]);
+
+    link(source, standby, "second");
+}
+
+/// Regression test: the promotion of a removed standby superseded its source when they were linked again, so that
+/// neither accepted writes.
+#[test]
+fn separated_namespaces_can_be_linked_again() {
+    check_linking_again(&start(), &start());
+    check_linking_again(Cluster::new().server(0), &start());
+}
