@@ -93,9 +93,10 @@ impl CommandEnv<'_> {
             }
 
             self.local.write_sizes.note(spec, args, || effects_bytes(effects));
-            // For eviction, a write counts as a use of its key.
-            let written_keys = effects.as_slice().iter().filter_map(key_and_expiry);
-            self.local.namespaces.note_writes(self.namespace, written_keys, self.now_ms);
+            if spec.counts_as_use() {
+                let written_keys = effects.as_slice().iter().filter_map(key_and_expiry);
+                self.local.namespaces.note_writes(self.namespace, written_keys, self.now_ms);
+            }
         }
         Ok(reply)
     }

@@ -59,7 +59,7 @@ impl Table {
         args: Args<'_>,
         now_ms: impl FnOnce() -> u64,
     ) {
-        if self.recording_uses(id).is_some() && !spec.flags.has(Flags::KEEPS_IDLE) && !spec.runs_scripts() {
+        if self.recording_uses(id).is_some() && spec.counts_as_use() {
             let now_ms = now_ms();
             for key in spec.keys_of(args) {
                 self.last_uses.note(id.id(), key, now_ms);

@@ -396,6 +396,13 @@ impl CommandSpec {
         matches!((self.group, self.run), (Group::Scripting, Run::Data(_)))
     }
 
+    /// Returns whether the command counts as a use of its keys, for eviction and `OBJECT IDLETIME`. A script uses keys
+    /// only through its commands.
+    #[inline]
+    pub fn counts_as_use(&self) -> bool {
+        !self.flags.has(Flags::KEEPS_IDLE) && !self.runs_scripts()
+    }
+
     /// Returns whether this is the internal command for a whole `MULTI` block.
     #[inline]
     pub fn is_block(&self) -> bool {

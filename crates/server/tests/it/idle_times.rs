@@ -79,3 +79,28 @@ fn a_read_of_the_past_records_the_present_as_its_time() {
     client.script(&[(&format!("ASOF CURSOR {cursor}"), "+OK|"), ("GET k", "$1|1|"), ("ASOF NOW", "+OK|")]);
     assert_used_since(&mut client, "k", used_at);
 }
+
+fn check_reaped_hashes(server: &TestServer) {
+    let mut client = server.connect();
+    let cases = [("{h}1", "REAP {h}1"), ("{h}2", "EVAL return(redis.call('REAP',KEYS[1])) 1 {h}2")];
+    for (key, _) in cases {
+        assert_eq!(client.call(&format!("HSET {key} a 1 b 2")), ":2|");
+        assert_eq!(client.call(&format!("HPEXPIRE {key} 100 FIELDS 1 a")), "*1|:1|");
+    }
+
+    for (key, reap) in cases {
+        let idle_time = format!("OBJECT IDLETIME {key}");
+        until("the hash becomes idle", || number(&mut client, &idle_time) >= 2);
+
+        // The node's own sweep may have removed the field already.
+        assert!(number(&mut client, reap) <= 1, "{reap}");
+        assert!(number(&mut client, &idle_time) >= 2, "{reap}");
+    }
+}
+
+/// Regression test: every write counted as a use of its key, even that of a command with `KEEPS_IDLE`.
+#[test]
+fn removing_expired_fields_is_no_use_of_a_hash() {
+    check_reaped_hashes(&start());
+    check_reaped_hashes(Cluster::new().server(1));
+}
