@@ -88,6 +88,8 @@ pub(super) struct AuthenticatedRequest<B> {
     rights: Arc<Rights>,
     /// Whether this request is a new login on its connection.
     pub(super) is_login: bool,
+    /// Whether the request has no valid credentials, and was admitted because its route needs none.
+    pub(super) is_anonymous: bool,
 }
 
 impl<B> AuthenticatedRequest<B> {
@@ -133,12 +135,15 @@ pub(super) fn admit<B>(
         }
     }
 
+    let mut is_anonymous = false;
     let (rights, is_login) = match origin.authenticate() {
         Ok(login) => (login.rights, login.is_new),
-        // Health probes send no password. They learn only whether the node is serving.
-        Err(_) if is_health_check => (Arc::default(), false),
-        // The console's files hold no data; its login page asks for the password.
-        Err(_) if console::has(head.uri.path()) || home::is_asked_for(&head) => (Arc::default(), false),
+        // Health probes send no password, and learn only whether the node is serving. The console's files hold no data,
+        // and its login page asks for the password.
+        Err(refused) if is_health_check || console::has(head.uri.path()) || home::is_asked_for(&head) => {
+            is_anonymous = refused.status == StatusCode::UNAUTHORIZED;
+            (Arc::default(), false)
+        }
         // A login request carries its password in the body, so its route checks it.
         Err(refused)
             if head.uri.path() == "/v1/session"
@@ -149,7 +154,7 @@ pub(super) fn admit<B>(
         }
         Err(refused) => return Err(refused),
     };
-    Ok(AuthenticatedRequest { head, body, rights, is_login })
+    Ok(AuthenticatedRequest { head, body, rights, is_login, is_anonymous })
 }
 
 /// The authority that the request is for. An absolute URI takes precedence over `Host`, of which

@@ -112,6 +112,11 @@ pub(crate) async fn serve(
     }
 }
 
+/// Marks the response to a request that was served without valid credentials. A wrong password counts there too, because
+/// the right one can change the response.
+#[derive(Clone)]
+struct Anonymous;
+
 /// Handles a request and records it in the metrics and the logs.
 async fn answer_and_record(
     shared: &Arc<Shared>,
@@ -139,7 +144,8 @@ async fn answer_and_record(
         slow_log::note(shared, &finished, account.peer(), begun.elapsed());
     }
 
-    if gives_password && response.status() == StatusCode::UNAUTHORIZED {
+    let is_anonymous = response.extensions().get::<Anonymous>().is_some();
+    if gives_password && (is_anonymous || response.status() == StatusCode::UNAUTHORIZED) {
         record_failed_login(shared, account.peer());
         tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
     }
@@ -224,7 +230,9 @@ async fn answer(
     // Read the change counter of the settings and users before the data itself, so that a cached login is
     // never tagged with a newer counter value than the data that it was checked against.
     let generation = shared.generation();
-    let answered = match auth::admit(&shared.settings(), &shared.acl.table(), generation, request) {
+    let admitted = auth::admit(&shared.settings(), &shared.acl.table(), generation, request);
+    let is_anonymous = admitted.as_ref().is_ok_and(|admitted| admitted.is_anonymous);
+    let answered = match admitted {
         Ok(admitted) => {
             if admitted.is_login {
                 let event = audit::Event::new("login").with("user", admitted.user());
@@ -236,6 +244,9 @@ async fn answer(
         Err(refused) => Err(refused),
     };
     let mut response = answered.unwrap_or_else(|refusal| in_route_format(refusal).into_response());
+    if is_anonymous {
+        response.extensions_mut().insert(Anonymous);
+    }
 
     // Values may be any bytes, and a browser must not interpret them as a page.
     let headers = response.headers_mut();

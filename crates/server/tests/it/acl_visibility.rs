@@ -67,6 +67,20 @@ fn broadcast_invalidations_cover_only_keys_that_the_user_may_read() {
     assert_eq!(user.reply(), ">2|$10|invalidate|*1|$5|other|");
 }
 
+/// Regression test: a probe shows more to a user who has logged in, so passwords could be guessed there unnoticed.
+#[test]
+fn a_wrong_password_is_counted_where_none_is_needed() {
+    let server = start();
+    let mut admin = server.connect();
+    admin.script(&[("CONFIG SET requirepass secret", "+OK|"), ("AUTH secret", "+OK|")]);
+
+    assert_eq!(ask(&server, "GET /healthz", "", b"").0, 200);
+    assert_eq!(admin.call("ACL LOG"), "*0|");
+
+    assert_eq!(ask(&server, "GET /healthz", "Authorization: Basic dTpx\r\n", b"").0, 200);
+    assert!(admin.call("ACL LOG").contains("reason|$4|auth|"));
+}
+
 #[test]
 fn script_denials_logins_and_checkpoints_are_logged() {
     let folder = tempfile::tempdir().unwrap();
