@@ -83,3 +83,36 @@ fn every_write_with_an_unknown_outcome_is_counted() {
     assert!(status == 200 && String::from_utf8(replies).unwrap().contains("UNKNOWN"));
     assert!(has_counted(3));
 }
+
+/// Regression test: a listing took the error of a read for an absent key, and showed the key with version 0.
+#[test]
+fn a_listing_fails_if_the_details_of_a_key_cannot_be_read() {
+    let mut cluster = Cluster::new();
+    let put = "PUT /v0/entity?id=x&ack=3&from=3";
+    until("all replicas accept a write", || ask(cluster.server(0), put, "", b"v").0 == 201);
+    cluster.stop(2);
+
+    let list = |ack: u32| {
+        let line = format!("GET /v1/ns/entity/keys?details=true&ack={ack}&from=3");
+        ask(cluster.server(0), &line, "", b"")
+    };
+    until("two replicas suffice for a listing", || list(2).0 == 200);
+
+    let (status, _, body) = list(3);
+    assert_eq!(status, 504, "{}", String::from_utf8_lossy(&body));
+}
+
+/// Regression test: a cluster refused all commands that were pipelined with the write.
+#[test]
+fn a_request_id_fails_only_its_own_write() {
+    let cluster = Cluster::new();
+    for server in [&crate::client::start(), cluster.server(0)] {
+        let mut client = server.connect();
+        client.script(&[("SELECT entity", "+OK|")]);
+        until("the namespace accepts writes", || client.call("SET a 0") == "+OK|");
+
+        let lines = ["CLIENT REQUESTID x", "GET a", "SET a 1", "SET b 1", "GET a"];
+        let replies = crate::temporary_refusals::pipeline(&mut client, &lines);
+        assert_eq!(replies, ["+OK|", "$1|0|", "-ERR request ids need a strong namespace|", "+OK|", "$1|0|"]);
+    }
+}

@@ -175,7 +175,9 @@ impl Node {
 
             let alike = self.leading_alike(&router, first.namespace.mode(), rest);
             if first.namespace.mode() == Mode::Available {
-                replies.extend(Box::pin(self.serve_available(cluster, session, alike)).await);
+                // The write that gets the request id is refused, which must not affect its neighbours.
+                let served = if session.request_id.is_some() { std::slice::from_ref(first) } else { alike };
+                replies.extend(Box::pin(self.serve_available(cluster, session, served)).await);
                 continue;
             }
             replies.extend(self.serve_keys(&router, session, alike, None).await);

@@ -5,7 +5,7 @@ use crate::acl::KeyVisibility;
 use crate::http::answer::ShortResponse;
 use crate::http::body::Body;
 use crate::http::consistency::consistency;
-use crate::http::execute::{Job, error_response, run};
+use crate::http::execute::{Job, error_response, refusal, run};
 use crate::http::other_nodes::number_within;
 use crate::http::permit::Caller;
 use crate::http::query::Query;
@@ -158,7 +158,7 @@ async fn has_visible_key(
 }
 
 /// Returns the keys with their type, size, time to live and version. Details that the listing lacks are
-/// fetched with commands.
+/// fetched with commands. Fails if one of them does, because its key would otherwise appear to be deleted.
 async fn detailed(
     caller: &Caller<'_>,
     job: Job<'_>,
@@ -177,6 +177,9 @@ async fn detailed(
         .collect();
     let commands: Vec<&[&[u8]]> = words.iter().map(Vec::as_slice).collect();
     let replies = run(caller.shared, job, &commands).await?.unwrap_or_default();
+    if let Some(error) = replies.iter().find_map(Reply::error) {
+        return Err(refusal(error.clone()));
+    }
 
     let now_ms = caller.shared.node.now_ms();
     let replies_per_key = if is_available { 2 } else { 1 };
