@@ -168,6 +168,17 @@ fn a_server_without_persistence_starts_empty() {
     assert_eq!(stores.count(), 2);
 }
 
+/// Regression test: no database was changed if the selected one already had the value.
+#[test]
+fn maxmemory_applies_to_all_databases() {
+    let directory = Directory::new();
+    let _server = directory.start("");
+    assert_eq!(directory.cli("namespace set 3 max-size 5MiB"), "OK");
+
+    assert_eq!(directory.cli("config set maxmemory 0"), "OK");
+    assert_eq!(directory.cli("-n 3 config get maxmemory"), "maxmemory\n0");
+}
+
 #[test]
 fn removed_directives_lose_their_effect() {
     let directory = Directory::new();

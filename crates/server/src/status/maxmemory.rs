@@ -28,11 +28,11 @@ pub(crate) fn pairs(shared: &Shared, namespace: NamespaceId) -> [(&'static str, 
     [(LIMIT, limit.to_string()), (POLICY, policy.name().to_owned())]
 }
 
-/// Returns the change that `CONFIG SET name value` asks for, or why it is invalid. The current value is no
-/// change, so that tools can write back what they have read, whatever the cluster version.
+/// Returns the change that `CONFIG SET name value` asks for, or why it is invalid. A value that all `namespaces`
+/// have is no change, so that tools can write back what they have read, whatever the cluster version.
 pub(crate) fn change(
     shared: &Shared,
-    namespace: NamespaceId,
+    namespaces: &[NamespaceId],
     name: &str,
     value: &[u8],
 ) -> Result<Option<NamespaceChange>, String> {
@@ -43,9 +43,13 @@ pub(crate) fn change(
         NamespaceChange::Eviction(parse_policy(text)?)
     };
 
-    let current = settings(shared, namespace).ok_or("the selected namespace was dropped")?;
-    let changed = current.with(std::slice::from_ref(&change)).map_err(|error| error.to_string())?;
-    Ok((changed != current).then_some(change))
+    let mut has_effect = false;
+    for namespace in namespaces {
+        let current = settings(shared, *namespace).ok_or("the selected namespace was dropped")?;
+        let changed = current.with(std::slice::from_ref(&change)).map_err(|error| error.to_string())?;
+        has_effect |= changed != current;
+    }
+    Ok(has_effect.then_some(change))
 }
 
 fn settings(shared: &Shared, namespace: NamespaceId) -> Option<NamespaceSettings> {

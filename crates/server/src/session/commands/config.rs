@@ -6,7 +6,7 @@ use crate::session::Session;
 use crate::status::configuration::{self, Entry};
 use crate::status::maxmemory;
 use kvorum_model::{Args, Case, ErrorReply, EventClasses, Reply, SessionCommand, glob_match};
-use kvorum_node::NamespaceChange;
+use kvorum_node::{NamespaceChange, NamespaceId};
 
 impl Session {
     /// `CONFIG GET pattern …`: the matching settings, each once.
@@ -147,15 +147,16 @@ impl Session {
         Ok(())
     }
 
-    /// Parses `maxmemory` and `maxmemory-policy`, and checks them against the selected namespace. Returns the
-    /// changes of its settings, each with the name that the client has used.
+    /// Parses `maxmemory` and `maxmemory-policy`, and checks them against the namespaces that they apply to. Returns
+    /// the changes of their settings, each with the name that the client has used.
     fn limit_changes(
         &self,
         pairs: &[&[&[u8]; 2]],
     ) -> Result<Vec<(&'static str, NamespaceChange)>, ErrorReply> {
+        let namespaces = self.limited_namespaces();
         let mut changes = Vec::new();
         for (name, value) in pairs.iter().filter_map(|[name, value]| Some((maxmemory::find(name)?, value))) {
-            let change = maxmemory::change(&self.shared, self.namespace, name, value);
+            let change = maxmemory::change(&self.shared, &namespaces, name, value);
             if let Some(change) = change.map_err(|reason| failed(name, &reason))? {
                 changes.push((name, change));
             }
@@ -163,8 +164,23 @@ impl Session {
         Ok(changes)
     }
 
-    /// Applies changes of `maxmemory` and `maxmemory-policy` to the selected namespace. If that is a numbered database
-    /// and `limits_all_databases` is set, they apply to all numbered databases, which the user must be allowed to use.
+    /// Returns whether `maxmemory` and `maxmemory-policy` apply to all numbered databases instead of the selected one.
+    fn limits_all_databases(&self) -> bool {
+        let selected = self.shared.node.current(self.namespace);
+        self.settings.limits_all_databases && self.shared.node.namespaces().databases().contains(&selected)
+    }
+
+    /// Returns the namespaces that `maxmemory` and `maxmemory-policy` apply to.
+    fn limited_namespaces(&self) -> Vec<NamespaceId> {
+        if self.limits_all_databases() {
+            self.shared.node.namespaces().databases()
+        } else {
+            vec![self.shared.node.current(self.namespace)]
+        }
+    }
+
+    /// Applies changes of `maxmemory` and `maxmemory-policy`. The user must be allowed to use all namespaces that they
+    /// apply to.
     async fn set_limits(&self, changes: Vec<(&'static str, NamespaceChange)>) -> Result<(), ErrorReply> {
         let (names, changes): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
         if changes.is_empty() {
@@ -172,10 +188,8 @@ impl Session {
         }
 
         let namespaces = self.shared.node.namespaces();
-        let selected = self.shared.node.current(self.namespace);
-        let databases = namespaces.databases();
-        let is_for_all = self.settings.limits_all_databases && databases.contains(&selected);
-        let ids = if is_for_all { databases } else { vec![selected] };
+        let is_for_all = self.limits_all_databases();
+        let ids = self.limited_namespaces();
         let targets: Vec<_> = ids.into_iter().map(|id| self.shared.name_of(id)).collect();
 
         if is_for_all
