@@ -16,7 +16,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, oneshot};
 
 /// The maximum number of concurrent evaluations. Long commands take at most half of them.
-const THREADS_MAX: usize = 8;
+const THREADS_MAX: usize = 16;
 
 /// Only the blocking threads of this runtime are used. Evaluations wait for the threads that read for other nodes, so
 /// two nodes could deadlock if both kinds of work shared a pool.
