@@ -270,7 +270,7 @@ pub(crate) fn program() -> clap::Command {
         .subcommand(config)
         .subcommands([backup, restore, check, load])
         .subcommand(prompt::command().args(flags_of(&["resp", "requirepass", "requirepass_file"])).args_override_self(true))
-        .subcommand(crate::ready::command().args(flags_of(&["http", "tls_authority", "tls_server_name", "tls_skip_verify"])).args_override_self(true))
+        .subcommand(crate::ready::command().args(flags_of(&["http", "tls_authority", "tls_certificate", "tls_key", "tls_server_name", "tls_skip_verify"])).args_override_self(true))
         .subcommand(crate::diagnose::command().args(http_flags(&[])).args_override_self(true))
         .subcommands(crate::transfer::commands(flags_of))
         .subcommands(cluster_subcommands())

@@ -162,6 +162,12 @@ fn queries_find_their_documents() {
     }
 }
 
+/// Regression test: a Greek word in capitals did not match the same word in small letters, which ends in another sigma.
+#[test]
+fn a_final_sigma_equals_the_other_forms() {
+    assert_eq!(crate::text::lower_case("ΟΔΟΣ".as_bytes()), crate::text::lower_case("οδος".as_bytes()));
+}
+
 #[test]
 fn the_first_dialect_has_another_precedence() {
     let both =

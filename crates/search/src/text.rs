@@ -76,9 +76,14 @@ pub(crate) fn lower_case(text: &[u8]) -> Cow<'_, [u8]> {
 
     match std::str::from_utf8(text) {
         // Each character is converted by itself, so that the result for a prefix is a prefix of the result.
-        Ok(text) => Cow::Owned(text.chars().flat_map(char::to_lowercase).collect::<String>().into_bytes()),
+        Ok(text) => Cow::Owned(text.chars().flat_map(fold_case).collect::<String>().into_bytes()),
         Err(_) => Cow::Owned(text.to_ascii_lowercase()),
     }
+}
+
+/// Converts a character to lower case. Greek has a second small sigma for the end of a word, which becomes the usual one.
+fn fold_case(character: char) -> std::char::ToLowercase {
+    if character == 'ς' { 'σ'.to_lowercase() } else { character.to_lowercase() }
 }
 
 /// Returns the form in which a word is compared.

@@ -21,7 +21,7 @@ const NAMED_MAX = 12;
 
 /** Commands that need confirmation, with their effects. */
 const DANGEROUS = new Map([
-  ["FLUSHALL", "deletes all keys of all namespaces"],
+  ["FLUSHALL", "deletes all keys of all numbered databases"],
   ["FLUSHDB", "deletes all keys of this namespace"],
   ["SHUTDOWN", "shuts down this node"],
   ["NAMESPACE DROP", "deletes a namespace with all its keys"],

@@ -207,7 +207,12 @@ impl<'r> Context<'_, 'r> {
             ControlFlow::Continue(())
         })?;
 
-        let count = if record.value_type == ValueType::PagedString { pages_of(all.count) } else { all.count };
+        let count = match record.value_type {
+            // A sparse string stores fewer pages than its length allows.
+            ValueType::PagedString if sampled < samples => sampled as u64,
+            ValueType::PagedString => pages_of(all.count),
+            _ => all.count,
+        };
         Ok((usize::try_from(count).unwrap_or(usize::MAX), bytes / sampled.max(1)))
     }
 

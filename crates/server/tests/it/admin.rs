@@ -162,6 +162,18 @@ fn the_memory_usage_of_a_stream_includes_its_values() {
     assert!((10_000..12_000).contains(&bytes), "{bytes}");
 }
 
+/// Regression test: the pages that a sparse bitmap does not store were counted too.
+#[test]
+fn the_memory_usage_of_a_sparse_bitmap_leaves_out_its_gaps() {
+    let server = start();
+    let mut client = server.connect();
+    client.script(&[("SETBIT bitmap 80000000 1", ":0|")]);
+
+    let reply = client.call("MEMORY USAGE bitmap");
+    let bytes: usize = reply.trim_matches([':', '|']).parse().unwrap();
+    assert!(bytes < 20_000, "{bytes}");
+}
+
 #[test]
 fn introspection_commands_describe_the_server() {
     let folder = Arc::new(tempfile::tempdir().unwrap());

@@ -1,6 +1,8 @@
 //! Client-side caching: clients receive an invalidation when a key that they have read is written.
 
 use crate::client::{Client, TestServer, start};
+use crate::cluster::Cluster;
+use crate::temporary_refusals::add_standby;
 use kvorum_testkit::until;
 use std::collections::BTreeSet;
 
@@ -219,4 +221,22 @@ fn a_writer_that_disconnects_before_its_reply_invalidates_only_its_keys() {
     until("the write is executed", || admin.call("GET a") == "$1|1|");
     assert_eq!(admin.call(&format!("CLIENT KILL ID {id}")), ":1|");
     assert_eq!(reader.reply(), written("a"));
+}
+
+fn check_standby(server: &TestServer) {
+    add_standby(server, "0", "copy");
+    let mut reader = connect_resp3(server);
+    reader.script(&[("SELECT copy", "+OK|"), ("CLIENT TRACKING ON BCAST", "+OK|")]);
+    server.connect().script(&[("SET a 1", "+OK|")]);
+
+    // Keys are tracked by name alone, so the write at the source causes one invalidation, and its replication another.
+    for _ in 0..2 {
+        until("the key is invalidated", || reader.reply() == written("a"));
+    }
+}
+
+#[test]
+fn a_key_is_invalidated_when_a_standby_repeats_its_write() {
+    check_standby(&start());
+    check_standby(Cluster::new().server(1));
 }
