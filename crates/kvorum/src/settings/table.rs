@@ -187,7 +187,7 @@ pub(crate) const TABLE: &[Setting] = &[
         value: "needed|all",
         default: "needed",
         help: "Retention of the write-ahead log. With `all` from the first start, the data directory can be rebuilt from the log, except for\n\
-               restored data and files that a replica received while catching up.",
+               data restored from a backup or loaded from the files of Redis at startup, and files that a replica received while catching up.",
         set: |settings, text| {
             settings.keep_whole_wal = match text {
                 "needed" => false,
@@ -376,7 +376,7 @@ pub(crate) const TABLE: &[Setting] = &[
         value: "off|cn|uri|dns",
         default: "off",
         help: "Log clients in as the user named in their certificate: by its common name, or by a subject alternative name of type URI or DNS. If the\n\
-               certificate names no user, the client logs in as usual.",
+               certificate names no enabled user, the client must authenticate, even if `default` needs no password.",
         set: |settings, text| name_field(text).map(|field| settings.tls_user = field),
         get: |settings| show_name_field(settings.tls_user),
         quoted: true,

@@ -39,8 +39,7 @@ const OBJECT: &[CommandSpec] = &[
         .reads_access_count()
         .docs(
             "2.2.3",
-            "Returns a lower bound of the seconds since a key was last accessed, ignoring reads that a \
-             follower served.",
+            "Returns a lower bound of the seconds since the last use of a key that counts for eviction.",
         ),
     spec("object|freq", freq)
         .differs(

@@ -143,7 +143,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "tls_certificate_seconds_left",
         &[],
-        "Time until the earliest expiry of a certificate for client connections; 0 if one has expired",
+        "Time until the earliest expiry of a certificate for client connections, or 0 after it; of several in `tls_authority`, only the last to expire counts",
         |from, to| {
             let status = from.shared.certificates.as_ref().map(|certificates| certificates.status());
             let ends = status.map(|status| u64::try_from(status.ends_unix_seconds).unwrap_or(0));
@@ -194,7 +194,7 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
     counter(
         "namespace_operations",
         &["namespace", "kind"],
-        "Data commands and scripts of this node's RESP clients, except blocking commands that timed out; kind is read or write",
+        "Data commands and scripts of this node's RESP clients; kind is read or write. Some are left out, such as `MOVE`, `FT.SEARCH` and blocking commands that timed out",
         |from, to| {
             for (name, counts) in from.shared.command_stats.namespaces(&from.node.namespaces) {
                 to.with([&name, "read"], counts.reads);

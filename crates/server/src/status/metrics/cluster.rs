@@ -68,7 +68,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "replication_lag_seconds",
         &["namespace", "node"],
-        "How long a follower has been missing entries other than those in flight; the maximum over the groups that this node leads",
+        "How long a follower has been unreachable or missing entries other than those in flight; the maximum over the groups that this node leads",
         |from, to| {
             for lag in &from.measures.lags {
                 to.with([&lag.namespace, &lag.node], lag.time.as_secs_f64());
@@ -192,7 +192,7 @@ pub(super) const OF_AVAILABLE: &[Metric] = &[
     counter(
         "versions_refused",
         &[],
-        "Versions rejected because their timestamp was too far in the future",
+        "Versions rejected because their timestamp was too far in the future, except those that this node has fetched itself, as for anti-entropy",
         |from, to| {
             to.one(from.available("versions_refused_ahead"));
         },
