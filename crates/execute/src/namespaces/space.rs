@@ -238,6 +238,20 @@ impl Namespace {
         }
     }
 
+    /// Makes the writes of an evicting namespace wait for a new measurement, because this node has become a leader. Its
+    /// balance does not include what the former leader has written since the last one.
+    pub fn note_new_leadership(&self) {
+        if !self.eviction.is_on() {
+            return;
+        }
+
+        // Writers do not wait for an evictor that has found nothing to evict.
+        self.eviction.note_progress(true);
+        let withdraw = |left: i64| (left != UNLIMITED).then(|| left.min(0));
+        let _ = self.space.left.fetch_update(Relaxed, Relaxed, withdraw);
+        self.eviction.needed.notify_one();
+    }
+
     /// Measures the namespace. Returns whether its memtables should be flushed, so that compaction can
     /// reclaim garbage. The result corrects the space left under `bytes_max`. `share` is the part of the namespace that
     /// this node stores. `now` is the monotonic time, and `unix_ms` the time by which keys expire.

@@ -110,6 +110,12 @@ impl Cluster {
             self.publish_trees(shard, trees);
         }
 
+        if out.led
+            && let Some(namespace) = self.table.get(shard.namespace)
+        {
+            namespace.note_new_leadership();
+        }
+
         let moved = out.capacity || out.led || out.deposed || out.visible.is_some();
         self.batch_outputs(shard, &out.sends, out.written, out.done, moved);
         for job in out.jobs {
