@@ -132,7 +132,9 @@ const CONFIG: &[CommandSpec] = &[
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .differs(
             "Writes the settings that both `CONFIG SET` and the file support: `durability`, `log`, \
-             `max_clients`, `protected_mode`, `requirepass`, `timeout`, `tls_certificate`, `tls_key`. [In \
+             `max_clients`, `protected_mode`, `requirepass`, `timeout`, `tls_certificate`, `tls_key`. A new \
+             password of a [stored user `default`](../operations/security.md#the-default-user), as in a \
+             cluster, is not written. [In \
              the place of `redis-server`](redis-server.md), it writes the changed directives and users.",
         )
         .docs("2.8.0", "Writes the changed settings that the configuration file supports into that file."),
