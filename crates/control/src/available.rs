@@ -145,10 +145,6 @@ impl<'a> AvailableReplicas<'a> {
         self.view.available.get(&store).is_some_and(|report| report.damaged.contains(&namespace))
     }
 
-    fn is_serving(&self, store: StoreId) -> bool {
-        self.view.is_alive(store) && !self.view.halted.contains(&store)
-    }
-
     /// Returns whether `store` has fetched everything except what the stopped node `source` holds.
     fn waits_only_for_stopped(&self, store: StoreId, source: StoreId) -> bool {
         let report = self.view.available.get(&store).filter(|report| report.placement == self.placement);
@@ -156,12 +152,18 @@ impl<'a> AvailableReplicas<'a> {
     }
 
     /// Returns the namespaces in which some slot would have too few running, complete replicas without `store`.
-    pub(crate) fn depending_on(&self, store: StoreId, need: Need) -> Vec<u16> {
+    /// `runs` returns whether a node can be relied on to keep running, which is false for `store`.
+    pub(crate) fn depending_on(
+        &self,
+        store: StoreId,
+        need: Need,
+        runs: impl Fn(StoreId) -> bool,
+    ) -> Vec<u16> {
         let is_missing = |other: StoreId, id: u16| {
             // A store that cannot be opened is replaced only with this permission. A node that waited for its
             // entries, and counted as an obstacle, would therefore wait for ever.
             let lacks_entries = self.is_incomplete(other, id) && !self.waits_only_for_stopped(other, store);
-            other == store || !self.is_serving(other) || lacks_entries || self.is_damaged(other, id)
+            !runs(other) || lacks_entries || self.is_damaged(other, id)
         };
 
         let has_enough = |id: u16| match need {

@@ -106,6 +106,17 @@ fn a_damaged_store_is_replaced_if_each_write_has_another_copy() {
     }
 }
 
+/// Regression test: a node that was about to stop counted as the other copy.
+#[test]
+fn a_damaged_store_is_kept_while_the_other_copy_may_stop() {
+    let mut case = Case::without_zones(5);
+    case.kill(3);
+    assert!(obstacles_to_replacing(&case.map, &case.view, StoreId(3)).is_empty());
+
+    assert!(case.map.stop_permit.grant(StoreId(1), None, 0));
+    assert!(!obstacles_to_replacing(&case.map, &case.view, StoreId(3)).is_empty());
+}
+
 /// Regression test: each node was counted by itself, although the two that remain could not reach each other.
 #[test]
 fn a_broken_link_between_the_others_keeps_a_node_from_stopping() {

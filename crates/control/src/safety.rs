@@ -78,7 +78,7 @@ fn obstacles(map: &Map, view: &View, store: StoreId, need: Need) -> Vec<String> 
         ));
     }
 
-    for namespace in AvailableReplicas::of(map, view).depending_on(store, need) {
+    for namespace in AvailableReplicas::of(map, view).depending_on(store, need, runs) {
         let namespace = map.namespace_name(namespace);
         obstacles.push(format!(
             "the available namespace `{namespace}` would have no quorum of complete replicas without {name}"
