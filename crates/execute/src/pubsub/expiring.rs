@@ -1,12 +1,12 @@
 //! Finds expired keys for notifications.
 
-use super::expiry_queue::Scope;
+use super::expiry_queue::{Scope, TrackedTypes};
 use crate::local_store::LocalStore;
 use bytes::Bytes;
 use kvorum_catalog::keys::{USER_KEYS_END, user_key};
 use kvorum_catalog::{NamespaceId, Result};
 use kvorum_engine::{Direction, FoundKind, View};
-use kvorum_model::{EventClasses, Invariant, ValueType};
+use kvorum_model::{Invariant, ValueType};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -35,19 +35,9 @@ impl LocalStore {
     /// if no namespace needs its expired keys reported.
     fn refresh_expiring(&self, led: LedShards<'_>, now_ms: u64) -> Result<bool> {
         let pubsub = &self.pubsub;
-        let is_tracked = |id: &NamespaceId| {
-            let reports_expiry =
-                |events: EventClasses| events.reports_expired_keys() || events.reports_expired_fields();
-            // A standby cannot delete keys, so their events are due when it is promoted.
-            !self.namespaces.holds_expiry(id.id())
-                && self.namespaces.get(id.id()).is_some_and(|known| known.access().allows_writes())
-                && pubsub
-                    .events_of(*id)
-                    .is_some_and(|(_, events)| pubsub.is_cached() || reports_expiry(events))
-        };
-
+        let with_types = |id: NamespaceId| Some((id, self.tracked_types(id)?));
         let namespaces: Vec<_> =
-            self.namespaces.all().map(|namespace| namespace.id()).filter(is_tracked).collect();
+            self.namespaces.all().map(|namespace| namespace.id()).filter_map(with_types).collect();
         if namespaces.is_empty() {
             pubsub.due.clear();
             return Ok(false);
@@ -60,6 +50,22 @@ impl LocalStore {
         Ok(true)
     }
 
+    /// Returns the types of keys whose expiry has to be reported in a namespace, if there are any.
+    fn tracked_types(&self, id: NamespaceId) -> Option<TrackedTypes> {
+        // A standby cannot delete keys, so their events are due when it is promoted.
+        let can_delete = !self.namespaces.holds_expiry(id.id())
+            && self.namespaces.get(id.id()).is_some_and(|known| known.access().allows_writes());
+        if !can_delete {
+            return None;
+        }
+
+        let (_, events) = self.pubsub.events_of(id)?;
+        if self.pubsub.is_cached() || events.reports_expired_keys() {
+            return Some(TrackedTypes::All);
+        }
+        events.reports_expired_fields().then_some(TrackedTypes::Hashes)
+    }
+
     /// Scans the keys in `scope`, and adds those that have an expiry time to the queue.
     fn read_expiring(&self, scope: &Scope, now_ms: u64) -> Result<()> {
         let due = &self.pubsub.due;
@@ -68,10 +74,9 @@ impl LocalStore {
         let skipped = self.time.skipped();
         let snapshot = self.store.snapshot();
 
-        for namespace in &scope.namespaces {
-            let Some((name, events)) = self.pubsub.events_of(*namespace) else { continue };
-            // If only the expiry of hash fields is reported, keys of other types need no tracking.
-            let tracks_all_types = self.pubsub.is_cached() || events.reports_expired_keys();
+        for (namespace, types) in &scope.namespaces {
+            let Some((name, _)) = self.pubsub.events_of(*namespace) else { continue };
+            let tracks_all_types = *types == TrackedTypes::All;
             let is_led =
                 |index: u16| scope.led.as_ref().is_none_or(|led| led.contains(&(name.to_string(), index)));
 

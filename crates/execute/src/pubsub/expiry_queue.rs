@@ -2,9 +2,9 @@
 //! client-side caching is in use; otherwise compaction removes them in its own time.
 //!
 //! Keys are added as they are written. Earlier ones are found by a scan of all keys, which is
-//! repeated when the queue had to drop some, when this node leads other shards than before, and at
-//! intervals, because this node does not see what another leader wrote shortly before a leader
-//! change.
+//! repeated when the queue had to drop some, when the shards that this node leads or the tracked
+//! types of keys change, and at intervals, because this node does not see what another leader wrote
+//! shortly before a leader change.
 
 use bytes::Bytes;
 use kvorum_catalog::NamespaceId;
@@ -31,10 +31,18 @@ const CHECK_EVERY_MS: u64 = 1_000;
 /// A new scan starts this long before the end of the tracked period.
 const AHEAD_MS: u64 = 10_000;
 
-/// The namespaces and shards that a scan for keys that expire soon covers.
+/// The types of keys that are tracked in a namespace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TrackedTypes {
+    All,
+    /// Only the expiry of hash fields is reported, so keys of other types need no tracking.
+    Hashes,
+}
+
+/// The namespaces, types of keys and shards that a scan for keys that expire soon covers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Scope {
-    pub(super) namespaces: Vec<NamespaceId>,
+    pub(super) namespaces: Vec<(NamespaceId, TrackedTypes)>,
     /// The namespace and index of each shard that this node leads; `None` if it is standalone.
     pub(super) led: Option<BTreeSet<(String, u16)>>,
 }

@@ -20,6 +20,7 @@ mod databases;
 mod decommission;
 mod durability;
 mod expiry;
+mod expiry_events;
 mod fixture;
 mod folders;
 mod history;
