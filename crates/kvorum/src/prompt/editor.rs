@@ -134,14 +134,16 @@ fn has_password(line: &str) -> bool {
         let word = words.get(index).map(Vec::as_slice).unwrap_or_default();
         names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
     };
-    // A number in front repeats the command.
-    let first = usize::from(words.first().is_some_and(|word| word.iter().all(u8::is_ascii_digit)));
+    // A number in front repeats the command. A line is stored even if its number is refused.
+    let is_numeric = |byte: &u8| matches!(byte, b'0'..=b'9' | b'+' | b'-');
+    let first = usize::from(words.first().is_some_and(|word| word.iter().all(is_numeric)));
     let later = |names: &[&str]| (first + 1..words.len()).any(|index| is(index, names));
 
     is(first, &["AUTH"])
         || is(first, &["HELLO", "MIGRATE"]) && later(&["AUTH", "AUTH2"])
         || is(first, &["ACL"]) && later(&["SETUSER"])
         || is(first, &["CONFIG"]) && later(&PASSWORD_SETTINGS)
+        || is(first, &["SENTINEL"]) && later(&["auth-pass", "sentinel-pass"])
 }
 
 /// The source of completions and hints; `None` disables them.
@@ -223,5 +225,23 @@ mod tests {
         for plain in ["GET auth", "HELLO 3", "ACL LIST", "CONFIG GET timeout", "SET a \"b c\"", ""] {
             assert!(!has_password(plain), "{plain}");
         }
+    }
+
+    /// Regression test: a repeat count with a sign was taken for the name of the command.
+    #[test]
+    fn passwords_after_any_repeat_count_are_not_kept() {
+        for count in ["+1", "-1", "0", "99999999999999999999"] {
+            assert!(has_password(&format!("{count} AUTH ada secret")), "{count}");
+            assert!(!has_password(&format!("{count} GET auth")), "{count}");
+        }
+    }
+
+    /// Regression test: the commands that set the passwords of Redis Sentinel were not recognized.
+    #[test]
+    fn sentinel_passwords_are_not_kept() {
+        assert!(has_password("SENTINEL SET m auth-pass secret"));
+        assert!(has_password("sentinel set m quorum 2 AUTH-PASS secret"));
+        assert!(has_password("SENTINEL CONFIG SET sentinel-pass secret"));
+        assert!(!has_password("SENTINEL SET m quorum 2"));
     }
 }
