@@ -105,6 +105,18 @@ pub(crate) fn settings(
     })
 }
 
+/// Returns an action that rereads the certificate files in use for clients.
+pub(crate) fn certificates(in_use: Arc<Certificates<ClientTls>>) -> Reload {
+    Box::new(move || {
+        if in_use.has_refused_replacement() {
+            // Reloading unchanged files would log a renewal right after the refusal.
+            in_use.look();
+        } else {
+            in_use.reload();
+        }
+    })
+}
+
 /// Changes the named setting of a running server. Returns `false` if it needs a restart.
 fn change_server(server: &LiveSettings, name: &str, new: &Settings) -> bool {
     let mut is_applied = false;
@@ -122,15 +134,21 @@ fn warn_about_password(node: &Node, new: &Settings) {
     }
 }
 
-/// Loads the certificate and key for clients together if the name of either file has changed. Returns whether
-/// they were replaced.
+/// Loads the certificate and key for clients together if the name of either file has changed, or if they were
+/// unusable at the last attempt. Returns whether they were replaced.
 fn reload_certificate_files(
     certificates: &Certificates<ClientTls>,
     previous: &Settings,
     new: &Settings,
 ) -> bool {
-    let (Some(certificate_file), Some(key_file)) = (&new.tls_certificate, &new.tls_key) else { return false };
-    if (&previous.tls_certificate, &previous.tls_key) == (&new.tls_certificate, &new.tls_key) {
+    let (Some(certificate_file), Some(key_file)) = (&new.tls_certificate, &new.tls_key) else {
+        certificates.set_refused_replacement(None);
+        return false;
+    };
+
+    let has_same_names =
+        (&previous.tls_certificate, &previous.tls_key) == (&new.tls_certificate, &new.tls_key);
+    if has_same_names && !certificates.has_refused_replacement() {
         return false;
     }
 
@@ -146,6 +164,7 @@ fn reload_certificate_files(
                 event = "certificates_refused",
                 "the certificate for clients was not replaced: {why}"
             );
+            certificates.set_refused_replacement(Some(why));
             false
         }
     }

@@ -79,7 +79,7 @@ pub(crate) fn serve(
     let mut reloads = vec![reload_settings, Box::new(move || audit.reopen()) as reload::Reload];
     if let Some(certificates) = certificates {
         bound = bound.secured(Arc::clone(&certificates));
-        reloads.push(Box::new(move || certificates.reload()));
+        reloads.push(reload::certificates(certificates));
     }
 
     let bound = bound.audited(&node).map_err(|error| error.to_string())?;

@@ -47,6 +47,8 @@ pub struct Certificates<T: FromFiles> {
     /// The metadata of the files at the last load attempt.
     tried: Mutex<Vec<FileStamp>>,
     refused: Mutex<Option<String>>,
+    /// Why the other files that should replace those in use are unusable. Renewing those in use does not clear it.
+    refused_replacement: Mutex<Option<String>>,
 }
 
 /// A configuration that has been loaded and validated, and is ready to be installed.
@@ -75,6 +77,7 @@ impl<T: FromFiles> Certificates<T> {
             in_use: RwLock::new(loaded),
             tried: Mutex::new(tried),
             refused: Mutex::default(),
+            refused_replacement: Mutex::default(),
         }))
     }
 
@@ -89,12 +92,23 @@ impl<T: FromFiles> Certificates<T> {
         (*self.settings.write(), *self.in_use.write()) = (by.settings, by.loaded);
         *tried = by.tried;
         *self.refused.lock() = None;
+        self.set_refused_replacement(None);
 
         tracing::info!(
             event = "certificates_renewed",
             "the certificates for {} are now loaded from different files",
             T::AUDIENCE
         );
+    }
+
+    /// Records why the other files that should replace those in use are unusable, or that there are no such files.
+    pub fn set_refused_replacement(&self, why: Option<String>) {
+        *self.refused_replacement.lock() = why;
+    }
+
+    /// Returns whether other files should replace those in use, but were unusable.
+    pub fn has_refused_replacement(&self) -> bool {
+        self.refused_replacement.lock().is_some()
     }
 
     /// The configuration for new connections.
@@ -105,7 +119,9 @@ impl<T: FromFiles> Certificates<T> {
     /// Returns when the certificates expire, and whether changed files were rejected.
     pub fn status(&self) -> CertificateStatus {
         let ends_unix_seconds = self.in_use.read().ends_unix_seconds();
-        CertificateStatus { ends_unix_seconds, refused: self.refused.lock().clone() }
+        let refused_replacement = self.refused_replacement.lock().clone();
+        let refused = refused_replacement.or_else(|| self.refused.lock().clone());
+        CertificateStatus { ends_unix_seconds, refused }
     }
 
     /// Reloads the files whenever they change, until the task is dropped.

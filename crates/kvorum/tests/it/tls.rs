@@ -325,3 +325,36 @@ fn other_certificate_files_are_used_without_a_restart() {
     let rewritten = std::fs::read_to_string(&settings).unwrap();
     assert!(rewritten.contains(text(&new.certificate)) && rewritten.contains(text(&new.key)), "{rewritten}");
 }
+
+/// Regression test: `SIGHUP` forgot that it had refused the files that the settings name. It reported the previous files
+/// as renewed, and did not try the new ones again.
+#[test]
+fn refused_certificate_files_are_reported_and_tried_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new(dir.path());
+    let other = Authority::new(&dir.path().join("other"));
+    let settings = dir.path().join("kvorum.toml");
+    let configure = |signed: &Signed| {
+        let certificate = text(&signed.certificate);
+        let key = text(&signed.key);
+        std::fs::write(&settings, format!("tls_certificate = \"{certificate}\"\ntls_key = \"{key}\"\n"))
+            .unwrap();
+    };
+
+    configure(&authority.sign("server", LATER));
+    let flags = ["--config", text(&settings), "--tls", "optional", "--durability", "buffered"];
+    let node = Node::start(&dir.path().join("data"), &flags);
+    let has_metric = |line: &str| node.http("GET /metrics", b"").text().lines().any(|found| found == line);
+
+    let new = other.sign("new", LATER);
+    std::fs::write(&new.certificate, "nothing").unwrap();
+    configure(&new);
+    node.signal("HUP");
+    until("the files are refused", || has_metric("kvorum_tls_certificate_refused 1"));
+    assert_eq!(ping(authority.connect(node.resp, None)).unwrap(), pong());
+
+    other.sign("new", LATER);
+    node.signal("HUP");
+    until("the files are accepted", || has_metric("kvorum_tls_certificate_refused 0"));
+    assert_eq!(ping(other.connect(node.resp, None)).unwrap(), pong());
+}
