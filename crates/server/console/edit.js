@@ -64,7 +64,7 @@ export function Expiry({ found }) {
 
 export { ttlOf };
 
-/** Shows both values of a conflict, and the ways to resolve it.
+/** Shows both values of a conflict, and the ways to resolve it. Only a whole string can be edited further: saving a part would truncate it.
  * @param {{ typed: Uint8Array, there: Found | null, onMine: () => void, onTheirs: () => void }} props
  */
 const Both = ({ typed, there, onMine, onTheirs }) => html`<${Notice} kind="warn">
@@ -75,7 +75,8 @@ const Both = ({ typed, there, onMine, onTheirs }) => html`<${Notice} kind="warn"
       there ? (there.value ? html`<${Text} of=${wrapped(there.value)} lines=${true} limit=${SHOWN} />` : `a ${there.type}`) : "nothing"
     }</pre></section>
   </div>
-  <p class="buttons"><button type="button" onClick=${onMine}>Continue with mine</button>${there && html`<button type="button" onClick=${onTheirs}>Use the current value</button>`}</p>
+  ${there && !there.isWhole && html`<p>The current value is too large to be edited here. Only its beginning is shown.</p>`}
+  <p class="buttons"><button type="button" onClick=${onMine}>Continue with mine</button>${there?.value && there.isWhole && html`<button type="button" onClick=${onTheirs}>Use the current value</button>`}</p>
 </${Notice}>`;
 
 /** @param {{ namespace: string, id: Bytes, found: Found | null, onSaved: () => void, onCancel: () => void }} props `id`: the key; `found`: null for a new one */

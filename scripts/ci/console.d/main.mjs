@@ -148,6 +148,17 @@ async function editing(browser, [node, other]) {
     await page.waitForSelector(".key .value:has-text('mine')");
     assert.equal(other.cli("GET", "doc"), "mine");
   });
+  // Regression test: after a conflict, the editor took the beginning of a long string for the whole value.
+  await check("an edit conflict does not offer to edit a value that was read only in part", async () => {
+    other.cli("SET", "doc", "short");
+    await show(page, `${node.console}#keys?prefix=doc&key=doc`, ".key .value");
+    await page.click("header button.lock");
+    await edit("mine");
+    other.cli("SETRANGE", "doc", "2000000", "end");
+    await page.click("text=Save");
+    await page.waitForSelector("text=Nothing was overwritten");
+    assert.equal(await page.locator("text=Use the current value").count(), 0);
+  });
   await check("a deletion is undone, with the remaining TTL", async () => {
     for (const [key, ...command] of [["doc", "SET", "doc", "kept", "PX", "600000"], ["list", "RPUSH", "list", "a", "b"]]) {
       other.cli(...command);
