@@ -119,11 +119,15 @@ impl Feed {
         let may_read = |key: &[u8]| {
             key.starts_with(&self.prefix) && rights.may_read(spec, Namespace { id, name: &name }, key)
         };
-        let (prefixes, is_visible) =
-            match rights.visibility_under(spec, Namespace { id, name: &name }, &self.prefix) {
-                KeyVisibility::All => (vec![self.prefix.clone()], None),
-                KeyVisibility::Some(starts) => (starts.ranges(b""), Some(&may_read as KeyFilter<'_>)),
-            };
+        let prefixes = match rights.visibility_under(spec, Namespace { id, name: &name }, &self.prefix) {
+            KeyVisibility::All => vec![self.prefix.clone()],
+            KeyVisibility::Some(starts) => starts.ranges(b""),
+        };
+
+        // A page without a filter may end at the change of any key, even of one that does not have the prefix.
+        let has_hidden_keys =
+            rights.visibility_under(spec, Namespace { id, name: &name }, b"") != KeyVisibility::All;
+        let is_visible = has_hidden_keys.then_some(&may_read as KeyFilter<'_>);
         let request = FeedRequest { namespace: id, prefixes: &prefixes, is_visible, options: self.options };
 
         self.memory.set(0);

@@ -2,6 +2,7 @@
 
 use crate::client::{Client, encode, start};
 use crate::cluster::Cluster;
+use kvorum_node::{NamespaceId, Position};
 use kvorum_testkit::until;
 
 const READ_ONLY: &str = "-READONLY the past cannot be changed: return to the present with ASOF NOW|";
@@ -171,6 +172,33 @@ fn permissions_apply(writer: &mut Client, reader: &mut Client) {
     assert!(reader.call("EVAL return(redis.call('GET','b')) 0").contains("ACL failure in script"));
     let listed = reader.call("KEYS *");
     reader.script(&[("ASOF NOW", "+OK|"), ("KEYS *", &listed)]);
+}
+
+/// Regression test: if the user could read all keys with the prefix, a page ended at the last change that it had
+/// examined, although that could be the change of a hidden key without the prefix.
+#[test]
+fn the_cursor_of_a_page_with_a_prefix_does_not_point_to_a_hidden_key() {
+    let standalone = start();
+    let cluster = Cluster::new();
+    for server in [&standalone, cluster.server(1)] {
+        let mut client = server.connect();
+        client.script(&[
+            ("NAMESPACE SET 0 history 1h", "+OK|"),
+            ("ACL SETUSER limited reset on >secret ~s* +@read", "+OK|"),
+        ]);
+        let before = present(&mut client);
+
+        // One read examines 100,000 changes.
+        for batch in 0..21 {
+            let pairs = Vec::from_iter((0..5_000).map(|number| format!("h{batch}_{number} 1")));
+            assert_eq!(client.call(&format!("MSET {}", pairs.join(" "))), "+OK|");
+        }
+
+        until("the node knows the user", || client.call("AUTH limited secret") == "+OK|");
+        let cursor = cursor_of(&client.call(&format!("CHANGES {before} PREFIX s")));
+        let position = server.node.parse_cursor(NamespaceId::ZERO, cursor.as_bytes()).unwrap();
+        assert_eq!(position, Position::end_of(position.stamp));
+    }
 }
 
 #[test]
