@@ -398,3 +398,30 @@ fn the_backlog_that_a_script_can_read_grows_with_the_memory() {
         client.script(&[("ZREMRANGEBYSCORE {a}z 1 +inf", ":69|")]);
     }
 }
+
+/// Regression test: a leader took every reply that exceeded a message for that of `KEYS`, and reported the request as
+/// refused, although the script had written.
+#[test]
+fn a_script_whose_reply_cannot_be_forwarded_is_not_reported_as_failed() {
+    let cluster = Cluster::with_settings(|settings| settings.memory_bytes = 1 << 30);
+    let first_line = |client: &mut Client, command: &str, script: &str| {
+        client.send(&encode(&[command, script, "1", "n"].map(str::as_bytes)));
+        let line = client.line();
+        if let Some(length) = line.strip_prefix('$') {
+            client.bulk_content(length.parse().unwrap());
+        }
+        line
+    };
+
+    // Only the leader can deliver the reply.
+    let whole = "$70000000";
+    for (index, server) in cluster.running().enumerate() {
+        let mut client = server.connect();
+        let written = first_line(&mut client, "EVAL", "redis.call('INCR', KEYS[1]) return ('x'):rep(7e7)");
+        assert!(written == whole || written.starts_with("-UNKNOWN the command was executed"), "{written}");
+        assert_eq!(client.call("GET n"), format!("$1|{}|", index + 1));
+
+        let read = first_line(&mut client, "EVAL_RO", "return ('x'):rep(7e7)");
+        assert!(read == whole || read.starts_with("-ERR the reply is over the limit"), "{read}");
+    }
+}

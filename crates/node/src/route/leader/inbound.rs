@@ -15,13 +15,17 @@ use kvorum_catalog::{Error, offload};
 use kvorum_execute::codec::DecodeError;
 use kvorum_execute::limits::REPLIES_BYTES_MAX;
 use kvorum_execute::script::find_script;
-use kvorum_model::{ErrorReply, Reply, ScriptName};
+use kvorum_model::{ErrorReply, Publication, Reply, ScriptName};
 use kvorum_sync::{Confirmation, StoreId};
 use kvorum_transport::FRAME_BYTES_MAX;
 
 /// The error that replaces the reply to a write when it does not fit in the message.
 const REPLY_LOST: &str =
     "UNKNOWN the command was executed, and its reply is too large for the rest of the pipeline";
+
+/// The error that replaces the reply to a write when it is too large even for a message of its own.
+const REPLY_TOO_LARGE: &str =
+    "UNKNOWN the command was executed, but its reply is too large for a message between nodes";
 
 /// The room in a message for the replies of parts that were not executed.
 const ERRORS_BYTES: usize = 1 << 20;
@@ -76,21 +80,56 @@ async fn answer_request(node: Node, from: StoreId, body: Bytes) -> Result<Bytes,
         None => (decode_request(body.clone()).map_err(describe_decode_error)?, None),
     };
 
-    let mut answer = execute_request(&node, from, &request, commands).await;
+    let mut answer = execute_request(&node, from, &request, commands.as_ref()).await;
     publish_for(&node, from, std::slice::from_mut(&mut answer));
 
-    let answer = answer.encode(node.inner.error_format());
-    if answer.len() > FRAME_BYTES_MAX {
-        // Only the reply to `KEYS` can exceed the size of a message, because the replies to other commands and
-        // to transactions have lower limits.
+    let mut encoded = answer.encode(node.inner.error_format());
+    if encoded.len() > FRAME_BYTES_MAX
+        && let Some(commands) = &commands
+        && let ForwardReply::CommandOutcome { all, .. } = &mut answer
+    {
+        // The reply of a script is limited only by memory. A refusal would claim that nothing was executed.
+        replace_long_replies(all, commands);
+        encoded = answer.encode(node.inner.error_format());
+    }
+
+    if encoded.len() > FRAME_BYTES_MAX {
+        // Of the other replies, only that to `KEYS` can exceed the size of a message.
         let text = format!(
             "the keys of a shard take {} bytes, over the limit of {FRAME_BYTES_MAX} for a message between nodes: use SCAN",
-            answer.len()
+            encoded.len()
         );
         let refusal = ForwardReply::Refused(Error::TooLarge(text).error_reply());
         return Ok(refusal.encode(node.inner.error_format()));
     }
-    Ok(answer)
+    Ok(encoded)
+}
+
+/// Replaces the replies to `commands` that do not fit into one message with errors.
+fn replace_long_replies(outcomes: &mut [CommandOutcome], commands: &[Vec<&[u8]>]) {
+    let list = forward_batch::resolved(commands).unwrap_or_default();
+
+    let mut capacity = REPLIES_BYTES_MAX;
+    for (outcome, (spec, _)) in outcomes.iter_mut().zip(list) {
+        let CommandOutcome::Reply(reply) = outcome else { continue };
+
+        if kvorum_execute::codec::reply_bytes(reply) > capacity {
+            let error = if spec.is_write() {
+                ErrorReply::new(REPLY_TOO_LARGE)
+            } else {
+                ErrorReply::long_reply(REPLIES_BYTES_MAX)
+            };
+
+            // Subscribers must still learn of the writes, unless the messages are too large themselves.
+            let mut messages = Vec::new();
+            reply.take_messages(&mut messages);
+            if messages.iter().map(Publication::bytes).sum::<u64>() > capacity {
+                messages.clear();
+            }
+            *reply = Reply::Error(error).publishing(messages);
+        }
+        capacity = capacity.saturating_sub(kvorum_execute::codec::reply_bytes(reply));
+    }
 }
 
 /// Handles the messages that scripts have published. The gateway node publishes them itself, in its client's
@@ -166,7 +205,7 @@ async fn execute_request(
     node: &Node,
     from: StoreId,
     request: &ForwardRequest,
-    commands: Option<BorrowedCommands<'_>>,
+    commands: Option<&BorrowedCommands<'_>>,
 ) -> ForwardReply {
     let Some(cluster) = node.inner.cluster.get() else { return ForwardReply::NotHere(None) };
     let namespace = match strong_namespace_of(node, request.shard) {
@@ -183,7 +222,7 @@ async fn execute_request(
     }
 
     match commands {
-        Some(commands) => execute_words(&leader, &commands, request.request_id.as_deref()).await,
+        Some(commands) => execute_words(&leader, commands, request.request_id.as_deref()).await,
         None => execute(&leader, &request.work, request.request_id.as_deref()).await,
     }
 }
