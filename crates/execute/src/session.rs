@@ -75,6 +75,8 @@ pub trait HeldReplies: Any + Send + Sync {
     fn requests(&self) -> usize;
     /// Returns the size of the buffered replies, in bytes.
     fn bytes(&self) -> u64;
+    /// Returns whether a group has executed one of the requests without a reply, or a part of one.
+    fn has_executed(&self) -> bool;
 }
 
 /// The position of a connection's writes whose outcome is known. `WAIT` checks which replicas have reached
@@ -95,6 +97,14 @@ impl Written {
             *highest = version.max(*highest);
         }
     }
+
+    /// Adds the writes that another session has made on behalf of this connection.
+    pub fn include(&mut self, other: &Written) {
+        self.sequence = self.sequence.max(other.sequence);
+        for (shard, version) in &other.shards {
+            self.note(*shard, *version);
+        }
+    }
 }
 
 impl Session {
@@ -112,6 +122,11 @@ impl Session {
     /// Returns whether some requests have been executed whose replies have not been returned yet.
     pub fn has_partial_replies(&self) -> bool {
         self.partial_replies.is_some()
+    }
+
+    /// Returns whether a request that has no reply yet may have had an effect.
+    pub fn has_begun_requests(&self) -> bool {
+        self.chunk_progress.is_some() || self.partial_replies.as_ref().is_some_and(|held| held.has_executed())
     }
 
     /// Returns whether a reply from another node was lost since the last call. If so, the client-side cache

@@ -108,7 +108,7 @@ pub use route::history::points::HistoryPoint;
 pub use route::history::tail::{FeedWait, SharedPage};
 pub use route::long_read::LongRead;
 pub use route::scan_order::ScanOrder;
-pub use route::{Caller, Cancellation, Held, STALE_AGE_MAX_MS, transaction_replies};
+pub use route::{Caller, Cancellation, Held, REPLY_LIMIT_ERROR, STALE_AGE_MAX_MS, transaction_replies};
 pub use runtime::{
     ClusterStatus, DecisionCount, DecisionStatus, FetchingStatus, GroupStatus, LeavingStatus, NodeStatus,
     Nodes, OverloadedGroup, PlannerStatus, Removal, ReplicaStatus, ShardStatus, TransferStatus,

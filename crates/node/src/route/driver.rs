@@ -7,6 +7,7 @@
 
 use super::copies::MapWait;
 use super::gateway::interruption::refuse_next;
+use super::reply_limit::{ReplyLimit, discard_reads};
 use crate::node::Node;
 use crate::runtime::now;
 use kvorum_catalog::{Commit, Error, NamespaceId, offload};
@@ -21,6 +22,11 @@ pub trait Caller: Send {
 
     /// Returns the session in which the requests run.
     fn session(&mut self) -> &mut Session;
+
+    /// Returns the total size of replies beyond which [`Node::run`] leaves out the remaining requests.
+    fn replies_bytes_max(&self) -> Option<u64> {
+        None
+    }
 
     /// Runs a disk read. The server charges it to the client's memory account.
     fn fetch(&mut self, prefetch: Prefetch) -> impl Future<Output = Result<Fetched, Self::Error>> + Send;
@@ -44,6 +50,9 @@ impl Node {
     /// once the commit has resolved. If it fails, its error replaces all of them. In a session that reads an earlier
     /// state (`as_of`), all requests are answered from the history, without a commit. After a write has failed for a
     /// temporary reason (an interruption), the later requests that must not overtake it are refused.
+    ///
+    /// If the replies exceed [`Caller::replies_bytes_max`], only the leading requests get one. The others have had no
+    /// effect.
     pub async fn run<C: Caller>(
         &self,
         caller: &mut C,
@@ -51,9 +60,12 @@ impl Node {
     ) -> Result<(Vec<Reply>, Option<Commit>), C::Error> {
         let mut replies = Vec::with_capacity(requests.len());
         let mut commit = None;
+        let mut limit = ReplyLimit::new(caller.replies_bytes_max());
 
         if let Some(moment) = caller.session().as_of {
-            while let Some(rest) = unanswered(requests, &replies) {
+            while let Some(rest) = unanswered(requests, &replies)
+                && !limit.is_exceeded(&replies)
+            {
                 replies.extend(self.read_past(moment, caller.session().rules.as_ref(), rest).await);
             }
             return Ok((replies, None));
@@ -61,13 +73,23 @@ impl Node {
 
         let mut interruption = None;
         while replies.len() < requests.len() {
+            // A request that may have had an effect must get its reply, even beyond the limit.
+            let is_beyond_limit = limit.is_exceeded(&replies);
+            if is_beyond_limit && !caller.session().has_begun_requests() {
+                break;
+            }
+
             let before = replies.len();
             // After an interruption, the next request is one that may still run, but those behind it may not be.
             let end = if interruption.is_some() { before + 1 } else { requests.len() };
 
-            self.run_standalone(caller, &requests[..end], &mut replies, &mut commit).await?;
+            self.run_standalone(caller, &requests[..end], &mut replies, &mut commit, &mut limit).await?;
             if replies.len() == before {
-                replies.extend(caller.forward(self, &requests[before..end]).await?);
+                let batch = limit.next_batch(caller.session(), &requests[before..end]);
+                replies.extend(caller.forward(self, batch).await?);
+            }
+            if is_beyond_limit {
+                discard_reads(requests, &mut replies, before);
             }
 
             match &interruption {
@@ -168,14 +190,15 @@ impl Node {
         }
     }
 
-    /// Executes the requests that have no reply yet, up to an interruption or the first that must be forwarded.
-    /// Merges the commits that their replies depend on into `commit`.
+    /// Executes the requests that have no reply yet, up to an interruption or the first that must be forwarded, or
+    /// until the replies exceed `limit`. Merges the commits that their replies depend on into `commit`.
     pub(super) async fn run_standalone<C: Caller>(
         &self,
         caller: &mut C,
         requests: &[Request<'_>],
         replies: &mut Vec<Reply>,
         commit: &mut Option<Commit>,
+        limit: &mut ReplyLimit,
     ) -> Result<(), C::Error> {
         let attempt = |session: &mut Session| {
             while let Some(rest) = unanswered(requests, replies) {
@@ -186,6 +209,9 @@ impl Node {
                 };
 
                 if progress.is_interrupted {
+                    break;
+                }
+                if progress.executed > 0 && limit.is_exceeded(replies) && !session.has_begun_requests() {
                     break;
                 }
                 if progress.elsewhere {

@@ -12,6 +12,7 @@ mod key_list;
 mod leader;
 pub(crate) mod long_read;
 mod publish;
+mod reply_limit;
 pub(crate) mod scan_order;
 mod wire;
 
@@ -25,6 +26,7 @@ pub use gateway::wait::Held;
 pub use leader::follower_reads::STALE_AGE_MAX_MS;
 pub(crate) use leader::inbound::answer;
 pub(crate) use leader::waiting::Batcher;
+pub use reply_limit::REPLY_LIMIT_ERROR;
 #[cfg(test)]
 pub(crate) use wire::commit_messages::{CommitReply, CommitRequest, GroupWrites, LockRequest, SpaceClaim};
 #[cfg(any(test, feature = "fuzzing"))]

@@ -20,6 +20,8 @@ pub(crate) struct Execution<'s, S> {
     /// The bytes that have already been reserved for the replies, out of the memory limit for client
     /// connections.
     pub(crate) expected_bytes: usize,
+    /// The total size of replies beyond which the remaining commands are not executed.
+    pub(crate) replies_bytes_max: Option<u64>,
     /// The memory reservation for the data that was last read from the disk.
     read: Option<Reservation>,
     disk_time: Duration,
@@ -28,7 +30,15 @@ pub(crate) struct Execution<'s, S> {
 impl<'s, S: AsMut<Session>> Execution<'s, S> {
     pub(crate) fn new(shared: &'s Shared, session: S, account: &Arc<Account>) -> Execution<'s, S> {
         let account = Arc::clone(account);
-        Execution { shared, session, account, expected_bytes: 0, read: None, disk_time: Duration::ZERO }
+        Execution {
+            shared,
+            session,
+            account,
+            expected_bytes: 0,
+            replies_bytes_max: None,
+            read: None,
+            disk_time: Duration::ZERO,
+        }
     }
 
     /// Returns the time spent waiting since the last call.
@@ -43,6 +53,10 @@ impl<S: AsMut<Session> + Send> Caller for Execution<'_, S> {
 
     fn session(&mut self) -> &mut Session {
         self.session.as_mut()
+    }
+
+    fn replies_bytes_max(&self) -> Option<u64> {
+        self.replies_bytes_max
     }
 
     async fn fetch(&mut self, prefetch: Prefetch) -> io::Result<Fetched> {

@@ -36,6 +36,9 @@ pub(super) struct Job<'j> {
     pub(super) expected: &'j [(&'j [u8], u64)],
     /// The past state that the commands read, if they do not use the present.
     pub(super) as_of: Option<PastMoment>,
+    /// The total size of replies beyond which the remaining commands are not executed and get no reply; not for
+    /// transactions.
+    pub(super) replies_bytes_max: Option<u64>,
 }
 
 impl Job<'_> {
@@ -49,6 +52,7 @@ impl Job<'_> {
             rules: None,
             expected: &[],
             as_of: None,
+            replies_bytes_max: None,
         }
     }
 
@@ -135,6 +139,7 @@ pub(super) async fn run(
     // earlier response.
     let account = shared.memory.account((Ipv4Addr::UNSPECIFIED, 0).into());
     let mut execution = Execution::new(shared, session, &account);
+    execution.replies_bytes_max = job.replies_bytes_max;
 
     let mut reservation = Reservation::new(&shared.memory, &account);
     let expected_bytes = shared.expected.of(&requests);
@@ -186,7 +191,9 @@ async fn execute(
         let (replies, commit) = shared.node.run(execution, requests).await.map_err(read_failed)?;
         trace::with_client(|client| client.note_aborts(&shared.node, requests, &replies));
         settle(shared, commit).await?;
-        shared.expected.learn(requests, replies.iter().map(Reply::value_bytes).sum());
+
+        let answered = requests.get(..replies.len()).unwrap_or(requests);
+        shared.expected.learn(answered, replies.iter().map(Reply::value_bytes).sum());
         return Ok(Some(replies));
     }
 

@@ -50,7 +50,7 @@ impl Queue {
     }
 
     /// Returns the arguments of each command.
-    pub(super) fn words(&self) -> Vec<Vec<&[u8]>> {
+    pub(crate) fn words(&self) -> Vec<Vec<&[u8]>> {
         self.commands.iter().map(|command| command.words.iter().map(Bytes::as_ref).collect()).collect()
     }
 

@@ -4,10 +4,10 @@ use crate::client::{Client, encode};
 use crate::cluster::Cluster;
 use std::time::Duration;
 
-/// Returns a cluster whose third node has stopped. In the namespace `lone`, that node had the only replica of
-/// the first of the returned keys, but not of the second.
-fn with_lost_group() -> (Cluster, String, String) {
-    let mut cluster = Cluster::new();
+/// Returns a cluster whose third node has the only replica of the first of the returned keys in the namespace `lone`,
+/// but not of the second.
+fn with_lone_groups() -> (Cluster, String, String) {
+    let cluster = Cluster::new();
     let mut client = cluster.connect(0);
     client.script(&[("NAMESPACE CREATE lone replication 1 groups 4", "+OK|"), ("SELECT lone", "+OK|")]);
     client.script(&[("DEL a b c d", ":0|")]);
@@ -29,8 +29,14 @@ fn with_lost_group() -> (Cluster, String, String) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let placed = runtime.block_on(async { tokio::time::timeout(Duration::from_secs(60), placed).await });
     assert!(placed.is_ok(), "{:#?}", node.cluster_status().map(|status| status.groups));
-    cluster.stop(2);
     let (lost, alive) = keys.unwrap();
+    (cluster, lost, alive)
+}
+
+/// Like [`with_lone_groups`], after the third node has stopped.
+fn with_lost_group() -> (Cluster, String, String) {
+    let (mut cluster, lost, alive) = with_lone_groups();
+    cluster.stop(2);
     (cluster, lost, alive)
 }
 
@@ -113,4 +119,27 @@ fn nothing_takes_effect_after_an_interrupted_write() {
     client.script(&[("NAMESPACE SET lone pipelines unordered", "+OK|")]);
     let unordered = [format!("INCR {lost}"), "PING".to_owned(), format!("INCR {alive}")];
     assert_eq!(pipeline(&mut client, &unordered)[2], ":2|");
+}
+
+/// Regression test: a pipeline with large replies is executed piece by piece, and the failure of one piece was ignored.
+#[test]
+fn a_pipeline_with_large_replies_is_interrupted_too() {
+    const WRITES: usize = 300;
+
+    let (mut cluster, key, _) = with_lone_groups();
+    let mut client = cluster.connect(0);
+    client.script(&[("SELECT lone", "+OK|")]);
+    client.send(&encode(&[b"SET", key.as_bytes(), &vec![b'x'; 1 << 20]]));
+    assert_eq!(client.reply(), "+OK|");
+
+    // The server cannot get far before the client reads the replies.
+    client.send(&encode(&[b"GETEX", key.as_bytes(), b"PERSIST"]).repeat(WRITES));
+    assert!(client.reply().starts_with('$'));
+    cluster.stop(2);
+
+    let mut last = String::new();
+    for _ in 1..WRITES {
+        last = client.reply();
+    }
+    assert!(last.contains("was interrupted"), "{last:.200}");
 }

@@ -1,6 +1,7 @@
 //! Refused input: protocol errors, browsers, too many clients.
 
 use crate::client::{TestServer, encode, start, start_on, start_with};
+use crate::cluster::Cluster;
 use kvorum_node::{Node, NodeSettings};
 
 #[test]
@@ -167,6 +168,58 @@ fn long_values_are_streamed_as_chunked_json() {
     let answer: serde_json::Value = serde_json::from_slice(&unchunked(&body)).unwrap();
     assert_eq!((code, answer["results"][1]["version"].as_str()), (200, Some("0")));
     assert_eq!(answer["results"][2]["value"].as_str(), Some(long.as_str()));
+}
+
+/// Sends `first` and then reads of 12 MiB, each followed by a write, in one HTTP request with a limit of 1 MiB. Expects
+/// that the request ends early, and that exactly the acknowledged writes were executed.
+fn check_replies_over_http(server: &TestServer, namespace: &str, first: &[&[&str]]) {
+    const READS: usize = 96;
+    const REFUSAL: &str = "ERR not executed: the preceding replies exceed the size limit";
+
+    let mut client = server.connect();
+    let value = "v".repeat(128 << 10);
+    let marks: Vec<_> = (0..READS).map(|number| format!("mark{number}")).collect();
+    client.script(&[(&format!("SELECT {namespace}"), "+OK|"), (&format!("SET long {value}"), "+OK|")]);
+    client.call(&format!("DEL {}", marks.join(" ")));
+    client.send(&encode(&[b"CONFIG", b"SET", b"client-output-buffer-limit", b"normal 1mb 0 0"]));
+    assert_eq!(client.reply(), "+OK|");
+
+    let mut commands: Vec<Vec<&str>> = first.iter().map(|words| words.to_vec()).collect();
+    for mark in &marks {
+        commands.push(vec!["GET", "long"]);
+        commands.push(vec!["SET", mark.as_str(), "1"]);
+    }
+    commands.push(vec!["PING"]);
+
+    let line = format!("POST /v1/ns/{namespace}/commands");
+    let body = serde_json::to_vec(&commands).unwrap();
+    let (status, _, body) = crate::http::ask(server, &line, "Content-Type: application/json\r\n", &body);
+    assert_eq!(status, 200);
+
+    let response: serde_json::Value = serde_json::from_slice(&unchunked(&body)).unwrap();
+    let replies = &response["replies"].as_array().unwrap()[first.len()..];
+    assert_eq!(replies.len(), 2 * READS + 1);
+    assert!(replies[0] == value.as_str(), "the first read has its reply");
+    assert!(replies[READS..].iter().all(|reply| reply["error"] == REFUSAL), "{namespace}: no early end");
+
+    for (mark, pair) in marks.iter().zip(replies.chunks(2)) {
+        let expected = if pair[1] == "OK" { ":1|" } else { ":0|" };
+        assert_eq!(client.call(&format!("EXISTS {mark}")), expected, "{mark}: {}", pair[1]);
+    }
+}
+
+/// Regression test: consecutive data commands were all executed before the size of their replies was checked.
+#[test]
+fn the_replies_to_consecutive_commands_over_http_are_limited() {
+    let single = start();
+    let cluster = Cluster::new();
+
+    for (at, server) in std::iter::once(&single).chain(cluster.running()).enumerate() {
+        let request_id = format!("id{at}");
+        check_replies_over_http(server, "0", &[]);
+        check_replies_over_http(server, "0", &[&["CLIENT", "REQUESTID", request_id.as_str()]]);
+        check_replies_over_http(server, "entity", &[]);
+    }
 }
 
 /// The content of a chunked body.

@@ -5,7 +5,7 @@ use crate::client::{Client, encode, start};
 use crate::cluster::Cluster;
 use crate::compare::redis;
 use fastrand::Rng;
-use kvorum_testkit::sized;
+use kvorum_testkit::{sized, until};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 /// Commands over several keys. `s`, `l`, `e` and `z` stand for a random key of a string, list, set and sorted
@@ -234,6 +234,43 @@ fn a_retried_deletion_is_not_repeated_after_a_split_or_merge() {
         cluster.regroup(groups);
         assert_eq!(delete(&mut client, "divided"), ":8|", "{groups} groups");
         assert_eq!(client.call("DBSIZE"), ":8|");
+    }
+}
+
+/// Regression test: a batch across groups looked only for a record of the whole `DEL` in the shard of its first key. It
+/// took the record of a portion for that of another command, and deleted newer values if that shard had none.
+#[test]
+fn a_deletion_that_was_divided_before_an_upgrade_is_not_repeated() {
+    let cluster = Cluster::with_settings(|settings| settings.initial_version = 3);
+    let mut client = cluster.connect(0);
+    // Two of these keys are in each quarter of the shards.
+    let keys = "d0 d1 d2 d3 d4 d5 d6 d7";
+    let fill = |client: &mut Client, keys: &str| {
+        for key in keys.split(' ') {
+            assert_eq!(client.call(&format!("SET {key} new")), "+OK|");
+        }
+    };
+    let delete = |client: &mut Client, id: &str| {
+        assert_eq!(client.call(&format!("CLIENT REQUESTID {id}")), "+OK|");
+        client.call(&format!("DEL {keys}"))
+    };
+
+    let attempts = [("all", keys, ":8|"), ("last", "d7", ":1|")];
+    for (id, existing, reply) in attempts {
+        fill(&mut client, existing);
+        assert_eq!(delete(&mut client, id), reply);
+    }
+    fill(&mut client, keys);
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    until("the upgrade is finalized", || runtime.block_on(cluster.server(0).node.finalize_upgrade()).is_ok());
+    until("the node knows the version", || client.call("NAMESPACE SET 0 groups 4") == "+OK|");
+    cluster.regroup(4);
+
+    for (id, _, reply) in attempts {
+        let retried = delete(&mut client, id);
+        assert!(retried == reply || retried.starts_with("-UNKNOWN"), "{id}: {retried}");
+        assert_eq!(client.call("DBSIZE"), ":8|", "{id}");
     }
 }
 

@@ -233,3 +233,34 @@ fn a_request_id_with_the_prefix_of_the_server_is_remembered_like_any_other() {
         client.script(&increment);
     }
 }
+
+/// Regression test: a cluster cut a deletion into portions of 10,000 keys, and only the first one in each group had an
+/// idempotency record. A retry executed the others again.
+#[test]
+fn a_retried_deletion_of_very_many_keys_keeps_newer_values() {
+    const KEYS: usize = 24_000;
+
+    let check = |client: &mut Client, command: &str, prefix: &str, id: &str| {
+        let keys = String::from_iter((0..KEYS).map(|number| format!(" {prefix}{number}")));
+        let pairs = String::from_iter((0..KEYS).map(|number| format!(" {prefix}{number} 1")));
+        let all = format!(":{KEYS}|");
+
+        for remaining in [":0|", all.as_str()] {
+            assert_eq!(client.call(&format!("MSET{pairs}")), "+OK|");
+            assert_eq!(client.call(&format!("CLIENT REQUESTID {id}")), "+OK|");
+            assert_eq!(client.call(&format!("{command}{keys}")), all, "{id}");
+            assert_eq!(client.call(&format!("EXISTS{keys}")), remaining, "{id}");
+        }
+    };
+
+    let standalone = start();
+    check(&mut standalone.connect(), "DEL", "d", "standalone");
+
+    let cluster = Cluster::new();
+    let mut client = cluster.connect(1);
+    check(&mut client, "DEL", "d", "one-group");
+    check(&mut client, "UNLINK", "{a}", "one-shard");
+
+    cluster.regroup(2);
+    check(&mut client, "DEL", "d", "two-groups");
+}

@@ -179,3 +179,29 @@ fn the_latency_of_each_pipelined_write_includes_the_whole_commit() {
         });
     }
 }
+
+/// Regression test: a transaction in an HTTP request did not claim its measurements, so their entries stayed in the
+/// slow log of the leader.
+#[test]
+fn a_transaction_over_http_can_stay_out_of_the_slow_log() {
+    let single = start_with(|_| {});
+    let cluster = Cluster::new();
+    let headers = "Content-Type: application/json\r\nKvorum-Slow-Log: skip\r\n";
+    let script = "for i = 1, 1000000 do end return redis.call('INCR', KEYS[1])";
+    let body = json!([["MULTI"], ["EVAL", script, "1", "a"], ["EXEC"]]).to_string();
+
+    for server in [&single, cluster.server(0), cluster.server(1), cluster.server(2)] {
+        server.connect().script(&[
+            ("SET a 0", "+OK|"),
+            ("CONFIG SET slowlog-log-slower-than 0", "+OK|"),
+            ("SLOWLOG RESET", "+OK|"),
+        ]);
+
+        let (_, _, response) = ask(server, "POST /v1/ns/0/commands", headers, body.as_bytes());
+        let response: Value = serde_json::from_slice(&response).unwrap();
+        assert_eq!(response["replies"][2], json!([1]));
+
+        let entries = newest(server, 128);
+        assert!(entries.iter().all(|entry| entry["command"][0] != "EVAL"), "{entries:?}");
+    }
+}

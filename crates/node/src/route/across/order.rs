@@ -137,7 +137,17 @@ impl Router<'_> {
                 let read = self.read_without_locks(layout, requests, session.expects_short_replies);
                 Box::pin(read).await.unwrap_or_default()
             }
-            Method::Locked => Box::pin(self.run_across(requests, id, &mut session.written)).await,
+            Method::Locked => match id.filter(|(index, id)| self.needs_recall(&requests[*index], id)) {
+                None => Box::pin(self.run_across(requests, id, &mut session.written)).await,
+                Some((0, key)) => match Box::pin(self.check_was_not_divided(&requests[0], key)).await {
+                    Ok(()) => Box::pin(self.run_across(requests, id, &mut session.written)).await,
+                    Err(error) => vec![Reply::Error(error)],
+                },
+                // The next call begins with the request that has the id.
+                Some((index, _)) => {
+                    Box::pin(self.run_across(&requests[..index], None, &mut session.written)).await
+                }
+            },
         };
 
         options.replied.fetch_add(replies.iter().map(Reply::value_bytes).sum(), Relaxed);

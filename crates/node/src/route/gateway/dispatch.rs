@@ -5,6 +5,7 @@ use super::router::{FirstAttempt, RouteOptions, Router};
 use super::single_member::{ExecutionSite, shards_of};
 use crate::available;
 use crate::node::Node;
+use crate::route::reply_limit::ReplyLimit;
 use crate::runtime::{Cluster, now};
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::words::ReadMode;
@@ -358,7 +359,9 @@ impl Node {
     ) {
         let answered_before = replies.len();
         let mut commit = None;
-        if let Err(error) = self.run_standalone(session, requests, replies, &mut commit).await {
+        let mut unlimited = ReplyLimit::default();
+        if let Err(error) = self.run_standalone(session, requests, replies, &mut commit, &mut unlimited).await
+        {
             replies.push(error.reply());
         }
 

@@ -30,6 +30,10 @@ impl HeldReplies for PartialReplies {
     fn bytes(&self) -> u64 {
         self.merging.bytes()
     }
+
+    fn has_executed(&self) -> bool {
+        self.done.iter().any(|(_, pieces)| *pieces > 0)
+    }
 }
 
 impl PartialReplies {

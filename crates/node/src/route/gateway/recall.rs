@@ -14,8 +14,9 @@ use super::scan::unexpected_reply;
 use super::split::{SplitRequests, is_divisible, unknown};
 use crate::route::wire::forward_codec::{ForwardReply, Work};
 use bytes::Bytes;
+use kvorum_catalog::Mode;
+use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::version::Feature;
-use kvorum_catalog::{Mode, NamespaceId, ShardRange};
 use kvorum_execute::idempotency::{OWN_KEYS, recorded_reply, with_record_namespace};
 use kvorum_execute::{Request, Written};
 use kvorum_model::{ErrorReply, Reply};
@@ -38,8 +39,7 @@ impl Router<'_> {
     /// it can be routed as usual.
     pub(crate) async fn recall_command(&self, request: &Request<'_>, id: &[u8]) -> Option<Reply> {
         let whole = std::slice::from_ref(request);
-        let shards = shards_used(request.namespace, request.spec, request.args)?;
-        let records = match self.records(request.namespace, shards, id).await {
+        let records = match self.records(request, id).await {
             Ok(records) => records,
             Err(error) => return Some(Reply::Error(error)),
         };
@@ -49,7 +49,7 @@ impl Router<'_> {
 
         // If the earlier attempt was divided in the same way, each leader recognizes its own command, and the
         // groups that the attempt did not reach can still execute theirs.
-        let divided = SplitRequests::of(&self.layout(), whole);
+        let divided = SplitRequests::with_id(&self.layout(), whole, Some(0));
         let is_recognized = |record: &Bytes| {
             let mut pieces = divided.parts.iter().flat_map(|part| &part.pieces);
             pieces
@@ -59,6 +59,21 @@ impl Router<'_> {
             return None;
         }
         Some(Reply::Error(ErrorReply::new(DIVIDED_DIFFERENTLY)))
+    }
+
+    /// Fails if `id` has a record that is not that of the whole `request`. Before cluster version 4 the request was
+    /// divided into portions, whose records a batch across groups does not recognize.
+    pub(crate) async fn check_was_not_divided(
+        &self,
+        request: &Request<'_>,
+        id: &[u8],
+    ) -> Result<(), ErrorReply> {
+        let records = self.records(request, id).await?;
+        let whole = std::slice::from_ref(request);
+        if records.iter().any(|record| recorded_reply(record, whole).is_none()) {
+            return Err(ErrorReply::new(DIVIDED_DIFFERENTLY));
+        }
+        Ok(())
     }
 
     /// Executes `FLUSHDB` or `FLUSHALL`, unless that has already been done under the request id `id`.
@@ -77,21 +92,22 @@ impl Router<'_> {
         Reply::Error(ErrorReply::new(refusal))
     }
 
-    /// Returns the idempotency records that `shards` have for `id`.
-    async fn records(
-        &self,
-        namespace: NamespaceId,
-        shards: ShardRange,
-        id: &[u8],
-    ) -> Result<Vec<Bytes>, ErrorReply> {
+    /// Returns the idempotency records that the groups of the keys of `request` have for `id`.
+    async fn records(&self, request: &Request<'_>, id: &[u8]) -> Result<Vec<Bytes>, ErrorReply> {
+        let Request { namespace, spec, args } = *request;
+        let Some(shards) = shards_used(namespace, spec, args) else { return Ok(Vec::new()) };
+
         // Before that version groups never change, and nodes of release 0.2.0 refuse the request.
         let can_change = Feature::ReplicaGroups.is_in(self.cluster.control.map().cluster_version());
         if !can_change || namespace.mode() != Mode::Strong {
             return Ok(Vec::new());
         }
 
-        let mut records = Vec::new();
+        // The request must not wait for a group that has none of its keys.
         let mut left = self.layout().divide(shards);
+        left.retain(|group| spec.keys_of(args).any(|key| group.contains(shard_of(namespace, key))));
+
+        let mut records = Vec::new();
         while let Some(group) = left.pop() {
             let work = Work::RecordsOfShards(group.count, Bytes::copy_from_slice(id));
             match self.ask(group, namespace, RetrySafety::Read, &work, None).await {

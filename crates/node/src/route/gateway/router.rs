@@ -19,7 +19,7 @@ use kvorum_control::Change;
 use kvorum_execute::counters::Waits;
 use kvorum_execute::leader::Command;
 use kvorum_execute::limits::{FORWARD_BYTES_MAX, REPLIES_BYTES};
-use kvorum_execute::{Request, Session};
+use kvorum_execute::{HeldReplies, Interruption, Request, Session};
 use kvorum_model::{ErrorReply, Reply};
 use kvorum_sync::{Moment, StoreId};
 use smallvec::SmallVec;
@@ -118,7 +118,8 @@ impl Router<'_> {
         let (parts, mut merging, mut done) = match resumed {
             Some(partial_replies) => partial_replies.resume(requests),
             None => {
-                let mut split = SplitRequests::of(&layout, requests);
+                let id_index = options.id.map(|(index, _)| index);
+                let mut split = SplitRequests::with_id(&layout, requests, id_index);
                 if let Some((index, reply)) = recalled {
                     split.answer(index, reply);
                 }
@@ -157,6 +158,13 @@ impl Router<'_> {
         // The session holds the replies that cannot be sent yet, and the next call continues from there.
         let mean_bytes = options.replied.load(Relaxed) / executed_pieces.max(1);
         let (replies, rest) = PartialReplies::take_ready(layout, requests, merging, done, mean_bytes);
+
+        // After a failed write, the caller must be free to refuse the requests that no group has begun.
+        let is_interrupted = requests
+            .iter()
+            .zip(&replies)
+            .any(|(request, reply)| Interruption::by_reply(request.spec, reply).is_some());
+        let rest = rest.filter(|rest| !is_interrupted || rest.has_executed());
         session.partial_replies = rest.map(|rest| Box::new(rest) as _);
         replies
     }

@@ -107,11 +107,22 @@ pub(crate) fn is_divisible(spec: &CommandSpec) -> bool {
 impl<'r> SplitRequests<'r> {
     /// Splits requests by group. Those that need no data get their replies immediately.
     pub(crate) fn of(layout: &Layout, requests: &[Request<'r>]) -> SplitRequests<'r> {
+        SplitRequests::with_id(layout, requests, None)
+    }
+
+    /// Like [`SplitRequests::of`]. The request at `id_index` has an idempotency key, and gets only one portion in
+    /// each group however many keys it has, because a leader stores a record for only one command.
+    pub(crate) fn with_id(
+        layout: &Layout,
+        requests: &[Request<'r>],
+        id_index: Option<usize>,
+    ) -> SplitRequests<'r> {
         let merging = ReplyMerger { slots: Vec::with_capacity(requests.len()), reply_bytes_max: u64::MAX };
         let mut split = SplitRequests { parts: Vec::new(), merging };
 
         for (at, request) in requests.iter().enumerate() {
-            let slot = split.add(layout, at, request);
+            let keys_max = if id_index == Some(at) { usize::MAX } else { ATOMIC_KEYS_MAX };
+            let slot = split.add(layout, at, request, keys_max);
             split.merging.slots.push(slot);
         }
         split
@@ -129,8 +140,9 @@ impl<'r> SplitRequests<'r> {
         }
     }
 
-    /// Adds the request at index `at` to the parts of its groups, and returns the slot for its reply.
-    fn add(&mut self, layout: &Layout, at: usize, request: &Request<'r>) -> Slot {
+    /// Adds the request at index `at` to the parts of its groups, and returns the slot for its reply. A portion
+    /// of a divisible request takes at most `keys_max` keys.
+    fn add(&mut self, layout: &Layout, at: usize, request: &Request<'r>, keys_max: usize) -> Slot {
         if let Run::Answer(answer) = request.spec.run {
             return Slot::Whole(Some(answer(request.args).unwrap_or_else(Reply::Error)));
         }
@@ -146,7 +158,7 @@ impl<'r> SplitRequests<'r> {
             return Slot::Whole(Some(without_key(request)));
         };
 
-        let is_long = shards.len() > ATOMIC_KEYS_MAX && is_divisible(request.spec);
+        let is_long = shards.len() > keys_max && is_divisible(request.spec);
         if !is_long && shards.iter().all(|shard| *shard == first) {
             let words = SmallVec::from_slice(request.args.words());
             self.push(first, Piece { at, spec: request.spec, words, keys: SmallVec::new() });
@@ -162,7 +174,7 @@ impl<'r> SplitRequests<'r> {
         let mut missing = 0;
         for (number, key) in request.spec.keys_of(request.args).enumerate() {
             let Some(shard) = shards.get(number).copied() else { break };
-            let is_new_piece = self.add_key(at, request, shard, number, key);
+            let is_new_piece = self.add_key(at, request, shard, number, key, keys_max);
             missing += usize::from(is_new_piece);
         }
         Slot::Cut { missing, merged, failed: None, done: false, messages: Vec::new() }
@@ -170,7 +182,7 @@ impl<'r> SplitRequests<'r> {
 
     /// Adds a key to the portion of its request that goes to the key's group, and returns whether that portion had to
     /// be created. `at` is the request's index in the pipeline, `shard` the key's group, and `number` the key's index
-    /// among the request's keys. A portion takes at most `ATOMIC_KEYS_MAX` keys, and another one then follows.
+    /// among the request's keys. A portion takes at most `keys_max` keys, and another one then follows.
     fn add_key(
         &mut self,
         at: usize,
@@ -178,12 +190,13 @@ impl<'r> SplitRequests<'r> {
         shard: ShardRange,
         number: usize,
         key: &'r [u8],
+        keys_max: usize,
     ) -> bool {
         let part = self.parts.iter_mut().find(|part| part.shard == shard.first);
         let last = part.and_then(|part| part.pieces.last_mut());
         if let Some(piece) = last
             && piece.at == at
-            && piece.keys.len() < ATOMIC_KEYS_MAX
+            && piece.keys.len() < keys_max
         {
             piece.words.push(key);
             piece.keys.push(number);

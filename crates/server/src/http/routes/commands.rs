@@ -15,13 +15,14 @@ use crate::http::text::JsonText;
 use crate::http::trace;
 use crate::http::upload::{Numbers, Upload, collect_json};
 use crate::memory::Reservation;
+use crate::observe::measured_work;
 use crate::session::{self, Admitted, FAILED_LOGIN_PAUSE, Session};
 use crate::shared::Shared;
 use base64::Engine as _;
 use hyper::header::HeaderMap;
 use hyper::{Response, StatusCode};
 use kvorum_model::{Args, Code, ErrorReply, Reply, Run, SessionCommand, double_text, parse_u64, resolve};
-use kvorum_node::{Interruption, NamespaceId, Request};
+use kvorum_node::{Interruption, NamespaceId, REPLY_LIMIT_ERROR, Request};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -59,8 +60,15 @@ pub(crate) async fn commands(
     }
 
     let execution = Execution::new(shared, session, reservation.account());
-    let mut running =
-        Running { shared, execution, reservation, replies: Vec::new(), bytes: 0, interruption: None };
+    let mut running = Running {
+        shared,
+        execution,
+        reservation,
+        replies: Vec::new(),
+        bytes: 0,
+        is_full: false,
+        interruption: None,
+    };
     let outcome = running.run(&commands).await;
     trace::waited(running.execution.waited());
     outcome?;
@@ -167,6 +175,8 @@ struct Running<'s> {
     reservation: Reservation,
     replies: Vec<Reply>,
     bytes: u64,
+    /// Set once the replies exceed their size limit. No further command is executed.
+    is_full: bool,
     /// Set after a write has failed for a temporary reason.
     interruption: Option<Interruption>,
 }
@@ -191,6 +201,9 @@ impl Running<'_> {
                 Admitted::Request(_) => pending.push(words),
                 admitted => {
                     self.execute(namespace, &mut pending).await?;
+                    if self.is_full {
+                        break;
+                    }
 
                     let refusal = self.execution.session.refusal_of(
                         &admitted,
@@ -209,7 +222,7 @@ impl Running<'_> {
                 }
             }
 
-            if self.bytes > self.shared.memory.client_bytes_max() {
+            if self.is_full {
                 break;
             }
         }
@@ -221,7 +234,7 @@ impl Running<'_> {
         } else if has_ended {
             "ERR not executed: the session has ended"
         } else {
-            "ERR not executed: the preceding replies exceed the size limit"
+            REPLY_LIMIT_ERROR
         };
         let left_out = || Reply::Error(ErrorReply::new(text));
         self.replies.resize_with(all.len(), left_out);
@@ -229,7 +242,8 @@ impl Running<'_> {
     }
 
     /// Executes the pending data commands. It adds their replies, and empties `pending`. After a write has failed for a
-    /// temporary reason, the commands that this interruption forbids are refused.
+    /// temporary reason, the commands that this interruption forbids are refused. Those beyond the size limit of the
+    /// replies get no reply.
     async fn execute(
         &mut self,
         namespace: NamespaceId,
@@ -238,6 +252,10 @@ impl Running<'_> {
         // An interruption may refuse some commands and let others run.
         let chunk_len = if self.interruption.is_some() { 1 } else { usize::MAX };
         for pending in std::mem::take(pending).chunks(chunk_len) {
+            if self.is_full {
+                break;
+            }
+
             let rules = self.execution.session.node.rules.clone();
             // As on a connection, `CLIENT REQUESTID` applies to the next write.
             let has_write =
@@ -257,9 +275,12 @@ impl Running<'_> {
                 rules: rules.as_ref(),
                 request_id: id.as_deref(),
                 as_of: self.execution.session.node.as_of,
+                replies_bytes_max: Some(self.shared.memory.client_bytes_max().saturating_sub(self.bytes)),
                 ..job
             };
             let mut replies = run(self.shared, job, pending).await?;
+            // The node also counts what is removed from the replies later, such as hidden keys.
+            self.is_full |= replies.as_ref().is_some_and(|replies| replies.len() < pending.len());
 
             for (words, reply) in pending.iter().zip(replies.iter_mut().flatten()) {
                 let args = Args::new(words);
@@ -289,6 +310,7 @@ impl Running<'_> {
         }
 
         self.bytes += reply.value_bytes();
+        self.is_full |= self.bytes > self.shared.memory.client_bytes_max();
         self.reservation.set(usize::try_from(self.bytes).unwrap_or(usize::MAX));
         self.replies.push(reply);
     }
@@ -331,7 +353,14 @@ impl Running<'_> {
             Err(error) => return Ok(Reply::Error(error)),
         };
 
+        // This comes first, because a queued `SELECT` changes the namespace of the session.
+        let words = queue.words();
+        let requests = self.execution.session.requests(&queue, &words);
+
+        let begun = crate::base::time::now();
         let executed = session::run_queue(&mut self.execution, &queue).await.map_err(read_failed)?;
+        // The request gets one entry in the slow log, for all of its commands.
+        measured_work::claim(self.shared, &requests, begun.elapsed());
         self.execution.session.note_failure(&executed.reply, &mut self.interruption);
 
         let settled = settle(self.shared, executed.commit).await;

@@ -327,7 +327,7 @@ impl Session {
     }
 
     /// The data commands of the queue, each in the namespace that the preceding `SELECT`s choose.
-    fn requests<'w>(&self, queue: &Queue, words: &'w [Vec<&'w [u8]>]) -> Vec<Request<'w>> {
+    pub(crate) fn requests<'w>(&self, queue: &Queue, words: &'w [Vec<&'w [u8]>]) -> Vec<Request<'w>> {
         let mut namespace = self.namespace;
         let mut requests = Vec::with_capacity(queue.commands.len());
         let allowed = |(command, _): &(&Queued, _)| command.denied.is_none();
