@@ -113,6 +113,20 @@ impl Schema {
         Ok(schema)
     }
 
+    /// Parses the definition of a new index, and refuses options that its searches would ignore. [`Schema::parse`]
+    /// accepts them, because a stored index that has them must remain usable.
+    pub fn parse_new(words: &[impl AsRef<[u8]>]) -> Result<Schema> {
+        let schema = Schema::parse(words)?;
+
+        for field in &schema.fields {
+            if field.is_text() && field.has(Flag::CaseSensitive) {
+                let name = quoted(&field.name);
+                return Err(unsupported(&format!("CASESENSITIVE for the TEXT field {name}")));
+            }
+        }
+        Ok(schema)
+    }
+
     /// Reads one of the options of `FT.CREATE` that precede `SCHEMA`.
     fn read_option(&mut self, arguments: &mut Arguments<'_>) -> Result<()> {
         let option = arguments.keyword().ok_or_else(|| invalid("the definition has no SCHEMA"))?;

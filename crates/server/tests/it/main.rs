@@ -57,6 +57,7 @@ mod replaced_namespaces;
 mod replica_groups;
 mod request_ids;
 mod script;
+mod search;
 mod sentinel;
 mod session;
 mod shutdown;

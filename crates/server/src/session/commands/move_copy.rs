@@ -20,7 +20,7 @@ pub(crate) async fn move_key(session: &mut Session, args: Args<'_>) -> Result<Re
     let to = session.find_namespace(args.at(2))?;
 
     let mode = TransferMode { moves: true, replaces: false };
-    Transfer::new(session, id, args).run((session.namespace, key), (to, key), mode).await
+    transfer(session, id, args, key, (to, key), mode).await
 }
 
 /// `COPY source destination DB db [REPLACE]`.
@@ -43,7 +43,25 @@ pub(crate) async fn copy_key(session: &mut Session, args: Args<'_>) -> Result<Re
     }
 
     let mode = TransferMode { moves: false, replaces };
-    Transfer::new(session, id, args).run((session.namespace, args.at(1)), (to, args.at(2)), mode).await
+    transfer(session, id, args, args.at(1), (to, args.at(2)), mode).await
+}
+
+/// Copies or moves a key of the selected database, and records the write for the connection's `WAIT`.
+async fn transfer(
+    session: &mut Session,
+    request_id: Option<Bytes>,
+    args: Args<'_>,
+    source_key: &[u8],
+    to: DatabaseKey<'_>,
+    mode: TransferMode,
+) -> Result<Reply, ErrorReply> {
+    let mut transfer = Transfer::new(session, request_id, args);
+    let reply = transfer.run((session.namespace, source_key), to, mode).await;
+
+    let written = std::mem::take(&mut transfer.execution.session.written);
+    drop(transfer);
+    session.node.written.include(&written);
+    reply
 }
 
 /// The options that distinguish `MOVE`, `COPY` and `COPY … REPLACE`.
@@ -88,7 +106,7 @@ impl Transfer<'_> {
     /// Copies or moves a value with its expiry time in one transaction. Replies 1 if it did, and 0 if the source is
     /// missing, or if the target exists and may not be replaced.
     async fn run(
-        mut self,
+        &mut self,
         from: DatabaseKey<'_>,
         to: DatabaseKey<'_>,
         mode: TransferMode,

@@ -146,7 +146,7 @@ impl Session {
     }
 
     async fn create_index(&self, spec: &'static CommandSpec, args: Args<'_>) -> Result<Reply, ErrorReply> {
-        self.check_prefixes(spec, &Schema::parse(args.from(2))?)?;
+        self.check_prefixes(spec, &Schema::parse_new(args.from(2))?)?;
         let words = args.from(2).iter().map(|word| text(word)).collect::<Result<_, _>>()?;
 
         let namespaces = self.shared.node.namespaces();
@@ -171,7 +171,7 @@ impl Session {
 
     /// Executes `FT.DROPINDEX name [DD]`. With `DD` the documents of the index are deleted too.
     async fn drop_index(
-        &self,
+        &mut self,
         args: Args<'_>,
         definition: &IndexDefinition,
         schema: &Schema,

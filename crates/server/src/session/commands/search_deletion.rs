@@ -15,7 +15,7 @@ impl Session {
     /// Deletes the keys that are documents of an index, for `FT.DROPINDEX … DD`. It scans each prefix of the index page
     /// by page, so the deletion is not atomic.
     pub(super) async fn delete_documents(
-        &self,
+        &mut self,
         definition: &IndexDefinition,
         schema: &Schema,
     ) -> Result<(), ErrorReply> {
@@ -44,7 +44,7 @@ impl Session {
 
     /// Deletes those keys that a search finds, which excludes other types and values that do not fit the schema.
     async fn delete_documents_among(
-        &self,
+        &mut self,
         keys: &[&[u8]],
         definition: &IndexDefinition,
         schema: &Schema,
@@ -59,8 +59,9 @@ impl Session {
             [b"*", b"NOCONTENT", b"LIMIT", b"0", count.as_bytes(), b"INKEYS", count.as_bytes()];
         let words = [&options, keys].concat();
         let search = Search::parse(schema, &words)?;
-        let (parts, _memory) = self.find(definition, &words, &search).await?;
+        let (parts, memory) = self.find(definition, &words, &search).await?;
         let documents = search.keys(parts);
+        drop(memory);
         if documents.is_empty() {
             return Ok(());
         }
@@ -102,7 +103,7 @@ impl Session {
 
     /// Executes a command, waits until it is durable, and publishes its events.
     async fn run_alone(
-        &self,
+        &mut self,
         words: &[&[u8]],
         mut session: kvorum_node::Session,
     ) -> Result<Reply, ErrorReply> {
@@ -112,6 +113,7 @@ impl Session {
         let requests = [Request::resolve(self.namespace, words)?];
         let mut execution = Execution::new(&self.shared, session, self.client.account());
         let outcome = self.shared.node.run(&mut execution, &requests).await;
+        self.node.written.include(&execution.session.written);
         let (mut replies, commit) = outcome.map_err(|error| ErrorReply::new(format!("ERR {error}")))?;
         if let Some(commit) = commit {
             commit.durable().await?;
