@@ -108,7 +108,7 @@ groups:
           severity: warning
           problem: under_replicated
         annotations:
-          summary: "for 5 min, shards have had too few live replicas"
+          summary: "for 5 min, shards of a strong namespace have had too few live replicas"
           remedy: "start the nodes that are down, or add one"
       - alert: KvorumReplicaLag
         expr: "max by (job, namespace, node) (kvorum_replication_lag_seconds) > 10"
@@ -180,7 +180,7 @@ groups:
           severity: warning
           problem: no_cluster_secret
         annotations:
-          summary: "the peer port is not bound to a loopback address and accepts unauthenticated peers"
+          summary: "the peer port is not bound to a loopback address and has neither a cluster secret nor TLS"
           remedy: "give all nodes the same `--cluster-secret-file`"
       - alert: KvorumCertificateExpires
         expr: "kvorum_problem{code=~\"(client_)?certificate_(expires|refused)\"} == 1"

@@ -240,7 +240,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: under_replicated, job: kvorum, namespace: '0'}
             exp_annotations:
-              summary: "for 5 min, shards have had too few live replicas"
+              summary: "for 5 min, shards of a strong namespace have had too few live replicas"
               remedy: "start the nodes that are down, or add one"
   - interval: 15s
     input_series:
@@ -412,7 +412,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: no_cluster_secret, job: kvorum, instance: 'n1:8379', code: no_cluster_secret}
             exp_annotations:
-              summary: "the peer port is not bound to a loopback address and accepts unauthenticated peers"
+              summary: "the peer port is not bound to a loopback address and has neither a cluster secret nor TLS"
               remedy: "give all nodes the same `--cluster-secret-file`"
   - interval: 15s
     input_series:

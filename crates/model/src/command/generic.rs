@@ -55,7 +55,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("1.0.0", "Counts the keys that exist. A key given twice counts twice."),
     of_keys("touch", exists, RO)
         .flags(READ.with(Flags::COUNTS_KEYS))
-        .docs("3.2.1", "Counts how many of the keys exist, and marks them as used for eviction."),
+        .docs("3.2.1", "Counts how many of the keys exist, and marks them as used for eviction unless a follower serves the read."),
     spec("type", 2, type_of)
         .key(RO)
         .flags(READ.with(Flags::KEEPS_IDLE))

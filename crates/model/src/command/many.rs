@@ -40,7 +40,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .differs(
             "Outside `MULTI` and scripts, and without `CLIENT REQUESTID`, a command with more than 10,000 \
              keys, or larger than an eighth of `memory`, is executed in several parts on a standalone node, \
-             each of which is atomic. A cluster never splits it.",
+             each of which is atomic. A cluster never splits it once a second node has joined.",
         )
         .events(string_set)
         .docs("1.0.1", "Sets the values of several keys atomically, except that a standalone node splits a very large command."),

@@ -126,7 +126,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "max by (job, namespace) (kvorum_shards{state=\"under_replicated\"}) > 0",
         "5m",
-        "for 5 min, shards have had too few live replicas",
+        "for 5 min, shards of a strong namespace have had too few live replicas",
         "start the nodes that are down, or add one",
     ),
     alert(
@@ -190,7 +190,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "kvorum_problem{code=\"no_cluster_secret\"} == 1",
         "0s",
-        "the peer port is not bound to a loopback address and accepts unauthenticated peers",
+        "the peer port is not bound to a loopback address and has neither a cluster secret nor TLS",
         "give all nodes the same `--cluster-secret-file`",
     ),
     alert(

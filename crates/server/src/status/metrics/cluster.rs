@@ -78,7 +78,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "replication_lag_entries",
         &["namespace", "node"],
-        "Log entries that a follower has not acknowledged; the maximum over the groups that this node leads",
+        "Log entries of the leader's current epoch that a follower has not acknowledged; the maximum over the groups that this node leads",
         |from, to| {
             for lag in &from.measures.lags {
                 to.with([&lag.namespace, &lag.node], lag.entries);
@@ -145,7 +145,7 @@ pub(super) const METRICS: &[Metric] = &[
     }),
     of_cluster!(
         "clock_difference_seconds",
-        "Offset of this node's clock from the majority of nodes; positive if it is ahead, and 0 if the offset is unknown",
+        "Offset of this node's clock from the median of the reachable nodes' clocks; positive if it is ahead, and 0 if the offset is unknown",
         |cluster| {
             let this_node = cluster.nodes.iter().find(|node| node.id == cluster.me);
             this_node.and_then(|node| node.clock_ahead_ms).unwrap_or(0) as f64 / 1000.0

@@ -56,7 +56,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "cross_group_locks",
         &[],
-        "Locks that transactions across groups hold in the groups that this node leads",
+        "Locks that transactions across groups hold or wait for in the groups that this node leads",
         |from, to| {
             to.one(from.measures.transactions.locks.load(Relaxed));
         },
