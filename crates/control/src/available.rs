@@ -92,9 +92,15 @@ impl Map {
     }
 
     /// Returns whether every write that was acknowledged with the default quorum has a copy without those nodes.
-    pub fn has_copy_without(&self, namespace: u16, is_missing: impl Fn(StoreId) -> bool) -> bool {
+    fn has_copy_without(&self, namespace: u16, is_missing: impl Fn(StoreId) -> bool) -> bool {
         let copies = self.wanted(namespace);
         self.most_replicas_on(copies, is_missing) <= copies / 2
+    }
+
+    /// Returns whether every key has a replica on another node than those.
+    pub fn has_replica_without(&self, namespace: u16, is_missing: impl Fn(StoreId) -> bool) -> bool {
+        let copies = self.wanted(namespace);
+        self.most_replicas_on(copies, is_missing) < copies
     }
 
     fn most_replicas_on(&self, copies: usize, is_selected: impl Fn(StoreId) -> bool) -> usize {

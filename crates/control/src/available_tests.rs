@@ -117,6 +117,14 @@ fn a_damaged_store_is_kept_while_the_other_copy_may_stop() {
     assert!(!obstacles_to_replacing(&case.map, &case.view, StoreId(3)).is_empty());
 }
 
+/// Regression test: a backup was refused because of an unused namespace, as soon as two of five nodes were down.
+#[test]
+fn a_key_has_a_replica_unless_all_of_its_nodes_are_missing() {
+    let case = Case::without_zones(5);
+    assert!(case.map.has_replica_without(CARTS, |store| store.0 <= 2));
+    assert!(!case.map.has_replica_without(CARTS, |store| store.0 <= 3));
+}
+
 /// Regression test: each node was counted by itself, although the two that remain could not reach each other.
 #[test]
 fn a_broken_link_between_the_others_keeps_a_node_from_stopping() {

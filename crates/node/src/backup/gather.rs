@@ -326,10 +326,10 @@ impl ClusterBackup {
     }
 
     /// Checks that an available namespace for which no participant has trees is really unused. A node creates the
-    /// trees at its first request, so the absent nodes may be the only ones that have acknowledged writes.
+    /// trees at its first request, so that is unknown if the absent nodes have all replicas of some keys.
     fn check_unused(&self, map: &Map, namespace: u16) -> AttemptResult<()> {
         let is_absent = |store: StoreId| !self.stores.contains(&store);
-        if map.has_copy_without(namespace, is_absent) {
+        if map.has_replica_without(namespace, is_absent) {
             return Ok(());
         }
 
