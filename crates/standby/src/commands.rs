@@ -120,9 +120,17 @@ impl Site {
                 }
                 _ => return Err(wrong_role(&info, "standbys are added at a primary")),
             });
-            if !known.has_standby(lineage) && last_fork(self.point(&info, 0), known, &other).is_none() {
-                // Adopt the standby's term, so that its earlier promotions do not supersede this namespace.
-                link.term = link.term.max(other.link.term);
+
+            let own = self.point(&info, 0);
+            if !known.has_standby(lineage) {
+                if last_fork(own, known, &other).is_none() {
+                    // Adopt the standby's term, so that its earlier promotions do not supersede this namespace.
+                    link.term = link.term.max(other.link.term);
+                } else if known.role == Role::Primary && !other.link.has_standby(own.lineage) {
+                    // Each side has removed the other, so the promotion between them no longer decides which one is
+                    // the primary. Equal terms would leave that to the lineages.
+                    link.term = link.term.max(other.link.term + 1);
+                }
             }
 
             make_room(&mut link, standby, lineage)?;
@@ -145,10 +153,7 @@ impl Site {
             if link.role.access().delays_writes() {
                 return Err(wrong_role(&info, "wait for the end of the switch"));
             }
-
-            // If the two are linked again, an old promotion between them must not decide which one is the primary.
-            let lineage = link.standbys.remove(chosen_standby(&info, standby)?);
-            link.fork = link.fork.filter(|fork| Some(fork.other.lineage) != lineage);
+            link.standbys.remove(chosen_standby(&info, standby)?);
             self.set_link(&info, link).await
         })
     }

@@ -1,6 +1,6 @@
 //! Links between namespaces of different clusters.
 
-use crate::client::{TestServer, start};
+use crate::client::{Client, TestServer, start};
 use crate::cluster::Cluster;
 use kvorum_testkit::until;
 
@@ -17,6 +17,15 @@ fn link(source: &TestServer, standby: &TestServer, value: &str) {
     until("the write is replicated", || reader.call("GET key").contains(value));
 }
 
+/// Returns the time of the last state that a promoted standby has in common with its former source.
+fn complete_until(client: &mut Client) -> String {
+    let status = client.call("STANDBY STATUS");
+    let mut fields = status.split('|').skip_while(|field| *field != "complete_until");
+    let time = fields.nth(2).unwrap().to_owned();
+    assert!(time.ends_with('Z'), "{status}");
+    time
+}
+
 fn check_linking_again(source: &TestServer, standby: &TestServer) {
     link(source, standby, "first");
 
@@ -24,7 +33,11 @@ fn check_linking_again(source: &TestServer, standby: &TestServer) {
     let mut client = standby.connect();
     client.script(&[("STANDBY PROMOTE", "+OK|")]);
     until("the promotion is complete", || client.call("SET own 1") == "+OK|");
+
+    // A former source that returns needs the last common state in order to rejoin.
+    let common_state = complete_until(&mut client);
     client.script(&[("STANDBY REMOVE", "+OK|")]);
+    assert_eq!(complete_until(&mut client), common_state);
 
     link(source, standby, "second");
 }
