@@ -31,7 +31,7 @@ const ADDING: &[&str] =
 const CALL: &str = "return(redis.call(unpack(ARGV)))";
 const TAKE_JOB: &str = "return(redis.call('RPUSH',KEYS[2],redis.call('LPOP',KEYS[1])))";
 
-fn open_on(disk: &SimFs, settings: NodeSettings) -> kvorum_node::Result<Node> {
+pub(crate) fn open_on(disk: &SimFs, settings: NodeSettings) -> kvorum_node::Result<Node> {
     let real = NodeParts::real()?;
     let storage = Parts::new(Arc::new(disk.clone()), Arc::clone(&real.storage.clock));
     Node::open_with(settings, NodeParts { storage, ..real })

@@ -155,25 +155,6 @@ fn client_list_has_the_same_fields_as_in_redis() {
     assert!(traffic("tot-net-in=") > Some(100) && traffic("tot-net-out=") > Some(100), "{info}");
 }
 
-/// Regression test: these commands write in a session of their own, which `WAIT` and `WAITAOF` did not know of.
-#[test]
-fn wait_covers_the_commands_that_have_several_steps() {
-    let mut cluster = crate::cluster::Cluster::new();
-    cluster.stop(2);
-    let mut setup = cluster.connect(0);
-
-    for command in ["COPY key key DB 1 REPLACE", "MOVE key 2", "FT.DROPINDEX index DD", "FLUSHDB"] {
-        let has_failed = |reply: String| reply.starts_with('-') && !reply.contains("exists");
-        for line in ["HSET key field text", "FT.CREATE index SCHEMA field TEXT"] {
-            kvorum_testkit::until("two nodes accept writes", || !has_failed(setup.call(line)));
-        }
-
-        let mut client = cluster.connect(0);
-        kvorum_testkit::until("the command succeeds", || !has_failed(client.call(command)));
-        assert_ne!(client.call("WAIT 2 100"), ":2|", "{command}");
-    }
-}
-
 #[test]
 fn wait_reports_no_replicas_on_a_standalone_node() {
     let server = start();

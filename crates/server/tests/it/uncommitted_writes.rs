@@ -1,9 +1,10 @@
-//! What HTTP shows of a write whose commit is delayed.
+//! What clients learn of a write whose sync is delayed.
 
-use crate::client::encode;
-use crate::full_disks::start_cluster;
+use crate::client::{encode, start_on};
+use crate::full_disks::{open_on, start_cluster};
 use crate::http::ask;
 use kvorum_engine::fs::sim::SimFs;
+use kvorum_node::NodeSettings;
 use kvorum_testkit::until;
 use parking_lot::RwLock;
 use std::sync::Arc;
@@ -64,4 +65,27 @@ fn the_json_route_does_not_return_a_value_before_it_is_committed() {
     for disk in &disks {
         disk.withdraw_slow_sync();
     }
+}
+
+/// Regression test: these commands write in a session of their own, which `WAIT` and `WAITAOF` did not know of.
+#[test]
+fn waiting_for_a_sync_covers_the_writes_to_another_database() {
+    let disk = SimFs::new(1);
+    let node = open_on(&disk, NodeSettings::new("/data")).unwrap();
+    let server = start_on(node, Arc::new(tempfile::tempdir().unwrap()), |_| {});
+    let mut setup = server.connect();
+    setup.script(&[("MSET moved 1 copied 1", "+OK|"), ("SELECT 1", "+OK|"), ("SET other 1", "+OK|")]);
+
+    let gate = Arc::new(RwLock::new(()));
+    slow_down(&disk, Arc::clone(&gate));
+    let closed_gate = gate.write();
+
+    for command in ["MOVE moved 1", "COPY copied copied DB 1"] {
+        let mut client = server.connect();
+        assert!(client.call("CONSISTENCY DURABILITY buffered").contains("buffered"));
+        client.script(&[("WAITAOF 0 0 0", "*2|:1|:0|"), (command, ":1|"), ("WAITAOF 0 0 0", "*2|:0|:0|")]);
+    }
+
+    drop(closed_gate);
+    disk.withdraw_slow_sync();
 }
