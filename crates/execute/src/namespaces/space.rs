@@ -30,6 +30,10 @@ pub(super) struct Space {
     /// The balance: the number of bytes that may still be written. Negative if the namespace is over its
     /// limit.
     left: AtomicI64,
+    /// With eviction: the bytes that other leaders have replicated to this node since the last measurement ended.
+    replicated: AtomicI64,
+    /// The same for the interval before. The last measurement may have missed those too, because it takes time.
+    replicated_before: AtomicI64,
     /// Whether the namespace was last logged as full.
     is_logged_full: AtomicBool,
     /// The time of the last flush for reclaiming space, on the node's monotonic clock.
@@ -44,6 +48,8 @@ impl Default for Space {
     fn default() -> Space {
         Space {
             left: AtomicI64::new(UNLIMITED),
+            replicated: AtomicI64::default(),
+            replicated_before: AtomicI64::default(),
             is_logged_full: AtomicBool::default(),
             flushed_ms: AtomicU64::default(),
             meter: Mutex::default(),
@@ -181,6 +187,8 @@ impl Namespace {
     pub fn set_measured(&self, live_bytes: u64, correction: i64) {
         *self.space.usage.lock() = Usage::of_live(live_bytes);
         self.adjust_space(correction);
+        self.space.replicated_before.store(self.space.replicated.swap(0, Relaxed), Relaxed);
+
         self.eviction.freed.notify_waiters();
         self.log_if_changed(self.eviction.is_stuck() && self.balance() <= 0);
     }
@@ -231,24 +239,29 @@ impl Namespace {
     }
 
     /// Charges a write of `bytes` that another node has replicated to this one. With eviction, that node
-    /// makes space for its writes itself.
+    /// makes space for its writes itself, so they are charged only if this node takes over.
     pub fn note_written(&self, bytes: usize) {
-        if self.space.left.load(Relaxed) != UNLIMITED && !self.eviction.is_on() {
+        if self.eviction.is_on() {
+            self.space.replicated.fetch_add(signed(bytes as u64), Relaxed);
+        } else if self.space.left.load(Relaxed) != UNLIMITED {
             self.space.left.fetch_sub(signed(bytes as u64), Relaxed);
         }
     }
 
-    /// Makes the writes of an evicting namespace wait for a new measurement, because this node has become a leader. Its
-    /// balance does not include what the former leader has written since the last one.
+    /// Charges an evicting namespace for the recent writes of other leaders, which its balance may not include yet, and
+    /// asks for a new measurement. Called when this node has become the leader of one of its groups.
     pub fn note_new_leadership(&self) {
         if !self.eviction.is_on() {
             return;
         }
 
-        // Writers do not wait for an evictor that has found nothing to evict.
+        // The charge can be too high. Writers should then wait for the measurement instead of being refused.
         self.eviction.note_progress(true);
-        let withdraw = |left: i64| (left != UNLIMITED).then(|| left.min(0));
-        let _ = self.space.left.fetch_update(Relaxed, Relaxed, withdraw);
+
+        let recent = self.space.replicated.swap(0, Relaxed);
+        let earlier = self.space.replicated_before.swap(0, Relaxed);
+        let charge = recent.saturating_add(earlier).min(self.balance().max(0));
+        self.adjust_space(-charge);
         self.eviction.needed.notify_one();
     }
 
