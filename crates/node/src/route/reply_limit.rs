@@ -11,6 +11,10 @@ pub const REPLY_LIMIT_ERROR: &str = "ERR not executed: the preceding replies exc
 /// The number of requests that are forwarded together while the size of their replies is unknown.
 const FIRST_BATCH_REQUESTS: usize = 16;
 
+/// The most requests that are forwarded together if routing does not stop by itself. Small replies may be followed by
+/// large ones.
+const BATCH_REQUESTS_MAX: usize = 64;
+
 /// Measures a growing list of replies against a limit. The default has no limit.
 #[derive(Default)]
 pub(super) struct ReplyLimit {
@@ -52,6 +56,7 @@ impl ReplyLimit {
             Some(mean_bytes) => usize::try_from(REPLIES_BYTES / mean_bytes.max(1)).unwrap_or(usize::MAX),
             None => FIRST_BATCH_REQUESTS,
         };
+        let count = count.min(BATCH_REQUESTS_MAX);
 
         // Requests that have been split among the groups must be passed again together.
         let held = session.partial_replies.as_ref().map_or(0, |held| held.requests());
