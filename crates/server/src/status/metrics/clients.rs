@@ -173,7 +173,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "late_wakeups",
         &[],
-        "Blocked clients that found elements by a periodic retry because they were not notified of the write",
+        "Blocked clients that got their reply only by a periodic retry, because they were not notified",
         |from, to| to.one(read(&from.shared.counters.late_wakeups)),
     ),
     gauge(
