@@ -143,3 +143,17 @@ fn a_pipeline_with_large_replies_is_interrupted_too() {
     }
     assert!(last.contains("was interrupted"), "{last:.200}");
 }
+
+/// Regression test: if the check of a request id failed, the commands behind its request still ran.
+#[test]
+fn a_deletion_whose_request_id_is_refused_interrupts_its_pipeline() {
+    let cluster = Cluster::new();
+    let mut client = cluster.connect(0);
+    client.script(&[("NAMESPACE CREATE whole groups 1", "+OK|"), ("SELECT whole", "+OK|")]);
+    client.script(&[("MSET a 1 b 1", "+OK|"), ("CLIENT REQUESTID id", "+OK|"), ("DEL a b", ":2|")]);
+
+    let lines = ["CLIENT REQUESTID id", "DEL a b c d", "SET a new"].map(str::to_owned);
+    let replies = pipeline(&mut client, &lines);
+    assert!(replies[1].starts_with("-UNKNOWN"), "{replies:?}");
+    client.script(&[("EXISTS a", ":0|")]);
+}

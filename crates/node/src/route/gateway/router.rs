@@ -112,6 +112,14 @@ impl Router<'_> {
             recalled = recall.await.map(|reply| (index, reply));
         }
 
+        // An error may interrupt the pipeline, so the caller decides on the requests behind it.
+        let requests = match &recalled {
+            Some((index, Reply::Error(_))) if !session.has_partial_replies() => {
+                requests.get(..=*index).unwrap_or(requests)
+            }
+            _ => requests,
+        };
+
         let resumed = PartialReplies::take_from(session);
         let is_new = resumed.is_none();
         let layout = resumed.as_ref().map_or(layout, |resumed| resumed.layout.clone());
