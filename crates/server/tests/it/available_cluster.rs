@@ -116,3 +116,20 @@ fn a_request_id_fails_only_its_own_write() {
         assert_eq!(replies, ["+OK|", "$1|0|", "-ERR request ids need a strong namespace|", "+OK|", "$1|0|"]);
     }
 }
+
+#[test]
+fn a_listing_has_the_details_of_values_that_it_reads_in_several_steps() {
+    let cluster = Cluster::new();
+    for server in [&crate::client::start(), cluster.server(0)] {
+        for number in 0..20 {
+            let put = format!("PUT /v1/ns/entity/keys/key{number:02}");
+            until("the value is written", || ask(server, &put, "", &vec![b'x'; 600_000 + number]).0 < 300);
+        }
+
+        let (_, _, body) = ask(server, "GET /v1/ns/entity/keys?details=true", "", b"");
+        let listing: serde_json::Value = serde_json::from_slice(&body).unwrap();
+        let sizes = listing["keys"].as_array().unwrap().iter().map(|key| key["bytes"].as_u64().unwrap());
+        let sizes: Vec<u64> = sizes.collect();
+        assert_eq!(sizes, Vec::from_iter(sizes[0]..sizes[0] + 20));
+    }
+}

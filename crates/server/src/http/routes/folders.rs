@@ -157,6 +157,9 @@ async fn has_visible_key(
     Ok(false)
 }
 
+/// The size of the values after which a listing with details stops reading, and frees them.
+const DETAILS_STEP_BYTES: u64 = 1 << 20;
+
 /// Returns the keys with their type, size, time to live and version. Details that the listing lacks are
 /// fetched with commands. Fails if one of them does, because its key would otherwise appear to be deleted.
 async fn detailed(
@@ -176,10 +179,6 @@ async fn detailed(
         })
         .collect();
     let commands: Vec<&[&[u8]]> = words.iter().map(Vec::as_slice).collect();
-    let replies = run(caller.shared, job, &commands).await?.unwrap_or_default();
-    if let Some(error) = replies.iter().find_map(Reply::error) {
-        return Err(refusal(error.clone()));
-    }
 
     let now_ms = caller.shared.node.now_ms();
     let replies_per_key = if is_available { 2 } else { 1 };
@@ -193,7 +192,24 @@ async fn detailed(
         row.extend(details.as_object().cloned().unwrap_or_default());
         Value::Object(row)
     };
-    Ok(keys.iter().zip(replies.chunks(replies_per_key)).map(row).collect())
+
+    // `GETV` returns the whole value, so the replies become rows step by step.
+    let job = Job { replies_bytes_max: Some(DETAILS_STEP_BYTES), ..job };
+    let mut rows = Vec::with_capacity(keys.len());
+    let mut replies = Vec::new();
+    while rows.len() < keys.len() {
+        let answered = rows.len() * replies_per_key + replies.len();
+        let step = run(caller.shared, job, &commands[answered..]).await?;
+        replies.extend(step.ok_or_else(|| error_response(&Reply::Nil))?);
+        if let Some(error) = replies.iter().find_map(Reply::error) {
+            return Err(refusal(error.clone()));
+        }
+
+        let complete = replies.len() / replies_per_key;
+        rows.extend(keys[rows.len()..].iter().zip(replies.chunks_exact(replies_per_key)).map(row));
+        replies.drain(..complete * replies_per_key);
+    }
+    Ok(rows)
 }
 
 /// Builds the listing entry of a key from its metadata and the reply to `MEMORY USAGE`.
