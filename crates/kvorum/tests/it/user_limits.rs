@@ -66,7 +66,8 @@ fn moves_and_copies_to_another_database_count_as_requests() {
     let mut shop = node.connect();
     shop.call(&["AUTH", "shop", "x"]);
 
-    for command in [&["MOVE", "a", "1"][..], &["COPY", "a", "b", "DB", "1"]] {
+    for command in [&["MOVE", "a", "1"][..], &["COPY", "a", "b", "DB", "1"], &["FT.DROPINDEX", "index", "DD"]]
+    {
         assert!((0..1000).any(|_| is_limit(&shop.call(command))), "{command:?}");
     }
 }

@@ -131,6 +131,7 @@ impl Pipeline {
             self.output.publish(invalidation);
         }
 
+        session::pause_after_failed_logins(&reply).await;
         self.replies.push(reply);
         self.reserve_reply(wire).await?;
         // Use the session's current protocol version: as in Redis, a `HELLO` in the transaction changes the

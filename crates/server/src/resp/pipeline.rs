@@ -11,10 +11,10 @@ use crate::clients::Client;
 use crate::execute::caller::lost_invalidations;
 use crate::execute::retryable_errors;
 use crate::net::local::WorkerState;
-use crate::session::{self, Admitted, FAILED_LOGIN_PAUSE, Session};
+use crate::session::{self, Admitted, Session};
 use crate::settings::ServerSettings;
 use crate::shared::Shared;
-use kvorum_model::{Args, Audience, BlockingCall, Code, CommandSpec, Invariant, Reply, Run, SessionCommand};
+use kvorum_model::{Args, Audience, BlockingCall, CommandSpec, Invariant, Reply, Run, SessionCommand};
 use kvorum_node::{Commit, Interruption, Progress, Request, Waited};
 use std::io;
 use std::sync::Arc;
@@ -485,10 +485,7 @@ impl Pipeline {
             Admitted::Request(_) => return Ok(()),
         };
 
-        if reply.error().is_some_and(|error| error.code() == Code::WrongPass) {
-            // Slow down password guessing. A lockout would let attackers lock out other users.
-            tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
-        }
+        session::pause_after_failed_logins(&reply).await;
 
         self.session.note_context(args, &reply);
         let command_stats = &self.session.shared.command_stats;

@@ -21,7 +21,7 @@ pub(crate) use commands::pubsub::{Confirmation, is_subscribe, is_subscribing, pu
 pub(crate) use commands::transaction::{Executed, run_queue};
 pub(crate) use kinds::{changes_connection, needs_connection, waits_for_replicas};
 pub(crate) use queue::Queue;
-pub(crate) use rights::FAILED_LOGIN_PAUSE;
+pub(crate) use rights::{FAILED_LOGIN_PAUSE, pause_after_failed_logins};
 pub(crate) use state::Session;
 pub(crate) use tracking::invalidations;
 pub(crate) use waiting::may_wait;

@@ -10,7 +10,7 @@ use crate::base::endpoint::Endpoint;
 use crate::observe::slow_log::Entry;
 use bytes::Bytes;
 use kvorum_model::SessionCommand;
-use kvorum_model::{Args, CommandSpec, ErrorReply, Flags, Reply, Run, resolve};
+use kvorum_model::{Args, Code, CommandSpec, ErrorReply, Flags, Reply, Run, resolve};
 use kvorum_node::{NamespaceId, Request};
 use std::sync::Arc;
 
@@ -48,6 +48,21 @@ impl Login {
 
 /// The delay before the reply to a wrong password.
 pub(crate) const FAILED_LOGIN_PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
+
+/// Slows down password guessing, by a pause for each wrong password that the reply to a command or transaction reports.
+/// A lockout would let attackers lock out other users.
+pub(crate) async fn pause_after_failed_logins(reply: &Reply) {
+    let replies = match reply {
+        Reply::Array(replies) => replies.as_slice(),
+        reply => std::slice::from_ref(reply),
+    };
+
+    for reply in replies {
+        if reply.error().is_some_and(|error| error.code() == Code::WrongPass) {
+            Box::pin(tokio::time::sleep(FAILED_LOGIN_PAUSE)).await;
+        }
+    }
+}
 
 /// Returns whether a command is `PING`, `INFO` or `READY`, which are allowed even while the node's copy of the ACL
 /// users may be out of date.
@@ -260,6 +275,7 @@ impl Session {
             Run::Data(_)
                 | Run::Keyspace(_)
                 | Run::Session(SessionCommand::History | SessionCommand::Changes | SessionCommand::Search)
+                | Run::Session(SessionCommand::IndexDrop)
                 | Run::Session(
                     SessionCommand::Move | SessionCommand::CopyToDatabase | SessionCommand::FlushWithIndexes
                 )

@@ -81,6 +81,19 @@ fn a_wrong_password_is_counted_where_none_is_needed() {
     assert!(admin.call("ACL LOG").contains("reason|$4|auth|"));
 }
 
+/// Regression test: only an `AUTH` outside a transaction was delayed.
+#[test]
+fn each_wrong_password_in_a_transaction_is_delayed() {
+    let server = start();
+    let mut client = server.connect();
+    let queued = ("AUTH nobody wrong", "+QUEUED|");
+    client.script(&[("MULTI", "+OK|"), queued, queued, queued]);
+
+    let begun = std::time::Instant::now();
+    assert_eq!(client.call("EXEC").matches("WRONGPASS").count(), 3);
+    assert!(begun.elapsed() >= std::time::Duration::from_millis(300));
+}
+
 #[test]
 fn script_denials_logins_and_checkpoints_are_logged() {
     let folder = tempfile::tempdir().unwrap();

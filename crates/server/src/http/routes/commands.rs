@@ -16,7 +16,7 @@ use crate::http::trace;
 use crate::http::upload::{Numbers, Upload, collect_json};
 use crate::memory::Reservation;
 use crate::observe::measured_work;
-use crate::session::{self, Admitted, FAILED_LOGIN_PAUSE, Session};
+use crate::session::{self, Admitted, Session};
 use crate::shared::Shared;
 use base64::Engine as _;
 use hyper::header::HeaderMap;
@@ -213,9 +213,7 @@ impl Running<'_> {
                     let step = Step::of(refusal.map_or(admitted, Admitted::Refused));
 
                     let reply = self.step(step, Args::new(words)).await?;
-                    if reply.error().is_some_and(|error| error.code() == Code::WrongPass) {
-                        tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
-                    }
+                    session::pause_after_failed_logins(&reply).await;
 
                     self.execution.session.note_context(Args::new(words), &reply);
                     self.add(reply);
