@@ -86,7 +86,7 @@ fn a_wrong_password_is_counted_where_none_is_needed() {
 fn each_wrong_password_in_a_transaction_is_delayed() {
     let server = start();
     let mut client = server.connect();
-    let queued = ("AUTH nobody wrong", "+QUEUED|");
+    let queued = ("AUTH unknown wrong", "+QUEUED|");
     client.script(&[("MULTI", "+OK|"), queued, queued, queued]);
 
     let begun = std::time::Instant::now();

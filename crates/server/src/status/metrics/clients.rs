@@ -125,10 +125,10 @@ pub(super) const METRICS: &[Metric] = &[
         "Connections closed because a command exceeded the query buffer limit, or a transaction was too large to buffer",
         |from, to| to.one(read(&from.shared.counters.closed_long_command)),
     ),
-    counter("input_bytes", &[], "Bytes received over the Redis protocol", |from, to| {
+    counter("input_bytes", &[], "Bytes received over RESP, without Sentinel connections", |from, to| {
         to.one(read(&from.shared.counters.input_bytes));
     }),
-    counter("output_bytes", &[], "Bytes sent over the Redis protocol", |from, to| {
+    counter("output_bytes", &[], "Bytes sent over RESP, without Sentinel connections", |from, to| {
         to.one(read(&from.shared.counters.output_bytes));
     }),
     counter(
