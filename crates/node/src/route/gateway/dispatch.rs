@@ -176,9 +176,7 @@ impl Node {
 
             let alike = self.leading_alike(&router, first.namespace.mode(), rest);
             if first.namespace.mode() == Mode::Available {
-                // The write that gets the request id is refused, which must not affect its neighbours.
-                let served = if session.request_id.is_some() { std::slice::from_ref(first) } else { alike };
-                replies.extend(Box::pin(self.serve_available(cluster, session, served)).await);
+                replies.extend(Box::pin(self.serve_available(cluster, session, alike)).await);
                 continue;
             }
             replies.extend(self.serve_keys(&router, session, alike, None).await);
@@ -286,18 +284,23 @@ impl Node {
         }
     }
 
-    /// Serves requests in available namespaces on the replicas of their keys.
+    /// Serves requests in available namespaces on the replicas of their keys. Returns the replies to the leading ones.
     async fn serve_available(
         &self,
         cluster: &Cluster,
         session: &mut Session,
         requests: &[Request<'_>],
     ) -> Vec<Reply> {
-        if session.request_id.is_some() && requests.iter().any(|request| request.spec.is_write()) {
-            session.request_id = None;
-            let error = ErrorReply::new("ERR request ids need a strong namespace");
-            return requests.iter().map(|_| Reply::Error(error.clone())).collect();
-        }
+        // The write that gets the request id is refused, which must not affect its neighbours.
+        let first_write = requests.iter().position(|request| request.spec.is_write());
+        let requests = match first_write.filter(|_| session.request_id.is_some()) {
+            Some(0) => {
+                session.request_id = None;
+                return vec![Reply::Error(ErrorReply::new("ERR request ids need a strong namespace"))];
+            }
+            Some(index) => requests.get(..index).expect_or_default(),
+            None => requests,
+        };
 
         let begun = now();
         let replies = available::serve(self, &cluster.available, &session.consistency, requests).await;

@@ -199,14 +199,15 @@ async fn detailed(
     let mut replies = Vec::new();
     while rows.len() < keys.len() {
         let answered = rows.len() * replies_per_key + replies.len();
-        let step = run(caller.shared, job, &commands[answered..]).await?;
+        let unanswered = commands.get(answered..).unwrap_or_default();
+        let step = run(caller.shared, job, unanswered).await?;
         replies.extend(step.ok_or_else(|| error_response(&Reply::Nil))?);
         if let Some(error) = replies.iter().find_map(Reply::error) {
             return Err(refusal(error.clone()));
         }
 
         let complete = replies.len() / replies_per_key;
-        rows.extend(keys[rows.len()..].iter().zip(replies.chunks_exact(replies_per_key)).map(row));
+        rows.extend(keys.iter().skip(rows.len()).zip(replies.chunks_exact(replies_per_key)).map(row));
         replies.drain(..complete * replies_per_key);
     }
     Ok(rows)
