@@ -83,6 +83,10 @@ fn a_wrong_password_is_counted_where_none_is_needed() {
 
 /// Regression test: only an `AUTH` outside a transaction was delayed.
 #[test]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the delay is the behaviour under test, and has only a lower bound"
+)]
 fn each_wrong_password_in_a_transaction_is_delayed() {
     let server = start();
     let mut client = server.connect();
