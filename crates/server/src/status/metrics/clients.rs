@@ -31,13 +31,13 @@ const CODES: [&str; 21] = [
 ];
 
 pub(super) const METRICS: &[Metric] = &[
-    counter("commands", &[], "Commands received over the Redis protocol", |from, to| {
+    counter("commands", &[], "Commands received over RESP, without Sentinel connections", |from, to| {
         to.one(read(&from.shared.counters.commands));
     }),
     histogram(
         "command_duration_seconds",
         &["command"],
-        "Duration of Redis protocol commands, including the whole wait for their commit and for other nodes, but not the wait for data in a blocking command",
+        "Duration of Redis protocol commands, including the whole wait for their commit and for other nodes, but not the wait for data in a blocking command; without Sentinel connections",
         |from, to| {
             for (name, times) in from.shared.command_stats.times() {
                 to.with([name], times);
@@ -60,7 +60,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "errors",
         &["code"],
-        "Errors from executing or refusing Redis protocol commands, by error code; uncommon codes are summed as other",
+        "Errors from executing or refusing Redis protocol commands, without Sentinel connections, by error code; uncommon codes are summed as other",
         |from, to| {
             let errors = from.shared.command_stats.errors();
             let mut other = 0;
