@@ -81,7 +81,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     translated("databases", "databases", "A value below 16 counts as 16. One above 256 is an error."),
     configured(
         "maxmemory maxmemory-policy",
-        "Unless `memory` is given, `maxmemory` sets the memory budget, but does not lower it below 256 MiB. With a policy that evicts, it is also the `max-size` of each database.",
+        "Unless `memory` is given, `maxmemory` sets the memory budget, but does not lower it below 256 MiB. With a policy that evicts, it is also the `max-size` of each database. A value below 1 MiB, other than 0, is an error.",
     ),
     configured(
         "notify-keyspace-events acllog-max-len slowlog-log-slower-than slowlog-max-len latency-monitor-threshold",

@@ -136,9 +136,9 @@ const MEMORY: &[CommandSpec] = &[
     of_key("memory|usage", -3, usage)
         .arguments(&[KEY, Argument::integer("count").token("SAMPLES").optional()])
         .differs(
-            "Counts the key, the value and 40 bytes, before compression. A large collection adds 40 bytes per \
-             element, and its size is extrapolated from its first `SAMPLES` elements (default 5; 0 reads \
-             all).",
+            "Counts the key, the value and 40 bytes, before compression. A large collection adds about 60 \
+             bytes per element, and its size is extrapolated from its first `SAMPLES` elements (default 5; \
+             0 reads all).",
         )
         .costs("O(N) where N is the number of samples.")
         .docs("4.0.0", "Estimates the size of a key and its value in bytes."),

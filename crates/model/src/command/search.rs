@@ -108,8 +108,9 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     spec("ft.create", -5, SessionCommand::IndexCreate, WRITES)
         .arguments(CREATE)
         .differs(
-            "Works in every strong namespace. Has no `GEO` and `GEOSHAPE` fields, and only English \
-             stemming. Several options are refused, such as `FILTER`, `TEMPORARY` and `PHONETIC`.",
+            "Works in strong namespaces, not only in database 0. Has no `GEO` and `GEOSHAPE` fields, and \
+             only English stemming. Several options are refused, such as `FILTER`, `TEMPORARY` and \
+             `PHONETIC`.",
         )
         .docs("1.0.0", "Defines an index over the hashes or JSON documents with some prefixes."),
     spec("ft.search", -3, SessionCommand::Search, READS)
