@@ -64,7 +64,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         )
         .docs(
             "1.0.0",
-            "Streams the commands of this node's Redis protocol clients, except administrative ones.",
+            "Streams the commands of this node's authenticated Redis protocol clients, except administrative \
+             ones and STANDBY READ.",
         ),
     container("latency", LATENCY, "2.8.13", "A container for commands about latency."),
     container(

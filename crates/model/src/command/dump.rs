@@ -41,7 +41,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs(
             "2.6.0",
             "Serialises a value for RESTORE in Kvorum or Redis, in the format of Redis 7.0 (7.4 if hash \
-             fields have a time to live).",
+             fields have a time to live). Redis needs its modules to restore JSON documents and Bloom filters.",
         ),
     spec("restore", -4, restore)
         .key(OW_UPDATE)

@@ -71,7 +71,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs(
             "3.0.0",
             "Waits until a number of replicas have the connection's writes to strong namespaces, or the \
-             timeout expires. A standalone node does not wait.",
+             timeout expires. A node without a peer port does not wait.",
         ),
     waiting("waitaof", 4, SessionCommand::WaitAof)
         .arguments(&[
@@ -83,7 +83,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs(
             "7.2.0",
             "Waits until the connection's writes to strong namespaces survive a power loss, locally and on \
-             a number of replicas, or the timeout expires. A standalone node does not wait for replicas.",
+             a number of replicas, or the timeout expires. A node without a peer port does not wait for \
+             replicas.",
         ),
 ];
 

@@ -74,9 +74,9 @@ const NAMESPACE: &[CommandSpec] = &[
         .arguments(&[NAME, SETTINGS.optional()])
         .docs(
             SINCE_0_1,
-            "Creates a namespace, or recreates a numbered database that is still unused or has just been \
-             dropped. Settings: mode, shards, groups, pipelines, replication, durability, history, grace, \
-             read, conflicts, events, expiry, max-size, eviction, leader-zone, history-size.",
+            "Creates a namespace, or gives other settings to a numbered database that is still unused or has \
+             just been dropped. Settings: mode, shards, groups, pipelines, replication, durability, history, \
+             grace, read, conflicts, events, expiry, max-size, eviction, leader-zone, history-size.",
         ),
     session("namespace|set", -5, SessionCommand::NamespaceSet)
         .flags(CHANGE)
