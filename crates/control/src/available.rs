@@ -92,7 +92,7 @@ impl Map {
     }
 
     /// Returns whether every write that was acknowledged with the default quorum has a copy without those nodes.
-    fn has_copy_without(&self, namespace: u16, is_missing: impl Fn(StoreId) -> bool) -> bool {
+    pub fn has_copy_without(&self, namespace: u16, is_missing: impl Fn(StoreId) -> bool) -> bool {
         let copies = self.wanted(namespace);
         self.most_replicas_on(copies, is_missing) <= copies / 2
     }

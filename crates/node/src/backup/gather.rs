@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::runtime::Cluster;
 use bytes::Bytes;
 use kvorum_catalog::namespace_row::Row;
-use kvorum_catalog::{Error, Result, ShardId, reach};
+use kvorum_catalog::{Error, NamespaceId, Result, ShardId, reach};
 use kvorum_control::{Map, NodeState};
 use kvorum_sync::{Lane, StoreId};
 use kvorum_transport::{CallError, Channel};
@@ -326,10 +326,16 @@ impl ClusterBackup {
     }
 
     /// Checks that an available namespace for which no participant has trees is really unused. A node creates the
-    /// trees at its first request, so that is unknown if the absent nodes have all replicas of some keys.
+    /// trees at its first request, so that is unknown if the absent nodes could have acknowledged a write alone.
     fn check_unused(&self, map: &Map, namespace: u16) -> AttemptResult<()> {
         let is_absent = |store: StoreId| !self.stores.contains(&store);
-        if map.has_replica_without(namespace, is_absent) {
+        // Every cluster has `entity` and most never use it. Two absent nodes must not prevent all their backups.
+        let is_unused = if namespace == NamespaceId::ENTITY.id() {
+            map.has_replica_without(namespace, is_absent)
+        } else {
+            map.has_copy_without(namespace, is_absent)
+        };
+        if is_unused {
             return Ok(());
         }
 

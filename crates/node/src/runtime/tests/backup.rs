@@ -219,6 +219,39 @@ fn a_backup_is_refused_if_only_a_dead_node_has_an_available_namespace() {
     });
 }
 
+/// Regression test: one running replica without data was taken as proof that a namespace was unused, although the two
+/// others could have acknowledged its first writes without it.
+#[test]
+fn a_backup_names_an_available_namespace_whose_first_writes_may_be_on_dead_nodes() {
+    run(async {
+        let mut world = World::with_spread_shards(5);
+        world.wait_for_leaders().await;
+        available::wait_until_connected(&world, 5).await;
+
+        let settings = NamespaceSettings::new(Mode::Available);
+        let fresh = world.node(0).namespaces().create("fresh", settings).await.unwrap().id;
+        for node in world.running() {
+            until("the namespace is known", node, || node.inner.namespaces.get(fresh.id()).is_some()).await;
+        }
+        end(&mut world, 3, false).await;
+        end(&mut world, 4, false).await;
+
+        let begun = boot_time::now();
+        let page = loop {
+            let taker = world.node(0).clone();
+            let take = move || Ok(taker.partial_backup_without(&HashSet::new())?.unwrap().page.clone());
+            match tokio::task::spawn_blocking(take).await.unwrap() {
+                Err(Error::NotNow(_)) if within_timeout(begun) => {}
+                taken => break taken.unwrap(),
+            }
+        };
+
+        let missing = page.parts.unwrap().missing.join("; ");
+        assert!(missing.contains("namespace fresh may have entries only on "), "{missing}");
+        assert!(!missing.contains("namespace entity"), "{missing}");
+    });
+}
+
 /// Regression: a node that had just lost its disk produced an empty backup.
 #[test]
 fn a_backup_through_a_rebuilding_node_gets_the_data_from_other_nodes() {
