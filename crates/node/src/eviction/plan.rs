@@ -55,11 +55,21 @@ impl Plan {
             total: total as u64 + sizes.led_oversized,
             balance: (balance - sizes.led_oversized as f64) as i64,
             excess: excess as u64,
-            candidates_fraction: ratio(2.0 * excess, sizes.led_evictable as f64).max(CANDIDATES_FRACTION_MIN),
+            candidates_fraction: candidates_fraction(ratio(excess, sizes.led_evictable as f64)),
             // Measure again when half of the space that is free after the eviction has been used.
             measure_below: ((balance + excess) / 2.0).max(0.0) as i64,
         }
     }
+}
+
+/// Returns the fraction of the evictable keys among which `victims_fraction` of them are chosen.
+///
+/// A surplus of candidates lets one search find enough although some are used meanwhile. But victims are taken from
+/// the candidates in key order, so the more recently used half of the keys that can stay must not be among them.
+fn candidates_fraction(victims_fraction: f64) -> f64 {
+    let staying_fraction = (1.0 - victims_fraction).max(0.0);
+    let surplus = victims_fraction.min(staying_fraction / 2.0);
+    (victims_fraction + surplus).max(CANDIDATES_FRACTION_MIN)
 }
 
 #[cfg(test)]

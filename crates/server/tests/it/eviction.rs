@@ -2,6 +2,7 @@
 
 use crate::client::{Client, TestServer, encode, start, start_in, start_on};
 use crate::http::ask;
+use crate::long_scripts::on_one_node_and_on_three;
 use kvorum_node::{Node, NodeSettings, version};
 use kvorum_testkit::until;
 use std::ops::Range;
@@ -68,6 +69,24 @@ fn a_value_that_is_larger_than_the_cache_is_evicted_alone() {
     assert_eq!(client.call(&format!("SET large {}", "v".repeat(LIMIT))), "+OK|");
     until("the key is evicted", || client.call("EXISTS large") == ":0|");
     assert_eq!(number(&mut client, "DBSIZE"), CAPACITY / 2);
+}
+
+/// Regression test: if half of the cache had to go, all keys were candidates, so they were evicted in key order.
+#[test]
+fn a_cache_that_is_made_much_smaller_keeps_the_keys_that_were_read_last() {
+    on_one_node_and_on_three(|server| {
+        let mut client = cache(server, "allkeys-lru");
+        assert_eq!(client.call("CONFIG SET maxmemory 8mb"), "+OK|");
+        write(&mut client, 0..3 * CAPACITY, "", |_| ());
+
+        let names: Vec<String> = (0..3 * CAPACITY).step_by(100).map(|key| format!("key:{key}")).collect();
+        let recent = names.join(" ");
+        assert_eq!(number(&mut client, &format!("TOUCH {recent}")), names.len());
+
+        assert_eq!(client.call("CONFIG SET maxmemory 2mb"), "+OK|");
+        until("keys are evicted", || number(&mut client, "DBSIZE") <= CAPACITY);
+        assert_eq!(number(&mut client, &format!("EXISTS {recent}")), names.len());
+    });
 }
 
 #[test]
