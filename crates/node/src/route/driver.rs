@@ -85,7 +85,7 @@ impl Node {
 
             self.run_standalone(caller, &requests[..end], &mut replies, &mut commit, &mut limit).await?;
             if replies.len() == before {
-                let batch = limit.next_batch(caller.session(), &requests[before..end]);
+                let batch = limit.next_batch(self, caller.session(), &requests[before..end]);
                 replies.extend(caller.forward(self, batch).await?);
             }
             if is_beyond_limit {

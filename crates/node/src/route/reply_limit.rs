@@ -1,5 +1,6 @@
 //! The limit on the total size of replies, for callers that hold all of them in memory before they send any.
 
+use crate::node::Node;
 use kvorum_catalog::Mode;
 use kvorum_execute::limits::REPLIES_BYTES;
 use kvorum_execute::{Request, Session};
@@ -43,12 +44,18 @@ impl ReplyLimit {
     /// requests follows from the size of the earlier replies.
     pub(super) fn next_batch<'q, 'r>(
         &self,
+        node: &Node,
         session: &Session,
         requests: &'q [Request<'r>],
     ) -> &'q [Request<'r>] {
+        if self.bytes_max.is_none() {
+            return requests;
+        }
+
+        // In a cluster without calls, the server may assign a key when it forwards the requests.
+        let may_have_key = session.request_id.is_some() || !node.has_calls();
         let is_available = requests.first().is_some_and(|first| first.namespace.mode() == Mode::Available);
-        let stops_by_itself = session.request_id.is_none() && !is_available;
-        if self.bytes_max.is_none() || stops_by_itself {
+        if !may_have_key && !is_available {
             return requests;
         }
 

@@ -2,7 +2,10 @@
 
 use crate::client::{TestServer, encode, start, start_on, start_with};
 use crate::cluster::Cluster;
+use crate::long_scripts::on_one_node_and_on_three;
 use kvorum_node::{Node, NodeSettings};
+
+const REFUSAL: &str = "ERR not executed: the preceding replies exceed the size limit";
 
 #[test]
 fn a_protocol_error_closes_the_connection_after_the_earlier_replies() {
@@ -174,7 +177,6 @@ fn long_values_are_streamed_as_chunked_json() {
 /// that the request ends early, and that exactly the acknowledged writes were executed.
 fn check_replies_over_http(server: &TestServer, namespace: &str, first: &[&[&str]]) {
     const READS: usize = 96;
-    const REFUSAL: &str = "ERR not executed: the preceding replies exceed the size limit";
 
     let mut client = server.connect();
     let value = "v".repeat(128 << 10);
@@ -220,6 +222,45 @@ fn the_replies_to_consecutive_commands_over_http_are_limited() {
         check_replies_over_http(server, "0", &[&["CLIENT", "REQUESTID", request_id.as_str()]]);
         check_replies_over_http(server, "entity", &[]);
     }
+}
+
+/// Regression test: before cluster version 4, the server gives a pipeline with a pop a request id of its own. Routing
+/// does not stop under an id, so all reads after the pop were executed at once.
+#[test]
+fn the_replies_over_http_are_limited_in_a_cluster_of_version_3() {
+    let cluster = Cluster::with_settings(|settings| settings.initial_version = 3);
+    let commands = [vec![vec!["LPOP", "list"]], vec![vec!["GET", "long"]; 256]].concat();
+    for server in cluster.running() {
+        assert!(answered_over_http(server, &commands) <= 32);
+    }
+}
+
+/// Regression test: a standalone node began the next command with very many keys before it checked the size of the
+/// earlier replies, and a command that has begun is always finished.
+#[test]
+fn the_replies_to_commands_with_very_many_keys_over_http_are_limited() {
+    let read = [vec!["MGET", "long", "long"], vec!["none"; 10_000]].concat();
+    on_one_node_and_on_three(|server| assert!(answered_over_http(server, &vec![read.clone(); 12]) <= 8));
+}
+
+/// Sends `commands` in one HTTP request with a limit of 1 MiB, and returns how many were not refused. The key `long`
+/// holds 128 KiB.
+fn answered_over_http(server: &TestServer, commands: &[Vec<&str>]) -> usize {
+    let mut client = server.connect();
+    client.script(&[(&format!("SET long {}", "v".repeat(128 << 10)), "+OK|")]);
+    client.send(&encode(&[b"CONFIG", b"SET", b"client-output-buffer-limit", b"normal 1mb 0 0"]));
+    assert_eq!(client.reply(), "+OK|");
+
+    let body = serde_json::to_vec(commands).unwrap();
+    let kind = "Content-Type: application/json\r\n";
+    let (status, _, body) = crate::http::ask(server, "POST /v1/ns/0/commands", kind, &body);
+    assert_eq!(status, 200);
+
+    let response: serde_json::Value = serde_json::from_slice(&unchunked(&body)).unwrap();
+    let replies = response["replies"].as_array().unwrap();
+    let answered = replies.iter().take_while(|reply| reply.get("error").is_none()).count();
+    assert!(replies[answered..].iter().all(|reply| reply["error"] == REFUSAL));
+    answered
 }
 
 /// The content of a chunked body.
