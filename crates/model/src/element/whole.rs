@@ -201,8 +201,10 @@ impl<'r> Context<'_, 'r> {
         };
 
         let range = range.limit(samples);
+        let mut last_page = 0;
         self.elements(&range, &mut |rest, element| {
             sampled += 1;
+            last_page = rest.try_into().map_or(0, u32::from_be_bytes);
             bytes = bytes.saturating_add(KEY_BYTES + rest.len() + element.len());
             ControlFlow::Continue(())
         })?;
@@ -210,7 +212,8 @@ impl<'r> Context<'_, 'r> {
         let count = match record.value_type {
             // A sparse string stores fewer pages than its length allows.
             ValueType::PagedString if sampled < samples => sampled as u64,
-            ValueType::PagedString => pages_of(all.count),
+            // The gaps are assumed to go on as among the sampled pages.
+            ValueType::PagedString => pages_of(all.count) * sampled as u64 / (u64::from(last_page) + 1),
             _ => all.count,
         };
         Ok((usize::try_from(count).unwrap_or(usize::MAX), bytes / sampled.max(1)))

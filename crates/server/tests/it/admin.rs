@@ -165,13 +165,17 @@ fn the_memory_usage_of_a_stream_includes_its_values() {
 /// Regression test: the pages that a sparse bitmap does not store were counted too.
 #[test]
 fn the_memory_usage_of_a_sparse_bitmap_leaves_out_its_gaps() {
-    let server = start();
-    let mut client = server.connect();
-    client.script(&[("SETBIT bitmap 80000000 1", ":0|")]);
+    crate::long_scripts::on_one_node_and_on_three(|server| {
+        let mut client = server.connect();
+        // The later rounds have more pages than the default number of samples.
+        for pages in 1..=8 {
+            client.script(&[(&format!("SETBIT bitmap {} 1", pages * 5_000_000), ":0|")]);
 
-    let reply = client.call("MEMORY USAGE bitmap");
-    let bytes: usize = reply.trim_matches([':', '|']).parse().unwrap();
-    assert!(bytes < 20_000, "{bytes}");
+            let reply = client.call("MEMORY USAGE bitmap");
+            let bytes: usize = reply.trim_matches([':', '|']).parse().unwrap();
+            assert!(bytes < pages * 20_000, "{bytes} bytes for {pages} pages");
+        }
+    });
 }
 
 #[test]
