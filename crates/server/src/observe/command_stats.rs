@@ -6,7 +6,7 @@
 use super::unknown_outcomes::UnknownOutcomes;
 use crate::base::counters::{add, read};
 use kvorum_model::{Code, CommandSpec, ErrorReply, Flags, Reply, Run, table};
-use kvorum_node::{DurationCounter, Durations, NamespaceId, NamespaceStats, Request};
+use kvorum_node::{DurationCounter, Durations, NamespaceId, NamespaceStats, Node, Request};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -15,7 +15,10 @@ use std::time::Duration;
 
 /// The number of namespaces that are counted individually. Namespaces created later share one set of
 /// counters.
-pub(crate) const NAMESPACES_MAX: usize = 100;
+const NAMESPACES_MAX: usize = 100;
+
+/// The label of the namespaces that are not counted individually. A namespace with this name is added to them.
+const OTHER_LABEL: &str = "other";
 
 /// Limit for the number of distinct error codes.
 const CODES_MAX: usize = 128;
@@ -47,6 +50,26 @@ pub(crate) struct NamespaceCounts {
     /// Keys that reads found, and keys that they did not find.
     pub(crate) hits: u64,
     pub(crate) misses: u64,
+}
+
+impl NamespaceCounts {
+    fn has_operations(self) -> bool {
+        self.reads + self.writes > 0
+    }
+
+    fn plus(self, other: NamespaceCounts) -> NamespaceCounts {
+        NamespaceCounts {
+            reads: self.reads + other.reads,
+            writes: self.writes + other.writes,
+            hits: self.hits + other.hits,
+            misses: self.misses + other.misses,
+        }
+    }
+}
+
+/// Returns the label under which the metrics report a namespace. Several namespaces can have the same one.
+pub(crate) fn namespace_label(namespace: &NamespaceStats) -> &str {
+    if usize::from(namespace.namespace.id()) < NAMESPACES_MAX { &namespace.name } else { OTHER_LABEL }
 }
 
 struct CommandCounters {
@@ -194,32 +217,39 @@ impl CommandStats {
         self.namespaces.get(usize::from(namespace.id()).min(NAMESPACES_MAX))
     }
 
-    /// Returns the counts for these namespaces. Namespaces that are not counted individually are reported as
-    /// `other`.
-    pub(crate) fn namespaces(&self, all: &[NamespaceStats]) -> Vec<(String, NamespaceCounts)> {
-        let mut found: Vec<_> = all
-            .iter()
-            .filter(|stats| usize::from(stats.namespace.id()) < NAMESPACES_MAX)
-            .filter_map(|stats| Some((stats.name.clone(), self.namespace(stats.namespace)?.read())))
-            .collect();
-        let other = self
-            .namespaces
-            .last()
-            .map(NamespaceCounters::read)
-            .filter(|counts| counts.reads + counts.writes > 0);
-        found.extend(other.map(|counts| ("other".to_owned(), counts)));
+    /// Returns the counts by [label](namespace_label), for the namespaces that `node` has `stored` or has served. A node
+    /// also serves namespaces of which it has no replica.
+    pub(crate) fn namespaces(
+        &self,
+        node: &Node,
+        stored: &[NamespaceStats],
+    ) -> BTreeMap<String, NamespaceCounts> {
+        let mut found: BTreeMap<String, NamespaceCounts> = BTreeMap::new();
+        let shared = self.namespaces.last().map(NamespaceCounters::read).unwrap_or_default();
+        if shared.has_operations() {
+            found.insert(OTHER_LABEL.to_owned(), shared);
+        }
+
+        for namespace in node.namespaces().list() {
+            if usize::from(namespace.id.id()) >= NAMESPACES_MAX {
+                continue;
+            }
+
+            let counts = self.namespace(namespace.id).map(NamespaceCounters::read).unwrap_or_default();
+            if counts.has_operations() || stored.iter().any(|stats| stats.namespace == namespace.id) {
+                let sum = found.entry(namespace.name).or_default();
+                *sum = sum.plus(counts);
+            }
+        }
         found
     }
 
     /// Returns the counts, including hits and misses, summed over all namespaces.
     pub(crate) fn totals(&self) -> NamespaceCounts {
-        let add = |sum: NamespaceCounts, counts: NamespaceCounts| NamespaceCounts {
-            reads: sum.reads + counts.reads,
-            writes: sum.writes + counts.writes,
-            hits: sum.hits + counts.hits,
-            misses: sum.misses + counts.misses,
-        };
-        self.namespaces.iter().map(NamespaceCounters::read).fold(NamespaceCounts::default(), add)
+        self.namespaces
+            .iter()
+            .map(NamespaceCounters::read)
+            .fold(NamespaceCounts::default(), NamespaceCounts::plus)
     }
 
     /// Returns the number of errors by error code.

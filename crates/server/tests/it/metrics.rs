@@ -1,7 +1,9 @@
 //! `/metrics`, as a scraper reads it.
 
 use crate::client::{TestServer, start};
+use crate::cluster::Cluster;
 use crate::http::ask;
+use crate::long_scripts::on_one_node_and_on_three;
 use kvorum_testkit::until;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -109,4 +111,40 @@ fn every_name_is_documented_and_former_ones_can_be_left_out() {
             && !new.contains("Deprecated")
     );
     assert!(!new.contains("# EOF") && scrape(&server, "GET /metrics", "").ends_with("# EOF\n"));
+}
+
+/// Regression test: the counts were only reported for namespaces with a replica on the node.
+#[test]
+fn every_node_reports_the_operations_that_it_has_served() {
+    let cluster = Cluster::new();
+    assert_eq!(cluster.connect(0).call("NAMESPACE CREATE single shards 1 replication 1"), "+OK|");
+
+    for server in cluster.running() {
+        let mut client = server.connect();
+        until("the namespace is known", || client.call("SELECT single") == "+OK|");
+        client.script(&[("SET a 1", "+OK|"), ("GET a", "$1|1|")]);
+
+        let hits = "kvorum_keyspace_hits_total{namespace=\"single\"} 1\n";
+        until("the hit is reported", || scrape(server, "GET /metrics", "").contains(hits));
+    }
+}
+
+/// Regression test: such a namespace and those without a label of their own gave two samples of the same series.
+#[test]
+fn a_namespace_named_other_is_added_to_the_other_namespaces() {
+    on_one_node_and_on_three(|server| {
+        let mut client = server.connect();
+        let names = std::iter::once("other".to_owned()).chain((0..100).map(|number| format!("n{number}")));
+        for name in names {
+            assert_eq!(client.call(&format!("NAMESPACE CREATE {name} shards 1")), "+OK|");
+        }
+        for name in ["other", "n99"] {
+            client.script(&[(&format!("SELECT {name}"), "+OK|"), ("SET a 1", "+OK|"), ("GET a", "$1|1|")]);
+        }
+
+        let hits = "kvorum_keyspace_hits_total{namespace=\"other\"} 2\n";
+        until("the hits are reported", || scrape(server, "GET /metrics", "").contains(hits));
+        let text = scrape(server, "GET /metrics", "");
+        assert_eq!(text.matches("kvorum_namespace_keys{namespace=\"other\"}").count(), 1);
+    });
 }

@@ -122,10 +122,10 @@ fn disk(measures: &kvorum_node::NodeMetrics) -> Value {
 /// Describes the namespaces in use, each with the share of its key count that is attributed to this node.
 fn namespaces(shared: &Shared, cluster: Option<&ClusterStatus>, latest: &LatestPoint) -> Vec<Value> {
     let all = shared.node.stats().namespaces;
-    let lookups = shared.command_stats.namespaces(&all);
+    let lookups = shared.command_stats.namespaces(&shared.node, &all);
 
     let row = |stats: &NamespaceStats| {
-        let lookups = lookups.iter().find(|(name, _)| *name == stats.name).map(|(_, counts)| counts);
+        let lookups = lookups.get(&stats.name);
         let keys = stats.census.map_or(stats.keys_estimate, |census| census.keys);
         let part = cluster.map_or(1.0, |cluster| own_part(shared, cluster, stats));
         let rates = latest.namespaces.get(&stats.name);

@@ -42,7 +42,8 @@ impl SeriesSnapshot<'_> {
     }
 
     pub(super) fn namespaces(&self) -> BTreeMap<String, NamespaceCounts> {
-        self.shared.command_stats.namespaces(&self.shared.node.stats().namespaces).into_iter().collect()
+        let node = &self.shared.node;
+        self.shared.command_stats.namespaces(node, &node.stats().namespaces)
     }
 
     fn peers(&self, bytes: impl Fn(&kvorum_node::PeerMetrics) -> u64) -> Reading {

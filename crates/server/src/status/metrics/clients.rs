@@ -2,8 +2,9 @@
 
 use super::table::{Metric, Samples, Sources, counter, gauge, histogram};
 use crate::base::counters::read;
-use crate::observe::command_stats::NAMESPACES_MAX;
+use crate::observe::command_stats::namespace_label;
 use kvorum_node::NamespaceStats;
+use std::collections::BTreeMap;
 
 /// Error codes that get a label of their own. Scripts may return arbitrary other codes.
 const CODES: [&str; 21] = [
@@ -196,7 +197,9 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
         &["namespace", "kind"],
         "Data commands and scripts of this node's RESP clients; kind is read or write. Some are left out, such as `MOVE`, `FT.SEARCH` and blocking commands that timed out",
         |from, to| {
-            for (name, counts) in from.shared.command_stats.namespaces(&from.node.namespaces) {
+            for (name, counts) in
+                from.shared.command_stats.namespaces(&from.shared.node, &from.node.namespaces)
+            {
                 to.with([&name, "read"], counts.reads);
                 to.with([&name, "write"], counts.writes);
             }
@@ -207,7 +210,9 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
         &["namespace"],
         "Keys that RESP reads found, estimated from their replies; transactions and scripts may be left out",
         |from, to| {
-            for (name, counts) in from.shared.command_stats.namespaces(&from.node.namespaces) {
+            for (name, counts) in
+                from.shared.command_stats.namespaces(&from.shared.node, &from.node.namespaces)
+            {
                 to.with([&name], counts.hits);
             }
         },
@@ -217,7 +222,9 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
         &["namespace"],
         "Keys that RESP reads did not find, estimated in the same way as `kvorum_keyspace_hits_total`",
         |from, to| {
-            for (name, counts) in from.shared.command_stats.namespaces(&from.node.namespaces) {
+            for (name, counts) in
+                from.shared.command_stats.namespaces(&from.shared.node, &from.node.namespaces)
+            {
                 to.with([&name], counts.misses);
             }
         },
@@ -280,13 +287,12 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
 /// Adds a sample for each namespace. Namespaces that are not counted individually are summed as `other`, as
 /// in the other metrics.
 fn of_each(from: &Sources<'_>, to: &mut Samples, value: impl Fn(&NamespaceStats) -> u64) {
-    let has_own_label = |namespace: &&NamespaceStats| usize::from(namespace.namespace.id()) < NAMESPACES_MAX;
-    let (labelled, others): (Vec<_>, Vec<_>) = from.node.namespaces.iter().partition(has_own_label);
-
-    for namespace in labelled {
-        to.with([&namespace.name], value(namespace));
+    let mut sums: BTreeMap<&str, u64> = BTreeMap::new();
+    for namespace in &from.node.namespaces {
+        *sums.entry(namespace_label(namespace)).or_default() += value(namespace);
     }
-    if !others.is_empty() {
-        to.with(["other"], others.into_iter().map(value).sum::<u64>());
+
+    for (label, sum) in sums {
+        to.with([label], sum);
     }
 }
