@@ -24,7 +24,7 @@ impl Pipeline {
     /// with `reply_by_pages` and executes the later ones again. Does nothing if one of the later requests is
     /// a write.
     pub(super) fn take_too_large_error(&mut self, requests: &[Request<'_>]) -> Option<Reply> {
-        if self.session.node.has_partial_replies() || self.output.is_muted() {
+        if self.output.is_muted() {
             return None;
         }
 
@@ -34,10 +34,14 @@ impl Pipeline {
         };
         let refused_index = requests.iter().zip(&self.replies).position(is_refused)?;
 
-        let later_requests = requests.get(refused_index + 1..self.replies.len()).unwrap_or_default();
-        if later_requests.iter().any(|request| request.spec.is_write()) {
+        // The requests whose replies routing holds back may have been executed too.
+        let held_requests = self.session.node.partial_replies.as_ref().map_or(0, |held| held.requests());
+        let begun_requests = requests.iter().take(self.replies.len() + held_requests);
+        if begun_requests.skip(refused_index + 1).any(|request| request.spec.is_write()) {
             return None;
         }
+
+        self.session.node.partial_replies = None;
         self.replies.drain(refused_index..).next()
     }
 

@@ -180,6 +180,36 @@ fn any_node_pages_a_reply_that_is_too_long_for_one_message() {
     }
 }
 
+/// Regression test: if the later replies of a pipeline were large too, routing held some of them back, and the long
+/// read was refused instead of being repeated page by page.
+#[test]
+fn a_long_reply_is_paged_although_large_replies_follow_it() {
+    const READS: usize = 8;
+    let value = "v".repeat(600_000);
+    let single = start_small();
+    let cluster = Cluster::new();
+    for server in [&single, cluster.server(0)] {
+        let mut client = server.connect();
+        fill(&mut client, "RPUSH list", OVER_THE_LIMIT, |at| vec![element(at)]);
+        for key in 0..READS {
+            assert_eq!(client.call(&format!("SET key{key} {value}")), "+OK|");
+        }
+    }
+
+    let mut pipeline = encode(&[b"LRANGE", b"list", b"0", b"-1"]);
+    for key in 0..READS {
+        pipeline.extend(encode(&[b"GET", format!("key{key}").as_bytes()]));
+    }
+
+    for server in std::iter::once(&single).chain(cluster.running()) {
+        let mut client = server.connect();
+        client.send(&pipeline);
+        read_list(&mut client, OVER_THE_LIMIT);
+        (0..READS).for_each(|key| assert!(client.bytes() == value.as_bytes(), "key{key}"));
+        assert_eq!(client.call("PING"), "+PONG|");
+    }
+}
+
 /// Regression test: `LRANGE` charged its items to the reply limit before it read them, so a standalone node refused a
 /// long list instead of sending it page by page.
 #[test]
