@@ -140,7 +140,7 @@ impl RedisFiles {
             );
         } else if !is_known? {
             return Err(format!(
-                "another program has written {name} since the store {} was created. To load the file, move the store \
+                "another program has written {name}, and the store {} has not loaded it. To load the file, move the store \
                  away; to keep the data of the store, move the file away",
                 data.display()
             ));

@@ -66,7 +66,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .differs(
             "Counts the other replicas of a group that have synced the connection's writes to disk, in \
              strong namespaces only; for several groups, the minimum. Without such writes, it counts the \
-             other reachable nodes. On a standalone node or in a script, it returns 0 immediately.",
+             other reachable nodes. On a node without a peer port or in a script, it returns 0 immediately.",
         )
         .docs(
             "3.0.0",
