@@ -2,8 +2,7 @@
 
 use crate::error::Result;
 use crate::remote::client::Client;
-use crate::remote::connection::Connection;
-use crate::remote::connection::Endpoint;
+use crate::remote::connection::{Connection, Endpoint, refusable};
 use crate::reply::Reply;
 
 /// The state of a namespace on a server.
@@ -28,6 +27,16 @@ pub fn namespace_state(server: &Endpoint, name: &str) -> Result<NamespaceState> 
         return Ok(NamespaceState::Missing);
     }
     Ok(if client.has_data(name)? { NamespaceState::HasKeys } else { NamespaceState::Empty })
+}
+
+/// Returns the names of the available namespaces, or none if the user may not list the namespaces.
+pub(crate) fn available_namespaces(server: &Endpoint) -> Result<Vec<String>> {
+    let Ok(listed) = refusable(Client::connect(server)?.ask(&[b"NAMESPACE", b"LIST"]))? else {
+        return Ok(Vec::new());
+    };
+
+    let available = listed.items().iter().filter(|row| row.field("mode").bytes() == b"available");
+    Ok(available.map(|row| String::from_utf8_lossy(row.field("name").bytes()).into_owned()).collect())
 }
 
 /// Creates a namespace with the given settings.

@@ -42,7 +42,7 @@ impl Totals {
         (action, *count)
     }
 
-    fn summary(&self, is_dry_run: bool, until: &str) -> String {
+    fn summary(&self, is_dry_run: bool, overwrites: bool, until: &str) -> String {
         let (restore, delete) =
             if is_dry_run { ("would restore", "delete") } else { ("restored", "deleted") };
         let keys = if self.restored == 1 { "key" } else { "keys" };
@@ -52,12 +52,14 @@ impl Totals {
             HumanCount(self.deleted)
         );
 
+        // Single elements are not restored into a key that was deleted later, even with the flag.
+        let advice = if overwrites { "" } else { " (--overwrite)" };
         for (count, one, several) in [
             (self.overwritten, "of them was written after {}", "of them were written after {}"),
             (
                 self.kept,
-                "was written after {} and stays (--overwrite)",
-                "were written after {} and stay (--overwrite)",
+                &format!("was written after {{}} and stays{advice}"),
+                &format!("were written after {{}} and stay{advice}"),
             ),
             (self.expired, "has expired since", "have expired since"),
             (self.unchanged, "is already as it was", "are already as they were"),
@@ -140,7 +142,7 @@ pub(super) fn rewind(matches: &ArgMatches, node: &Endpoint) -> Result<u64, Box<d
     });
     drop(console);
 
-    let summary = totals.summary(is_dry_run, &until);
+    let summary = totals.summary(is_dry_run, matches.get_flag("overwrite"), &until);
     let has_writes = totals.restored + totals.deleted > 0;
     let end = match result {
         Ok(end) => end,
@@ -158,4 +160,16 @@ pub(super) fn rewind(matches: &ArgMatches, node: &Endpoint) -> Result<u64, Box<d
         print_line!("To undo this, repeat with --to {start} --until {}", argument(&end));
     }
     Ok(if is_dry_run { 0 } else { totals.kept })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_summary_advises_overwrite_only_if_it_was_not_passed() {
+        let totals = Totals { kept: 1, ..Totals::default() };
+        assert!(totals.summary(false, false, "noon").ends_with("after noon and stays (--overwrite)"));
+        assert!(totals.summary(false, true, "noon").ends_with("after noon and stays"));
+    }
 }

@@ -103,6 +103,26 @@ fn bad_input_names_its_cause_and_writes_nothing() {
     assert_eq!(rig.call("DBSIZE"), Reply::Integer(0));
 }
 
+/// Regression test: the import failed only after it had placed its bookmark, which stayed, and advised to resume it.
+#[test]
+fn a_file_of_commands_is_refused_for_an_available_namespace() {
+    let mut rig = Rig::new();
+    rig.write("input.resp", "SET a 1\n");
+    rig.expect("import input.resp --into entity", 1, "nothing was imported");
+
+    rig.call("SELECT entity");
+    assert_eq!(rig.call("DBSIZE"), Reply::Integer(0));
+}
+
+/// Regression test: the line that declares the separator was reported as the header.
+#[test]
+fn a_table_with_a_declared_separator_may_have_no_header() {
+    let mut rig = Rig::new();
+    rig.write("t.csv", "sep=;\n1;a\n");
+    rig.expect("import t.csv --key {1} --value 2 --no-header --yes", 0, ", no header, 2 columns");
+    assert_eq!(rig.call("GET 1"), Reply::bulk("a"));
+}
+
 /// Regression test: the CSV parser drops the quotes of a field that continues after them.
 #[test]
 fn text_after_a_closing_quote_is_rejected() {

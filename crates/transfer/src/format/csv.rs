@@ -21,6 +21,7 @@ pub(crate) struct Layout {
     columns: Vec<String>,
     /// The line of the header, or of `sep=` in a table without one; otherwise 0.
     header_line: u64,
+    has_header: bool,
     /// The lines above the header.
     pub(crate) skipped: Vec<String>,
     /// The number of sampled rows that have as many fields as the header.
@@ -61,6 +62,7 @@ impl Layout {
                 separator,
                 columns: Vec::new(),
                 header_line: declaration,
+                has_header: !options.no_header,
                 skipped: Vec::new(),
                 even_rows: 0,
                 is_padded: false,
@@ -153,10 +155,10 @@ impl Layout {
             || format!("separator {}", printable(&[self.separator])),
             |(_, name)| (*name).to_owned(),
         );
-        let header = if self.header_line == 0 {
-            "no header".to_owned()
-        } else {
+        let header = if self.has_header {
             format!("header in line {}", self.header_line)
+        } else {
+            "no header".to_owned()
         };
         format!(
             "{separator}, {header}, {} columns ({})",

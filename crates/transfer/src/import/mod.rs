@@ -11,6 +11,7 @@ use crate::clock::Interval;
 use crate::data::record::{Item, Record, Sink};
 use crate::error::{Context as _, Result, fail};
 use crate::format::Format;
+use crate::namespaces::available_namespaces;
 use crate::remote::compare::Comparer;
 use crate::remote::connection::Endpoint;
 use crate::remote::fetch::Fetcher;
@@ -104,6 +105,12 @@ impl<'i> Import<'i> {
         }
         if survey.has_commands && self.options.into.is_some() && survey.namespaces.len() > 1 {
             fail!("--into does not apply to a file of commands that uses several databases");
+        }
+        if survey.has_commands
+            && let Some(into) = &self.options.into
+            && available_namespaces(self.target)?.contains(into)
+        {
+            fail!("a file of commands needs a strong namespace, but {into} is an available one");
         }
         if let Some(from) = &self.options.from
             && survey.namespaces.is_empty()
