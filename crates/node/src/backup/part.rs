@@ -317,8 +317,14 @@ fn add_available(
 ) -> Result<Vec<u16>> {
     let mut whole = Vec::new();
     for namespace in namespaces {
-        // Skip a stale replica, because it may still hold entries that the other replicas have deleted.
-        let Some(is_whole) = cluster.available.is_complete(&node.inner.host, *namespace)? else { continue };
+        let is_whole = match cluster.available.is_complete(&node.inner.host, *namespace) {
+            Ok(Some(is_whole)) => is_whole,
+            // Skip a stale replica, because it may still hold entries that the other replicas have deleted.
+            Ok(None) => continue,
+            // A full disk keeps the node from opening its replica. The other replicas may be enough.
+            Err(Error::DiskFull(_)) => continue,
+            Err(error) => return Err(error),
+        };
         if is_whole {
             whole.push(*namespace);
         }

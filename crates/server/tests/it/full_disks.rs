@@ -259,3 +259,20 @@ fn every_file_is_accounted_for() {
         measures.other_files.checkpoint_bytes > 2_000_000 && counted.abs_diff(found) < 64 << 10
     });
 }
+
+/// Regression test: the full node tried to create the trees of the namespace for the backup, and its error ended the
+/// whole backup.
+#[test]
+fn a_cluster_is_backed_up_although_a_full_node_lacks_an_available_namespace() {
+    let (cluster, disks) = start_cluster();
+    let mut client = cluster.connect(1);
+    client.script(&[("NAMESPACE CREATE fresh mode available", "+OK|"), ("SELECT fresh", "+OK|")]);
+    let mut full = cluster.connect(0);
+    until("the namespace is known", || full.call("SELECT fresh") == "+OK|");
+
+    leave_free(&disks[0], cluster.server(0), 20);
+    assert_eq!(client.call("SET a 1"), "+OK|");
+
+    let backup = cluster.server(1).node.backup().unwrap().unwrap();
+    assert_eq!(backup.page.parts.as_ref().unwrap().missing, [""; 0]);
+}
