@@ -57,13 +57,13 @@ groups:
           summary: "a limit keeps aborting scripts"
           remedy: "`kvorum cluster status` names the setting and the client"
       - alert: KvorumFileDamaged
-        expr: "max_over_time(kvorum_problem{code=\"file_damaged\", node=\"\"}[1h]) == 1"
+        expr: "max_over_time(kvorum_problem{code=\"file_damaged\", node=\"\"}[1h]) == 1 or on (job, instance) increase(kvorum_damaged_files_total[1h]) > 0"
         for: 0s
         labels:
           severity: warning
           problem: file_damaged
         annotations:
-          summary: "a node has reported a damaged file in the last hour"
+          summary: "a node has found a damaged file in the last hour"
           remedy: "check its disk, even if the cluster has repaired the damage"
       - alert: KvorumBackupFailing
         expr: "max by (job) (max_over_time(kvorum_problem{code=\"backup_old\"}[5m])) == 1"

@@ -124,7 +124,7 @@ tests:
               remedy: "`kvorum cluster status` names the setting and the client"
   - interval: 15s
     input_series:
-      - series: 'kvorum_problem{job="kvorum",instance="n1:8379",code="file_damaged"}'
+      - series: 'kvorum_damaged_files_total{job="kvorum",instance="n1:8379"}'
         values: '0+0x500'
     alert_rule_test:
       - eval_time: 1m
@@ -132,15 +132,15 @@ tests:
         exp_alerts: []
   - interval: 15s
     input_series:
-      - series: 'kvorum_problem{job="kvorum",instance="n1:8379",code="file_damaged"}'
-        values: '1+0x500'
+      - series: 'kvorum_damaged_files_total{job="kvorum",instance="n1:8379"}'
+        values: '0+1x500'
     alert_rule_test:
       - eval_time: 1m
         alertname: KvorumFileDamaged
         exp_alerts:
-          - exp_labels: {severity: warning, problem: file_damaged, job: kvorum, instance: 'n1:8379', code: file_damaged}
+          - exp_labels: {severity: warning, problem: file_damaged, job: kvorum, instance: 'n1:8379'}
             exp_annotations:
-              summary: "a node has reported a damaged file in the last hour"
+              summary: "a node has found a damaged file in the last hour"
               remedy: "check its disk, even if the cluster has repaired the damage"
   - interval: 15s
     input_series:

@@ -4,9 +4,10 @@
 use crate::error::{Error, Result};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// The maximum number of recorded files. Damage in further files is recorded when it is found again.
 const FILES_MAX: usize = 4096;
@@ -16,6 +17,8 @@ pub(crate) struct DamagedFiles {
     /// Whether any damaged file is recorded. Lets a store without damage skip locking `first_errors`.
     has_any: AtomicBool,
     first_errors: Mutex<BTreeMap<PathBuf, Error>>,
+    /// The number of files that have been recorded, including those that were forgotten since.
+    total: AtomicU64,
 }
 
 impl DamagedFiles {
@@ -33,8 +36,11 @@ impl DamagedFiles {
         };
 
         let mut files = self.first_errors.lock();
-        if files.len() < FILES_MAX {
-            files.entry(path.clone()).or_insert_with(|| error.clone());
+        if files.len() < FILES_MAX
+            && let Entry::Vacant(entry) = files.entry(path.clone())
+        {
+            entry.insert(error.clone());
+            self.total.fetch_add(1, Relaxed);
             self.has_any.store(true, Relaxed);
         }
         error
@@ -52,6 +58,10 @@ impl DamagedFiles {
             files.remove(path);
             self.has_any.store(!files.is_empty(), Relaxed);
         }
+    }
+
+    pub(crate) fn total(&self) -> u64 {
+        self.total.load(Relaxed)
     }
 
     pub(crate) fn is_empty(&self) -> bool {

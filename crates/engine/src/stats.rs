@@ -39,6 +39,8 @@ pub struct StoreStats {
     pub past_bytes: u64,
     /// The size of the tables and blob files that are obsolete, but still have a reader or await their removal.
     pub obsolete_bytes: u64,
+    /// The number of tables and blob files in which damage has been found, including those that have been removed since.
+    pub damaged_files: u64,
     /// The sum of [`TreeStats::skipped_entries`](crate::TreeStats::skipped_entries).
     pub skipped_entries: u64,
     /// Tables and bytes of the present by level.
@@ -162,6 +164,7 @@ fn store_wide_stats(shared: &Shared) -> StoreStats {
         pinned_bytes: cache.pinned_bytes.saturating_sub(object_bytes),
         cache_bytes: cache.block_bytes + object_bytes,
         cache_misses: cache.misses,
+        damaged_files: shared.files.cache.damaged.total(),
         cache_hits: cache.hits,
         batches: counters.batches.load(Relaxed),
         user_bytes: counters.record_bytes.load(Relaxed),

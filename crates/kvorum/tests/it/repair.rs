@@ -167,6 +167,15 @@ fn damaged_tables_fail_no_read_and_are_replaced() {
     });
     wait_healthy(&nodes);
     assert!(!cluster.data(1).join("damaged").exists(), "only the replicas are replaced");
+
+    // The problem may have ended before any scrape, so the alert needs a counter.
+    let damaged_files = |node: &Node| {
+        let metrics = node.http("GET /metrics", b"").text();
+        let count = metrics.lines().find_map(|line| line.strip_prefix("kvorum_damaged_files_total "));
+        count.unwrap().parse::<usize>().unwrap()
+    };
+    assert!((1..=damaged.len()).contains(&damaged_files(&nodes[1])));
+    assert_eq!(damaged_files(&nodes[0]), 0);
 }
 
 #[test]

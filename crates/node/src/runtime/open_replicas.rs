@@ -121,8 +121,18 @@ impl Cluster {
             return Ok(());
         }
 
+        let is_damaged = self.is_damaged(group.shards);
         let destroyed = ShardReplica::destroy(&self.parts(group), row.register.epoch());
         match &destroyed {
+            // The repair can be so quick that the damage was never reported as a problem.
+            Ok(true) if is_damaged => {
+                let name = self.name_of_shard(first);
+                tracing::warn!(
+                    event = "replica_removed",
+                    shard = name,
+                    "removed the local data of the group {name}, which had a damaged file: check the device"
+                );
+            }
             Ok(true) => {
                 let name = self.name_of_shard(first);
                 tracing::info!(

@@ -24,12 +24,7 @@ const EXAMPLES: &[Example] = &[
         &[("kvorum_standby_lag_seconds", "namespace='shop'", "0+0", "30+0")],
     ),
     ("not_ready", "instance: 'n1:8379'", "20m", &[("kvorum_ready", "", "1+0", "0+0")]),
-    (
-        "file_damaged",
-        "instance: 'n1:8379', code: file_damaged",
-        "1m",
-        &[("kvorum_problem", "code='file_damaged'", "0+0", "1+0")],
-    ),
+    ("file_damaged", "instance: 'n1:8379'", "1m", &[("kvorum_damaged_files_total", "", "0+0", "0+1")]),
     (
         "stalled",
         "instance: 'n1:8379', code: request_stalled",

@@ -84,9 +84,9 @@ pub(super) const ALERTS: &[Alert] = &[
     alert(
         "file_damaged",
         "warning",
-        "max_over_time(kvorum_problem{code=\"file_damaged\", node=\"\"}[1h]) == 1",
+        "max_over_time(kvorum_problem{code=\"file_damaged\", node=\"\"}[1h]) == 1 or on (job, instance) increase(kvorum_damaged_files_total[1h]) > 0",
         "0s",
-        "a node has reported a damaged file in the last hour",
+        "a node has found a damaged file in the last hour",
         "check its disk, even if the cluster has repaired the damage",
     ),
     alert(

@@ -45,6 +45,12 @@ pub(super) const METRICS: &[Metric] = &[
         },
     ),
     counter(
+        "damaged_files",
+        &[],
+        "Tables and blob files in which this node has found damage, including those that were replaced since",
+        |from, to| to.one(from.measures.store.damaged_files),
+    ),
+    counter(
         "skipped_entries",
         &[],
         "Deleted, expired and overwritten entries that scans have passed over, except in scans that met few",
