@@ -239,7 +239,7 @@ fn a_backup_names_an_available_namespace_whose_first_writes_may_be_on_dead_nodes
         let begun = boot_time::now();
         let page = loop {
             let taker = world.node(0).clone();
-            let take = move || Ok(taker.partial_backup_without(&HashSet::new())?.unwrap().page.clone());
+            let take = move || Ok(taker.partial_backup_without(&HashSet::new())?.unwrap().page);
             match tokio::task::spawn_blocking(take).await.unwrap() {
                 Err(Error::NotNow(_)) if within_timeout(begun) => {}
                 taken => break taken.unwrap(),
