@@ -73,9 +73,6 @@ pub struct Namespace {
     pub source_time_ms: AtomicU64,
     /// At a source, the time of the oldest state that one of its standbys has. It is 0 until it is known.
     pub standby_time_ms: AtomicU64,
-    /// In an available namespace, about the size of the largest value that this node has recently read or written as a
-    /// coordinator. It is 0 until the first request.
-    pub recent_value_bytes: AtomicU64,
     pub history_meter: Mutex<HistoryMeter>,
     /// The size of the history in bytes and the time at which it begins, readable while the meter runs.
     pub history_extent: Mutex<Option<(u64, u64)>>,
@@ -121,7 +118,6 @@ impl Namespace {
             cluster_access: Arc::clone(&table.cluster_access),
             source_time_ms: AtomicU64::new(0),
             standby_time_ms: AtomicU64::new(0),
-            recent_value_bytes: AtomicU64::new(0),
             history_meter: Mutex::default(),
             history_extent: Mutex::default(),
             shards: (0..settings.shards).map(|_| Shard::new(epoch)).collect(),

@@ -1,7 +1,6 @@
 //! The client-facing side of available namespaces. The protocol between the nodes is in the crate
 //! `kvorum_leaderless`.
 
-mod concurrency;
 pub(crate) mod entity;
 mod folders;
 pub(crate) mod host;

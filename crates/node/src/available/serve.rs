@@ -1,7 +1,6 @@
 //! Executes Redis commands in the available namespaces of a cluster. A command reads its keys from the
 //! replicas and writes its effects to them. Commands with disjoint keys run concurrently.
 
-use super::concurrency::{concurrent_count, keys_per_round, note_value};
 use crate::node::Node;
 use bytes::Bytes;
 use kvorum_catalog::keys::shard_of;
@@ -20,6 +19,9 @@ use kvorum_model::{
 use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+
+/// The maximum number of concurrent commands per connection.
+const AT_ONCE_MAX: usize = 128;
 
 /// The namespace, quorum and durability with which a connection's commands are executed.
 #[derive(Clone, Copy)]
@@ -57,13 +59,27 @@ pub(crate) async fn serve(
         };
 
         let rest = requests.get(replies.len()..).expect_or_default();
-        let count = concurrent_count(rest, quorum.keys_per_round());
-        let round = rest.get(..count).unwrap_or(rest);
+        let round = rest.get(..concurrent_count(rest)).unwrap_or(rest);
         let running: Vec<Boxed<'_, Reply>> =
             round.iter().map(|request| -> Boxed<'_, Reply> { Box::pin(quorum.run(request)) }).collect();
         replies.extend(join(running).await);
     }
     replies
+}
+
+/// Returns the number of leading requests that can run concurrently: those in one namespace with disjoint
+/// keys.
+fn concurrent_count(requests: &[Request<'_>]) -> usize {
+    let mut seen: HashSet<&[u8]> = HashSet::new();
+    let namespace = requests.first().map(|request| request.namespace);
+    for (count, request) in requests.iter().enumerate().take(AT_ONCE_MAX) {
+        let keys: HashSet<&[u8]> = request.spec.keys_of(request.args).collect();
+        if Some(request.namespace) != namespace || !keys.is_disjoint(&seen) {
+            return count;
+        }
+        seen.extend(keys);
+    }
+    requests.len().min(AT_ONCE_MAX)
 }
 
 impl<'n> QuorumRequest<'n> {
@@ -86,10 +102,6 @@ impl<'n> QuorumRequest<'n> {
             stored_from,
             durability: consistency.durability,
         })
-    }
-
-    fn keys_per_round(self) -> usize {
-        keys_per_round(self.node.inner.namespaces.get(self.namespace.id()))
     }
 
     /// Executes one request in the available namespace, and returns its reply, which may be an error.
@@ -255,60 +267,42 @@ impl<'n> QuorumRequest<'n> {
             )));
         }
 
-        let read_key =
-            |key: &'r [u8]| -> Boxed<'_, _> { Box::pin(async move { (key, self.read_key(key).await) }) };
-        let bytes_max = self.node.inner.limits.reply_bytes_max;
-        let mut bytes = 0;
-        let mut unread = keys.into_iter();
-
-        while unread.len() > 0 {
-            let round = unread.by_ref().take(self.keys_per_round());
-            for (key, entry) in join(round.map(read_key).collect()).await {
-                let entry = entry?;
-                let value = entry.as_ref().and_then(|entry| entry.value.as_ref());
-                bytes += value.map_or(0, |value| value.len() as u64);
-                if bytes > bytes_max {
-                    return Err(ErrorReply::long_reply(bytes_max));
-                }
-                known.insert(key, entry);
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the newest entry that the replicas have for a key. If it has expired, the key is queued for deletion.
-    async fn read_key(self, key: &[u8]) -> Result<Option<Entry>, ErrorReply> {
-        let inner = &*self.node.inner;
-        let now_ms = inner.hybrid.expiry_ms(inner.time.now());
-
-        let read = Operation::Read { from: self.from };
-        let entry = match self.coordinate(Bytes::copy_from_slice(key), read).await {
-            Ok(Outcome::Read(entry)) => entry,
-            Ok(_) => return Err(ErrorReply::new("ERR a read got the response of a write")),
-            Err(error) => return Err(error.error_reply()),
+        let read_key = |key: &'r [u8]| -> Boxed<'_, _> {
+            let read = Operation::Read { from: self.from };
+            Box::pin(async move { (key, self.coordinate(Bytes::copy_from_slice(key), read).await) })
         };
 
-        self.note_value(entry.as_ref().and_then(|entry| entry.value.as_ref()));
+        let inner = &*self.node.inner;
+        let mut bytes = 0;
+        let bytes_max = inner.limits.reply_bytes_max;
+        let now_ms = inner.hybrid.expiry_ms(inner.time.now());
+        for (key, outcome) in join(keys.into_iter().map(read_key).collect()).await {
+            let entry = match outcome {
+                Ok(Outcome::Read(entry)) => entry,
+                Ok(_) => return Err(ErrorReply::new("ERR a read got the response of a write")),
+                Err(error) => return Err(error.error_reply()),
+            };
 
-        if let Some(Entry { version, expires_at, value: Some(_), .. }) = entry
-            && expired_since(expires_at, now_ms).is_some()
-        {
-            inner.timings.expired.found(shard_of(self.namespace, key), key, version);
-        }
-        Ok(entry)
-    }
+            let value = entry.as_ref().and_then(|entry| entry.value.as_ref());
+            bytes += value.map_or(0, |value| value.len() as u64);
+            if bytes > bytes_max {
+                return Err(ErrorReply::long_reply(bytes_max));
+            }
 
-    fn note_value(self, value: Option<&Bytes>) {
-        if let Some(namespace) = self.node.inner.namespaces.get(self.namespace.id()) {
-            note_value(namespace, value.map_or(0, Bytes::len));
+            if let Some(Entry { version, expires_at, value: Some(_), .. }) = entry
+                && expired_since(expires_at, now_ms).is_some()
+            {
+                inner.timings.expired.found(shard_of(self.namespace, key), key, version);
+            }
+            known.insert(key, entry);
         }
+        Ok(())
     }
 
     /// Writes the entries. Returns `false` if a replica reported a newer version of any of them.
     async fn write(self, writes: Vec<(Bytes, Entry)>) -> Result<bool, ErrorReply> {
         let mut is_newest = true;
-        let write_entry = |(key, entry): (Bytes, Entry)| -> Boxed<'_, _> {
-            self.note_value(entry.value.as_ref());
+        let write_entry = |(key, entry)| -> Boxed<'_, _> {
             Box::pin(async move { self.coordinate(key, Operation::Write(entry)).await })
         };
 
@@ -372,4 +366,26 @@ pub(crate) fn copies(
 /// has not chosen one and the cluster has fewer nodes than the namespace's replication factor.
 pub(super) fn stored_from(node: &Node, namespace: NamespaceId, quorum: Quorum, from: u8) -> u8 {
     if quorum.from.is_some() { from } else { node.inner.default_copies(namespace) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_with_a_key_in_common_run_one_after_the_other() {
+        let lines: [&[&[u8]]; 5] = [
+            &[b"SET", b"a", b"1"],
+            &[b"MGET", b"b", b"c", b"b"],
+            &[b"PING"],
+            &[b"GET", b"c"],
+            &[b"GET", b"d"],
+        ];
+        let requests: Vec<Request<'_>> =
+            lines.iter().map(|words| Request::resolve(NamespaceId::ENTITY, words).unwrap()).collect();
+        assert_eq!(
+            (concurrent_count(&requests), concurrent_count(&requests[3..]), concurrent_count(&requests[4..])),
+            (3, 2, 1)
+        );
+    }
 }

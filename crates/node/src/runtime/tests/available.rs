@@ -189,34 +189,6 @@ fn commands_of_the_redis_protocol_reach_all_replicas() {
     });
 }
 
-/// Regression test: 128 reads ran at once whatever the size of their values, which exceeded the memory budget and
-/// overflowed the queues of the replicas.
-#[test]
-fn a_pipeline_reads_only_a_few_large_values_at_once() {
-    const KEYS: usize = 48;
-
-    run(async {
-        let world = World::new(3);
-        wait_until_connected(&world, 3).await;
-        let value = "v".repeat(512 << 10);
-        let on = async |at: usize, lines: &[&str]| {
-            execute(world.node(at), NamespaceId::ENTITY, Consistency::default(), lines).await
-        };
-        for key in 0..KEYS {
-            assert_eq!(on(0, &[&format!("SET {key} {value}")]).await, ["OK"]);
-        }
-
-        // The first node knows the size from its writes. The second one learns it in its first round.
-        let reads: Vec<String> = (0..KEYS).map(|key| format!("GET {key}")).collect();
-        let reads: Vec<&str> = reads.iter().map(String::as_str).collect();
-        for (at, expected) in [(0, 8), (1, 16), (1, 8)] {
-            let replies = on(at, &reads).await;
-            assert_eq!(replies.len(), expected, "node {at}");
-            assert!(replies.iter().all(|reply| *reply == value), "node {at}");
-        }
-    });
-}
-
 #[test]
 fn a_node_without_running_peers_serves_from_its_stored_map_after_a_restart() {
     run(async {
