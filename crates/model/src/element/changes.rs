@@ -287,8 +287,11 @@ impl<'r> ElementChanges<'r> {
         let changed = self.totals_in(shard, range).changes.unsigned_abs();
         let Some((rest, before)) = below(rank.saturating_sub(changed))? else { return Ok(None) };
         let anchor_rank = rank_after(&rest, before);
-        let mut best_rest = rest;
-        let mut best_rank = anchor_rank;
+
+        // With more changes than `rank`, even the first stored member may have moved past it. Only the start of the
+        // range is then known to be at or before `rank`.
+        let (mut best_rest, mut best_rank) =
+            if anchor_rank <= rank { (rest, anchor_rank) } else { (TreeKey::from_slice(&[]), 0) };
 
         // The shifts of many changes mostly cancel, so a few corrected guesses come much closer.
         let near = 2 * BUCKET_CHANGES.unsigned_abs();

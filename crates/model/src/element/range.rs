@@ -185,6 +185,7 @@ impl Context<'_, '_> {
         if self.is_far(ranks.start.min(members_after))
             && let Some((from, before)) = self.view().anchor(&range, ranks.start as u64)?
         {
+            debug_assert!(size(before) <= ranks.start, "an anchor at {before} is past the ranks {ranks:?}");
             let skip = ranks.start.saturating_sub(size(before));
             return self.adjacent(members, &range.from(&from), skip, ranks.len());
         }

@@ -270,7 +270,7 @@ fn replies_do_not_depend_on_the_encoding_in_memory_or_on_disk() {
 #[test]
 fn replies_do_not_depend_on_the_caches_of_sorted_sets() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let seeds = number("SEED").map_or(0..number("SEEDS").unwrap_or(1), |seed| seed..seed + 1);
+    let seeds = number("SEED").map_or(0..number("SEEDS").unwrap_or(3), |seed| seed..seed + 1);
     for seed in seeds {
         println!("SEED={seed}");
         let expected = replies(seed, None, RankSettings::default(), command_on_sorted_sets);

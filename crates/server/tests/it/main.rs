@@ -53,6 +53,7 @@ mod pipelines_cluster;
 mod pubsub;
 mod pubsub_cluster;
 mod queued_scripts;
+mod ranks_after_writes;
 mod replaced_namespaces;
 mod replica_groups;
 mod request_ids;

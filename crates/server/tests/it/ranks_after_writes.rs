@@ -1,0 +1,44 @@
+//! Commands that select members of a large sorted set by rank must account for the earlier writes of their pipeline,
+//! transaction or script, which the cached ranks do not have yet.
+
+use crate::eviction::pipeline;
+use crate::long_scripts::on_one_node_and_on_three;
+use std::fmt::Write as _;
+use std::ops::Range;
+
+/// Returns the command that adds members whose names are their scores.
+fn add(key: &str, scores: Range<usize>) -> String {
+    let mut command = format!("ZADD {key}");
+    for score in scores {
+        write!(command, " {score} {score}").unwrap();
+    }
+    command
+}
+
+/// Regression test: the search for a rank began at the first cached member, although the writes had moved that member
+/// past the wanted rank. So the command returned or removed that member instead.
+#[test]
+fn a_rank_may_lie_among_new_members_that_precede_all_stored_ones() {
+    on_one_node_and_on_three(|server| {
+        let mut client = server.connect();
+        for (key, is_transaction) in [("pipelined", false), ("atomic", true)] {
+            assert_eq!(client.call(&add(key, 10_000..13_000)), ":3000|");
+            // This read makes the node cache the whole set.
+            assert_eq!(client.call(&format!("ZRANGE {key} 1500 1500")), "*1|$5|11500|");
+
+            let mut lines = vec![
+                add(key, 0..700),
+                format!("ZRANGE {key} 600 600"),
+                format!("ZREMRANGEBYRANK {key} 650 650"),
+                format!("ZMSCORE {key} 650 10000"),
+            ];
+            if is_transaction {
+                lines.insert(0, "MULTI".to_owned());
+                lines.push("EXEC".to_owned());
+            }
+
+            let replies = pipeline(&mut client, &lines).concat();
+            assert!(replies.ends_with(":700|*1|$3|600|:1|*2|$-1|$5|10000|"), "{key}: {replies}");
+        }
+    });
+}
