@@ -368,7 +368,8 @@ impl<'r> LongList<'r> {
         Ok(element)
     }
 
-    /// Removes `count` elements at one end; returns them in the order of the list.
+    /// Removes `count` elements at one end; returns them in the order of the list. Fails, and removes none, if they do
+    /// not fit into a reply.
     pub(crate) fn take(
         mut self,
         context: &mut Context<'_, 'r>,
@@ -376,10 +377,23 @@ impl<'r> LongList<'r> {
         count: usize,
     ) -> Result<Vec<Bytes>, Stop> {
         let count = count.min(self.len());
-        let taken = match end {
-            End::Left => self.range(context, 0..count)?,
-            End::Right => self.range(context, self.len() - count..self.len())?,
+        let ranks = match end {
+            End::Left => 0..count,
+            End::Right => self.len() - count..self.len(),
         };
+
+        let mut room = context.room();
+        room.take_items(count)?;
+        context.expect_work(count)?;
+
+        let mut taken = Vec::with_capacity(count);
+        let mut fits = Ok(());
+        self.visit(context, ranks, false, |element| {
+            fits = room.take(element.len());
+            taken.push(element.to_bytes());
+            if fits.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        fits?;
 
         self.cut(context, end, count)?;
         self.store(context);

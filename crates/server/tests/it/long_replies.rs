@@ -228,3 +228,32 @@ fn a_list_with_more_items_than_fit_into_one_reply_is_paged() {
         assert!(reply == format!("*{COUNT}|{}", "$1|x|".repeat(COUNT)), "{reply:.200}");
     }
 }
+
+/// Regression test: a pop from a list was charged only for the number of its elements. A cluster removed them, and then
+/// could not deliver the reply.
+#[test]
+fn a_pop_whose_reply_is_over_the_limit_takes_nothing() {
+    let single = start_small();
+    let cluster = Cluster::new();
+    for server in [&single, cluster.server(1)] {
+        let mut client = server.connect();
+        fill(&mut client, "RPUSH list", OVER_THE_LIMIT, |at| vec![element(at)]);
+        fill(&mut client, "SADD set", OVER_THE_LIMIT, |at| vec![element(at)]);
+
+        let almost_all = OVER_THE_LIMIT - 1;
+        for pop in
+            ["LPOP list", "RPOP list", "LMPOP 1 list LEFT COUNT", "BLMPOP 1 1 list RIGHT COUNT", "SPOP set"]
+        {
+            let reply = client.call(&format!("{pop} {almost_all}"));
+            assert!(
+                reply.starts_with("-ERR") && reply.contains("(a quarter of memory)"),
+                "{pop}: {reply:.200}"
+            );
+        }
+
+        let all = format!(":{OVER_THE_LIMIT}|");
+        client.script(&[("LLEN list", &all), ("SCARD set", &all)]);
+        client.send(&encode(&[b"LPOP", b"list", b"100"]));
+        read_list(&mut client, 100);
+    }
+}

@@ -114,11 +114,11 @@ fn take<'r>(
     end: End,
     count: usize,
 ) -> Result<Vec<Reply>, Stop> {
-    context.room().take_items(count.min(list.len()))?;
-
     let mut replies: Vec<Reply> = match list {
         List::Long(list) => list.take(context, end, count)?.into_iter().map(Reply::Bulk).collect(),
         List::Packed(list) => {
+            context.room().take_items(count.min(list.len()))?;
+
             let (taken, others) = split(&list, end, count);
             let replies = taken.map(|element| Reply::Bulk(list.share(element))).collect();
             let mut remaining = Packer::new(list.bytes());
