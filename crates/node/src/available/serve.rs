@@ -267,22 +267,20 @@ impl<'n> QuorumRequest<'n> {
             )));
         }
 
+        // A command with several keys that accesses none of their values, such as `DEL`, only needs to know which exist.
+        let spec = request.spec;
+        let needs_values =
+            keys.len() == 1 || spec.key_flags.contains(&"access") || !spec.key_specs.is_empty();
         let read_key = |key: &'r [u8]| -> Boxed<'_, _> {
-            let read = Operation::Read { from: self.from };
-            Box::pin(async move { (key, self.coordinate(Bytes::copy_from_slice(key), read).await) })
+            Box::pin(async move { (key, self.read_entry(key, needs_values).await) })
         };
 
         let inner = &*self.node.inner;
         let mut bytes = 0;
         let bytes_max = inner.limits.reply_bytes_max;
         let now_ms = inner.hybrid.expiry_ms(inner.time.now());
-        for (key, outcome) in join(keys.into_iter().map(read_key).collect()).await {
-            let entry = match outcome {
-                Ok(Outcome::Read(entry)) => entry,
-                Ok(_) => return Err(ErrorReply::new("ERR a read got the response of a write")),
-                Err(error) => return Err(error.error_reply()),
-            };
-
+        for (key, entry) in join(keys.into_iter().map(read_key).collect()).await {
+            let entry = entry?;
             let value = entry.as_ref().and_then(|entry| entry.value.as_ref());
             bytes += value.map_or(0, |value| value.len() as u64);
             if bytes > bytes_max {
@@ -297,6 +295,21 @@ impl<'n> QuorumRequest<'n> {
             known.insert(key, entry);
         }
         Ok(())
+    }
+
+    /// Returns the newest entry that the replicas have for a key. Without `needs_value`, its value is emptied at once.
+    async fn read_entry(self, key: &[u8], needs_value: bool) -> Result<Option<Entry>, ErrorReply> {
+        let read = Operation::Read { from: self.from };
+        let mut entry = match self.coordinate(Bytes::copy_from_slice(key), read).await {
+            Ok(Outcome::Read(entry)) => entry,
+            Ok(_) => return Err(ErrorReply::new("ERR a read got the response of a write")),
+            Err(error) => return Err(error.error_reply()),
+        };
+
+        if !needs_value && let Some(Entry { value: Some(value), .. }) = &mut entry {
+            *value = Bytes::new();
+        }
+        Ok(entry)
     }
 
     /// Writes the entries. Returns `false` if a replica reported a newer version of any of them.

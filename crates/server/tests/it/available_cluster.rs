@@ -133,3 +133,24 @@ fn a_listing_has_the_details_of_values_that_it_reads_in_several_steps() {
         assert_eq!(sizes, Vec::from_iter(sizes[0]..sizes[0] + 20));
     }
 }
+
+/// Regression test: the values that a command had read counted towards the limit of its reply, even if that was a number.
+#[test]
+fn keys_are_counted_and_deleted_although_their_values_exceed_the_reply_limit() {
+    const KEYS: usize = 24;
+    let value = "v".repeat(1 << 20);
+    let keys: Vec<String> = (0..KEYS).map(|key| key.to_string()).collect();
+    let all = keys.join(" ");
+
+    crate::long_scripts::on_one_node_and_on_three(|server| {
+        let mut client = server.connect();
+        assert_eq!(client.call("SELECT entity"), "+OK|");
+        for key in &keys {
+            assert_eq!(client.call(&format!("SET {key} {value}")), "+OK|");
+        }
+
+        for (command, count) in [("EXISTS", KEYS), ("DEL", KEYS), ("EXISTS", 0)] {
+            assert_eq!(client.call(&format!("{command} {all}")), format!(":{count}|"));
+        }
+    });
+}
