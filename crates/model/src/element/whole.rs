@@ -19,6 +19,33 @@ use std::ops::ControlFlow;
 /// The length of an element's key without its suffix.
 const KEY_BYTES: usize = super::REST;
 
+/// The positions of the first stored pages of a string, from which the number of its other pages is estimated.
+#[derive(Default)]
+struct SampledPages {
+    last: Option<u64>,
+    /// The least distance between two of them. A mean would let one long gap hide all data behind it.
+    step_min: Option<u64>,
+}
+
+impl SampledPages {
+    /// Adds the page whose key has this suffix.
+    fn add(&mut self, suffix: &[u8]) {
+        let Ok(number) = suffix.try_into() else { return };
+        let page = u64::from(u32::from_be_bytes(number));
+
+        if let Some(last) = self.last.replace(page) {
+            let step = page.saturating_sub(last).max(1);
+            self.step_min = Some(self.step_min.map_or(step, |least| least.min(step)));
+        }
+    }
+
+    /// Estimates how many pages are stored after the sampled ones, in a string with room for `pages_max`.
+    fn following(&self, pages_max: u64) -> u64 {
+        let passed = self.last.map_or(0, |last| last + 1);
+        pages_max.saturating_sub(passed) / self.step_min.unwrap_or(1)
+    }
+}
+
 /// Returns whether collections of this type can be stored with one entry per element (expanded) instead of as
 /// a single value. All commands for such a type support both encodings.
 fn is_expandable(value_type: ValueType) -> bool {
@@ -201,10 +228,10 @@ impl<'r> Context<'_, 'r> {
         };
 
         let range = range.limit(samples);
-        let mut last_page = 0;
+        let mut pages = SampledPages::default();
         self.elements(&range, &mut |rest, element| {
             sampled += 1;
-            last_page = rest.try_into().map_or(0, u32::from_be_bytes);
+            pages.add(rest);
             bytes = bytes.saturating_add(KEY_BYTES + rest.len() + element.len());
             ControlFlow::Continue(())
         })?;
@@ -212,8 +239,7 @@ impl<'r> Context<'_, 'r> {
         let count = match record.value_type {
             // A sparse string stores fewer pages than its length allows.
             ValueType::PagedString if sampled < samples => sampled as u64,
-            // The gaps are assumed to go on as among the sampled pages.
-            ValueType::PagedString => pages_of(all.count) * sampled as u64 / (u64::from(last_page) + 1),
+            ValueType::PagedString => sampled as u64 + pages.following(pages_of(all.count)),
             _ => all.count,
         };
         Ok((usize::try_from(count).unwrap_or(usize::MAX), bytes / sampled.max(1)))

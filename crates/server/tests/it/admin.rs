@@ -175,6 +175,12 @@ fn the_memory_usage_of_a_sparse_bitmap_leaves_out_its_gaps() {
             let bytes: usize = reply.trim_matches([':', '|']).parse().unwrap();
             assert!(bytes < pages * 20_000, "{bytes} bytes for {pages} pages");
         }
+
+        // One leading gap says nothing about the rest.
+        client.script(&[("SETBIT late 0 1", ":0|")]);
+        assert_eq!(client.call(&format!("SETRANGE late 4000000 {}", "x".repeat(1_000_000))), ":5000000|");
+        let bytes: usize = client.call("MEMORY USAGE late").trim_matches([':', '|']).parse().unwrap();
+        assert!((500_000..1_500_000).contains(&bytes), "{bytes}");
     });
 }
 
