@@ -109,6 +109,8 @@ fn a_file_of_commands_is_refused_for_an_available_namespace() {
     let mut rig = Rig::new();
     rig.write("input.resp", "SET a 1\n");
     rig.expect("import input.resp --into entity", 1, "nothing was imported");
+    rig.write("selecting.resp", "SELECT entity\nSET a 1\n");
+    rig.expect("import selecting.resp", 1, "nothing was imported");
 
     rig.call("SELECT entity");
     assert_eq!(rig.call("DBSIZE"), Reply::Integer(0));

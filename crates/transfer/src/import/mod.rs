@@ -106,11 +106,14 @@ impl<'i> Import<'i> {
         if survey.has_commands && self.options.into.is_some() && survey.namespaces.len() > 1 {
             fail!("--into does not apply to a file of commands that uses several databases");
         }
-        if survey.has_commands
-            && let Some(into) = &self.options.into
-            && available_namespaces(self.target)?.contains(into)
-        {
-            fail!("a file of commands needs a strong namespace, but {into} is an available one");
+        if survey.has_commands {
+            let is_written = |name: &String| match &self.options.into {
+                Some(into) => into == name,
+                None => survey.namespaces.contains(name),
+            };
+            if let Some(name) = available_namespaces(self.target)?.into_iter().find(is_written) {
+                fail!("a file of commands needs a strong namespace, but {name} is an available one");
+            }
         }
         if let Some(from) = &self.options.from
             && survey.namespaces.is_empty()
