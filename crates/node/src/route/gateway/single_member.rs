@@ -109,7 +109,7 @@ impl Router<'_> {
     /// is known to have a replica on another node, and the cluster version does not allow transactions across groups
     /// yet.
     pub(crate) fn spans_own(&self, request: &Request<'_>) -> bool {
-        if !matches!(request.spec.run, Run::Data(_)) {
+        if !matches!(request.spec.run, Run::Data(_)) || request.namespace.mode() == Mode::Available {
             return false;
         }
 
