@@ -304,7 +304,7 @@ impl ClusterBackup {
             .collect();
         if !map.has_quorum_without(namespace, |store| !is_whole(&store)) {
             return Err(AttemptFailure::Transient(format!(
-                "namespace {title} may have entries only on {}, which cannot be reached or are still catching up",
+                "namespace {title} may have entries only on {}, which cannot be reached, are still catching up or have a full disk",
                 lacking.join(", ")
             )));
         }
