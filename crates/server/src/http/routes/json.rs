@@ -11,13 +11,14 @@ use crate::http::once::claim;
 use crate::http::permit::Caller;
 use crate::http::query::Query;
 use crate::http::text::{JsonText, text};
+use crate::http::trace;
 use crate::http::upload::{Upload, collect_long, must_be_json};
 use crate::memory::Reservation;
 use crate::shared::Shared;
 use bytes::Bytes;
 use hyper::header::HeaderMap;
 use hyper::{Response, StatusCode};
-use kvorum_model::Reply;
+use kvorum_model::{Code, Reply};
 use kvorum_node::{Consistency, NamespaceId};
 use serde_json::{Map, json};
 
@@ -89,11 +90,19 @@ pub(crate) async fn set(
     let replies = run(shared, if atomically { whole } else { job_in_database_zero(shared) }, &commands)
         .await?
         .unwrap_or_default();
-    let (mut versions, mut errors) = (Map::new(), Map::new());
+
+    let mut versions = Map::new();
+    let mut errors = Map::new();
     for ((key, _), reply) in entries.iter().zip(&replies) {
         match reply {
             Reply::Bulk(version) => versions.insert(key.clone(), text(version).into()),
-            Reply::Error(error) if !atomically => errors.insert(key.clone(), error.text().into()),
+            Reply::Error(error) if !atomically => {
+                // The status is 200, so the record that follows a 504 is not made.
+                if error.code() == Code::Unknown {
+                    shared.command_stats.unknown_outcomes.record(1, error.text(), &trace::current());
+                }
+                errors.insert(key.clone(), error.text().into())
+            }
             other => return Err(error_response(other)),
         };
     }
