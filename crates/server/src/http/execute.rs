@@ -5,7 +5,7 @@ use super::text::text;
 use super::trace;
 use crate::clients::pause::SWITCH_CHECK_EVERY;
 use crate::execute::caller::{Execution, publish_messages};
-use crate::memory::Reservation;
+use crate::memory::{Account, Reservation};
 use crate::observe::measured_work;
 use crate::session;
 use crate::shared::Shared;
@@ -20,6 +20,7 @@ use kvorum_node::{
 use serde_json::json;
 use std::io;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 /// The options for executing commands.
 #[derive(Clone, Copy)]
@@ -39,6 +40,8 @@ pub(super) struct Job<'j> {
     /// The total size of replies beyond which the remaining commands are not executed and get no reply; not for
     /// transactions.
     pub(super) replies_bytes_max: Option<u64>,
+    /// The memory account that holds earlier replies of the same request. The job must not wait for their memory.
+    pub(super) account: Option<&'j Arc<Account>>,
 }
 
 impl Job<'_> {
@@ -53,6 +56,7 @@ impl Job<'_> {
             expected: &[],
             as_of: None,
             replies_bytes_max: None,
+            account: None,
         }
     }
 
@@ -135,9 +139,10 @@ pub(super) async fn run(
     session.as_of = job.as_of;
     session.follows_copies = true;
 
-    // Charge the replies to a new memory account, because the connection's account may still include an
-    // earlier response.
-    let account = shared.memory.account((Ipv4Addr::UNSPECIFIED, 0).into());
+    // Without an account of the job, charge the replies to a new one, because the connection's account may still
+    // include an earlier response.
+    let new_account = || shared.memory.account((Ipv4Addr::UNSPECIFIED, 0).into());
+    let account = job.account.cloned().unwrap_or_else(new_account);
     let mut execution = Execution::new(shared, session, &account);
     execution.replies_bytes_max = job.replies_bytes_max;
 

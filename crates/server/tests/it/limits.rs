@@ -243,6 +243,28 @@ fn the_replies_to_commands_with_very_many_keys_over_http_are_limited() {
     on_one_node_and_on_three(|server| assert!(answered_over_http(server, &vec![read.clone(); 12]) <= 8));
 }
 
+/// Regression test: each run of data commands waited for memory that only the earlier replies of its own request held,
+/// until the connection was closed as the largest user.
+#[test]
+fn an_http_request_does_not_wait_for_the_memory_of_its_own_replies() {
+    let folder = std::sync::Arc::new(tempfile::tempdir().unwrap());
+    let mut settings = NodeSettings::new(folder.path().join("data"));
+    settings.memory_bytes = 64 << 20;
+    let single = start_on(Node::open(settings).unwrap(), folder, |_| {});
+    let cluster = Cluster::new();
+
+    for server in [&single, cluster.server(0)] {
+        server.connect().script(&[(&format!("SET long {}", "v".repeat(1 << 20)), "+OK|")]);
+        let commands = vec![[vec!["SELECT", "0"], vec!["GET", "long"]]; 15].concat();
+        let body = serde_json::to_vec(&commands).unwrap();
+        let kind = "Content-Type: application/json\r\n";
+        let (status, _, body) = crate::http::ask(server, "POST /v1/ns/0/commands", kind, &body);
+
+        assert_eq!(status, 200);
+        assert!(unchunked(&body).len() > 15 << 20);
+    }
+}
+
 /// Sends `commands` in one HTTP request with a limit of 1 MiB, and returns how many were not refused. The key `long`
 /// holds 128 KiB.
 fn answered_over_http(server: &TestServer, commands: &[Vec<&str>]) -> usize {

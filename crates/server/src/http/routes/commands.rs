@@ -274,6 +274,7 @@ impl Running<'_> {
                 request_id: id.as_deref(),
                 as_of: self.execution.session.node.as_of,
                 replies_bytes_max: Some(self.shared.memory.client_bytes_max().saturating_sub(self.bytes)),
+                account: Some(self.reservation.account()),
                 ..job
             };
             let mut replies = run(self.shared, job, pending).await?;
