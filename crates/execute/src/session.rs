@@ -13,7 +13,7 @@ use kvorum_catalog::{Commit, Error, NamespaceId, Result, ShardId};
 use kvorum_engine::Sequence;
 use kvorum_model::{ErrorReply, Reply};
 use std::any::Any;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -238,7 +238,12 @@ pub struct Watched {
     pub keys: Vec<(NamespaceId, Bytes, Watch)>,
     /// The temporary error of a `WATCH`. The next transaction fails with it, instead of running without its condition.
     pub refusal: Option<kvorum_model::ErrorReply>,
+    /// The keys after the first `SEARCHED_KEYS_MAX`, so that adding many keys does not take quadratic time.
+    later_keys: Option<HashSet<(NamespaceId, Bytes)>>,
 }
+
+/// Up to this many watched keys, a linear search for a duplicate is cheaper than a hash table.
+const SEARCHED_KEYS_MAX: usize = 16;
 
 impl Watched {
     /// Creates an empty set of watched keys.
@@ -257,6 +262,7 @@ impl Watched {
     /// Unwatches all keys (`UNWATCH`, and after `EXEC` and `DISCARD`).
     pub fn clear(&mut self) {
         self.keys.clear();
+        self.later_keys = None;
         self.refusal = None;
     }
 
@@ -268,9 +274,16 @@ impl Watched {
 
     /// Adds a key. If it is already watched, the first watch is kept, because the key may have changed since.
     pub fn add(&mut self, namespace: NamespaceId, key: &[u8], watch: Watch) {
-        let is_watched = self.keys.iter().any(|(id, watched, _)| *id == namespace && *watched == key);
-        if !is_watched {
-            self.keys.push((namespace, Bytes::copy_from_slice(key), watch));
+        let mut first_keys = self.keys.iter().take(SEARCHED_KEYS_MAX);
+        if first_keys.any(|(id, watched, _)| *id == namespace && *watched == key) {
+            return;
+        }
+
+        let key = Bytes::copy_from_slice(key);
+        let is_new = self.keys.len() < SEARCHED_KEYS_MAX
+            || self.later_keys.get_or_insert_default().insert((namespace, key.clone()));
+        if is_new {
+            self.keys.push((namespace, key, watch));
         }
     }
 
@@ -282,5 +295,26 @@ impl Watched {
     /// Whether no key is watched and no `WATCH` has been refused.
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty() && self.refusal.is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_of_the_most_keys_that_can_be_watched_keeps_its_first_watch() {
+        let mut watched = Watched::new();
+        for _ in 0..2 {
+            for version in [1, 2] {
+                for key in 0..WATCHED_KEYS_MAX {
+                    watched.expect(NamespaceId::ZERO, &key.to_be_bytes(), version);
+                }
+            }
+
+            assert_eq!(watched.len(), WATCHED_KEYS_MAX);
+            assert!(watched.keys.iter().all(|(_, _, watch)| matches!(watch, Watch::Version(1))));
+            watched.clear();
+        }
     }
 }
