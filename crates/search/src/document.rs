@@ -224,6 +224,9 @@ fn stored_vector(field: &VectorField, numbers: &[JsonValue<'_>]) -> Option<Bytes
     let mut blob = Vec::with_capacity(field.bytes());
     for value in numbers {
         let JsonKind::Number(number) = value.kind() else { return None };
+        if !field.can_hold(number) {
+            return None;
+        }
         field.push(&mut blob, number);
     }
     field.checked(&blob).map(|_| Bytes::from(blob))

@@ -124,6 +124,15 @@ impl VectorField {
         }
     }
 
+    /// Returns whether a number can be a component. The integer types hold only the integers in their range.
+    pub(crate) fn can_hold(&self, number: f64) -> bool {
+        match self.component {
+            Component::Int8 => f64::from(number as i8) == number,
+            Component::UInt8 => f64::from(number as u8) == number,
+            _ => true,
+        }
+    }
+
     /// Rounds a number to the type of the components, and appends it to a vector.
     pub(crate) fn push(&self, blob: &mut Vec<u8>, number: f64) {
         match self.component {
