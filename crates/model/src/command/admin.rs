@@ -139,7 +139,8 @@ const MEMORY: &[CommandSpec] = &[
         .differs(
             "Counts the key, the value and 40 bytes, before compression. A large collection adds about 60 \
              bytes per element, and its size is extrapolated from its first `SAMPLES` elements (default 5; \
-             0 reads all).",
+             0 reads all). So is the size of a large string written with `SETBIT` or `SETRANGE`, whose gaps \
+             do not count.",
         )
         .costs("O(N) where N is the number of samples.")
         .docs("4.0.0", "Estimates the size of a key and its value in bytes."),

@@ -22,9 +22,9 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .subcommands(CLUSTER)
         .costs("Depends on subcommand.")
         .differs(
-            "Available only on the `--resp-cluster` listener; the other listeners behave like Redis without \
-             cluster support. Every node with that listener is reported as a primary, and a slot's other \
-             replicas are not listed.",
+            "Subcommands other than `HELP` need the `--resp-cluster` listener; on the other listeners they \
+             fail as in Redis without cluster support. Every node with that listener is reported as a \
+             primary, and a slot's other replicas are not listed.",
         )
         .docs("3.0.0", "A container for commands about the cluster."),
     session("readonly", 1, SessionCommand::ReadOnly)

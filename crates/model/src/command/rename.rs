@@ -49,7 +49,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .available(Available::No)
         .arguments(&[KEY, Argument::integer("db")])
         .costs("O(N) where N is the length of the value.")
-        .differs("Does not work inside `MULTI` or scripts. Also accepts the name of a namespace.")
+        .differs("Does not work inside `MULTI` or scripts. Also accepts the name of a strong namespace.")
         .docs("1.0.0", "Moves a key to another database, unless the key exists there."),
 ];
 
@@ -63,7 +63,7 @@ const COPY: CommandSpec = spec("copy", -3, copy)
         Argument::word("replace", "REPLACE").optional(),
     ])
     .costs("O(N) where N is the length of the value.")
-    .differs("`DB` does not work inside `MULTI` or scripts. It also accepts the name of a namespace.")
+    .differs("`DB` does not work inside `MULTI` or scripts. It also accepts the name of a strong namespace.")
     .events(|change| change.written(EventClasses::GENERIC, "copy_to"))
     .docs("6.2.0", "Copies a key with its time to live.");
 

@@ -99,8 +99,8 @@ const SCRIPT: &[CommandSpec] = &[
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
         .differs(
             "Aborts a long-running script even if it has called write commands, and discards its writes. If \
-             this node runs none, each other node aborts its oldest one, except on the `--resp-cluster` \
-             listener.",
+             this node runs none, each other node aborts its oldest one, except inside `MULTI` or on the \
+             `--resp-cluster` listener.",
         )
         .docs("2.6.0", "Aborts a long-running script."),
     CommandSpec::new("script|help", 2, Group::Scripting, Run::Answer(explain))

@@ -81,7 +81,7 @@ const BLOCK: Argument = Argument::integer("milliseconds").token("BLOCK").optiona
 const NODES: &str = "`~` trims in multiples of 96 entries, regardless of their size, unless it empties the \
      stream, or `DELREF` or `ACKED` is given.";
 const IN_SCRIPTS: &str = "`BLOCK` is allowed in scripts, where it does not block.";
-const XREADGROUP_DIFFERS: &str = "The seen time of a consumer that receives no entries is updated only every 10 seconds. \
+const XREADGROUP_DIFFERS: &str = "A read with `>` that finds no entries updates the seen time at most every 10 seconds. \
      `CLAIM` reads all pending entries of the group, and orders those with equal idle times by id. \
      `BLOCK` is allowed in scripts, where it does not block.";
 
