@@ -435,7 +435,7 @@ impl LeaderlessReplica {
         mut batch: Batch,
     ) -> Result<(ReplicaResponse, Sequence), Refusal> {
         let (index, tree) = self.tree_of(key)?;
-        let found = self.without_wrong_version(key, tree, found, &mut batch);
+        let found = self.without_wrong_versions(key, tree, found, &mut batch)?;
 
         let is_owner = self.is_owner(key, entry, placement);
         // The tag is the number of copies. If the old entry had more, the coordinator must also contact those replicas.

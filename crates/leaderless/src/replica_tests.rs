@@ -161,6 +161,48 @@ fn all_versions_of_a_key_are_moved_back() {
     assert_eq!(replica.entry(&key).unwrap(), Some(entry(5, Some("third"), 1)));
 }
 
+/// Returns a replica that keeps siblings, and a key with two concurrent writes from a clock that was ahead.
+fn conflict_in_the_future() -> (LeaderlessReplica, Bytes) {
+    let (replica, key) = (replica(ONE), key_of(ONE));
+    replica.set_keeps_siblings(true);
+    for (version, value) in [(1_004, "loser"), (1_005, "winner")] {
+        write(&replica, &key, &Entry { base: Some(1_002), ..entry(version, Some(value), 1) });
+    }
+    (replica, key)
+}
+
+/// Returns the versions of a key's entry and of its siblings.
+fn versions_with_siblings(replica: &LeaderlessReplica, key: &Bytes) -> Vec<u64> {
+    match ask(replica, &ReplicaRequest::Siblings { key: key.clone(), ack: 1, from: 1 }) {
+        ReplicaResponse::Fetched(entries) => entries.iter().map(|(_, entry)| entry.version).collect(),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Regression test: the siblings kept their future versions, so they took the place of the winner and no write
+/// resolved them.
+#[test]
+fn siblings_are_moved_back_with_their_winner() {
+    let (replica, key) = conflict_in_the_future();
+    replica.restamp(VersionShift { above: 100, back: 1_000 }).unwrap();
+    assert_eq!(versions_with_siblings(&replica, &key), [5, 4]);
+    assert_eq!(replica.entry(&key).unwrap().unwrap().base, Some(2));
+
+    write(&replica, &key, &Entry { base: Some(5), ..entry(6, Some("resolved"), 1) });
+    assert_eq!(versions_with_siblings(&replica, &key), [6]);
+}
+
+/// Regression test: the write replaced only the newest entry, which uncovered an older one from the wrong clock. The
+/// record of the siblings still named the former winner.
+#[test]
+fn a_write_during_a_correction_replaces_the_siblings_from_the_wrong_clock() {
+    let (replica, key) = conflict_in_the_future();
+    replica.set_wrong_above(100);
+    write(&replica, &key, &Entry { base: Some(5), ..entry(6, Some("later"), 1) });
+    assert_eq!(versions_with_siblings(&replica, &key), [6]);
+    assert_eq!(replica.entry(&key).unwrap().unwrap().base, Some(5));
+}
+
 #[test]
 fn clocks_too_far_ahead_are_refused() {
     let (replica, key) = (replica(ONE), key_of(ONE));

@@ -75,6 +75,17 @@ impl Siblings {
         self.concurrent.iter().fold(xxh3_64_with_seed(&self.base.to_le_bytes(), version), sum)
     }
 
+    /// Replaces each version in the record by the result of `correct`.
+    pub(super) fn correct_versions(&mut self, correct: impl Fn(u64) -> u64) {
+        let correct_base = |base| if base == SAW_ALL { base } else { correct(base) };
+        self.winner = correct(self.winner);
+        self.base = correct_base(self.base);
+        for sibling in &mut self.concurrent {
+            sibling.version = correct(sibling.version);
+            sibling.base = sibling.base.map(correct_base);
+        }
+    }
+
     /// Merges the entry `new` into the key's winning entry and siblings. `before` is the entry that was
     /// stored previously.
     pub(super) fn take(&mut self, new: &Entry, before: Option<Entry>) {

@@ -14,6 +14,13 @@ pub(crate) struct VersionShift {
     pub(crate) back: u64,
 }
 
+impl VersionShift {
+    /// Returns what a version is after the correction.
+    pub(super) fn corrected(self, version: u64) -> u64 {
+        if version > self.above { version.saturating_sub(self.back) } else { version }
+    }
+}
+
 impl LeaderlessReplica {
     /// Declares that versions above `version` come from a wrong clock, so that any new write replaces them.
     /// `u64::MAX` means that there are none.
@@ -21,26 +28,34 @@ impl LeaderlessReplica {
         self.wrong_above.store(version, Release);
     }
 
+    /// Returns whether a version has been declared to come from a wrong clock.
+    pub(super) fn is_wrong(&self, version: u64) -> bool {
+        version > self.wrong_above.load(Acquire)
+    }
+
     /// Returns the highest version that was written since the last call, or 0.
     pub(crate) fn take_highest_written(&self) -> u64 {
         self.highest_written.swap(0, Acquire)
     }
 
-    /// Returns `found`, unless its version comes from a wrong clock. In that case, adds its retraction to
-    /// `batch` and returns `None`.
-    pub(super) fn without_wrong_version(
+    /// Returns `found`, unless its version comes from a wrong clock. In that case, adds the retractions of all such
+    /// versions of the key to `batch`, and returns the version that they uncover.
+    pub(super) fn without_wrong_versions(
         &self,
         key: &[u8],
         tree: &Tree,
-        found: Option<FoundVersion>,
+        mut found: Option<FoundVersion>,
         batch: &mut Batch,
-    ) -> Option<FoundVersion> {
-        let found = found?;
-        if found.version <= self.wrong_above.load(Acquire) {
-            return Some(found);
+    ) -> Result<Option<FoundVersion>, Refusal> {
+        let mut wrong = Vec::new();
+        while let Some(FoundVersion { version, .. }) = found
+            && self.is_wrong(version)
+        {
+            wrong.insert(0, version);
+            with_user_key(key, |key| batch.retract(tree, key, version));
+            found = with_user_key(key, |key| tree.version_of(key, &View::newest().hiding(&wrong)))?;
         }
-        with_user_key(key, |key| batch.retract(tree, key, found.version));
-        None
+        Ok(found)
     }
 
     /// Corrects the versions of entries. They keep their order, and stay above the versions written before
@@ -80,6 +95,10 @@ impl LeaderlessReplica {
     /// Replaces a key's versions from a wrong clock (those above `shift.above`) by the newest of them, moved back by
     /// `shift.back`. The key is read again, so that only one large value is in memory at a time.
     fn move_back(&self, tree: &Tree, key: &[u8], shift: VersionShift) -> Result<(), Refusal> {
+        // The stored key is the user's key behind a prefix of one byte.
+        let plain_key = &key[1..];
+        let _stripe = self.stripe(plain_key);
+
         let mut wrong = Vec::new();
         let mut newest = None;
         // Retracting only the newest version could uncover an older one that is in the future too.
@@ -91,7 +110,7 @@ impl LeaderlessReplica {
         }
         let Some(found) = newest else { return Ok(()) };
 
-        let version = found.version - shift.back;
+        let version = shift.corrected(found.version);
         let attributes = Attributes { expires_at: found.expires_at, tag: found.tag };
         let mut batch = Batch::new();
         // The entry was not deleted, so accept it even if its corrected version is older than purged
@@ -106,6 +125,7 @@ impl LeaderlessReplica {
         } else {
             batch.delete(tree, key, version, attributes);
         }
+        self.move_siblings_back(plain_key, shift, &mut batch)?;
 
         // If this write is lost, the wrong version is found and corrected again.
         drop(self.store.write_waiting(&batch, SUBMIT_DURABILITY)?);

@@ -45,8 +45,16 @@ impl LeaderlessReplica {
             let row = tree.get(&row_key, &View::newest())?;
             let before =
                 row.as_ref().map_or_else(Siblings::default, |row| Siblings::decode(row.value.clone()));
+
+            // An entry from a wrong clock is replaced by any write, and its siblings go with it.
+            let is_from_wrong_clock = found.as_ref().is_some_and(|found| self.is_wrong(found.version));
             let mut siblings = before.clone();
-            siblings.take(entry, found.map(entry_of));
+            if is_from_wrong_clock {
+                siblings = Siblings::of(vec![entry.clone()]);
+            } else {
+                siblings.take(entry, found.map(entry_of));
+            }
+
             if siblings != before {
                 // The record of the siblings can change without a newer entry, and must still replace its predecessor.
                 let version = row.map_or(0, |row| row.version + 1).max(entry.version);
@@ -55,6 +63,24 @@ impl LeaderlessReplica {
         }
 
         self.keep(key, entry, reason, placement, version, batch)
+    }
+
+    /// Adds to `batch` the correction of the versions in the key's record of siblings, if it has one. The caller holds
+    /// the key's stripe.
+    pub(super) fn move_siblings_back(
+        &self,
+        key: &[u8],
+        shift: VersionShift,
+        batch: &mut Batch,
+    ) -> Result<(), Refusal> {
+        let (_, tree) = self.tree_of(key)?;
+        let row_key = sibling_key(key);
+        let Some(row) = tree.get(&row_key, &View::newest())? else { return Ok(()) };
+
+        let mut siblings = Siblings::decode(row.value);
+        siblings.correct_versions(|version| shift.corrected(version));
+        batch.put(tree, &row_key, row.version + 1, &siblings.encode(), Attributes::default());
+        Ok(())
     }
 
     /// Fills in an entry's base, the version that its writer had read, if it is known.
