@@ -276,6 +276,32 @@ fn a_collection_whose_time_to_live_has_ended_is_deleted_although_its_elements_ar
     assert_eq!(rig.run("EXISTS hash"), "0");
 }
 
+/// Regression test: a field whose times to live at both ends of the period had ended counted as unchanged, although it
+/// had been renewed afterwards.
+#[test]
+fn a_field_that_was_renewed_after_the_period_is_rewound() {
+    let mut rig = Rig::with_history();
+    let period = loop {
+        rig.run("HSET hash field old other 1; HPEXPIRE hash 200 FIELDS 1 field");
+        let to = rig.cursor();
+        rig.run("HSETEX hash PX 200 FIELDS 1 field new");
+        let end = rig.cursor();
+        // A slow machine may need several attempts.
+        if rig.run("HPEXPIREAT hash 4000000000000 FIELDS 1 field") == "1" {
+            break format!("--to {to} --until {end} --elements --overwrite --yes");
+        }
+    };
+    let deadline = rig.now_ms() + 200;
+    until("the deadline has passed", || rig.now_ms() > deadline);
+
+    rig.rewind(&period, 0, "restored");
+    assert_eq!(rig.run("HGET hash field"), "old");
+    assert_eq!(rig.run("HPEXPIRETIME hash FIELDS 1 field"), "4000000000000");
+
+    rig.rewind(&format!("{period} --expire"), 0, "restored");
+    assert_eq!(rig.run("HKEYS hash"), "other");
+}
+
 #[test]
 fn bad_arguments_name_their_cause_and_change_nothing() {
     let mut rig = Rig::with_history();

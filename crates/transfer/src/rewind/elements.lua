@@ -1,7 +1,8 @@
 -- Undoes changes of the elements of KEYS[1], each only if it still has its state from the end of the period.
 -- ARGV is the type, whether to write and whether to overwrite, the key's expiry time in the past and at the end of the
 -- period, and then for each element: its name, its past state, and its state at the end of the period. A state is "" for a
--- missing element, and otherwise "TIME=VALUE". A time of -1 stands for none.
+-- missing element, and otherwise "TIME=VALUE". A time of -1 stands for none. In a past state, the time "keep" stands for
+-- the present one, and leaves a missing element missing.
 -- Returns the number of changes that were undone, and of those that others have followed.
 local key, kind, writes, overwrites = KEYS[1], ARGV[1], ARGV[2] == '1', ARGV[3] == '1'
 if redis.call('TYPE', key).ok ~= kind then return {0, 1} end
@@ -39,6 +40,11 @@ if ARGV[4] ~= ARGV[5] and must_write(redis.call('PEXPIRETIME', key), tonumber(AR
   if ARGV[4] == '-1' then redis.call('PERSIST', key) else redis.call('PEXPIREAT', key, ARGV[4]) end
 end
 for at = 6, #ARGV, 3 do
-  if must_write(read(ARGV[at]), ARGV[at + 1], ARGV[at + 2]) then write(ARGV[at], ARGV[at + 1]) end
+  local name, past, at_end = ARGV[at], ARGV[at + 1], ARGV[at + 2]
+  local present = read(name)
+  if past:sub(1, 4) == 'keep' then
+    past = present == '' and '' or present:match('^-?%d+') .. past:sub(5)
+  end
+  if must_write(present, past, at_end) then write(name, past) end
 end
 return {undone, later}

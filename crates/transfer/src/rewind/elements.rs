@@ -28,6 +28,20 @@ struct State {
     expires_at: Option<u64>,
 }
 
+impl State {
+    fn has_expired(&self, now_ms: u64) -> bool {
+        self.expires_at.is_some_and(|time| time <= now_ms)
+    }
+
+    /// Returns the state as an argument of the script. An element that has expired is absent.
+    fn text(&self, now_ms: u64) -> Vec<u8> {
+        if self.value.is_empty() || self.has_expired(now_ms) {
+            return Vec::new();
+        }
+        [time_text(self.expires_at).as_slice(), &self.value].concat()
+    }
+}
+
 pub(super) struct ElementRestorer {
     /// Reads the end of the period.
     pub(super) until: Fetcher,
@@ -209,26 +223,32 @@ impl ElementWriter {
             })?;
         }
 
-        let arguments = |(name, [mut past, mut until]): (Vec<u8>, [State; 2])| {
-            if until.expires_at.is_some_and(|time| time <= now_ms) {
-                until = State::default();
+        let mut changes = Vec::new();
+        for (name, [past, until]) in states {
+            if let Some(past_text) = self.state_to_restore(&past, &until, now_ms) {
+                changes.push([name, past_text, until.text(now_ms)]);
             }
-            // The past value would have expired by now. It gets the expiry time from the end of the period,
-            // unless such values are to be deleted or the element is gone anyway.
-            if past.expires_at.is_some_and(|time| time <= now_ms) {
-                past = if self.expires || until.value.is_empty() {
-                    State::default()
-                } else {
-                    State { value: past.value, expires_at: until.expires_at }
-                };
-            }
+        }
+        Ok(changes)
+    }
 
-            let text = |State { value, expires_at }: State| {
-                if value.is_empty() { value } else { [time_text(expires_at), value].concat() }
-            };
-            (past != until).then(|| [name, text(past), text(until)])
-        };
-        Ok(states.into_iter().filter_map(arguments).collect())
+    /// Returns the state that the script is to give an element, or `None` if the period has no change of it to undo.
+    fn state_to_restore(&self, past: &State, until: &State, now_ms: u64) -> Option<Vec<u8>> {
+        if past == until {
+            return None;
+        }
+        if !past.has_expired(now_ms) {
+            return Some(past.text(now_ms));
+        }
+
+        // The past value would have expired by now, so it is not brought back if the element was gone.
+        if until.value.is_empty() {
+            return None;
+        }
+        if self.expires {
+            return Some(Vec::new());
+        }
+        (past.value != until.value).then(|| [b"keep", past.value.as_slice()].concat())
     }
 
     /// Executes the queued scripts, and adds the counts in each reply to the totals of its key.
