@@ -136,12 +136,22 @@ pub(super) struct ClusterScan {
     /// The node that is being scanned, with the slots that are read there.
     current: Option<Primary>,
     fruitless_scans: u32,
+    /// The addresses of the primaries in the latest listing, which are asked for the next one if the seed is down.
+    #[serde(default)]
+    primaries: Vec<String>,
 }
 
 impl ClusterScan {
     pub(super) fn new(namespaces: Vec<String>) -> ClusterScan {
         let unread = (0..SLOTS).collect();
-        ClusterScan { namespaces, repeats_slots: false, unread, current: None, fruitless_scans: 0 }
+        ClusterScan {
+            namespaces,
+            repeats_slots: false,
+            unread,
+            current: None,
+            fruitless_scans: 0,
+            primaries: Vec::new(),
+        }
     }
 
     /// Returns whether a node is being scanned for any slots.
@@ -166,10 +176,18 @@ impl ClusterScan {
     /// Chooses the node to scan next. Returns `None` if all slots are complete.
     pub(super) fn begin_node(&mut self, seed: &Endpoint) -> Result<Option<Endpoint>> {
         let began = clock::now();
-        while let Some(example) = self.unread.first() {
+        while let Some(&example) = self.unread.first() {
             let mut why =
                 "it is being migrated or has no primary; see `redis-cli --cluster check`".to_owned();
-            for (address, slots) in owners(&mut Client::connect(seed)?)? {
+            let owners = match self.list_owners(seed) {
+                Err(Error::Transient(error)) => {
+                    why = error;
+                    BTreeMap::new()
+                }
+                listed => listed?,
+            };
+
+            for (address, slots) in owners {
                 if slots.is_disjoint(&self.unread) {
                     continue;
                 }
@@ -193,6 +211,21 @@ impl ClusterScan {
             clock::pause(POLL_EVERY);
         }
         Ok(None)
+    }
+
+    /// Returns the primaries with their slots, according to the seed or else to the first known primary that answers.
+    fn list_owners(&mut self, seed: &Endpoint) -> Result<BTreeMap<String, Slots>> {
+        let ask = |node: &Endpoint| owners(&mut Client::connect(node)?);
+        let mut listed = ask(seed);
+        for address in &self.primaries {
+            if matches!(listed, Err(Error::Transient(_))) {
+                listed = ask(&node_at(seed, address));
+            }
+        }
+
+        let owners = listed?;
+        self.primaries = owners.keys().cloned().collect();
+        Ok(owners)
     }
 
     /// Leaves the slot of a `MOVED` or `ASK` error, and all others that have left the node, for a later scan.

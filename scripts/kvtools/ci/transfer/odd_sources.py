@@ -1,6 +1,7 @@
 """Regression tests with sources that hide something, or that are older or newer than the installed ones."""
 
 import contextlib
+import os
 import re
 import select
 import socket
@@ -141,8 +142,8 @@ def deletion_by_expiry(rig: Rig) -> None:
     assert rig.target()("DBSIZE") == source("DBSIZE")
 
 
-def dead_seed(rig: Rig) -> None:
-    """After a restart, a migration called only the node in its URL, and reported no lag while that was dead."""
+def cluster_with_replica(rig: Rig) -> list[Client]:
+    """Starts three primaries and, last, a replica of the first one."""
     servers: list[Client] = []
     for index, bus_port in enumerate(free_ports(4)):
         flags = f"--cluster-enabled yes --cluster-config-file {index}.conf --cluster-port {bus_port} --cluster-node-timeout 3000 --dbfilename {index}.rdb"
@@ -155,7 +156,12 @@ def dead_seed(rig: Rig) -> None:
     until("the cluster is formed", 60, lambda: all(b"cluster_size:3" in server("CLUSTER", "INFO") for server in servers))
     servers[3]("CLUSTER", "REPLICATE", servers[0]("CLUSTER", "MYID"))
     await_replica(servers[3])
+    return servers
 
+
+def dead_seed(rig: Rig) -> None:
+    """After a restart, a migration called only the node in its URL, and reported no lag while that was dead."""
+    servers = cluster_with_replica(rig)
     servers[0]("SET", "{b}early", 1)
     words = "migrate", f"redis://{servers[0].address}"
     process = rig.start(*words)
@@ -172,4 +178,17 @@ def dead_seed(rig: Rig) -> None:
     until("the migration has switched", 120, lambda: "switched after" in rig.run("migrate", "--switch", status=None), every=1)
 
 
-TESTS = [hidden_keyspace, failover_of_redis_6, later_format, without_command, expiring_fields, dead_seed]
+def seed_dies_during_import(rig: Rig) -> None:
+    """An import asked only the node in its URL for the next primary, and failed at once if that node had died."""
+    servers = cluster_with_replica(rig)
+    for server, tag in zip(servers, "bca"):
+        server.pipeline(("SET", f"{{{tag}}}{index}", os.urandom(2000)) for index in range(1000))
+
+    process = rig.start("import", f"redis://{servers[3].address}", "--max-rate", "2MB")
+    until("a primary is read", 60, lambda: any(b"cmdstat_dump" in server("INFO", "commandstats") for server in servers[:3]), every=0.01)
+    crash(servers[3])
+    assert process.wait(120) == 0, rig.log()
+    assert rig.target()("DBSIZE") == 3000
+
+
+TESTS = [hidden_keyspace, failover_of_redis_6, later_format, without_command, expiring_fields, dead_seed, seed_dies_during_import]
