@@ -242,7 +242,8 @@ impl Source {
         let mut missing = 0;
         let mut replayed = Ok(());
 
-        if fs.exists(dir).map_err(|e| Error::io("look for", dir, e))? {
+        let has_log = fs.exists(dir).map_err(|e| Error::io("look for", dir, e))?;
+        if has_log {
             let mut on_record = |first: Sequence, record: &[u8]| {
                 checked.log_records += 1;
                 missing += first.saturating_sub(next);
@@ -261,6 +262,12 @@ impl Source {
 
         replayed?;
         missing += (log.reaches + 1).saturating_sub(next);
+
+        // A log from which a store is rebuilt has no store to belong to.
+        if self.path != *dir {
+            let is_used = has_log && next > log.begins_at;
+            checked.note(crate::log_owner::check(fs, &self.path, dir, is_used))?;
+        }
 
         if checked.is_clean() {
             // Anything that would keep the store from opening is damage, even if the lenient read found none.

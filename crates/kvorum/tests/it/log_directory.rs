@@ -20,6 +20,27 @@ fn a_store_does_not_start_without_its_separate_log() {
     assert_eq!(Node::start(&data, &flags).connect().call(&["GET", "k"]), Reply::bulk("v"));
 }
 
+/// Regression test: both commands reported "no damage", and the salvaged store lacked the writes in the log.
+#[test]
+fn a_check_or_salvage_without_the_separate_log_says_that_it_is_missing() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("data");
+    let log = folder.path().join("log");
+    let saved = folder.path().join("saved");
+    let flags = ["--wal-dir", log.to_str().unwrap()];
+
+    let node = Node::start(&data, &flags);
+    assert_eq!(node.connect().call(&["SET", "k", "v"]), Reply::ok());
+    node.kill();
+
+    assert!(run(kvorum(&["check"]).arg(&data).args(flags)).status.success());
+    for options in [&[][..], &["--salvage", saved.to_str().unwrap()]] {
+        let output = run(kvorum(&["check"]).arg(&data).args(options));
+        let report = String::from_utf8_lossy(&output.stdout);
+        assert!(!output.status.success() && report.contains("wal_dir"), "{report}");
+    }
+}
+
 /// Regression test: the trees that the older directory did not know were taken for dropped ones, and their names were
 /// erased from the log.
 #[test]
