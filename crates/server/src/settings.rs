@@ -86,6 +86,8 @@ pub struct ServerSettings {
     pub threads_follow_load: bool,
     /// The password of the user `default`, until `ACL` changes that user.
     pub requirepass: Option<String>,
+    /// The number of changes of `requirepass` since the start.
+    pub(crate) password_changes: u64,
     /// The ACL file. Its users are imported if no users exist yet.
     pub users_file: Option<PathBuf>,
     /// Whether to reset the user `default` to full permissions and the password in these settings.
@@ -189,6 +191,7 @@ impl Default for ServerSettings {
             databases: kvorum_node::STRONG_NAMESPACES,
             threads_follow_load: false,
             requirepass: None,
+            password_changes: 0,
             users_file: None,
             reset_default_user: false,
             serves_temporary_copy: false,

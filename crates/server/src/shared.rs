@@ -150,6 +150,9 @@ impl LiveSettings {
         let mut settings = self.current.write();
         let mut changed = ServerSettings::clone(&settings);
         change(&mut changed)?;
+        if changed.requirepass != settings.requirepass {
+            changed.password_changes += 1;
+        }
         if let Some(apply) = self.log.get()
             && changed.log_level != settings.log_level
         {

@@ -99,7 +99,10 @@ impl UserTable {
     pub(crate) fn passwords(&self, settings: &ServerSettings, name: &[u8]) -> Option<String> {
         let created = self.rights(name)?.identity().created;
         let passwords = self.user(settings, name)?.passwords()?;
-        Some(format!("{created} {passwords}"))
+
+        // `requirepass` can change and change back before the tokens are examined.
+        let changes = if name == DEFAULT { settings.password_changes } else { 0 };
+        Some(format!("{created} {changes} {passwords}"))
     }
 
     /// The names of all users.
