@@ -227,6 +227,22 @@ fn editing_a_saved_file_neither_opens_the_server_nor_enables_a_user() {
     }
 }
 
+/// Regression: the saved line for `default` counted as applied although that user was not stored, so the server needed no
+/// password once `requirepass` was removed.
+#[test]
+fn a_password_that_was_saved_to_the_file_outlasts_requirepass() {
+    for count in [1, 3] {
+        let mut site = Site::start(count, "secret", "");
+        site.call(0, "ACL SAVE");
+
+        let saved = std::fs::read(site.file(0, "acl")).expect("a file");
+        site.configure(0, "", "");
+        std::fs::write(site.file(0, "acl"), saved).expect("a file");
+        site.restart(0);
+        assert_eq!(site.accepted(0, "any secret"), "secret");
+    }
+}
+
 /// Regression: a restore removed the record of the credentials together with the state of the cluster.
 #[test]
 fn a_restored_node_applies_a_changed_password() {
