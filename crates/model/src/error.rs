@@ -243,12 +243,17 @@ impl ErrorReply {
 
     /// The requested values exceed the limit for one reply.
     pub fn long_reply(bytes_max: u64) -> ErrorReply {
-        let limit = match bytes_max {
-            ErrorReply::FORWARDED_BYTES_MAX => "the largest reply between nodes",
-            _ => "a quarter of memory",
-        };
+        let limit = ErrorReply::origin_of_reply_limit(bytes_max);
         let text = format!("ERR the reply is over the limit of {bytes_max} bytes ({limit})");
         ErrorReply::new(text).because_of(Cause::TooLarge)
+    }
+
+    /// Returns what determines a limit on replies, so that an error does not suggest more memory in vain.
+    pub fn origin_of_reply_limit(bytes_max: u64) -> &'static str {
+        match bytes_max {
+            ErrorReply::FORWARDED_BYTES_MAX => "the largest reply between nodes",
+            _ => "a quarter of memory",
+        }
     }
 
     /// Wrong number of arguments; `name` as in the table (`get`, `client|setname`).

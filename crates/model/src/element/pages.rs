@@ -106,9 +106,8 @@ impl<'r> Context<'_, 'r> {
 
         let bytes_max = self.reply_bytes_max();
         if bytes.len() as u64 > bytes_max {
-            let text = format!(
-                "ERR the command reads more than {bytes_max} bytes of a string (a quarter of memory)"
-            );
+            let limit = ErrorReply::origin_of_reply_limit(bytes_max);
+            let text = format!("ERR the command reads more than {bytes_max} bytes of a string ({limit})");
             return Err(ErrorReply::new(text).because_of(Cause::TooLarge).into());
         }
 

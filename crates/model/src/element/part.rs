@@ -447,8 +447,8 @@ impl<'r> Context<'_, 'r> {
         if bytes <= bytes_max {
             return Ok(());
         }
-        let text =
-            format!("ERR the command reads more than {bytes_max} bytes of elements (a quarter of memory)");
+        let limit = ErrorReply::origin_of_reply_limit(bytes_max);
+        let text = format!("ERR the command reads more than {bytes_max} bytes of elements ({limit})");
         Err(ErrorReply::new(text).because_of(crate::Cause::TooLarge))
     }
 

@@ -113,8 +113,9 @@ impl Budget {
     #[cold]
     fn out_of_memory(&self) -> Stop {
         let text = format!(
-            "ERR the JSON values of this command need more than {} bytes (a quarter of memory)",
-            self.bytes_max
+            "ERR the JSON values of this command need more than {} bytes ({})",
+            self.bytes_max,
+            ErrorReply::origin_of_reply_limit(self.bytes_max)
         );
         ErrorReply::new(text).because_of(Cause::TooLarge).into()
     }

@@ -25,7 +25,8 @@ pub const KEY_OVERHEAD_BYTES: usize = 64;
 
 /// Returns the error for a list that exceeds the reply size limit.
 pub fn too_many_keys(bytes_max: u64) -> Error {
-    Error::TooLarge(format!("the keys take more than {bytes_max} bytes (a quarter of memory): use SCAN"))
+    let limit = kvorum_model::ErrorReply::origin_of_reply_limit(bytes_max);
+    Error::TooLarge(format!("the keys take more than {bytes_max} bytes ({limit}): use SCAN"))
 }
 
 /// The state of consecutive shards at a stamp of their history.

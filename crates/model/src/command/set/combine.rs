@@ -29,8 +29,8 @@ fn sets(context: &Context<'_, '_>, keys: &[&[u8]], within: ResultBound) -> Resul
     let all = context.operands(keys, &[ValueType::Set], within, &mut |set| {
         bytes = bytes.saturating_add(set.elements.bytes() as u64);
         if bytes > bytes_max {
-            let text =
-                format!("ERR the input sets are over the limit of {bytes_max} bytes (a quarter of memory)");
+            let limit = ErrorReply::origin_of_reply_limit(bytes_max);
+            let text = format!("ERR the input sets are over the limit of {bytes_max} bytes ({limit})");
             return Err(ErrorReply::new(text).because_of(Cause::TooLarge));
         }
         Ok(())
