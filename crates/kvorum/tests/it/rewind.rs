@@ -282,12 +282,13 @@ fn a_collection_whose_time_to_live_has_ended_is_deleted_although_its_elements_ar
 fn a_field_that_was_renewed_after_the_period_is_rewound() {
     let mut rig = Rig::with_history();
     let period = loop {
-        rig.run("HSET hash field old other 1; HPEXPIRE hash 200 FIELDS 1 field");
+        rig.run("HSET hash field old deleted old other 1; HPEXPIRE hash 200 FIELDS 2 field deleted");
         let to = rig.cursor();
-        rig.run("HSETEX hash PX 200 FIELDS 1 field new");
+        let was_present = rig.run("HSETEX hash PX 200 FIELDS 1 field new; HDEL hash deleted") == "1";
         let end = rig.cursor();
+        rig.run("HSET hash deleted later");
         // A slow machine may need several attempts.
-        if rig.run("HPEXPIREAT hash 4000000000000 FIELDS 1 field") == "1" {
+        if rig.run("HPEXPIREAT hash 4000000000000 FIELDS 1 field") == "1" && was_present {
             break format!("--to {to} --until {end} --elements --overwrite --yes");
         }
     };
@@ -295,7 +296,7 @@ fn a_field_that_was_renewed_after_the_period_is_rewound() {
     until("the deadline has passed", || rig.now_ms() > deadline);
 
     rig.rewind(&period, 0, "restored");
-    assert_eq!(rig.run("HGET hash field"), "old");
+    assert_eq!(rig.run("HMGET hash field deleted"), "old old");
     assert_eq!(rig.run("HPEXPIRETIME hash FIELDS 1 field"), "4000000000000");
 
     rig.rewind(&format!("{period} --expire"), 0, "restored");

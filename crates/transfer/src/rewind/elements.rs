@@ -241,14 +241,14 @@ impl ElementWriter {
             return Some(past.text(now_ms));
         }
 
-        // The past value would have expired by now, so it is not brought back if the element was gone.
-        if until.value.is_empty() {
+        // The past value would have expired by now, so it is not brought back if the element was gone. Only a later write
+        // can then have left something to replace, and likewise if the period has only renewed the element.
+        let is_only_renewed = past.value == until.value && !self.expires;
+        if (until.value.is_empty() || is_only_renewed) && !self.overwrites {
             return None;
         }
-        if self.expires {
-            return Some(Vec::new());
-        }
-        (past.value != until.value).then(|| [b"keep", past.value.as_slice()].concat())
+
+        if self.expires { Some(Vec::new()) } else { Some([b"keep", past.value.as_slice()].concat()) }
     }
 
     /// Executes the queued scripts, and adds the counts in each reply to the totals of its key.
