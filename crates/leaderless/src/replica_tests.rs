@@ -161,6 +161,31 @@ fn all_versions_of_a_key_are_moved_back() {
     assert_eq!(replica.entry(&key).unwrap(), Some(entry(5, Some("third"), 1)));
 }
 
+/// Regression test: a write or deletion was moved back below an older version that needed no correction, which undid it.
+#[test]
+fn a_corrected_version_stays_above_the_earlier_versions_of_its_key() {
+    for value in [Some("second"), None] {
+        let (replica, key) = (replica(ONE), key_of(ONE));
+        write(&replica, &key, &entry(90, Some("first"), 1));
+        write(&replica, &key, &entry(1_005, value, 1));
+
+        assert_eq!(replica.restamp(VersionShift { above: 100, back: 1_000 }).unwrap(), 91);
+        assert_eq!(replica.entry(&key).unwrap(), Some(entry(91, value, 1)));
+    }
+}
+
+#[test]
+fn corrected_siblings_stay_above_the_version_that_their_writers_have_read() {
+    let (replica, key) = (replica(ONE), key_of(ONE));
+    replica.set_keeps_siblings(true);
+    for (version, value) in [(1_004, "loser"), (1_005, "winner")] {
+        write(&replica, &key, &Entry { base: Some(90), ..entry(version, Some(value), 1) });
+    }
+
+    replica.restamp(VersionShift { above: 100, back: 1_000 }).unwrap();
+    assert_eq!(versions_with_siblings(&replica, &key), [92, 91]);
+}
+
 /// Returns a replica that keeps siblings, and a key with two concurrent writes from a clock that was ahead.
 fn conflict_in_the_future() -> (LeaderlessReplica, Bytes) {
     let (replica, key) = (replica(ONE), key_of(ONE));

@@ -14,6 +14,7 @@
 use super::Entry;
 use super::wire::{entry, put_entry};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use std::collections::BTreeSet;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The maximum number of concurrently written values (siblings) kept for one key, and their maximum total
@@ -75,6 +76,17 @@ impl Siblings {
         self.concurrent.iter().fold(xxh3_64_with_seed(&self.base.to_le_bytes(), version), sum)
     }
 
+    /// Returns all versions in the record.
+    pub(super) fn versions(&self) -> BTreeSet<u64> {
+        let mut versions = BTreeSet::from([self.winner, self.base]);
+        for sibling in &self.concurrent {
+            versions.insert(sibling.version);
+            versions.extend(sibling.base);
+        }
+        versions.remove(&SAW_ALL);
+        versions
+    }
+
     /// Replaces each version in the record by the result of `correct`.
     pub(super) fn correct_versions(&mut self, correct: impl Fn(u64) -> u64) {
         let correct_base = |base| if base == SAW_ALL { base } else { correct(base) };
@@ -95,8 +107,8 @@ impl Siblings {
         *self = Siblings::of(all);
     }
 
-    /// Determines the winner and its concurrent siblings among entries of one key. An entry with the winner's
-    /// value is not a sibling: none of its data is lost, and it may be an earlier attempt of the same write.
+    /// Determines the winner and its concurrent siblings among entries of one key. An entry with the value of a newer
+    /// one is not a sibling: none of its data is lost, and it may be the same write with another version.
     pub(super) fn of(mut all: Vec<Entry>) -> Siblings {
         all.retain(|entry| !entry.shadow);
         // Among duplicates of a version, keep the one that records which version its writer had read (its
@@ -107,7 +119,7 @@ impl Siblings {
         let Some(first) = all.first() else { return Siblings::default() };
         let winner = first.version;
         let base = first.base.unwrap_or(SAW_ALL);
-        let value = first.value.clone();
+        let mut values = BTreeSet::from([first.value.clone()]);
 
         let mut bytes = 0;
         let mut fits = |entry: &Entry| {
@@ -120,7 +132,7 @@ impl Siblings {
         let from = first.from;
         let others = all.into_iter().skip(1).map(|entry| Entry { from, ..entry });
         // The winner's writer had read the key at version `base`, so only later entries are concurrent with it.
-        let concurrent = others.filter(|entry| entry.version > base && entry.value != value);
+        let concurrent = others.filter(|entry| entry.version > base && values.insert(entry.value.clone()));
         let concurrent = concurrent.take(SIBLINGS_MAX).take_while(|entry| fits(entry)).collect();
         Siblings { winner, base, concurrent }
     }
@@ -176,6 +188,13 @@ mod tests {
         // again when it arrives late.
         let late = [conflict[1].clone(), entry(30, Some(20)), conflict[0].clone()];
         assert_eq!(versions(&taken(&late)), (30, vec![]));
+    }
+
+    /// Regression test: each node corrects a wrong clock by its own amount, which multiplied the siblings.
+    #[test]
+    fn a_value_is_a_sibling_only_once() {
+        let again = Entry { version: 11, ..entry(10, Some(5)) };
+        assert_eq!(versions(&taken(&[entry(10, Some(5)), entry(20, Some(5)), again])), (20, vec![11]));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Moves the versions issued by a wrong clock back in time, once the clock is correct again.
 
 use super::*;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of entries with versions from a wrong clock that are collected for correction at a time.
 const MOVED_AT_ONCE: usize = 256;
@@ -15,9 +16,19 @@ pub(crate) struct VersionShift {
 }
 
 impl VersionShift {
-    /// Returns what a version is after the correction.
-    pub(super) fn corrected(self, version: u64) -> u64 {
-        if version > self.above { version.saturating_sub(self.back) } else { version }
+    /// Returns what each of the versions of one key is after the correction. A version is moved back by less than the
+    /// shift if it would otherwise pass an earlier one, whose write it has replaced.
+    fn corrections(self, versions: BTreeSet<u64>) -> BTreeMap<u64, u64> {
+        let mut corrections = BTreeMap::new();
+        let mut previous = 0;
+        for version in versions {
+            let is_wrong = version > self.above;
+            let corrected =
+                if is_wrong { version.saturating_sub(self.back).max(previous + 1) } else { version };
+            corrections.insert(version, corrected);
+            previous = corrected;
+        }
+        corrections
     }
 }
 
@@ -58,8 +69,8 @@ impl LeaderlessReplica {
         Ok(found)
     }
 
-    /// Corrects the versions of entries. They keep their order, and stay above the versions written before
-    /// the clock went wrong. Returns the highest version that needed no correction. Blocks on disk I/O.
+    /// Corrects the versions of entries. Those of each key keep their order, and stay above its versions that need no
+    /// correction. Returns the highest version that is left. Blocks on disk I/O.
     pub(crate) fn restamp(&self, shift: VersionShift) -> Result<u64, Refusal> {
         let mut highest = 0;
         for (index, tree) in (0..).zip(&self.trees) {
@@ -84,7 +95,7 @@ impl LeaderlessReplica {
                 let Some(last) = wrong.last() else { break };
                 from = Bound::Excluded(last.to_vec());
                 for key in &wrong {
-                    self.move_back(tree, key, shift)?;
+                    highest = highest.max(self.move_back(tree, key, shift)?);
                 }
                 self.changed(index);
             }
@@ -92,25 +103,38 @@ impl LeaderlessReplica {
         Ok(highest)
     }
 
-    /// Replaces a key's versions from a wrong clock (those above `shift.above`) by the newest of them, moved back by
-    /// `shift.back`. The key is read again, so that only one large value is in memory at a time.
-    fn move_back(&self, tree: &Tree, key: &[u8], shift: VersionShift) -> Result<(), Refusal> {
+    /// Replaces a key's versions from a wrong clock (those above `shift.above`) by the newest of them, moved back, and
+    /// returns the key's version. The key is read again, so that only one large value is in memory at a time.
+    fn move_back(&self, tree: &Tree, key: &[u8], shift: VersionShift) -> Result<u64, Refusal> {
         // The stored key is the user's key behind a prefix of one byte.
         let plain_key = &key[1..];
         let _stripe = self.stripe(plain_key);
 
-        let mut wrong = Vec::new();
-        let mut newest = None;
-        // Retracting only the newest version could uncover an older one that is in the future too.
-        while let Some(found) =
-            tree.get(key, &View::newest().hiding(&wrong))?.filter(|found| found.version > shift.above)
-        {
-            wrong.insert(0, found.version);
-            newest.get_or_insert(found);
+        let Some(found) = tree.get(key, &View::newest())? else { return Ok(0) };
+        if found.version <= shift.above {
+            return Ok(found.version);
         }
-        let Some(found) = newest else { return Ok(()) };
 
-        let version = shift.corrected(found.version);
+        let mut versions = self.siblings(plain_key)?.versions();
+        versions.insert(found.version);
+
+        // Retracting only the newest version could uncover an older one that is in the future too.
+        let mut wrong = vec![found.version];
+        while let Some(older) = tree.version_of(key, &View::newest().hiding(&wrong))? {
+            if older.version <= shift.above {
+                versions.insert(older.version);
+                break;
+            }
+            wrong.insert(0, older.version);
+        }
+
+        let corrections = shift.corrections(versions);
+        let correct = |version| corrections.get(&version).copied().unwrap_or(version);
+        let version = correct(found.version);
+        if version == found.version {
+            return Ok(version);
+        }
+
         let attributes = Attributes { expires_at: found.expires_at, tag: found.tag };
         let mut batch = Batch::new();
         // The entry was not deleted, so accept it even if its corrected version is older than purged
@@ -125,10 +149,10 @@ impl LeaderlessReplica {
         } else {
             batch.delete(tree, key, version, attributes);
         }
-        self.move_siblings_back(plain_key, shift, &mut batch)?;
+        self.move_siblings_back(plain_key, correct, &mut batch)?;
 
         // If this write is lost, the wrong version is found and corrected again.
         drop(self.store.write_waiting(&batch, SUBMIT_DURABILITY)?);
-        Ok(())
+        Ok(version)
     }
 }

@@ -70,7 +70,7 @@ impl LeaderlessReplica {
     pub(super) fn move_siblings_back(
         &self,
         key: &[u8],
-        shift: VersionShift,
+        correct: impl Fn(u64) -> u64,
         batch: &mut Batch,
     ) -> Result<(), Refusal> {
         let (_, tree) = self.tree_of(key)?;
@@ -78,7 +78,7 @@ impl LeaderlessReplica {
         let Some(row) = tree.get(&row_key, &View::newest())? else { return Ok(()) };
 
         let mut siblings = Siblings::decode(row.value);
-        siblings.correct_versions(|version| shift.corrected(version));
+        siblings.correct_versions(correct);
         batch.put(tree, &row_key, row.version + 1, &siblings.encode(), Attributes::default());
         Ok(())
     }
@@ -104,7 +104,7 @@ impl LeaderlessReplica {
         Ok([Entry { base, ..entry }].into_iter().chain(siblings.concurrent).collect())
     }
 
-    fn siblings(&self, key: &[u8]) -> Result<Siblings, Refusal> {
+    pub(super) fn siblings(&self, key: &[u8]) -> Result<Siblings, Refusal> {
         let (_, tree) = self.tree_of(key)?;
         let row = tree.get(&sibling_key(key), &View::newest())?;
         Ok(row.map_or_else(Siblings::default, |row| Siblings::decode(row.value)))
