@@ -243,6 +243,29 @@ fn a_password_that_was_saved_to_the_file_outlasts_requirepass() {
     }
 }
 
+/// Regression: the saved line for `default` was ignored after `CONFIG SET`, and brought back a password that had been
+/// replaced since.
+#[test]
+fn the_newest_password_stays_after_the_users_have_been_saved() {
+    for count in [1, 3] {
+        let mut site = Site::start(count, "", "");
+        site.call(0, "CONFIG SET requirepass typed");
+        site.call(0, "ACL SAVE");
+        site.restart(0);
+        assert_eq!(site.accepted(0, "any typed"), "typed");
+
+        let mut site = Site::start(count, "old", "");
+        site.call(0, "ACL SAVE");
+        let saved = std::fs::read(site.file(0, "acl")).expect("a file");
+        for password in ["new", ""] {
+            site.configure(0, password, "");
+            std::fs::write(site.file(0, "acl"), &saved).expect("a file");
+            site.restart(0);
+            assert_eq!(site.accepted(0, "old new"), "new");
+        }
+    }
+}
+
 /// Regression: a restore removed the record of the credentials together with the state of the cluster.
 #[test]
 fn a_restored_node_applies_a_changed_password() {

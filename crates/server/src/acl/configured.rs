@@ -200,22 +200,8 @@ impl Configured {
         };
         if let Some(user) = default.and_then(|user| self.with_changed_password(user, own, others)) {
             rows.insert(name, Some(Text::of(&user.text())));
-        } else if let Some(rules) = self.saved_default_to_store(table, own) {
-            rows.entry(name).or_insert(Some(rules));
         }
         rows
-    }
-
-    /// Returns the file's line for `default` if that user is not stored and `requirepass` has been removed. `ACL SAVE` and
-    /// `CONFIG REWRITE` write the line without storing the user, who would now need no password although the file has one.
-    fn saved_default_to_store(&self, table: &UserTable, own: &Record) -> Option<Text> {
-        let is_password_removed = self.password.is_none() && own.password.is_some();
-        if !is_password_removed || !table.default_follows_settings() {
-            return None;
-        }
-
-        let rules = self.users.as_ref()?.get(DEFAULT)?;
-        Some(Text::of(rules))
     }
 
     /// Returns whether the line of a user has been removed from the file, unless another node has applied that.

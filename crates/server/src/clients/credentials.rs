@@ -340,9 +340,28 @@ pub(crate) async fn load(shared: &Shared, path: &Path) -> Result<(), String> {
     Ok(())
 }
 
+/// Stores the user `default` before its line is saved, if it only has the password from the settings. A saved line counts
+/// as applied, so the user would otherwise lose its password together with the setting. A user without a password is not
+/// stored, because that would override the `requirepass` of the other nodes.
+async fn store_default_user(shared: &Shared) -> Result<(), ErrorReply> {
+    let Some(password) = shared.settings().requirepass.clone() else { return Ok(()) };
+    if !shared.acl.table().default_follows_settings() {
+        return Ok(());
+    }
+
+    let rules = Text::of(&User::with_all_rights(Some(&password)).text());
+    let store = |table: &UserTable| {
+        let row = table.default_follows_settings().then(|| (Text::of(DEFAULT), Some(rules.clone())));
+        Ok((Rows::from_iter(row), ()))
+    };
+    change(shared, store).await
+}
+
 /// Writes the users to a file, and records that this was no change by the operator.
 pub(crate) async fn save(shared: &Shared, path: &Path) -> io::Result<()> {
     let _configuring = shared.acl.configuring.lock().await;
+    store_default_user(shared).await.map_err(|error| io::Error::other(error.text().to_owned()))?;
+
     let table = shared.acl.table();
     let users = replaced_by(shared, &table, true);
 
@@ -358,6 +377,10 @@ pub(crate) async fn save(shared: &Shared, path: &Path) -> io::Result<()> {
 pub(crate) async fn rewrite(shared: &Shared) -> Result<Reply, ErrorReply> {
     let _configuring = shared.acl.configuring.lock().await;
     let settings = shared.settings();
+    let saves_users = settings.has_users_in_configuration && users_differ(shared, &shared.acl.table()).await;
+    if saves_users {
+        store_default_user(shared).await?;
+    }
     let table = shared.acl.table();
 
     // An `ACL` command may have replaced the password of `CONFIG SET` since.
@@ -366,7 +389,6 @@ pub(crate) async fn rewrite(shared: &Shared) -> Result<Reply, ErrorReply> {
         .settings
         .retain(|name, value| *name != "requirepass" || value.is_empty() || !is_ignored(&table, value));
 
-    let saves_users = settings.has_users_in_configuration && users_differ(shared, &table).await;
     changed.users = saves_users.then(|| table.lines(&settings).into_iter().map(Vec::from).collect());
     let reply = shared.rewrite_settings(changed).await?;
 
