@@ -8,7 +8,7 @@
 //! Without the marker, damage to the last group of the log looks like a tail torn by a crash. The marker is
 //! stored next to the manifest, because the log may be on another device. It remains valid after the store is
 //! reopened, even by a release that ignores it, because a durable log never becomes shorter. The copy of the
-//! manifest is used for salvage when no other manifest is left; it may be outdated by then.
+//! manifest is used for salvage when the manifest is damaged; it may be outdated by then.
 
 use crate::error::{Error, Result};
 use crate::fs::{Fs, replace_file};

@@ -147,9 +147,14 @@ fn refuse_log_without_manifest(fs: &dyn Fs, path: &Path, settings: &Settings) ->
 }
 
 /// Fails if the store's own directory has a log with records, which the new log in `log_dir` would replace.
-fn refuse_abandoned_log(fs: &dyn Fs, path: &Path, log_dir: &Path, log_settings: &LogSettings) -> Result<()> {
+pub(crate) fn refuse_abandoned_log(
+    fs: &dyn Fs,
+    path: &Path,
+    log_dir: &Path,
+    log_settings: &LogSettings,
+) -> Result<()> {
     let own_dir = Settings::default().log_dir(path);
-    if !fs.exists(&own_dir).map_err(|e| Error::io("look for", &own_dir, e))? {
+    if own_dir == log_dir || !fs.exists(&own_dir).map_err(|e| Error::io("look for", &own_dir, e))? {
         return Ok(());
     }
 

@@ -7,6 +7,7 @@ mod trees;
 use crate::cache::{Cache, CacheSettings};
 use crate::error::{Error, Result};
 use crate::fs::Fs;
+use crate::log_owner;
 use crate::options::{Parts, Settings};
 use crate::record::Operations;
 use crate::recovery;
@@ -266,7 +267,10 @@ impl Source {
         // A log from which a store is rebuilt has no store to belong to.
         if self.path != *dir {
             let is_used = has_log && next > log.begins_at;
-            checked.note(crate::log_owner::check(fs, &self.path, dir, is_used))?;
+            checked.note(log_owner::check(fs, &self.path, dir, is_used))?;
+            if !is_used {
+                checked.note(recovery::refuse_abandoned_log(fs, &self.path, dir, &log))?;
+            }
         }
 
         if checked.is_clean() {

@@ -5,6 +5,7 @@ use super::{Checked, Source, each_block, file_bytes};
 use crate::batch::{Attributes, Batch};
 use crate::blob::BlobSet;
 use crate::error::{Error, Result};
+use crate::log_owner;
 use crate::options::{Parts, PurgeKeys, Settings, TreeSettings};
 use crate::record::{CLEAR_BELOW_TAG, Operation, Operations};
 use crate::recovery::FORMAT_WITH_PURGES;
@@ -39,14 +40,21 @@ pub struct Salvaged {
 /// Intact log records after a damaged one are copied too, so the most recent batches may have gaps.
 ///
 /// # Errors
-/// As [`check`](super::check); `Invalid` if `into` is not empty; any error from writing the new store.
+/// As [`check`](super::check); `Invalid` if `into` is not empty, or if the log belongs to another store; any error from writing the new store.
 pub fn salvage(
     from: impl AsRef<Path>,
     into: impl AsRef<Path>,
     settings: &Settings,
     parts: &Parts,
 ) -> Result<Salvaged> {
-    save(&Source::open(from.as_ref(), settings, parts)?, into.as_ref(), settings, parts)
+    let source = Source::open(from.as_ref(), settings, parts)?;
+
+    // The records of another store's log would replace intact data. Damage to the ids is reported with the log.
+    let ownership = log_owner::check(&*parts.fs, &source.path, &source.wal_dir, true);
+    if let Err(foreign @ Error::Invalid(_)) = ownership {
+        return Err(foreign);
+    }
+    save(&source, into.as_ref(), settings, parts)
 }
 
 /// Builds a new store in the empty directory `into` from only a fully retained log

@@ -16,21 +16,60 @@ use crate::fs::Fs;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Returns the most complete state in any manifest in `dir`, whether or not `CURRENT` names it, or else the
-/// state at the last clean shutdown. Returns `None` if none of them has a tree.
+/// The prefix of the name of a tree whose creation is lost.
+const UNNAMED: &str = "lost+found/";
+
+/// Returns the most complete state in any manifest in `dir`, whether or not `CURRENT` names it, unless the state at the
+/// last clean shutdown is at least as new. Returns `None` if none of them has a tree.
 pub(crate) fn rescue(fs: &dyn Fs, dir: &Path) -> Result<Option<StoreState>> {
     let entries = fs.list(dir).map_err(|e| Error::io("list", dir, e))?;
-    let states = entries.iter().filter_map(|entry| number_of(&entry.name)).filter_map(|number| {
+    let remnants = entries.iter().filter_map(|entry| number_of(&entry.name)).filter_map(|number| {
         let bytes = read_whole(fs, &manifest_path(dir, number), MANIFEST_BYTES_MAX).ok()?;
         Some((number, rescued(&bytes, number)))
     });
 
     // Prefer the state with the most trees, then with the most tables, and then that of the newest manifest.
-    let worth = |(number, state): &(u64, StoreState)| (state.trees.len(), state.tables().count(), *number);
-    let knows_trees = |state: &StoreState| !state.trees.is_empty();
-    let fullest = states.max_by_key(worth).map(|(_, state)| state).filter(knows_trees);
-    let at_shutdown = || closed::copied_manifest(fs, dir).map(|bytes| rescued(&bytes, 0)).filter(knows_trees);
-    Ok(fullest.or_else(at_shutdown))
+    let worth = |(number, Remnant { state, .. }): &(u64, Remnant)| {
+        (state.trees.len(), state.tables().count(), *number)
+    };
+    let knows_trees = |remnant: &Remnant| !remnant.state.trees.is_empty();
+    let fullest = remnants.max_by_key(worth).map(|(_, remnant)| remnant).filter(knows_trees);
+    let at_shutdown = closed::copied_manifest(fs, dir).map(|bytes| rescued(&bytes, 0)).filter(knows_trees);
+
+    Ok(match (fullest, at_shutdown) {
+        (Some(fullest), Some(copy)) if fullest.is_newer_than(&copy.state) => {
+            Some(with_names(fullest.state, &copy.state))
+        }
+        (fullest, copy) => copy.or(fullest).map(|remnant| remnant.state),
+    })
+}
+
+/// What is left of a manifest.
+struct Remnant {
+    state: StoreState,
+    /// The result of the intact edits alone. The bytes of a damaged edit easily pass for a change that is just a number.
+    certain: StoreState,
+}
+
+impl Remnant {
+    /// Returns whether the manifest shows a change since the shutdown at which `copy` was written.
+    fn is_newer_than(&self, copy: &StoreState) -> bool {
+        let has_new_table = self.state.tables().any(|table| table.id >= copy.next_file);
+        let has_new_ids = self.certain.next_file > copy.next_file || self.certain.next_tree > copy.next_tree;
+        has_new_table || has_new_ids || self.certain.needed_from > copy.needed_from
+    }
+}
+
+/// Gives the trees whose creation is lost the names that they have in the `older` state, unless those are now in use.
+fn with_names(mut state: StoreState, older: &StoreState) -> StoreState {
+    for (id, known) in &older.trees {
+        let is_free = state.trees.values().all(|tree| tree.name != known.name);
+        if let Some(tree) = state.trees.get_mut(id).filter(|tree| is_free && tree.name.starts_with(UNNAMED)) {
+            tree.name.clone_from(&known.name);
+            tree.newest_only = known.newest_only;
+        }
+    }
+    state
 }
 
 /// Returns the error for a missing `CURRENT`.
@@ -39,7 +78,7 @@ pub(crate) fn current_is_missing(dir: &Path) -> Error {
 }
 
 /// Returns the state that results from the intact edits, and from the intact changes of a damaged first edit.
-fn rescued(bytes: &[u8], number: u64) -> StoreState {
+fn rescued(bytes: &[u8], number: u64) -> Remnant {
     let mut edits = BTreeMap::new();
     let mut offset = HEAD_BYTES;
     while offset + EDIT_HEAD_BYTES <= bytes.len() {
@@ -63,14 +102,20 @@ fn rescued(bytes: &[u8], number: u64) -> StoreState {
         }
     }
 
+    let mut certain = StoreState::default();
     for body in edits.into_values() {
         for change in edit::decode(body).into_iter().flatten() {
+            take(&mut certain, change.clone());
             take(&mut state, change);
         }
     }
 
+    // A number that is too high would make the salvage skip the log.
+    if certain.needed_from > 0 {
+        state.needed_from = certain.needed_from;
+    }
     sort_legacy_level_0(&mut state);
-    state
+    Remnant { state, certain }
 }
 
 /// Extracts the changes from a damaged first edit. That edit describes the whole state and only adds things,
@@ -111,7 +156,7 @@ fn take(state: &mut StoreState, change: Change) {
         && !state.trees.contains_key(&tree)
         && matches!(change, Change::TableAdded { .. } | Change::RunAdded { .. } | Change::BlobAdded { .. })
     {
-        let name = format!("lost+found/{tree}");
+        let name = format!("{UNNAMED}{tree}");
         let _ = state.apply(Change::TreeCreated { tree, name, newest_only: false });
     }
     // Ignore changes that do not apply, because their context is lost. The tables themselves show whether

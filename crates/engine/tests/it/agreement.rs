@@ -135,6 +135,22 @@ fn a_corrupted_manifest_byte_is_harmless_or_salvageable() {
     assert!(refused > 50 && whole * 3 > refused, "{refused} refused, of {whole} everything was saved");
 }
 
+/// Regression test: a remnant of the manifest was preferred to the complete copy from the shutdown, so the data was
+/// salvaged into trees without their names.
+#[test]
+fn the_trees_of_a_manifest_without_its_beginning_keep_their_names() {
+    let fs = small_store();
+    let expected = read_all(&fs.copy()).expect("the store is whole");
+    let (path, _) = fs.files().into_iter().find(|(path, _)| named(path, "MANIFEST")).expect("there is one");
+
+    for length in (64..fs.bytes(&path).expect("it is listed").len()).step_by(64) {
+        let damaged = fs.copy();
+        damaged.open(&path, true).and_then(|file| file.write_at(&vec![0; length], 0)).expect("written");
+        let outcome = judge(&damaged, &expected, &format!("{length} bytes are zero"));
+        assert_eq!(outcome.kept, expected.len(), "{length} bytes are zero");
+    }
+}
+
 /// Destroys the end of the log, including the empty group that marks it as durable, as when a device loses a
 /// sector. The log by itself cannot distinguish this from a crash.
 ///

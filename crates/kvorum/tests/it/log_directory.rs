@@ -84,3 +84,29 @@ fn a_store_does_not_leave_its_log_behind_for_a_separate_one() {
     std::fs::rename(data.join("wal"), &log).unwrap();
     assert_eq!(Node::start(&data, &flags).connect().call(&["GET", "k"]), Reply::bulk("v"));
 }
+
+/// Regression tests: the values in another store's log replaced those of the salvaged store, and a `--wal-dir` that the
+/// store did not use hid its log, with the report "no damage".
+#[test]
+fn a_salvage_with_a_wrong_log_directory_fails() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
+    let stores = [("first", Some(path("first-log"))), ("second", Some(path("second-log"))), ("third", None)];
+    for (name, log) in &stores {
+        let flags: Vec<&str> = log.iter().flat_map(|log| ["--wal-dir", log]).collect();
+        let node = Node::start(&folder.path().join(name), &flags);
+        assert_eq!(node.connect().call(&["SET", "k", name]), Reply::ok());
+        node.kill();
+    }
+    let salvage = |store: &str, log: &str| {
+        run(&mut kvorum(&["check", &path(store), "--wal-dir", &path(log), "--salvage", &path("saved")]))
+    };
+
+    let error = refused(&salvage("first", "second-log"));
+    assert!(error.contains("another store"), "{error}");
+    assert!(!folder.path().join("saved").exists());
+
+    let output = salvage("third", "absent");
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(!output.status.success() && report.contains("the log is still in"), "{report}");
+}
