@@ -8,12 +8,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const KEYS: usize = 400;
+const CREATE_INDEX: &str = "FT.CREATE index PREFIX 1 k SCHEMA field TAG";
 
 /// Returns a client of database 0, which it has filled.
 fn fill(server: &TestServer) -> Client {
     let pairs: String = (1..=KEYS).map(|key| format!(" k{key} v")).collect();
     let mut client = server.connect();
     client.script(&[("NAMESPACE SET 0 history 1h", "+OK|"), (&format!("MSET{pairs}"), "+OK|")]);
+    client.call(CREATE_INDEX);
     client
 }
 
@@ -41,6 +43,7 @@ fn add_standby(server: &TestServer, shards: u16) -> String {
     let name = format!("of{shards}");
     let create = format!("NAMESPACE CREATE {name} shards {shards}");
     server.connect().script(&[(&create, "+OK|"), (&format!("STANDBY ADD {name}"), "+OK|")]);
+    server.connect().script(&[(&format!("SELECT {name}"), "+OK|"), (CREATE_INDEX, "+OK|")]);
     copy(server, &name);
     name
 }
@@ -72,6 +75,7 @@ fn reads() -> Vec<(Vec<u8>, Vec<String>)> {
         (b"DBSIZE\r\nKEYS k7\r\n".to_vec(), vec![all, "*1|$2|k7|".to_owned()]),
         (b"MULTI\r\nEXISTS k1\r\nEXISTS k2\r\nEXEC\r\n".to_vec(), transaction.to_vec()),
         (b"WATCH k1\r\nUNWATCH\r\n".to_vec(), vec!["+OK|".to_owned(); 2]),
+        (b"FT.SEARCH index *\r\n".to_vec(), vec!["*1|:0|".to_owned()]),
     ]
 }
 

@@ -155,14 +155,29 @@ impl Node {
 
     /// Runs one step of a search in the namespace's replica groups, and returns the reply of each. A standalone node
     /// has a single reply. There is none if the namespace was never used, or if it has several groups and `groups` is
-    /// `OnlyOne`.
+    /// `OnlyOne`. If a copy replaces the namespace meanwhile, the step is repeated there.
     async fn search_groups(
         &self,
         namespace: NamespaceId,
         request: SearchRequest,
         groups: Groups,
     ) -> Result<Vec<Reply>, ErrorReply> {
-        let namespace = self.current(namespace);
+        let mut namespace = self.current(namespace);
+        loop {
+            let replies = self.try_search_groups(namespace, &request, groups).await;
+            let Err(error) = &replies else { return replies };
+            let Some(copy) = self.copy_after(namespace, error).await else { return replies };
+            namespace = copy;
+        }
+    }
+
+    /// Like [`Node::search_groups`], but only in exactly this namespace.
+    async fn try_search_groups(
+        &self,
+        namespace: NamespaceId,
+        request: &SearchRequest,
+        groups: Groups,
+    ) -> Result<Vec<Reply>, ErrorReply> {
         let search = kvorum_model::find(b"ft.search").expect("the table has the command");
         self.inner.namespaces.check_access(namespace, search)?;
 
@@ -180,12 +195,12 @@ impl Node {
                 let router = detached.router(self, cluster);
                 match router.execution_site(namespace).await {
                     ExecutionSite::None(error) => return Err(error),
-                    ExecutionSite::Members => return router.search(namespace, &request, groups).await,
+                    ExecutionSite::Members => return router.search(namespace, request, groups).await,
                     ExecutionSite::Standalone => {}
                 }
             }
 
-            if let Some(reply) = self.search_standalone(namespace, &request).await? {
+            if let Some(reply) = self.search_standalone(namespace, request).await? {
                 return Ok(vec![reply]);
             }
         }
