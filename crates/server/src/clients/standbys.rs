@@ -21,6 +21,9 @@ const RETURNED_WITHIN: Duration = Duration::from_secs(30);
 /// How often the connections are examined during that time. Younger ones are left alone, because many carry one command.
 const EXAMINE_EVERY: Duration = Duration::from_millis(500);
 
+/// The subcommands of `STANDBY` that applications send on their ordinary connections.
+const APPLICATION_COMMANDS: [&str; 2] = ["standby|status", "standby|wait"];
+
 impl Server for Shared {
     fn notify(&self, message: Publication) {
         self.publish(message, None);
@@ -140,7 +143,8 @@ fn disconnect(shared: &Shared, moves: &BTreeMap<String, Move>, now: Instant) {
         let Some(moved) = moves.get(&shared.name_of(facts.namespace)) else { return false };
 
         // These are the operator who has caused the change, and the other cluster.
-        let manages_link = facts.last_command.starts_with("standby|") && facts.last_command != "standby|wait";
+        let manages_link =
+            facts.last_command.starts_with("standby|") && !APPLICATION_COMMANDS.contains(&facts.last_command);
         let age = client.age(now);
         if matches!(client.endpoint, Endpoint::Sentinel | Endpoint::Http)
             || manages_link

@@ -92,7 +92,7 @@ pub(super) fn list(
     let mut services: Vec<Service> = by_namespace.collect();
     // Add the configured Sentinel master name as an alias of the namespace `0`, unless a namespace has that
     // name itself.
-    if services.iter().all(|service| service.name != settings.sentinel_name)
+    if state.primaries.iter().all(|primary| primary.namespace != settings.sentinel_name)
         && let Some(zero) = services.iter().find(|service| service.namespace == "0")
     {
         services.insert(0, Service { name: settings.sentinel_name.clone(), ..zero.clone() });

@@ -154,8 +154,10 @@ impl Client {
     /// Waits until the server has closed the connection.
     pub(crate) fn is_closed(&mut self) {
         let mut rest = Vec::new();
-        // Ignore errors: the read fails with a reset if the server closed the connection with unread input.
-        let _ = self.stream.read_to_end(&mut rest);
+        // The read fails with a reset if the server closed the connection with unread input.
+        if let Err(error) = self.stream.read_to_end(&mut rest) {
+            assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "the connection is still open");
+        }
     }
 
     /// Reads one reply.

@@ -3,6 +3,7 @@
 
 use crate::client::{Client, TestServer, encode, start_with};
 use kvorum_server::ServerSettings;
+use kvorum_testkit::until;
 use std::net::Ipv4Addr;
 
 fn start(change: impl FnOnce(&mut ServerSettings)) -> (TestServer, Client) {
@@ -117,4 +118,28 @@ fn a_sentinel_can_list_only_one_service() {
         ("ROLE", "*2|$8|sentinel|*1|$8|mymaster|"),
         ("SENTINEL GET-MASTER-ADDR-BY-NAME 3", &address_reply(&server)),
     ]);
+}
+
+/// Regression test: when a namespace had no known primary, its name became the alias of database 0, so the sentinel
+/// named the read-only standby.
+#[test]
+fn the_configured_name_stays_with_a_namespace_whose_source_is_lost() {
+    let (source, _) = start(|_| {});
+    let (standby, mut client) = start(|settings| settings.sentinel_name = "shop".to_owned());
+    let add = format!("STANDBY ADD redis://{}/shop", standby.resp);
+    let follow = format!("STANDBY FOLLOW redis://{}/shop", source.resp);
+    for server in [&source, &standby] {
+        server.connect().script(&[("NAMESPACE CREATE shop", "+OK|")]);
+    }
+    for (server, link) in [(&source, &add), (&standby, &follow)] {
+        server.connect().script(&[("SELECT shop", "+OK|"), (link, "+OK|")]);
+    }
+
+    let mut named = || client.call("SENTINEL GET-MASTER-ADDR-BY-NAME shop");
+    let address = address_reply(&source);
+    until("the sentinel names the source", || named() == address);
+
+    drop(source);
+    until("the sentinel has noticed the loss", || named() != address);
+    assert_eq!(named(), "*-1|");
 }

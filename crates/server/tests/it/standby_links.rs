@@ -11,10 +11,11 @@ fn link(source: &TestServer, standby: &TestServer, value: &str) {
     source.connect().script(&[(&add, "+OK|")]);
     standby.connect().script(&[(&follow, "+OK|")]);
 
-    let mut reader = standby.connect();
-    until("the standby has its copy", || reader.call("STANDBY STATUS").contains("role|$7|standby|"));
+    // A new standby closes the connections that were open when it noticed its role.
+    let read = |command: &str| standby.connect().call(command);
+    until("the standby has its copy", || read("STANDBY STATUS").contains("role|$7|standby|"));
     source.connect().script(&[(&format!("SET key {value}"), "+OK|")]);
-    until("the write is replicated", || reader.call("GET key").contains(value));
+    until("the write is replicated", || read("GET key").contains(value));
 }
 
 /// Returns the time of the last state that a promoted standby has in common with its former source.
@@ -48,4 +49,19 @@ fn check_linking_again(source: &TestServer, standby: &TestServer) {
 fn separated_namespaces_can_be_linked_again() {
     check_linking_again(&start(), &start());
     check_linking_again(Cluster::new().server(0), &start());
+}
+
+/// Regression test: a connection that had last asked for the term counted as one that manages the link, so an
+/// application kept it for ever.
+#[test]
+fn a_connection_that_has_read_the_status_is_closed_when_the_primary_moves() {
+    let cluster = Cluster::new();
+    for standby in [&start(), cluster.server(0)] {
+        let source = start();
+        let mut application = standby.connect();
+        assert!(application.call("STANDBY STATUS").contains("role|$7|primary|"));
+
+        link(&source, standby, "first");
+        application.is_closed();
+    }
 }
