@@ -139,6 +139,8 @@ fn may_take_long<B>(work: &Work<B>) -> bool {
             | Work::CountShards(_)
             | Work::Keys(_)
             | Work::KeysOfShards(..)
+            | Work::Page { .. }
+            | Work::RandomKey
             | Work::ResolveCursor(_)
             | Work::Search(..)
     )
