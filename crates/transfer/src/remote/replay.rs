@@ -269,9 +269,12 @@ impl Replayer {
             }
             if step.words[0] == b"FLUSHALL" {
                 flushed.extend(self.namespaces.iter().map(String::as_str));
+                // The target checks the options, which are the same for both commands.
+                let mut flush = step.words.clone();
+                flush[0] = b"FLUSHDB".to_vec();
                 for namespace in &self.namespaces {
                     select(&mut batch, namespace);
-                    batch.push(&[b"FLUSHDB"]);
+                    batch.push_words(&flush);
                 }
             } else {
                 select(&mut batch, namespace);

@@ -174,6 +174,15 @@ fn commands_are_neither_skipped_nor_executed_twice_after_a_loss() {
     assert_eq!(rig.call("DBSIZE"), Reply::Integer(3));
 }
 
+/// Regression test: the options were dropped when the command was replaced by `FLUSHDB`.
+#[test]
+fn a_flush_with_a_syntax_error_is_rejected() {
+    let mut rig = Rig::new();
+    rig.write("in.resp", "SET kept 1\nFLUSHALL BOGUS\n");
+    rig.expect("import in.resp", 2, "rejected");
+    assert_eq!(rig.call("GET kept"), Reply::bulk("1"));
+}
+
 /// Regression test: the import warned that it could not be resumed, and then failed with the advice to resume it.
 #[test]
 fn a_file_of_commands_needs_access_to_the_keys_of_the_import() {
