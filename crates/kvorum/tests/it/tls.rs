@@ -288,6 +288,8 @@ fn a_certificate_logs_in_the_user_that_it_names() {
             lines.lines().filter(is_login).count()
         };
         assert!(logins("\"http\"") == 2 && logins("\"resp\"") >= 1, "{lines}");
+        let last = lines.lines().rfind(|line| line.contains("\"login")).unwrap();
+        assert!(last.contains("\"login\"") && last.contains(user), "the late login is not logged: {lines}");
     }
 }
 

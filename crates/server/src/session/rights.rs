@@ -23,6 +23,8 @@ pub(crate) struct Login {
     /// Whether the connection was opened while the node's copy of the ACL users may have been out of date,
     /// and its login has not been checked again since.
     is_early: bool,
+    /// Whether the audit log has a failed login for the client's certificate, and no successful one since.
+    is_certificate_refused: bool,
     pub(super) rights: Arc<Rights>,
     /// Whether the client may run the commands that its user is permitted to run.
     is_admitted: bool,
@@ -38,6 +40,7 @@ impl Login {
             is_logged_in: false,
             is_open: false,
             is_early: false,
+            is_certificate_refused: false,
             rights,
             is_admitted: false,
             is_unrestricted: false,
@@ -78,6 +81,7 @@ impl Session {
         self.log_in_without_password();
 
         let Some(names) = self.client.certificate() else { return };
+        self.login.is_certificate_refused = !self.login.is_logged_in;
         let event = if self.login.is_logged_in {
             self.event("login")
         } else {
@@ -130,12 +134,14 @@ impl Session {
 
         // A client that presents a certificate is either the user that it names or must authenticate.
         login.is_open = table.is_open(&self.settings) && certificate.is_none();
+        let mut is_late_login = false;
         if !login.is_logged_in
             && let Some(rights) = certificate.and_then(|names| table.rights_by_certificate(names))
         {
             self.client.set_user(rights.identity());
             login.rights = rights;
             login.is_logged_in = true;
+            is_late_login = std::mem::take(&mut login.is_certificate_refused);
         }
 
         match table.current_rights(login.rights.identity()) {
@@ -156,6 +162,9 @@ impl Session {
 
         self.node.rules = self.login.rights.script_rules().cloned();
         self.client.set_authenticated(self.is_authenticated() || self.is_anonymous_sentinel_client());
+        if is_late_login {
+            self.shared.audit.add(self.event("login"));
+        }
     }
 
     /// Whether the client is logged in, or needs no password.
