@@ -60,6 +60,8 @@ fn as_text(setting: &Setting, value: &Value, source: &str) -> Result<String, Str
     let mismatch = || format!("{} is {}, expected {}", setting.name, value.type_str(), setting.value);
     match value {
         Value::String(text) => Ok(text.clone()),
+        // Permissions are read as octal digits, so 0o770 must not become the decimal 504.
+        Value::Integer(_) if setting.value == "MODE" => Ok(source.trim_start_matches("0o").to_owned()),
         Value::Integer(number) if !setting.is_free_text() || number.to_string() == source => {
             Ok(number.to_string())
         }

@@ -140,6 +140,17 @@ fn the_usual_spellings_are_accepted() {
     assert!(problem(None, &[], &[("timeout", "500ms")]).ends_with("in steps of 1s"));
 }
 
+/// Regression test: 0o770 was converted to the decimal 504, which was then read as octal.
+#[test]
+fn permissions_may_be_written_as_an_octal_number() {
+    for number in ["0o770", "770", "'770'"] {
+        assert_eq!(
+            loaded(&format!("unix_socket_permissions = {number}"), &[]).unix_socket_permissions,
+            0o770
+        );
+    }
+}
+
 /// Regression test: `data = "~/kv"` created a directory named `~`.
 #[test]
 fn a_tilde_is_the_home_directory() {
