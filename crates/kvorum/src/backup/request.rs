@@ -34,7 +34,7 @@ pub(super) fn record(data: &Path, request: &str) -> Result<(), String> {
     replace_file(&StdFs, &data.join(RECORD), request.as_bytes()).map_err(|error| error.to_string())
 }
 
-/// Marks a salvaged or rebuilt store as not restored. Its epoch jumps as that of a restored store does.
+/// Marks a store that was salvaged, rebuilt or loaded from the files of Redis as not restored. Its epoch jumps as that of a restored store does.
 pub(crate) fn record_no_restore(data: &Path) -> Result<(), String> {
     record(data, "")
 }

@@ -1,5 +1,6 @@
 //! Creates a store from a snapshot or the append-only files of Redis.
 
+use crate::backup::record_no_restore;
 use crate::backup::serve_privately;
 use crate::settings::Settings;
 use crate::transfer::Console;
@@ -21,7 +22,8 @@ pub(super) fn load(settings: &Settings, path: &Path, format: Format) -> Result<(
             "cannot load {}: {error}\n{ADVICE}\nTo start without this file, move it away; `kvorum import` can then load a part of it",
             path.display()
         )
-    })
+    })?;
+    record_no_restore(&settings.data)
 }
 
 /// Imports a file of Redis into the new store in `store`, through a private server, and flushes that. Fails if any record

@@ -109,6 +109,19 @@ fn a_dump_is_loaded_once_and_stays_unchanged() {
     assert_eq!(fs::read(directory.path("dump.rdb")).unwrap(), dump);
 }
 
+/// Regression test: loading a dump makes the store's epoch jump, which was taken for the sign of a restore.
+#[test]
+fn a_store_that_was_loaded_from_a_dump_does_not_count_as_restored() {
+    let directory = Directory::with_dump("old");
+    drop(directory.start(""));
+
+    let flag = format!("--restore-from={}", directory.path("backup").display());
+    let node = crate::process::Node::start(&directory.path("kvorum-data"), &[&flag]);
+    kvorum_testkit::until("it is reported", || {
+        crate::administration::problem(&node, "restore_skipped").is_some()
+    });
+}
+
 #[test]
 fn a_dump_of_another_program_is_neither_ignored_nor_replaced() {
     let directory = Directory::with_dump("first");

@@ -61,7 +61,8 @@ fn a_founder_without_its_volume_does_not_replace_a_store_that_has_the_only_copy(
     // On a busy machine, the node may found a cluster before the first claim arrives.
     until("it refuses to serve", || {
         let readiness = String::from_utf8_lossy(&empty.http("GET /readyz", b"").raw).into_owned();
-        readiness.contains("the only copy") || problem(&empty, "second_cluster").is_some()
+        let problem = problem(&empty, "second_cluster").unwrap_or_default().to_string();
+        readiness.contains("the only copy") || problem.contains("the only copy")
     });
     empty.kill();
     std::fs::remove_dir_all(cluster.data(0)).expect("its data");

@@ -41,6 +41,9 @@ pub struct ClusterStatus {
     pub displaced: bool,
     /// The node of another cluster that expects one of its own at this node's name and address.
     pub claimed_by: Option<String>,
+    /// A namespace of that cluster of which the expected node's store has the only copy of some keys.
+    #[serde(skip)]
+    pub claimed_only_copy_of: Option<String>,
     /// How many replicas of shards this node still has to receive after its start; `None` once it has caught up in
     /// both strong and available namespaces.
     pub catching_up: Option<usize>,
@@ -274,6 +277,7 @@ impl Cluster {
             others_diverged: self.others_diverged(&control),
             displaced: self.control.is_displaced(),
             claimed_by: self.control.claim().map(|claim| claim.caller),
+            claimed_only_copy_of: self.control.claim().and_then(|claim| claim.only_copy_of),
             catching_up: self.catching_up(),
             fetching: health
                 .fetching

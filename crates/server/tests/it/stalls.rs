@@ -155,7 +155,7 @@ fn repeated_aborts_of_scripts_are_listed_for_a_while() {
         let id = number(&mut client, "CLIENT ID");
         let transaction = vec!["MULTI".to_owned(), endless, "EXEC".to_owned()];
         let large = vec!["EVAL redis.call('SETRANGE',KEYS[1],100000000,1) 1 a".to_owned()];
-        for (lines, setting) in [(transaction, "max_script_time"), (large, "memory")] {
+        for (lines, setting) in [(transaction, "max_script_time"), (large, "a size limit")] {
             until(setting, || {
                 pipeline(&mut client, &lines);
                 let text = listed(server, "scripts_aborted");

@@ -96,9 +96,12 @@ fn no_cluster(status: &ClusterStatus) -> Option<Finding> {
 /// Reports that another cluster expects one of its nodes at this node's name and address.
 pub(super) fn second_cluster(status: &ClusterStatus) -> Option<Finding> {
     let caller = status.claimed_by.as_ref()?;
-    let text = format!(
+    let mut text = format!(
         "the node {caller:?} of another cluster expects one of its own at this node's name and address"
     );
+    if let Some(namespace) = &status.claimed_only_copy_of {
+        text += &format!(", with the only copy of some keys of {namespace:?}, which joining would lose");
+    }
 
     if !status.displaced {
         let remedy = "if that node is left over from a former cluster, stop it";

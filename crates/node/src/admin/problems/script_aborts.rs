@@ -48,14 +48,12 @@ impl ScriptAborts {
         let mut parts = Vec::new();
         let mut settings = Vec::new();
         for (limit, Series { count, ends_at, request }) in self.0.lock().iter() {
-            let setting = match limit {
-                ScriptLimit::Time => "max_script_time",
-                ScriptLimit::Memory => "memory",
+            let (cause, setting) = match limit {
+                ScriptLimit::Time => ("the setting max_script_time", "max_script_time"),
+                ScriptLimit::Memory => ("a size limit", "the size limit (usually memory or max_value)"),
             };
             if *count >= ABORTS_MIN && now < *ends_at {
-                parts.push(format!(
-                    "the setting {setting} has aborted {count} scripts, most recently {request}"
-                ));
+                parts.push(format!("{cause} has aborted {count} scripts, most recently {request}"));
                 settings.push(setting);
             }
         }
