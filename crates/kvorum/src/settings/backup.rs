@@ -293,7 +293,7 @@ pub(super) const RECIPIENTS: Setting = Setting {
     value: "KEY,…",
     default: "",
     help: "Public keys of age (age1…) to which a node encrypts its scheduled backups, and `kvorum backup` the backup that it takes.\n\
-           Any one of their private keys can read them. With this setting, a backup to a directory is refused.",
+           Any one of their private keys can read them. If `kvorum backup` has this setting, it refuses a directory.",
     set: |settings, text| {
         let keys = text.split(',').map(str::trim).filter(|key| !key.is_empty());
         let keys: BTreeSet<String> = keys.map(str::to_ascii_lowercase).collect();

@@ -33,7 +33,7 @@ pub(super) const PEER: Setting = Setting {
     value: "ADDR",
     default: "",
     help: "Listen address for the other nodes of a cluster; setting it enables cluster mode. If unset, the address listed for `name` in\n\
-           `peers`, or 127.0.0.1:7379 with `join`. Without `peer`, `peers` or `join`, the node is standalone.",
+           `peers`, or 127.0.0.1:7379 with `join`. Without `peer`, `peers` or `join`, the node is standalone, and refuses the data directory of a cluster node.",
     set: |settings, text| optional(text, address).map(|address| settings.peer = address),
     get: |settings| settings.peer.clone().unwrap_or_default(),
     quoted: true,

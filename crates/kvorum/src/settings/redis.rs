@@ -57,16 +57,31 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     translated(
         "user",
         "",
-        "As in Redis. Changes by `ACL` commands are kept in the store, and `CONFIG REWRITE` writes them to the file.",
+        "A user with its rules. A password with a space must be given as its hash. Changes by `ACL` commands are kept in the store, and `CONFIG REWRITE` writes them to the file.",
     ),
-    copied("maxclients", "max_clients"),
-    copied("timeout", "timeout"),
+    Row {
+        note: "As in Redis, but a value above 1,000,000 is an error.",
+        ..copied("maxclients", "max_clients")
+    },
+    Row { note: "As in Redis, but a value above 365 days is an error.", ..copied("timeout", "timeout") },
     translated("tls-port", "resp", "Needs `port 0`, because Kvorum cannot serve both ports."),
-    translated("tls-cert-file", "tls_certificate", "As in Redis."),
-    translated("tls-key-file", "tls_key", "As in Redis."),
-    translated("tls-ca-cert-file", "tls_authority", "As in Redis."),
-    translated("tls-auth-clients", "tls_clients", "As in Redis."),
-    translated("tls-auth-clients-user", "tls_user", "As in Redis."),
+    translated("tls-cert-file", "tls_certificate", "The certificate of the server."),
+    translated(
+        "tls-key-file",
+        "tls_key",
+        "As in Redis, but only [some key types](../operations/tls.md#supported-certificates) are supported.",
+    ),
+    translated("tls-ca-cert-file", "tls_authority", "The authority that signs the certificates of clients."),
+    translated(
+        "tls-auth-clients",
+        "tls_clients",
+        "As in Redis, but a client certificate must be of X.509 version 3 and not marked `CA:TRUE`.",
+    ),
+    translated(
+        "tls-auth-clients-user",
+        "tls_user",
+        "A client whose certificate names no enabled user must authenticate, even if `default` needs no password.",
+    ),
     translated("dir", "data", "The working directory. The store is its subdirectory `kvorum-data`."),
     translated(
         "dbfilename appendfilename appenddirname",
@@ -96,7 +111,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     translated(
         "include logfile pidfile daemonize supervised",
         "",
-        "As in Redis, but the only wildcard of `include` is one `*` in the file name, `pidfile` has no default, and only systemd is notified.",
+        "As in Redis, but the only wildcard of `include` is one `*` in the file name, the default log goes to standard error, `pidfile` has no default, and only systemd is notified.",
     ),
     refused(
         "replicaof slaveof",

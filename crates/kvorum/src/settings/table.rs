@@ -246,7 +246,7 @@ pub(crate) const TABLE: &[Setting] = &[
         value: "FILE|log|off",
         default: "log",
         help: "Destination of the audit log, which records logins, commands denied by ACL rules and administrative changes as JSON lines. `log` writes them\n\
-               to the normal log, at the level `info`. SIGHUP reopens the file.",
+               to the normal log, at the level `info`, which summarizes frequent logins and denials. SIGHUP reopens the file.",
         set: |settings, text| audit_target(text).map(|target| settings.audit = target),
         get: |settings| match &settings.audit {
             AuditTarget::Log => String::from("log"),
@@ -269,7 +269,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "user",
         value: "NAME",
         default: "",
-        help: "User name with which subcommands log in to a node; the password is `requirepass`. If unset, `default` is used.",
+        help: "User name with which subcommands log in to a node; the password is `requirepass`. If unset, `default` is used. A login in `server` takes precedence.",
         set: |settings, text| optional(text, |text| Ok(text.to_owned())).map(|user| settings.user = user),
         get: |settings| settings.user.clone().unwrap_or_default(),
         quoted: true,

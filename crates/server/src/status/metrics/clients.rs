@@ -232,7 +232,7 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
     counter(
         "expired_keys",
         &["namespace"],
-        "Keys that have expired on this node, counted when a read finds them expired, or when a flush or compaction removes them",
+        "Keys that have expired on this node, usually counted when a lookup finds them expired, or when a flush or compaction removes them",
         |from, to| of_each(from, to, |namespace| namespace.expired),
     ),
     counter("evicted_keys", &["namespace"], "Keys that this node has evicted", |from, to| {

@@ -109,7 +109,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "peer_rejected_messages",
         &["node"],
-        "Messages for another node that were dropped because its send queue was full",
+        "Attempts to send a message to another node that failed because its send queue was full",
         |from, to| {
             for peer in &from.measures.peers {
                 to.with([&peer.node], peer.rejected_messages);

@@ -26,12 +26,12 @@ scrape_configs:
 ```
 
 Histogram buckets double from 64 µs to 8.4 s. `redis_exporter` also works, because it reads
-`INFO`. Operations, keys and sizes are reported separately for databases 0 to 15 and roughly the first 80 other
-namespaces that were created, including dropped ones, or 16 fewer if `database_shards` was not 16. The rest are summed as `other`.
-Metrics without a value are left out. For example, a standalone node exports no `kvorum_shards`, and nothing for a
-namespace that has never been written to.
+`INFO`. Operations, keys and sizes are reported separately for roughly the first 100 namespaces
+that were created, including the initial databases 0 to 15 and dropped ones, or 16 fewer if `database_shards` was not 16. The rest are summed as `other`.
+Metrics without a value are left out. For example, a standalone node exports no `kvorum_shards`, and usually nothing for a
+namespace that has never been used.
 
-Keys normally expire lazily. `kvorum_expired_keys_total` and `expired_keys` in `INFO` count a key when a read finds
+Keys normally expire lazily. `kvorum_expired_keys_total` and `expired_keys` in `INFO` usually count a key when a lookup finds
 it expired, or when a flush or compaction removes it. An expired key that is overwritten before either happens is
 usually not counted. The count is an estimate. In a cluster, each replica counts the key when it finds or removes it,
 so divide the sum by the number of replicas, or use the maximum if every node stores all keys. However, a key that is

@@ -53,7 +53,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "skipped_entries",
         &[],
-        "Deleted, expired and overwritten entries that scans have passed over, except in scans that met few",
+        "Deleted, expired and overwritten entries that scans have passed over, except in scans that met few; it falls when a namespace is dropped",
         |from, to| to.one(from.measures.store.skipped_entries),
     ),
     gauge(
@@ -152,7 +152,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "backup_last_success_timestamp_seconds",
         &[],
-        "Time of the newest backup that this node has sent or found in `backup_to`; without that setting, checkpoints count too. Absent until the first one",
+        "Time of the newest complete backup that this node has sent or found in `backup_to`; without that setting, checkpoints count too. Absent until the first one",
         |from, to| {
             if let Some(taken_ms) = from.node.saves.last_success_ms {
                 to.one(taken_ms as f64 / 1000.0);
