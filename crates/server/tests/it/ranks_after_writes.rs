@@ -42,3 +42,28 @@ fn a_rank_may_lie_among_new_members_that_precede_all_stored_ones() {
         }
     });
 }
+
+/// Regression test: the first attempt of the transaction cached the set that it was about to create as empty. The slow
+/// path then gave the same id to the set that it stored, which therefore seemed to have no members.
+#[test]
+fn an_abandoned_attempt_leaves_nothing_in_the_cache_of_a_later_set() {
+    on_one_node_and_on_three(|server| {
+        let mut client = server.connect();
+        assert_eq!(client.call(&add("small", 0..2000)), ":2000|");
+        for first in [0, 3000, 6000] {
+            assert_eq!(client.call(&add("large", first..first + 3000)), ":3000|");
+        }
+        assert_eq!(client.call("ZADD result 0 old"), ":1|");
+
+        let lines = [
+            "MULTI",
+            "ZUNIONSTORE result 1 small",
+            "ZRANGE result 1000 1000",
+            "ZUNIONSTORE result 1 large",
+            "EXEC",
+        ];
+        let replies = pipeline(&mut client, &lines.map(str::to_owned)).concat();
+        assert!(replies.ends_with(":2000|*1|$4|1000|:9000|"), "{replies}");
+        client.script(&[("ZCOUNT result -inf +inf", ":9000|"), ("ZRANGE result 5000 5000", "*1|$4|5000|")]);
+    });
+}

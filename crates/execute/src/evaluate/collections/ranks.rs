@@ -30,17 +30,18 @@ const SCAN_COST: u64 = 16;
 const WHOLE_COST_EVERY_MIN: u64 = 8;
 
 impl<S: Site> BufferView<'_, '_, S> {
-    /// Returns the id and stored version of a range's set, or `None` if its metadata is not in memory or the
-    /// caches are disabled.
+    /// Returns the id and stored version of a range's set, or `None` if the set is not stored yet, its metadata is not in
+    /// memory, or the caches are disabled.
     pub(crate) fn set_now<'k>(&self, tree: &Tree, range: &ElementRange<'k>) -> Option<VersionedSet<'k>> {
         self.local.ranks.every()?;
         let incarnation = incarnation_of(range.bounds().0)?;
         let owner = range.owner();
-        Some(VersionedSet {
-            id: SetId { tree: tree.id(), incarnation },
-            owner,
-            version: version_in(tree, owner, self.is_write)?,
-        })
+        let version = version_in(tree, owner, self.is_write)?;
+
+        // An earlier command of the buffer has created a set that is newer than the stored key. If the evaluation is
+        // abandoned, another set gets its incarnation, so nothing may be cached under it.
+        let is_stored = incarnation.op_id() <= version;
+        is_stored.then_some(VersionedSet { id: SetId { tree: tree.id(), incarnation }, owner, version })
     }
 
     /// Returns the `Stop` that makes the request wait for a scan of a range of a sorted set, which fills the set's
