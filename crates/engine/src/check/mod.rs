@@ -241,6 +241,7 @@ impl Source {
         let log = recovery::log_settings(fs, &self.path, &self.settings, &self.state)?;
         let mut next = log.needed_from.max(log.begins_at);
         let mut missing = 0;
+        let mut of_unknown_trees = 0;
         let mut replayed = Ok(());
 
         let has_log = fs.exists(dir).map_err(|e| Error::io("look for", dir, e))?;
@@ -248,8 +249,11 @@ impl Source {
             let mut on_record = |first: Sequence, record: &[u8]| {
                 checked.log_records += 1;
                 missing += first.saturating_sub(next);
-                let operations =
-                    Operations::new(record).take_while(|operation| operation.is_ok()).count() as u64;
+                let mut operations = 0;
+                for operation in Operations::new(record).map_while(|operation| operation.ok()) {
+                    operations += 1;
+                    of_unknown_trees += u64::from(operation.tree >= self.state.next_tree);
+                }
                 next = next.max(first + operations);
                 if replayed.is_ok() {
                     replayed = replay(first, record);
@@ -270,6 +274,12 @@ impl Source {
             checked.note(log_owner::check(fs, &self.path, dir, is_used))?;
             if !is_used {
                 checked.note(recovery::refuse_abandoned_log(fs, &self.path, dir, &log))?;
+            }
+
+            if of_unknown_trees > 0 {
+                let found = format!("{of_unknown_trees} operations on newer trees");
+                checked.damaged(Error::damaged(dir, 0, "only trees that the manifest knows", found));
+                missing += of_unknown_trees;
             }
         }
 

@@ -151,6 +151,26 @@ fn the_trees_of_a_manifest_without_its_beginning_keep_their_names() {
     }
 }
 
+/// Regression test: the store did not open, but the check found no damage, and the salvage counted nothing as lost.
+#[test]
+fn writes_to_a_tree_that_the_manifest_has_lost_are_damage() {
+    let fs = SimFs::new(9);
+    let store = open(&fs).expect("a new store");
+    let one = store.tree("one", TreeSettings::with_history()).expect("a tree");
+    let (path, _) = fs.files().into_iter().find(|(path, _)| named(path, "MANIFEST")).expect("there is one");
+    let earlier = fs.bytes(&path).expect("it is listed");
+
+    let other = store.tree("other", TreeSettings::newest_only()).expect("a tree");
+    (1..=9).for_each(|version| write(&store, &one, &other, version));
+    let damaged = fs.after_kill();
+    damaged.remove(&path).expect("it is there");
+    damaged.create(&path).and_then(|file| file.write_at(&earlier, 0)).expect("written");
+
+    let outcome = judge(&damaged, &[], "an earlier manifest");
+    assert!(!outcome.serves);
+    assert_eq!(outcome.salvaged.expect("the rest is saved").lost, 9);
+}
+
 /// Destroys the end of the log, including the empty group that marks it as durable, as when a device loses a
 /// sector. The log by itself cannot distinguish this from a crash.
 ///
