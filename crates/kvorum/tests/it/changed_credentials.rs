@@ -266,6 +266,18 @@ fn the_newest_password_stays_after_the_users_have_been_saved() {
     }
 }
 
+/// Regression: the saving node stored its own password, which locked the clients of the other nodes out.
+#[test]
+fn saving_the_users_during_a_rotation_changes_no_password() {
+    let mut site = Site::start(3, "old", "");
+    site.configure(1, "new", "");
+    site.restart(1);
+
+    site.call(0, "ACL SAVE");
+    site.call(1, "ACL DELUSER absent");
+    assert_eq!([0, 1].map(|number| site.accepted(number, "old new")), ["old", "new"]);
+}
+
 /// Regression: a restore removed the record of the credentials together with the state of the cluster.
 #[test]
 fn a_restored_node_applies_a_changed_password() {

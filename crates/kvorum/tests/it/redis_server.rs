@@ -109,6 +109,30 @@ fn a_dump_is_loaded_once_and_stays_unchanged() {
     assert_eq!(fs::read(directory.path("dump.rdb")).unwrap(), dump);
 }
 
+/// Regression test: the password that `CONFIG REWRITE` had written for the stored user `default` counted as an edit of the
+/// file, so the next start brought it back after it had been replaced.
+#[test]
+fn a_rewritten_password_is_not_applied_again() {
+    let directory = Directory::new();
+    fs::write(directory.path("redis.conf"), "port 0\nunixsocket s\nmemory 256MiB\nrequirepass first\n")
+        .unwrap();
+    let start = || Server::start(&mut directory.command("redis-server", "redis.conf"));
+
+    let server = start();
+    for (password, command) in [
+        ("first", "acl setuser default on"),
+        ("first", "config set requirepass second"),
+        ("second", "config rewrite"),
+        ("second", "config set requirepass third"),
+    ] {
+        assert_eq!(directory.cli(&format!("-a {password} {command}")), "OK");
+    }
+    drop(server);
+
+    let _server = start();
+    assert_eq!(directory.cli("-a third ping"), "PONG");
+}
+
 /// Regression test: loading a dump makes the store's epoch jump, which was taken for the sign of a restore.
 #[test]
 fn a_store_that_was_loaded_from_a_dump_does_not_count_as_restored() {

@@ -340,28 +340,38 @@ pub(crate) async fn load(shared: &Shared, path: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Stores the user `default` before its line is saved, if it only has the password from the settings. A saved line counts
-/// as applied, so the user would otherwise lose its password together with the setting. A user without a password is not
-/// stored, because that would override the `requirepass` of the other nodes.
-async fn store_default_user(shared: &Shared) -> Result<(), ErrorReply> {
-    let Some(password) = shared.settings().requirepass.clone() else { return Ok(()) };
+/// Stores the user `default` after its line has been saved, if it only has the password from the settings. A saved line
+/// counts as applied, so the user would otherwise lose its password together with the setting. Saving must not change who
+/// can log in, so nothing is stored if another node has another password.
+async fn store_default_user(shared: &Shared) {
+    let Some(password) = shared.settings().requirepass.clone() else { return };
     if !shared.acl.table().default_follows_settings() {
-        return Ok(());
+        return;
+    }
+
+    let others = credentials_of_nodes::records(shared).await;
+    if others.iter().any(|other| !other.has_password(Some(&password))) {
+        return;
     }
 
     let rules = Text::of(&User::with_all_rights(Some(&password)).text());
     let store = |table: &UserTable| {
         let row = table.default_follows_settings().then(|| (Text::of(DEFAULT), Some(rules.clone())));
-        Ok((Rows::from_iter(row), ()))
+        let rows = Rows::from_iter(row);
+        Ok((rows.clone(), rows))
     };
-    change(shared, store).await
+    match change(shared, store).await {
+        Ok(rows) => log_changes(shared, &rows),
+        Err(error) => tracing::warn!(
+            "the user `default` still needs `requirepass`, because it cannot be stored: {}",
+            error.text()
+        ),
+    }
 }
 
 /// Writes the users to a file, and records that this was no change by the operator.
 pub(crate) async fn save(shared: &Shared, path: &Path) -> io::Result<()> {
     let _configuring = shared.acl.configuring.lock().await;
-    store_default_user(shared).await.map_err(|error| io::Error::other(error.text().to_owned()))?;
-
     let table = shared.acl.table();
     let users = replaced_by(shared, &table, true);
 
@@ -369,6 +379,7 @@ pub(crate) async fn save(shared: &Shared, path: &Path) -> io::Result<()> {
     let path = path.to_owned();
     spawn_blocking(move || file::write(&path, &table, &settings)).await??;
 
+    store_default_user(shared).await;
     update_record(shared, |record, version| record.note_users(&users, version, |_| true)).await;
     Ok(())
 }
@@ -377,10 +388,6 @@ pub(crate) async fn save(shared: &Shared, path: &Path) -> io::Result<()> {
 pub(crate) async fn rewrite(shared: &Shared) -> Result<Reply, ErrorReply> {
     let _configuring = shared.acl.configuring.lock().await;
     let settings = shared.settings();
-    let saves_users = settings.has_users_in_configuration && users_differ(shared, &shared.acl.table()).await;
-    if saves_users {
-        store_default_user(shared).await?;
-    }
     let table = shared.acl.table();
 
     // An `ACL` command may have replaced the password of `CONFIG SET` since.
@@ -388,15 +395,19 @@ pub(crate) async fn rewrite(shared: &Shared) -> Result<Reply, ErrorReply> {
     changed
         .settings
         .retain(|name, value| *name != "requirepass" || value.is_empty() || !is_ignored(&table, value));
+    let password = changed.settings.get("requirepass").or(settings.requirepass.as_ref()).cloned();
 
+    let saves_users = settings.has_users_in_configuration && users_differ(shared, &table).await;
     changed.users = saves_users.then(|| table.lines(&settings).into_iter().map(Vec::from).collect());
     let reply = shared.rewrite_settings(changed).await?;
 
     if saves_users {
+        store_default_user(shared).await;
         let users = replaced_by(shared, &table, true);
         update_record(shared, |record, version| record.note_users(&users, version, |_| true)).await;
     }
-    if let Some(password) = &settings.requirepass
+    if let Some(password) = &password
+        && !password.is_empty()
         && !is_ignored(&table, password)
     {
         update_record(shared, |record, version| record.note_password(Some(password), version, false)).await;
