@@ -22,8 +22,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .subcommands(CLUSTER)
         .costs("Depends on subcommand.")
         .differs(
-            "Subcommands other than `HELP` need the `--resp-cluster` listener; on the other listeners they \
-             fail as in Redis without cluster support. Every node with that listener is reported as a \
+            "Subcommands other than `HELP` need the `--resp-cluster` listener; on the other listeners for data \
+             they fail as in Redis without cluster support. Every node with that listener is reported as a \
              primary, and a slot's other replicas are not listed.",
         )
         .docs("3.0.0", "A container for commands about the cluster."),

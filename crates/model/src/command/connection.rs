@@ -178,8 +178,8 @@ const CLIENT: &[CommandSpec] = &[
                 .optional(),
         ])
         .differs(
-            "Affects only this node's Redis protocol clients. `CLIENT PAUSE` and `CLIENT UNPAUSE` are never \
-             suspended.",
+            "Affects only this node's Redis protocol clients. Outside `MULTI`, `CLIENT PAUSE` and \
+             `CLIENT UNPAUSE` are never suspended.",
         )
         .docs("3.0.0", "Suspends the commands of this node's Redis protocol clients."),
     session("client|unpause", 2, SessionCommand::ClientUnpause)
