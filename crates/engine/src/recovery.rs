@@ -158,7 +158,11 @@ pub(crate) fn refuse_abandoned_log(
         return Ok(());
     }
 
-    let text = format!("the log is still in {}: move its files to {}", own_dir.display(), log_dir.display());
+    let text = format!(
+        "the log is still in {}: move its files to {}, or do not set wal_dir",
+        own_dir.display(),
+        log_dir.display()
+    );
     wal::inspect(fs, &own_dir, log_settings, &mut |_, _| Err(Error::Invalid(text.clone()))).map(drop)
 }
 

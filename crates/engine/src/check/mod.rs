@@ -186,6 +186,22 @@ impl Source {
         Source { path: path.to_owned(), settings, files, state, damage: None, wal_dir, _lock: lock }
     }
 
+    /// Fails if the log belongs to another store, whose records would replace intact data, or if the store's own log is
+    /// elsewhere. Damage is ignored here, because reading the log reports it.
+    fn refuse_other_log(&self) -> Result<()> {
+        let fs = &*self.files.fs;
+        let log = recovery::log_settings(fs, &self.path, &self.settings, &self.state)?;
+        let ownership = log_owner::check(fs, &self.path, &self.wal_dir, true);
+        let place = recovery::refuse_abandoned_log(fs, &self.path, &self.wal_dir, &log);
+
+        for result in [ownership, place] {
+            if matches!(result, Err(Error::Invalid(_))) {
+                return result;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the initial result, which contains any damage to the manifest.
     fn begin_look(&self) -> Checked {
         let mut checked = Checked::default();

@@ -5,7 +5,6 @@ use super::{Checked, Source, each_block, file_bytes};
 use crate::batch::{Attributes, Batch};
 use crate::blob::BlobSet;
 use crate::error::{Error, Result};
-use crate::log_owner;
 use crate::options::{Parts, PurgeKeys, Settings, TreeSettings};
 use crate::record::{CLEAR_BELOW_TAG, Operation, Operations};
 use crate::recovery::FORMAT_WITH_PURGES;
@@ -40,7 +39,7 @@ pub struct Salvaged {
 /// Intact log records after a damaged one are copied too, so the most recent batches may have gaps.
 ///
 /// # Errors
-/// As [`check`](super::check); `Invalid` if `into` is not empty, or if the log belongs to another store; any error from writing the new store.
+/// As [`check`](super::check); `Invalid` if `into` is not empty, or if the log is not that of the store; any error from writing the new store.
 pub fn salvage(
     from: impl AsRef<Path>,
     into: impl AsRef<Path>,
@@ -48,12 +47,7 @@ pub fn salvage(
     parts: &Parts,
 ) -> Result<Salvaged> {
     let source = Source::open(from.as_ref(), settings, parts)?;
-
-    // The records of another store's log would replace intact data. Damage to the ids is reported with the log.
-    let ownership = log_owner::check(&*parts.fs, &source.path, &source.wal_dir, true);
-    if let Err(foreign @ Error::Invalid(_)) = ownership {
-        return Err(foreign);
-    }
+    source.refuse_other_log()?;
     save(&source, into.as_ref(), settings, parts)
 }
 

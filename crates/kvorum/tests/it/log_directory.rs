@@ -91,7 +91,12 @@ fn a_store_does_not_leave_its_log_behind_for_a_separate_one() {
 fn a_salvage_with_a_wrong_log_directory_fails() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
-    let stores = [("first", Some(path("first-log"))), ("second", Some(path("second-log"))), ("third", None)];
+    let stores = [
+        ("first", Some(path("first-log"))),
+        ("second", Some(path("second-log"))),
+        ("third", None),
+        ("fourth", None),
+    ];
     for (name, log) in &stores {
         let flags: Vec<&str> = log.iter().flat_map(|log| ["--wal-dir", log]).collect();
         let node = Node::start(&folder.path().join(name), &flags);
@@ -106,7 +111,10 @@ fn a_salvage_with_a_wrong_log_directory_fails() {
     assert!(error.contains("another store"), "{error}");
     assert!(!folder.path().join("saved").exists());
 
-    let output = salvage("third", "absent");
-    let report = String::from_utf8_lossy(&output.stdout);
-    assert!(!output.status.success() && report.contains("the log is still in"), "{report}");
+    for log in ["absent", "fourth/wal"] {
+        let error = refused(&salvage("third", log));
+        assert!(error.contains("the log is still in"), "{error}");
+    }
+    assert!(!folder.path().join("saved").exists());
+    assert!(!run(&mut kvorum(&["check", &path("third"), "--wal-dir", &path("absent")])).status.success());
 }
