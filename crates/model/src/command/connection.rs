@@ -156,7 +156,7 @@ const CLIENT: &[CommandSpec] = &[
         ])
         .tips(&["nondeterministic_output"])
         .costs("O(N) where N is the number of client connections.")
-        .docs("2.4.0", "Lists this node's Redis protocol connections and running HTTP requests."),
+        .docs("2.4.0", "Lists this node's Redis protocol connections and most running HTTP requests."),
     session("client|kill", -3, SessionCommand::ClientKill)
         .flags(QUIET.with(Flags::ADMIN))
         .arguments(&[Argument::one_of(
