@@ -152,8 +152,13 @@ fn resetting_the_default_user_gives_the_whole_cluster_the_new_password() {
 
     for at in 0..3 {
         until("the node accepts the new password", || cluster.connect(at).call("AUTH new") == "+OK|");
+
+        // `AUTH` already works while the restarted node still holds other commands back to apply its settings.
         let mut client = cluster.connect(at);
-        assert!(client.call("GET k").starts_with("-NOAUTH"));
+        let reply = kvorum_testkit::until_some("the node has loaded its users", || {
+            Some(client.call("GET k")).filter(|reply| !reply.starts_with("-LOADING"))
+        });
+        assert!(reply.starts_with("-NOAUTH"), "{reply}");
         assert!(client.call("AUTH lost").starts_with("-WRONGPASS"));
         client.script(&[("AUTH new", "+OK|"), ("SET k v", "+OK|")]);
     }
