@@ -1,6 +1,6 @@
 //! Backup, restore and check, with real processes.
 
-use crate::process::{Client, Node, Reply, command, encode, http, run};
+use crate::process::{ANY_PORTS, Client, Node, Reply, command, encode, http, run};
 use kvorum_testkit::until;
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
@@ -512,16 +512,14 @@ fn a_store_can_be_rebuilt_from_a_fully_retained_log() {
     // Regression: the refused start had written a manifest. The next one served an empty store, and erased the names
     // of the trees from the log.
     for _ in 0..2 {
-        let error =
-            refused(&run(kvorum(&[]).arg("--data").arg(&data).args(&flags).args(["--resp", "127.0.0.1:0"])));
+        let error = refused(&run(kvorum(&[]).arg("--data").arg(&data).args(&flags).args(ANY_PORTS)));
         assert!(error.contains(&format!("kvorum check {} --rebuild", log.display())), "{error}");
         assert!(!data.join("FORMAT").exists());
     }
 
     // Regression: a store that had been created meanwhile, with a log of its own, took the surviving log over.
     Node::start(&data, &[]).kill();
-    let error =
-        refused(&run(kvorum(&[]).arg("--data").arg(&data).args(&flags).args(["--resp", "127.0.0.1:0"])));
+    let error = refused(&run(kvorum(&[]).arg("--data").arg(&data).args(&flags).args(ANY_PORTS)));
     assert!(error.contains("the log of another store"), "{error}");
 
     let text = succeeded(&run(kvorum(&["check"]).arg(&log).arg("--rebuild").arg(&again)));

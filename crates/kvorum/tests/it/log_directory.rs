@@ -1,7 +1,7 @@
 //! A store must not start with a `--wal-dir` that does not fit it.
 
 use crate::backup::{kvorum, refused};
-use crate::process::{Node, Reply, run};
+use crate::process::{ANY_PORTS, Node, Reply, run};
 
 /// Regression test: before its first flush or clean shutdown, nothing showed a store that its log was missing.
 #[test]
@@ -15,7 +15,7 @@ fn a_store_does_not_start_without_its_separate_log() {
     assert_eq!(node.connect().call(&["SET", "k", "v"]), Reply::ok());
     node.kill();
 
-    let error = refused(&run(kvorum(&[]).arg("--data").arg(&data).args(["--resp", "127.0.0.1:0"])));
+    let error = refused(&run(kvorum(&[]).arg("--data").arg(&data).args(ANY_PORTS)));
     assert!(error.contains("wal_dir"), "{error}");
     assert_eq!(Node::start(&data, &flags).connect().call(&["GET", "k"]), Reply::bulk("v"));
 }
@@ -59,8 +59,7 @@ fn an_older_copy_of_the_data_directory_is_refused_if_the_log_has_newer_databases
     assert_eq!([client.call(&["SELECT", "1"]), client.call(&["SET", "k", "v"])], [Reply::ok(), Reply::ok()]);
     node.kill();
 
-    let error =
-        refused(&run(kvorum(&[]).arg("--data").arg(&copy).args(flags).args(["--resp", "127.0.0.1:0"])));
+    let error = refused(&run(kvorum(&[]).arg("--data").arg(&copy).args(flags).args(ANY_PORTS)));
     assert!(error.contains("older than the log"), "{error}");
 }
 
@@ -76,8 +75,7 @@ fn a_store_does_not_leave_its_log_behind_for_a_separate_one() {
     assert_eq!(node.connect().call(&["SET", "k", "v"]), Reply::ok());
     node.kill();
 
-    let error =
-        refused(&run(kvorum(&[]).arg("--data").arg(&data).args(flags).args(["--resp", "127.0.0.1:0"])));
+    let error = refused(&run(kvorum(&[]).arg("--data").arg(&data).args(flags).args(ANY_PORTS)));
     assert!(error.contains("move its files"), "{error}");
 
     std::fs::remove_dir_all(&log).unwrap();

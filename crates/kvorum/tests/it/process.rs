@@ -34,14 +34,13 @@ pub(crate) fn program() -> Command {
     command
 }
 
+/// The flags that keep a node from competing with those of other tests for the default ports.
+pub(crate) const ANY_PORTS: [&str; 4] = ["--resp", "127.0.0.1:0", "--http", "127.0.0.1:0"];
+
 /// Like [`command`], with another log level.
 pub(crate) fn command_that_logs(level: &str, data: &Path, flags: &[&str]) -> Command {
     let mut command = program();
-    command
-        .args(["--resp", "127.0.0.1:0", "--http", "127.0.0.1:0", "--log", level, "--memory", MEMORY])
-        .arg("--data")
-        .arg(data)
-        .args(flags);
+    command.args(ANY_PORTS).args(["--log", level, "--memory", MEMORY]).arg("--data").arg(data).args(flags);
     command
 }
 
