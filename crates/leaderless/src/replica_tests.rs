@@ -165,7 +165,8 @@ fn all_versions_of_a_key_are_moved_back() {
 #[test]
 fn a_corrected_version_stays_above_the_earlier_versions_of_its_key() {
     for value in [Some("second"), None] {
-        let (replica, key) = (replica(ONE), key_of(ONE));
+        let replica = replica(ONE);
+        let key = key_of(ONE);
         write(&replica, &key, &entry(90, Some("first"), 1));
         write(&replica, &key, &entry(1_005, value, 1));
 
@@ -176,7 +177,8 @@ fn a_corrected_version_stays_above_the_earlier_versions_of_its_key() {
 
 #[test]
 fn corrected_siblings_stay_above_the_version_that_their_writers_have_read() {
-    let (replica, key) = (replica(ONE), key_of(ONE));
+    let replica = replica(ONE);
+    let key = key_of(ONE);
     replica.set_keeps_siblings(true);
     for (version, value) in [(1_004, "loser"), (1_005, "winner")] {
         write(&replica, &key, &Entry { base: Some(90), ..entry(version, Some(value), 1) });

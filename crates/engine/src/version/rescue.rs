@@ -16,7 +16,7 @@ use crate::fs::Fs;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The prefix of the name of a tree whose creation is lost.
+/// The prefix of the name that a tree gets if the manifest has lost the edit that created it.
 const UNNAMED: &str = "lost+found/";
 
 /// Returns the most complete state in any manifest in `dir`, whether or not `CURRENT` names it, unless the state at the
@@ -47,7 +47,8 @@ pub(crate) fn rescue(fs: &dyn Fs, dir: &Path) -> Result<Option<StoreState>> {
 /// What is left of a manifest.
 struct Remnant {
     state: StoreState,
-    /// The result of the intact edits alone. The bytes of a damaged edit easily pass for a change that is just a number.
+    /// The result of the intact edits alone. Its counters can be trusted, whereas random bytes of a damaged edit often
+    /// parse as a change of a counter.
     certain: StoreState,
 }
 
@@ -110,7 +111,7 @@ fn rescued(bytes: &[u8], number: u64) -> Remnant {
         }
     }
 
-    // A number that is too high would make the salvage skip the log.
+    // A misparsed `needed_from` that is too high would make the salvage skip the log.
     if certain.needed_from > 0 {
         state.needed_from = certain.needed_from;
     }

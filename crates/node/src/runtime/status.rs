@@ -41,7 +41,8 @@ pub struct ClusterStatus {
     pub displaced: bool,
     /// The node of another cluster that expects one of its own at this node's name and address.
     pub claimed_by: Option<String>,
-    /// A namespace of that cluster of which the expected node's store has the only copy of some keys.
+    /// A namespace of the claiming cluster that would lose keys if this node joined it, because only the node's former
+    /// store has them.
     #[serde(skip)]
     pub claimed_only_copy_of: Option<String>,
     /// How many replicas of shards this node still has to receive after its start; `None` once it has caught up in

@@ -241,8 +241,8 @@ impl ElementWriter {
             return Some(past.text(now_ms));
         }
 
-        // The past value would have expired by now, so it is not brought back if the element was gone. Only a later write
-        // can then have left something to replace, and likewise if the period has only renewed the element.
+        // The past value would have expired by now. If the period has deleted or only renewed the element, there is nothing
+        // to undo, unless `--overwrite` asks to replace a value that was written after the period.
         let is_only_renewed = past.value == until.value && !self.expires;
         if (until.value.is_empty() || is_only_renewed) && !self.overwrites {
             return None;

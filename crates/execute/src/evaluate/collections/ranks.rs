@@ -38,7 +38,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         let owner = range.owner();
         let version = version_in(tree, owner, self.is_write)?;
 
-        // An earlier command of the buffer has created a set that is newer than the stored key. If the evaluation is
+        // A set that is newer than the stored key was created by an earlier command of this buffer. If the evaluation is
         // abandoned, another set gets its incarnation, so nothing may be cached under it.
         let is_stored = incarnation.op_id() <= version;
         is_stored.then_some(VersionedSet { id: SetId { tree: tree.id(), incarnation }, owner, version })
