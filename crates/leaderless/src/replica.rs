@@ -443,16 +443,16 @@ impl LeaderlessReplica {
         let answer = |newer| ReplicaResponse::Stored { newer, wider: wider.map_or(0, |found| found.tag) };
         match found {
             Some(found) if found.version > entry.version => {
-                return Ok((answer(found.version), self.write_siblings(&batch)?.max(found.sequence)));
+                return Ok((answer(found.version), self.write_siblings(index, &batch)?.max(found.sequence)));
             }
             // The entry is here already. Only a shadow (the marker of a removed copy) on an owner is still replaced.
             Some(found) if found.version == entry.version && (!is_owner || found.tag & SHADOW == 0) => {
-                return Ok((answer(0), self.write_siblings(&batch)?.max(found.sequence)));
+                return Ok((answer(0), self.write_siblings(index, &batch)?.max(found.sequence)));
             }
             None if !is_owner => return Ok((answer(0), 0)),
             // The tombstone is already old enough to be purged here, so do not store it.
             None if entry.value.is_none() && entry.version <= self.tombstone_floor.load(Acquire) => {
-                return Ok((answer(0), self.write_siblings(&batch)?));
+                return Ok((answer(0), self.write_siblings(index, &batch)?));
             }
             Some(found) if !is_owner && is_mutated(Mutation::OldCopiesStay) => {
                 return Ok((answer(0), found.sequence));
@@ -485,10 +485,16 @@ impl LeaderlessReplica {
         Ok((answer(0), if is_mutated(Mutation::AcknowledgesEarly) { 0 } else { commit.sequence() }))
     }
 
-    /// Writes `batch`, which may update the concurrently written values (siblings) of a key, unless it is
-    /// empty.
-    fn write_siblings(&self, batch: &Batch) -> Result<Sequence, Refusal> {
-        if batch.is_empty() { Ok(0) } else { Ok(self.store.write(batch, SUBMIT_DURABILITY)?.sequence()) }
+    /// Writes `batch`, which may update the concurrently written values (siblings) of a key in the shard `index`,
+    /// unless it is empty.
+    fn write_siblings(&self, index: u16, batch: &Batch) -> Result<Sequence, Refusal> {
+        if batch.is_empty() {
+            return Ok(0);
+        }
+
+        let commit = self.store.write(batch, SUBMIT_DURABILITY)?;
+        self.changed(index);
+        Ok(commit.sequence())
     }
 
     fn read(&self, key: &[u8]) -> Result<(ReplicaResponse, Sequence), Refusal> {

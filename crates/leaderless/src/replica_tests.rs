@@ -403,3 +403,31 @@ fn misplaced_entries_are_found_and_removed() {
     assert_eq!(replica.misplaced(0, &placement(), None).unwrap(), []);
     assert_eq!(replica.entry(&others).unwrap().map(|entry| (entry.value, entry.shadow)), Some((None, true)));
 }
+
+/// Regression test: the cached digests outlived a write that changed only the siblings, so anti-entropy and
+/// `cluster verify` compared an earlier state.
+#[test]
+fn a_new_sibling_changes_the_digests() {
+    let replica = replica(ONE);
+    let key = key_of(ONE);
+    replica.set_keeps_siblings(true);
+    write(&replica, &key, &Entry { base: Some(2), ..entry(5, Some("winner"), 1) });
+    let before = replica.digests(0, ONE, &placement()).unwrap();
+
+    write(&replica, &key, &Entry { base: Some(2), ..entry(4, Some("loser"), 1) });
+    assert_ne!(replica.digests(0, ONE, &placement()).unwrap(), before);
+}
+
+/// Regression test: the cached digests did not cover the siblings if they had been computed under the other setting.
+#[test]
+fn the_digests_cover_the_siblings_only_while_the_namespace_keeps_them() {
+    let (replica, _) = conflict_in_the_future();
+    let digests = |keeps_siblings| {
+        replica.set_keeps_siblings(keeps_siblings);
+        replica.digests(0, ONE, &placement()).unwrap()
+    };
+
+    let without = digests(false);
+    assert_ne!(digests(true), without);
+    assert_eq!(digests(false), without);
+}

@@ -427,7 +427,6 @@ impl LeaderlessService {
         placement: &Placement,
     ) -> Result<(ReplicaResponse, Sequence)> {
         let replica = self.replica(host, namespace)?;
-        replica.set_keeps_siblings(keeps_siblings(host, namespace));
 
         let mut waited = Duration::ZERO;
         let mut has_retried = false;
@@ -469,16 +468,19 @@ impl LeaderlessService {
         Ok(if replica.is_stale() { None } else { Some(is_complete) })
     }
 
-    /// Returns the local replica of a namespace, opening it if necessary. Blocks if its trees have to be
-    /// created.
+    /// Returns the local replica of a namespace with the namespace's current settings, opening it if necessary.
+    /// Blocks if its trees have to be created.
     pub(super) fn replica(&self, host: &Arc<dyn Host>, namespace: u16) -> Result<Arc<LeaderlessReplica>> {
         let state = host.namespace(namespace).filter(NamespaceState::is_served);
-        let id = state.ok_or_else(|| Error::NoNamespace(namespace.to_string()))?.id;
+        let state = state.ok_or_else(|| Error::NoNamespace(namespace.to_string()))?;
         if let Some(replica) = self.replicas.lock().get(&namespace) {
+            replica.set_keeps_siblings(state.keeps_siblings);
             return Ok(Arc::clone(replica));
         }
 
-        let opened = LeaderlessReplica::new(self.me, id, host.store().clone(), Arc::clone(host).trees(id)?);
+        let trees = Arc::clone(host).trees(state.id)?;
+        let opened = LeaderlessReplica::new(self.me, state.id, host.store().clone(), trees);
+        opened.set_keeps_siblings(state.keeps_siblings);
         self.set_placement(host, &opened, true)?;
 
         let mut replicas = self.replicas.lock();

@@ -171,3 +171,23 @@ fn a_blocking_pop_is_refused_because_it_needs_a_strong_namespace() {
     assert_eq!(client.call(&["SELECT", "entity"]), Reply::ok());
     assert_eq!(client.call(&["BLPOP", "queue", "1"]), Reply::Error("ERR needs a strong namespace".into()));
 }
+
+/// Regression test: after a start, background work treated a namespace as one without siblings until its first request.
+/// The digests of that time stayed in the cache, so equal replicas differed.
+#[test]
+fn replicas_with_siblings_are_equal_after_a_restart() {
+    let cluster = Cluster::new(3);
+    let mut nodes = cluster.start_all();
+    let create = ["NAMESPACE", "CREATE", "carts", "mode", "available", "conflicts", "keep"];
+    assert_eq!(nodes[0].connect().call(&create), Reply::ok());
+    for_all_keys(&mut select(&nodes[0], "carts"), PIPELINE, &["SET", "value"], &Reply::ok());
+    until("the replicas are equal", || kvorum(&nodes[0], "cluster verify").is_ok());
+
+    nodes.drain(..).for_each(Node::kill);
+    let nodes = cluster.start_all();
+    until("the replicas have been compared", || {
+        let Err(report) = kvorum(&nodes[0], "cluster verify") else { return true };
+        assert!(!report.contains("the replicas of"), "{report}");
+        false
+    });
+}

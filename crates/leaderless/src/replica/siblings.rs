@@ -11,7 +11,15 @@ pub(super) const STRIPES: usize = 64;
 impl LeaderlessReplica {
     /// Sets whether the namespace keeps values that lost against a concurrent write (siblings).
     pub(crate) fn set_keeps_siblings(&self, keeps: bool) {
+        if self.keeps_siblings() == keeps {
+            return;
+        }
         self.keeps_siblings.store(keeps, Relaxed);
+
+        // The setting decides whether the digests cover the siblings, so the cached ones are out of date.
+        for index in 0..self.shards() {
+            self.changed(index);
+        }
     }
 
     pub(super) fn keeps_siblings(&self) -> bool {
