@@ -288,9 +288,7 @@ impl Source {
         if self.path != *dir {
             let is_used = has_log && next > log.begins_at;
             checked.note(log_owner::check(fs, &self.path, dir, is_used))?;
-            if !is_used {
-                checked.note(recovery::refuse_abandoned_log(fs, &self.path, dir, &log))?;
-            }
+            checked.note(recovery::refuse_abandoned_log(fs, &self.path, dir, &log))?;
 
             if of_unknown_trees > 0 {
                 let found = format!("{of_unknown_trees} operations on newer trees");

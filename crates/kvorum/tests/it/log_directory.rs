@@ -114,5 +114,9 @@ fn a_salvage_with_a_wrong_log_directory_fails() {
         assert!(error.contains("the log is still in"), "{error}");
     }
     assert!(!folder.path().join("saved").exists());
-    assert!(!run(&mut kvorum(&["check", &path("third"), "--wal-dir", &path("absent")])).status.success());
+
+    for log in ["absent", "fourth/wal"] {
+        let output = run(&mut kvorum(&["check", &path("third"), "--wal-dir", &path(log)]));
+        assert!(!output.status.success(), "{log}: {output:?}");
+    }
 }
