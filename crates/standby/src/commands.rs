@@ -348,15 +348,7 @@ impl Site {
                 (Role::Primary, _) => return Ok(()),
                 (Role::Promoting | Role::Replacing, _) => {}
                 (Role::Standby { source } | Role::Copying { source, .. }, Some(position)) => {
-                    let local_source = self.node.namespaces().get(source.as_bytes());
-                    if local_source
-                        .is_some_and(|known| known.settings.link().standbys.contains_key(&info.name))
-                    {
-                        return Err(wrong_role(
-                            &info,
-                            "at its source, use STANDBY SWITCH, or first STANDBY REMOVE",
-                        ));
-                    }
+                    self.refuse_beside_source(&info, source)?;
                     self.begin_promotion(&info, source, &position).await?;
                 }
                 (Role::Superseded { by, .. }, _) if !is_forced => {
@@ -371,6 +363,7 @@ impl Site {
                     self.set_link(&info, Link { term, ..link.next(Role::Primary) }).await?;
                 }
                 (Role::Copying { source, seen, .. }, _) if is_forced => {
+                    self.refuse_beside_source(&info, source)?;
                     self.begin_forced_promotion(&info, source, seen.lineage).await?;
                 }
                 (Role::Rewinding { source, fork }, _) if is_forced => {
@@ -389,6 +382,16 @@ impl Site {
             }
             self.wait_for_role(&info, |role| *role == Role::Primary).await.map(drop)
         })
+    }
+
+    /// Fails if `source` is a namespace of this cluster that still has `standby`. Such a source has not been lost, so a
+    /// promotion would leave two primaries.
+    fn refuse_beside_source(&self, standby: &NamespaceInfo, source: &str) -> Result<()> {
+        let Some(source) = self.node.namespaces().get(source.as_bytes()) else { return Ok(()) };
+        if source.settings.link().standbys.contains_key(&standby.name) {
+            return Err(wrong_role(standby, "at its source, use STANDBY SWITCH, or first STANDBY REMOVE"));
+        }
+        Ok(())
     }
 
     /// Executes `STANDBY REJOIN`.

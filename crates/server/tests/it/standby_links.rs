@@ -65,3 +65,23 @@ fn a_connection_that_has_read_the_status_is_closed_when_the_primary_moves() {
         application.is_closed();
     }
 }
+
+/// Regression test: during the first copy, `FORCE` promoted a standby beside its live source, so both accepted writes.
+#[test]
+fn a_standby_in_the_cluster_of_its_source_cannot_be_promoted_before_its_removal() {
+    let cluster = Cluster::new();
+    for server in [&start(), cluster.server(0)] {
+        server.connect().script(&[
+            ("NAMESPACE CREATE source", "+OK|"),
+            ("NAMESPACE CREATE standby", "+OK|"),
+            ("SELECT source", "+OK|"),
+            ("SET key value", "+OK|"),
+            ("STANDBY ADD standby", "+OK|"),
+        ]);
+
+        let mut client = server.connect();
+        client.script(&[("SELECT standby", "+OK|"), ("STANDBY FOLLOW source", "+OK|")]);
+        let reply = client.call("STANDBY PROMOTE FORCE");
+        assert!(reply.contains("first STANDBY REMOVE"), "{reply}");
+    }
+}
