@@ -278,6 +278,42 @@ fn saving_the_users_during_a_rotation_changes_no_password() {
     assert_eq!([0, 1].map(|number| site.accepted(number, "old new")), ["old", "new"]);
 }
 
+/// Regression: the other nodes took the saved lines of a shared file for changes by the operator. If they started without
+/// the saving node, they brought back the users and passwords that had been revoked since.
+#[test]
+fn what_another_node_has_saved_to_a_shared_file_is_no_change() {
+    let mut site = Site::start(3, "old", "");
+    for number in [1, 2] {
+        std::fs::copy(site.file(0, "toml"), site.file(number, "toml")).expect("a file");
+        site.restart(number);
+    }
+
+    site.call(0, "ACL SETUSER default -flushall");
+    site.call(0, "ACL SETUSER app on >1");
+    site.call(0, "ACL SAVE");
+    site.call(0, "ACL DELUSER app");
+    site.call(0, "CONFIG SET requirepass new");
+
+    stop(site.nodes.remove(0));
+    stop(site.nodes.remove(0));
+    site.nodes.insert(0, site.launch(1));
+    site.call(0, "ACL DELUSER absent");
+    assert_eq!(site.accepted(0, "old new app:1"), "new");
+}
+
+/// Regression: the other nodes applied the line `default nopass` that a node without a password had saved.
+#[test]
+fn saving_to_a_shared_file_at_a_node_without_a_password_opens_no_other_node() {
+    let mut site = Site::start(3, "", "");
+    let settings = format!("requirepass = 'secret'\nusers_file = '{}'\n", site.file(0, "acl").display());
+    std::fs::write(site.file(1, "toml"), settings).expect("a file");
+    site.restart(1);
+
+    site.call(0, "ACL SAVE");
+    site.restart(1);
+    assert_eq!(site.accepted(1, "any secret"), "secret");
+}
+
 /// Regression: a restore removed the record of the credentials together with the state of the cluster.
 #[test]
 fn a_restored_node_applies_a_changed_password() {

@@ -369,9 +369,9 @@ async fn store_default_user(shared: &Shared) {
     }
 }
 
-/// Writes the users to a file, and records that this was no change by the operator.
+/// Writes the users to a file, and records that this was no change by the operator, also at the nodes that share the file.
 pub(crate) async fn save(shared: &Shared, path: &Path) -> io::Result<()> {
-    let _configuring = shared.acl.configuring.lock().await;
+    let configuring = shared.acl.configuring.lock().await;
     let table = shared.acl.table();
     let users = replaced_by(shared, &table, true);
 
@@ -381,7 +381,24 @@ pub(crate) async fn save(shared: &Shared, path: &Path) -> io::Result<()> {
 
     store_default_user(shared).await;
     update_record(shared, |record, version| record.note_users(&users, version, |_| true)).await;
+
+    // Two nodes that save at the same time would otherwise wait for each other's lock.
+    drop(configuring);
+    credentials_of_nodes::announce_saved(shared, &users).await;
     Ok(())
+}
+
+/// Records the users of this node's file if they are those that another node has just saved, which have the hash
+/// `saved`. Otherwise the next start would take them for changes by the operator, and undo the `ACL` commands since.
+pub(crate) async fn record_save_of_other(shared: &Shared, saved: &str) {
+    let _configuring = shared.acl.configuring.lock().await;
+    let Some(path) = shared.settings().users_file.clone() else { return };
+    let Ok(users) = read(&path).await else { return };
+
+    let has_record = shared.acl.record.lock().is_some();
+    if has_record && credentials_of_nodes::hash_of(&users) == saved {
+        update_record(shared, |record, version| record.note_users(&users, version, |_| true)).await;
+    }
 }
 
 /// `CONFIG REWRITE`: writes the changes to the configuration, and records that its credentials were no change by the operator.

@@ -1,13 +1,13 @@
-//! Compares the credentials in the settings of this node with those of the other nodes.
+//! Exchanges what the nodes know about the credentials in their settings, and reports differences.
 //!
 //! A difference begins when a node starts or reads its settings, so that node lists the problem, and keeps asking until
 //! all others agree with it. A cluster in which they do sends no such requests.
 
-use crate::acl::configured::Record;
+use crate::acl::configured::{FileUsers, Record};
 use crate::acl::{file, hash};
 use crate::shared::Shared;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,13 +34,23 @@ impl Report {
         let Some(Ok(users)) = shared.settings().users_file.as_deref().map(file::read) else {
             return Some(Report { record, file: None });
         };
-
-        let mut text = Vec::new();
-        for (name, rules) in users {
-            text.extend([&name[..], b" ", &rules, b"\n"].concat());
-        }
-        Some(Report { record, file: Some(hash(&text)) })
+        Some(Report { record, file: Some(hash_of(&users)) })
     }
+}
+
+/// Returns a hash by which nodes can tell that their files have the same users.
+pub(super) fn hash_of(users: &FileUsers) -> String {
+    let mut text = Vec::new();
+    for (name, rules) in users {
+        text.extend([&name[..], b" ", rules, b"\n"].concat());
+    }
+    hash(&text)
+}
+
+/// Tells the other nodes that this one has written `users` to its file, which they may share.
+pub(super) async fn announce_saved(shared: &Shared, users: &FileUsers) {
+    let question = json!({ "ask": "users_saved", "file": hash_of(users) });
+    Box::pin(shared.node.ask_servers(question.to_string().as_bytes())).await;
 }
 
 /// Answers the request of another node. Blocks.

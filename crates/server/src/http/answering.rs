@@ -2,11 +2,12 @@
 
 use super::routes::{clients, history, log, slow_log, status};
 use super::routes::{diagnostics, operations};
-use crate::clients::credentials_of_nodes;
+use crate::clients::{credentials, credentials_of_nodes};
 use crate::execute::scripts_of_nodes;
 use crate::shared::Shared;
 use serde_json::Value;
 use std::sync::Arc;
+use tokio::runtime::Handle;
 
 /// Registers the handler for queries from the servers of other nodes.
 pub(crate) fn register_peer_query_handler(shared: &Arc<Shared>) {
@@ -38,6 +39,11 @@ fn answer(shared: &Shared, question: &Value) -> Result<Value, String> {
         }
         Some("clients") => Ok(clients::own(shared, limit)),
         Some("credentials") => credentials_of_nodes::answer(shared),
+        Some("users_saved") => {
+            let saved = question["file"].as_str().unwrap_or_default();
+            Handle::current().block_on(credentials::record_save_of_other(shared, saved));
+            Ok(Value::Null)
+        }
         Some("script") => scripts_of_nodes::answer(shared, question),
         Some("kill") => Ok(shared.node.kill_script(question["function"] == true).is_ok().into()),
         Some("disconnect") => Ok(clients::disconnect_here(shared, number("id")).into()),
