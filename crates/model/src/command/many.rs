@@ -43,7 +43,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
              each of which is atomic. A cluster never splits it once a second node has joined.",
         )
         .events(string_set)
-        .docs("1.0.1", "Sets the values of several keys atomically, except that a standalone node may split a very large command."),
+        .docs("1.0.1", "Sets the values of several keys atomically, except that a single node may split a very large command."),
     spec("msetnx", -3, msetnx)
         .keys(-1, 2, OW_INSERT)
         .flags(Flags::WRITE.with(Flags::DENYOOM))

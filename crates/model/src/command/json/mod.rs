@@ -120,7 +120,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .differs("A legacy path without a number is an error with RESP3 too, here and in `JSON.NUMMULTBY` and `JSON.NUMPOWBY`.")
         .docs(SINCE, "Adds to the numbers at a path."),
     write("json.nummultby", 4, update::nummultby).arguments(KEY_PATH_NUMBER).docs(SINCE, "Multiplies the numbers at a path."),
-    write("json.numpowby", 4, update::numpowby).arguments(KEY_PATH_NUMBER).docs(SINCE, "Raises the numbers at a path to a power."),
+    write("json.numpowby", 4, update::numpowby).arguments(KEY_PATH_NUMBER).docs(SINCE, "Raises the numbers at a path to a power. For an integer, a negative exponent must be a float."),
     write("json.toggle", 3, update::toggle).arguments(&[KEY, PATH]).docs(SINCE, "Negates the booleans at a path."),
     write("json.strappend", -3, update::strappend)
         .arguments(&[KEY, PATH.optional(), Argument::string("json-string")])
