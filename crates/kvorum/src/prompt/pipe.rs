@@ -13,14 +13,19 @@ use std::io::{self, BufRead as _, Read as _, Write as _, stderr};
 /// The size at which a batch is sent.
 const BATCH_BYTES: usize = 256 << 10;
 
+const WRONG_CONTEXT: &str = "they would run in the wrong context";
+
 struct Pipe {
     connection: Connection,
     /// The encoded commands that have not been sent.
     batch: Vec<u8>,
     changes: Changes,
-    /// Whether the last change of the context was a plain `MULTI`. The next one needs no confirmation, which saves
+    /// Whether the last change of the context was a plain `MULTI`. The next one does not end its batch, which saves
     /// a round trip and a commit for each transaction.
     accepts_multi: bool,
+    /// The numbers of those `MULTI` commands in the batch. If one fails, the server refuses the rest of its transaction
+    /// only within the same pipeline, so no further batch may follow.
+    unconfirmed_multis: Vec<u64>,
     commands: u64,
     replies: u64,
     errors: u64,
@@ -35,6 +40,7 @@ pub(super) fn run(target: &Target) -> Result<bool, String> {
         batch: Vec::new(),
         changes: Changes::default(),
         accepts_multi: false,
+        unconfirmed_multis: Vec::new(),
         commands: 0,
         replies: 0,
         errors: 0,
@@ -70,7 +76,11 @@ impl Pipe {
     /// Sends the commands so far, and fails with the reason why the others are not sent.
     fn stop(&mut self, reason: &str) -> Result<(), String> {
         self.flush()?;
-        Err(format!("command {} and those after it were not sent: {reason}", self.commands + 1))
+        Err(self.not_sent(reason))
+    }
+
+    fn not_sent(&self, reason: &str) -> String {
+        format!("command {} and those after it were not sent: {reason}", self.commands + 1)
     }
 
     /// Appends a command to the batch; `None` stands for one with unbalanced quotes, and ends the input. A command on
@@ -89,16 +99,18 @@ impl Pipe {
         let is_nested = self.changes.is_queueing();
         let Some(change) = self.changes.note(words) else { return Ok(()) };
         let is_multi = name == b"multi" && words.len() == 1;
-        // Another plain `MULTI` after one that has succeeded is not checked, which saves a round trip.
-        let is_known_to_succeed = is_multi && self.accepts_multi && !is_nested;
+        let is_expected_to_succeed = is_multi && self.accepts_multi && !is_nested;
         self.accepts_multi = is_multi;
-        if !is_known_to_succeed && self.flush()?.is_some_and(|reply| change.has_failed(&reply)) {
-            return self.stop("they would run in the wrong context");
+
+        if is_expected_to_succeed {
+            self.unconfirmed_multis.push(self.commands);
+        } else if self.flush()?.is_some_and(|reply| change.has_failed(&reply)) {
+            return self.stop(WRONG_CONTEXT);
         }
         Ok(())
     }
 
-    /// Sends the batch and reads its replies. Returns the last one.
+    /// Sends the batch and reads its replies. Returns the last one, or fails if a `MULTI` in the batch was refused.
     fn flush(&mut self) -> Result<Option<Reply>, String> {
         let last = self.commands;
         let lost = |error| {
@@ -106,6 +118,8 @@ impl Pipe {
         };
         self.connection.send(&std::mem::take(&mut self.batch)).map_err(lost)?;
 
+        let multis = std::mem::take(&mut self.unconfirmed_multis);
+        let mut has_refused_multi = false;
         let mut last_reply = None;
         while self.replies < self.commands {
             let reply = self.connection.read().map_err(lost)?;
@@ -113,11 +127,16 @@ impl Pipe {
             self.replies += u64::from(!matches!(reply, Reply::Push(_)));
             if matches!(reply, Reply::Error(_)) {
                 self.errors += 1;
+                has_refused_multi |= multis.binary_search(&self.replies).is_ok();
                 let text = show(&reply, &[], OutputFormat::Typed);
                 // Standard error may be closed.
                 let _ = write!(stderr(), "command {}: {}", self.replies, String::from_utf8_lossy(&text));
             }
             last_reply = Some(reply);
+        }
+
+        if has_refused_multi {
+            return Err(self.not_sent(WRONG_CONTEXT));
         }
         Ok(last_reply)
     }

@@ -141,6 +141,24 @@ fn the_prompt_stops_at_a_failed_change() {
     }
 }
 
+/// Regression test: `--pipe` went on after a refused `MULTI` if an earlier one had succeeded.
+#[test]
+fn pipe_mode_stops_at_a_multi_that_is_refused_after_an_earlier_one() {
+    let folder = tempfile::tempdir().unwrap();
+    // The padding puts the `DEL` into a later batch.
+    let padding = format!("ECHO {}", "x".repeat(300_000));
+    let commands = format!(
+        "ACL SETUSER default +multi; MULTI; EXEC; ACL SETUSER default -multi; MULTI; {padding}; DEL k"
+    );
+
+    on_one_node_and_on_three(|node| {
+        assert_key_survives(node, &[&commands], |commands| {
+            let (output, _) = piped(node.resp, folder.path(), &["--pipe"], &lines(commands));
+            assert!(output.contains("wrong context"), "{output}");
+        });
+    });
+}
+
 /// Regression test: an invalidation was taken for a reply, so each later command was judged by the reply before its own.
 #[test]
 fn the_prompt_stops_at_a_failed_change_behind_a_push_message() {
