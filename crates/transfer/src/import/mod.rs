@@ -78,7 +78,7 @@ impl<'i> Import<'i> {
         let counts = self.conclude(&writer, result)?;
 
         if self.options.verify {
-            self.verify(counts, true, &mut |sink| input.read(&Silent, sink))?;
+            self.verify(counts, writer.loader(), true, &mut |sink| input.read(&Silent, sink))?;
         }
         Ok(counts)
     }
@@ -178,7 +178,7 @@ impl<'i> Import<'i> {
         let counts = self.conclude(&writer, result)?;
 
         if self.options.verify {
-            self.verify(counts, Fetcher::connect(server)?.has_exact_times, &mut |sink| {
+            self.verify(counts, writer.loader(), Fetcher::connect(server)?.has_exact_times, &mut |sink| {
                 let mut scanner = open()?;
                 while scanner.next_page(sink)? {}
                 Ok(())
@@ -278,6 +278,7 @@ impl<'i> Import<'i> {
     fn verify(
         &self,
         counts: Counts,
+        loader: &Loader,
         has_exact_times: bool,
         read: &mut dyn FnMut(Sink<'_>) -> Result<()>,
     ) -> Result<()> {
@@ -289,7 +290,8 @@ impl<'i> Import<'i> {
             if !self.options.selects(&item) {
                 return Ok(());
             }
-            let Item::Record(record) = item else { return Ok(()) };
+            // The import has skipped the records that exceed a limit of the target.
+            let Item::Record(record) = survey::within_limits(item, loader) else { return Ok(()) };
             comparer.push(Record {
                 namespace: self.options.into.as_deref().map_or(record.namespace, Into::into),
                 ..record

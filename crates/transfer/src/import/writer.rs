@@ -53,6 +53,10 @@ impl<'o> Writer<'o> {
         }
     }
 
+    pub(super) fn loader(&self) -> &Loader {
+        &self.loader
+    }
+
     /// Checks that the namespaces are empty at the first run, before expiry is held in them.
     pub(super) fn claim_namespaces(&mut self) -> Result<()> {
         for namespace in self.namespaces.difference(&self.ledger.state.held) {

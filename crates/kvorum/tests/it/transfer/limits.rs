@@ -50,6 +50,19 @@ fn an_import_and_an_export_wait_at_the_limit_of_their_user() {
     });
 }
 
+/// Regression test: the verification expected the keys that the import had skipped for their size.
+#[test]
+fn a_key_that_was_skipped_for_its_size_is_not_verified() {
+    on_one_and_three(&[], |node| {
+        let dir = tempfile::tempdir().unwrap();
+        let long_key = "k".repeat(70_000);
+        fs::write(dir.path().join("t.csv"), format!("id,name\nshort,x\n{long_key},x\n")).unwrap();
+
+        let output = transfer(dir.path(), node, "import t.csv --key {id} --skip-unsupported --verify");
+        assert!(output.contains("verified 1 keys"), "{output}");
+    });
+}
+
 fn pipeline(client: &mut Client, lines: impl Iterator<Item = String>) {
     let commands: Vec<_> = lines.map(|line| encode(&Vec::from_iter(line.split(' ')))).collect();
     for commands in commands.chunks(1000) {
