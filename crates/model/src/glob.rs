@@ -16,6 +16,22 @@ pub enum Case {
 /// Every element except `*` consumes exactly one byte, so after a mismatch only the last `*` has to consume
 /// one more. Matching therefore takes at most `pattern.len() × text.len()` steps for any pattern.
 pub fn glob_match(pattern: &[u8], text: &[u8], case: Case) -> bool {
+    matches(pattern, text, case, Unit::Byte)
+}
+
+/// Like [`glob_match`], but case-sensitive, and `?` matches a whole character of UTF-8.
+pub fn glob_match_characters(pattern: &[u8], text: &[u8]) -> bool {
+    matches(pattern, text, Case::Exact, Unit::Character)
+}
+
+/// What `?` matches.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unit {
+    Byte,
+    Character,
+}
+
+fn matches(pattern: &[u8], text: &[u8], case: Case, unit: Unit) -> bool {
     if text.is_empty() {
         return pattern.is_empty();
     }
@@ -44,6 +60,10 @@ pub fn glob_match(pattern: &[u8], text: &[u8], case: Case) -> bool {
         if fits {
             pattern_index += width;
             text_index += 1;
+            if unit == Unit::Character && rest.starts_with(b"?") {
+                let is_continuation = |byte: &&u8| **byte & 0xC0 == 0x80;
+                text_index += text.iter().skip(text_index).take_while(is_continuation).count();
+            }
         } else if let Some((after_star, from)) = retry {
             pattern_index = after_star;
             text_index = from + 1;

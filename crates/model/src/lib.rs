@@ -82,7 +82,7 @@ pub use error::{Cause, ErrorReply, Origin, Outcome, Stop};
 pub use error_code::Code;
 pub use event::EventClasses;
 pub use float::{decimal_text, double_text};
-pub use glob::{Case, glob_match, literal_prefix};
+pub use glob::{Case, glob_match, glob_match_characters, literal_prefix};
 pub use hints::{Anchor, Hints, WholeRead, Window};
 pub use internal_key::{CLAIM_PREFIX, INTERNAL_PREFIX, is_internal_key};
 pub use invariant::Invariant;

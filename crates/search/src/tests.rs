@@ -140,6 +140,8 @@ fn queries_find_their_documents() {
         ("\"run\"", ""),
         ("tea* | *ttle | *clai*", "b c d"),
         ("w'r?a*'", "a c"),
+        ("w'?clair'", "d"),
+        ("w'*??clair'", ""),
         ("%teepot% | %%ketel%%", "c b"),
         ("@tags:{sport | HOME}", "a b"),
         ("@tags:{new york} @tags:{\"new york\"} @tags:{new*} @tags:{*york}", "a"),

@@ -10,7 +10,7 @@ pub(crate) use conditions::number_bound;
 pub(crate) use parser::{Settings, parse};
 
 use crate::text::{has_stem, stem};
-use kvorum_model::{Case, glob_match};
+use kvorum_model::glob_match_characters;
 use std::ops::Bound;
 
 /// A parsed query. Fields are identified by their positions in the schema.
@@ -77,7 +77,7 @@ pub(crate) enum Pattern {
     Prefix(Vec<u8>),
     Suffix(Vec<u8>),
     Infix(Vec<u8>),
-    /// A pattern in the syntax of `KEYS`.
+    /// A pattern in the syntax of `KEYS`, except that `?` matches a character instead of a byte.
     Glob(Vec<u8>),
     /// The words within this Levenshtein distance.
     Fuzzy(String, usize),
@@ -118,7 +118,7 @@ impl Pattern {
             Pattern::Prefix(prefix) => text.starts_with(prefix),
             Pattern::Suffix(suffix) => text.ends_with(suffix),
             Pattern::Infix(infix) => infix.is_empty() || text.windows(infix.len()).any(|part| part == infix),
-            Pattern::Glob(glob) => glob_match(glob, text, Case::Exact),
+            Pattern::Glob(glob) => glob_match_characters(glob, text),
             Pattern::Fuzzy(word, distance) => {
                 // A character has at most four bytes.
                 text.len().abs_diff(word.len()) <= 4 * distance
