@@ -13,7 +13,7 @@ use kvorum_catalog::link::Point;
 use kvorum_catalog::tasks::{Boxed, first};
 use kvorum_history::{Change, Position, Stamp, StoredPlace};
 use kvorum_model::ErrorReply;
-use kvorum_node::{HistoryActivity, NAMESPACES_MAX, NamespaceId, NamespaceInfo, ReplyMemory, is_mutated};
+use kvorum_node::{HistoryActivity, NAMESPACES_MAX, NamespaceId, NamespaceInfo, ReplyMemory};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
@@ -259,9 +259,6 @@ impl CutReader {
             collected.read(site, &active, until, bytes / collected.reached.len() as u32).await?;
             collected.refill(site, until, bytes).await?;
 
-            if is_mutated!("cut-ignores-late-members") {
-                break;
-            }
             let activities = self.activities(site, &idle).await?;
             (active, idle) = self.partition(&idle, &activities, until);
         }
@@ -359,3 +356,7 @@ async fn check_was_empty(site: &Site, id: NamespaceId, newcomer: Newcomer) -> Re
     }
     Ok(newcomer)
 }
+
+#[cfg(test)]
+#[path = "cut_tests.rs"]
+mod tests;
