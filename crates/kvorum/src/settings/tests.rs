@@ -231,7 +231,7 @@ environment, and that over the file. For example, `max_clients = 500`, `KVORUM_M
 | password, name | Quoted in TOML. Single quotes keep backslashes as they are. |
 
 A secret can be given directly or in a file (`requirepass` or `requirepass_file`, `cluster_secret` or `cluster_secret_file`). The source with
-the highest precedence decides, and one source cannot set both. A secret file has no comments, and whitespace around the secret is ignored.
+the highest precedence decides, but an empty value does not override the other form. One source cannot set both. A secret file has no comments, and whitespace around the secret is ignored.
 
 Files with settings, users, secrets and certificates can be UTF-8, with or without a byte-order mark, or UTF-16 with one.
 

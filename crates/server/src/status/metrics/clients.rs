@@ -135,7 +135,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "unknown_outcomes",
         &[],
-        "Writes whose outcome was reported as unknown, and RESP reads that depended on a failed commit",
+        "Writes and other changes whose outcome was reported as unknown, and RESP reads that depended on a failed commit",
         |from, to| {
             to.one(from.shared.command_stats.unknown_outcomes.count());
         },
