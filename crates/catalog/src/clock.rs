@@ -351,6 +351,11 @@ impl HybridClock {
         (stamp >> (COUNTER_BITS + NODE_BITS)) + 1
     }
 
+    /// Returns the time of a timestamp in Unix milliseconds.
+    pub fn time_ms(stamp: u64) -> u64 {
+        BASE_UNIX_MS + (stamp >> (COUNTER_BITS + NODE_BITS))
+    }
+
     /// Returns the lowest timestamp for a time in Unix milliseconds.
     pub fn floor(&self, unix_ms: u64) -> u64 {
         unix_ms.saturating_sub(BASE_UNIX_MS).min(MS_MAX) << (COUNTER_BITS + NODE_BITS)

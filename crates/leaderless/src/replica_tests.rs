@@ -431,3 +431,42 @@ fn the_digests_cover_the_siblings_only_while_the_namespace_keeps_them() {
     assert_ne!(digests(true), without);
     assert_eq!(digests(false), without);
 }
+
+/// Regression test: the record of a key's siblings outlived the key, so a namespace grew with every key that it had ever
+/// had, and reached its `max-size` while it was empty.
+#[test]
+fn the_record_of_the_siblings_ends_with_its_key() {
+    const EXPIRY_MS: u64 = 1_800_000_000_000;
+    let replica = replica(ONE);
+    let key = key_of(ONE);
+    replica.set_keeps_siblings(true);
+    let tree = &replica.trees[0];
+    let record_expiry = || tree.get(&sibling_key(&key), &View::newest()).unwrap().unwrap().expires_at;
+    let version_at = |unix_ms| kvorum_catalog::clock::HybridClock::new(0, 0).floor(unix_ms);
+
+    let expiring = Entry { base: Some(1), expires_at: Some(EXPIRY_MS), ..entry(5, Some("winner"), 1) };
+    write(&replica, &key, &expiring);
+    write(&replica, &key, &Entry { base: Some(1), ..entry(4, Some("loser"), 1) });
+    assert_eq!(record_expiry(), Some(EXPIRY_MS));
+
+    write(&replica, &key, &Entry { base: Some(5), ..entry(6, Some("lasting"), 1) });
+    assert_eq!(record_expiry(), None);
+
+    write(&replica, &key, &Entry { base: Some(6), ..entry(version_at(EXPIRY_MS), None, 1) });
+    assert_eq!(record_expiry(), Some(EXPIRY_MS));
+}
+
+/// Regression test: an entry that had arrived without its base kept the assumed one for ever, so its replica refused the
+/// siblings that the others had.
+#[test]
+fn a_base_that_arrives_later_replaces_the_assumed_one() {
+    let replica = replica(ONE);
+    let key = key_of(ONE);
+    replica.set_keeps_siblings(true);
+    write(&replica, &key, &entry(5, Some("winner"), 1));
+
+    for (version, value) in [(5, "winner"), (4, "loser")] {
+        write(&replica, &key, &Entry { base: Some(2), ..entry(version, Some(value), 1) });
+    }
+    assert_eq!(versions_with_siblings(&replica, &key), [5, 4]);
+}

@@ -112,8 +112,8 @@ impl Siblings {
     pub(super) fn of(mut all: Vec<Entry>) -> Siblings {
         all.retain(|entry| !entry.shadow);
         // Among duplicates of a version, keep the one that records which version its writer had read (its
-        // base).
-        all.sort_by_key(|entry| std::cmp::Reverse((entry.version, entry.base.is_some())));
+        // base). The lowest base is preferred, because `SAW_ALL` is only assumed.
+        all.sort_by_key(|entry| (std::cmp::Reverse(entry.version), entry.base.is_none(), entry.base));
         all.dedup_by_key(|entry| entry.version);
 
         let Some(first) = all.first() else { return Siblings::default() };

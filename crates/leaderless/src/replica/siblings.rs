@@ -2,11 +2,20 @@
 
 use super::super::siblings::Siblings;
 use super::*;
+use kvorum_catalog::clock::HybridClock;
 use parking_lot::MutexGuard;
 
 /// The number of striped key locks in a replica. They are needed because a write with siblings is a
 /// read-modify-write.
 pub(super) const STRIPES: usize = 64;
+
+/// Returns the attributes of the record of a key's siblings. The record expires when its `winner` expires or was
+/// deleted, so that it does not outlast the key by more than the namespace's grace period.
+fn record_attributes(winner: &Entry) -> Attributes {
+    let is_deletion = winner.value.is_none();
+    let expires_at = if is_deletion { Some(HybridClock::time_ms(winner.version)) } else { winner.expires_at };
+    Attributes { expires_at, ..Attributes::default() }
+}
 
 impl LeaderlessReplica {
     /// Sets whether the namespace keeps values that lost against a concurrent write (siblings).
@@ -56,17 +65,21 @@ impl LeaderlessReplica {
 
             // An entry from a wrong clock is replaced by any write, and its siblings go with it.
             let is_from_wrong_clock = found.as_ref().is_some_and(|found| self.is_wrong(found.version));
+            let stored = found.map(entry_of);
             let mut siblings = before.clone();
             if is_from_wrong_clock {
                 siblings = Siblings::of(vec![entry.clone()]);
             } else {
-                siblings.take(entry, found.map(entry_of));
+                siblings.take(entry, stored.clone());
             }
 
             if siblings != before {
                 // The record of the siblings can change without a newer entry, and must still replace its predecessor.
                 let version = row.map_or(0, |row| row.version + 1).max(entry.version);
-                batch.put(tree, &row_key, version, &siblings.encode(), Attributes::default());
+                let newer =
+                    stored.as_ref().filter(|stored| !is_from_wrong_clock && stored.version > entry.version);
+                let attributes = record_attributes(newer.unwrap_or(entry));
+                batch.put(tree, &row_key, version, &siblings.encode(), attributes);
             }
         }
 
@@ -85,9 +98,10 @@ impl LeaderlessReplica {
         let row_key = sibling_key(key);
         let Some(row) = tree.get(&row_key, &View::newest())? else { return Ok(()) };
 
+        let attributes = Attributes { expires_at: row.expires_at, ..Attributes::default() };
         let mut siblings = Siblings::decode(row.value);
         siblings.correct_versions(correct);
-        batch.put(tree, &row_key, row.version + 1, &siblings.encode(), Attributes::default());
+        batch.put(tree, &row_key, row.version + 1, &siblings.encode(), attributes);
         Ok(())
     }
 

@@ -334,7 +334,11 @@ impl<'n> QuorumRequest<'n> {
             let value = entry.value.map_or(Reply::Nil, Reply::Bulk);
             Reply::Array(vec![value, Reply::version(entry.version)])
         };
-        let siblings = siblings.map_err(|error| error.error_reply())?;
+        let mut siblings = siblings.map_err(|error| error.error_reply())?;
+
+        let inner = &*self.node.inner;
+        let now_ms = inner.hybrid.expiry_ms(inner.time.now());
+        siblings.retain(|entry| expired_since(entry.expires_at, now_ms).is_none());
         Ok(Reply::Array(siblings.into_iter().map(sibling).collect()))
     }
 

@@ -428,6 +428,24 @@ fn siblings_are_kept_if_the_namespace_is_configured_to_keep_them() {
         assert_eq!(on(0, "SET cart apples,pears").await, "OK");
         assert_eq!(on(1, "CONFLICTS cart").await, "Array([])");
         assert_eq!(on(1, "GET cart").await, "apples,pears");
+
+        // Regression: a sibling was returned after its time to live had ended.
+        let base = on(2, "SETV cart seen").await.parse::<u64>().ok();
+        let expired = Entry { base, expires_at: Some(1), ..entry(0, "expired") };
+        for entry in [expired, Entry { base, ..entry(0, "winner") }] {
+            let service = &world.node(0).inner.cluster.get().unwrap().available;
+            let operation = Operation::Write(entry);
+            let wanted = ClientRequest {
+                namespace: made.id.id(),
+                key: "cart".into(),
+                operation,
+                ack: 3,
+                durability: None,
+            };
+            service.coordinate(wanted).await.unwrap();
+        }
+        assert_eq!(on(1, "GET cart").await, "winner");
+        assert_eq!(on(1, "CONFLICTS cart").await, "Array([])");
     });
 }
 
