@@ -166,13 +166,22 @@ fn named_databases<'r>(spec: &CommandSpec, args: Args<'r>) -> Option<&'r [u8]> {
         Run::Session(
             SessionCommand::NamespaceCreate | SessionCommand::NamespaceSet | SessionCommand::NamespaceDrop,
         ) => args.get(2),
-        _ if cross_database_spec(spec, args).is_some() => {
-            let options = args.from(3);
-            let db_index = options.iter().rposition(|word| word.eq_ignore_ascii_case(b"DB"))?;
-            options.get(db_index + 1).copied()
-        }
+        _ if cross_database_spec(spec, args).is_some() => destination_of_copy(args),
         _ => None,
     }
+}
+
+/// Returns the namespace in the last option `DB` of `COPY`. The options are read from the front, as the command reads
+/// them, because a namespace may itself be named `db`.
+fn destination_of_copy<'r>(args: Args<'r>) -> Option<&'r [u8]> {
+    let mut destination = None;
+    let mut options = args.from(3).iter();
+    while let Some(word) = options.next() {
+        if word.eq_ignore_ascii_case(b"DB") {
+            destination = options.next().copied().or(destination);
+        }
+    }
+    destination
 }
 
 /// Returns whether the command is a `CONFIG SET` of `requirepass`.

@@ -221,6 +221,7 @@ fn users_are_restricted_to_their_namespaces() {
     admin.script(&[
         ("NAMESPACE CREATE users", "+OK|"),
         ("NAMESPACE CREATE secrets", "+OK|"),
+        ("NAMESPACE CREATE db", "+OK|"),
         ("ACL SETUSER u on >p ~* +@all db=1,users", "+OK|"),
     ]);
     assert!(admin.call("ACL LIST").contains(" db=1,users +@all|"));
@@ -237,6 +238,8 @@ fn users_are_restricted_to_their_namespaces() {
         ("SELECT 1", "+OK|"),
         ("SET a 1", "+OK|"),
         ("COPY a b DB 0", denied),
+        // Regression: a namespace with the name of the option was not checked.
+        ("COPY a b DB db", denied),
         ("COPY a b DB 1", ":1|"),
         ("MOVE a 2", denied),
         ("FLUSHALL", denied),
