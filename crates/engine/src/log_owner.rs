@@ -5,7 +5,7 @@
 
 use crate::error::{Error, Result};
 use crate::fs::{Fs, replace_file};
-use crate::options::Parts;
+use crate::options::{Parts, Settings};
 use crate::version::read_whole;
 use std::path::Path;
 use xxhash_rust::xxh3::xxh3_64;
@@ -31,19 +31,41 @@ pub(crate) fn check(fs: &dyn Fs, path: &Path, log_dir: &Path, is_used: bool) -> 
                 "the log that this store has written to a separate directory (see the setting wal_dir)";
             return Err(Error::damaged(log_dir, 0, expected, "an empty log"));
         }
+        (Some(_), None) if is_default_log_of_other_store(fs, path, log_dir)? => {
+            return Err(foreign_log(path, log_dir, &id_file));
+        }
         (_, None) => false,
     };
-    if !is_foreign {
-        return Ok(());
+    if is_foreign { Err(foreign_log(path, log_dir, &owner_file)) } else { Ok(()) }
+}
+
+/// Returns whether some store has claimed the log. [`check`] then finds out whether it is the right one.
+pub(crate) fn has_owner(fs: &dyn Fs, log_dir: &Path) -> Result<bool> {
+    Ok(read_id(fs, &log_dir.join(IN_LOG))?.is_some())
+}
+
+/// Returns whether `log_dir` is where another store than the one in `path` keeps its log by default. Such a log has no
+/// owner file.
+fn is_default_log_of_other_store(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Result<bool> {
+    let Some(parent) = log_dir.parent() else { return Ok(false) };
+    let defaults = Settings::default();
+    if defaults.log_dir(parent) != log_dir || fs.is_same_dir(&defaults.log_dir(path), log_dir) {
+        return Ok(false);
     }
 
-    Err(Error::Invalid(format!(
+    let manifest = parent.join("CURRENT");
+    fs.exists(&manifest).map_err(|e| Error::io("look for", &manifest, e))
+}
+
+/// Returns the error for another store's log. `objection` is the file without which the log would be accepted.
+fn foreign_log(path: &Path, log_dir: &Path, objection: &Path) -> Error {
+    Error::Invalid(format!(
         "{} holds the log of another store than {}: use the store's own log directory. If you are sure that they belong \
          together, delete {}",
         log_dir.display(),
         path.display(),
-        owner_file.display()
-    )))
+        objection.display()
+    ))
 }
 
 /// Records that the log belongs to the store, unless that is already recorded.

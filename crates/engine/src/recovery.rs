@@ -154,7 +154,9 @@ pub(crate) fn refuse_abandoned_log(
     log_settings: &LogSettings,
 ) -> Result<()> {
     let own_dir = Settings::default().log_dir(path);
-    if own_dir == log_dir || !fs.exists(&own_dir).map_err(|e| Error::io("look for", &own_dir, e))? {
+    if fs.is_same_dir(&own_dir, log_dir)
+        || !fs.exists(&own_dir).map_err(|e| Error::io("look for", &own_dir, e))?
+    {
         return Ok(());
     }
 

@@ -192,7 +192,7 @@ impl Source {
         let fs = &*self.files.fs;
         let log = recovery::log_settings(fs, &self.path, &self.settings, &self.state)?;
         let ownership = log_owner::check(fs, &self.path, &self.wal_dir, true);
-        let place = recovery::refuse_abandoned_log(fs, &self.path, &self.wal_dir, &log);
+        let place = self.refuse_hidden_log(&log);
 
         for result in [ownership, place] {
             if matches!(result, Err(Error::Invalid(_))) {
@@ -200,6 +200,16 @@ impl Source {
             }
         }
         Ok(())
+    }
+
+    /// Fails if the store's default directory has a log that the given one would hide. If the given log has an owner, the
+    /// other one is only an old copy.
+    fn refuse_hidden_log(&self, log: &wal::LogSettings) -> Result<()> {
+        let fs = &*self.files.fs;
+        if log_owner::has_owner(fs, &self.wal_dir)? {
+            return Ok(());
+        }
+        recovery::refuse_abandoned_log(fs, &self.path, &self.wal_dir, log)
     }
 
     /// Returns the initial result, which contains any damage to the manifest.
@@ -288,7 +298,12 @@ impl Source {
         if self.path != *dir {
             let is_used = has_log && next > log.begins_at;
             checked.note(log_owner::check(fs, &self.path, dir, is_used))?;
-            checked.note(recovery::refuse_abandoned_log(fs, &self.path, dir, &log))?;
+
+            // The default directory looks damaged once its files have been moved to the log that is in use.
+            let hidden = self.refuse_hidden_log(&log);
+            if !is_used || matches!(hidden, Err(Error::Invalid(_))) {
+                checked.note(hidden)?;
+            }
 
             if of_unknown_trees > 0 {
                 let found = format!("{of_unknown_trees} operations on newer trees");

@@ -39,6 +39,10 @@ pub trait Fs: Send + Sync + 'static {
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>>;
     /// Returns whether a file or directory of this name exists.
     fn exists(&self, path: &Path) -> io::Result<bool>;
+    /// Returns whether two paths name the same directory. The default compares them as they are written.
+    fn is_same_dir(&self, one: &Path, other: &Path) -> bool {
+        one == other
+    }
     /// Makes the entries of a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
     /// Takes an exclusive lock on the file (created if missing); `WouldBlock` if another holder has it. Released on drop.

@@ -74,6 +74,13 @@ impl Fs for StdFs {
         path.try_exists()
     }
 
+    fn is_same_dir(&self, one: &Path, other: &Path) -> bool {
+        match (one.canonicalize(), other.canonicalize()) {
+            (Ok(one), Ok(other)) => one == other,
+            _ => one == other,
+        }
+    }
+
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let directory = std::fs::File::open(dir)?;
         directory.sync_all().or_else(|error| sync_without_full_flush(&directory, error))

@@ -146,6 +146,10 @@ impl Fs for MeasuredFs {
         self.below.lock_existing(path)
     }
 
+    fn is_same_dir(&self, one: &Path, other: &Path) -> bool {
+        self.below.is_same_dir(one, other)
+    }
+
     fn is_open_to_others(&self, dir: &Path) -> Result<bool> {
         self.below.is_open_to_others(dir)
     }

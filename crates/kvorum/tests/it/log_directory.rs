@@ -1,5 +1,6 @@
 //! A store must not start with a `--wal-dir` that does not fit it.
 
+use crate::administration::stop;
 use crate::backup::{kvorum, refused};
 use crate::process::{ANY_PORTS, Node, Reply, run};
 
@@ -105,8 +106,10 @@ fn a_salvage_with_a_wrong_log_directory_fails() {
         run(&mut kvorum(&["check", &path(store), "--wal-dir", &path(log), "--salvage", &path("saved")]))
     };
 
-    let error = refused(&salvage("first", "second-log"));
-    assert!(error.contains("another store"), "{error}");
+    for log in ["second-log", "fourth/wal"] {
+        let error = refused(&salvage("first", log));
+        assert!(error.contains("another store"), "{error}");
+    }
     assert!(!folder.path().join("saved").exists());
 
     for log in ["absent", "fourth/wal"] {
@@ -119,4 +122,42 @@ fn a_salvage_with_a_wrong_log_directory_fails() {
         let output = run(&mut kvorum(&["check", &path("third"), "--wal-dir", &path(log)]));
         assert!(!output.status.success(), "{log}: {output:?}");
     }
+}
+
+/// Regression test: `check` took the store's own log under another name, or an old copy of its log, for one that the
+/// given directory hides.
+#[test]
+fn the_check_accepts_each_log_with_which_the_store_starts() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("data");
+    let check = |log: &std::path::Path| {
+        let output = run(&mut kvorum(&["check", data.to_str().unwrap(), "--wal-dir", log.to_str().unwrap()]));
+        assert!(output.status.success(), "{output:?}");
+    };
+    let write = |flags: &[&str]| {
+        let node = Node::start(&data, flags);
+        assert_eq!(node.connect().call(&["SET", "k", "v"]), Reply::ok());
+        node.kill();
+    };
+
+    write(&[]);
+    check(&data.join("../data/wal"));
+
+    let copy = folder.path().join("copy");
+    std::fs::create_dir(&copy).unwrap();
+    for file in std::fs::read_dir(data.join("wal")).unwrap() {
+        let file = file.unwrap();
+        std::fs::copy(file.path(), copy.join(file.file_name())).unwrap();
+    }
+    write(&["--wal-dir", copy.to_str().unwrap()]);
+    check(&copy);
+
+    // The state after the files of the default log have been moved, before the next start.
+    stop(Node::start(&data, &["--wal-dir", copy.to_str().unwrap()]));
+    std::fs::remove_dir_all(data.join("wal")).unwrap();
+    std::fs::create_dir(data.join("wal")).unwrap();
+    for id_file in [data.join("LOG_ID"), copy.join("OWNER")] {
+        std::fs::remove_file(id_file).unwrap();
+    }
+    check(&copy);
 }
