@@ -58,6 +58,8 @@ pub enum Feature {
     ConditionalChanges,
     /// Errors in messages and records that carry their origin and outcome, and the reasons for retries.
     TypedErrors,
+    /// Records of request ids that identify a script by its digest, and leave out the rules of its user.
+    ScriptFingerprints,
     /// The owners of function libraries, whose total size is limited.
     LibraryOwners,
     /// Format 3 of the data directory, in which trees store their past apart from the present.
@@ -108,6 +110,7 @@ impl Feature {
             Feature::Standby => (5, "a standby"),
             Feature::ConditionalChanges => (5, "a conditional change of a namespace"),
             Feature::TypedErrors => (6, "the type of an error between nodes"),
+            Feature::ScriptFingerprints => (6, "recognizing the retry of a script in any form"),
             Feature::LibraryOwners => (6, "the owner of a function library"),
             Feature::SeparatePast => (6, "storing the history apart from the present"),
             Feature::SpaceUses => (6, "draining a full disk across replica groups"),

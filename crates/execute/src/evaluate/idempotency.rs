@@ -9,20 +9,21 @@ pub use super::kept_records::incomplete_key;
 
 use super::disk::cache_miss::Needs;
 use super::evaluation::{CommitSite, Evaluation};
+use super::fingerprint::{ScriptForm, fingerprint};
 use super::idempotency_record::{IDEMPOTENCY_MS, is_own};
 use super::site::Read;
 use super::transaction::WatchedKey;
 use super::view::stop;
 use crate::base::codec::{ErrorFormat, Reader, reply, reply_bytes};
-use crate::base::request::is_composite;
+use crate::local_store::LocalStore;
 use crate::namespaces::Databases;
 use crate::session::Request;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::keys::shard_of;
+use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Mode, NamespaceId, ShardId};
 use kvorum_engine::{Cached, Found, View};
 use kvorum_model::{ErrorReply, Keyspace, Reply, Run, Stop, expired_since};
-use xxhash_rust::xxh3::Xxh3;
 
 impl IdempotencyRecord {
     /// Returns the record, with the tree key `key`, of requests that are executed at `now_ms`.
@@ -30,14 +31,19 @@ impl IdempotencyRecord {
         key: &[u8],
         requests: &[Request<'_>],
         reply: &Reply,
-        format: ErrorFormat,
+        local: &LocalStore,
         now_ms: u64,
     ) -> IdempotencyRecord {
+        let form = if local.has(Feature::ScriptFingerprints) {
+            ScriptForm::Canonical
+        } else {
+            ScriptForm::AsForwarded
+        };
         let retention_ms = if is_own(key) { OWN_MS } else { IDEMPOTENCY_MS };
         let expires_at = now_ms.saturating_add(retention_ms);
         IdempotencyRecord {
             key: key.to_vec(),
-            value: encode(fingerprint(requests), reply, format),
+            value: encode(fingerprint(requests, form), reply, local.error_format()),
             expires_at,
         }
     }
@@ -66,7 +72,8 @@ pub(super) fn index(requests: &[Request<'_>]) -> Option<usize> {
 
 /// Returns the reply in an idempotency record, or `None` if the record was not stored for `requests`.
 pub fn recorded_reply(record: &Bytes, requests: &[Request<'_>]) -> Option<Reply> {
-    decode(record, fingerprint(requests))
+    let of_form = |form| decode(record, fingerprint(requests, form));
+    of_form(ScriptForm::Canonical).or_else(|| of_form(ScriptForm::AsForwarded))
 }
 
 impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
@@ -136,8 +143,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         let (_, key) = self.idempotency_key?;
         let (namespace, shard_key) = self.shard_key(requests, watched)?;
 
-        let record =
-            IdempotencyRecord::new(key, requests, reply, self.view.local.error_format(), self.view.now_ms);
+        let record = IdempotencyRecord::new(key, requests, reply, self.view.local, self.view.now_ms);
         Some((shard_of(namespace, shard_key), record))
     }
 
@@ -172,26 +178,6 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         }
         Some((request.namespace, &b""[..]))
     }
-}
-
-/// A digest that differs between commands. Command names are compared without case, and namespaces are not included.
-fn fingerprint(requests: &[Request<'_>]) -> u128 {
-    let mut hasher = Xxh3::new();
-    // A transaction that implements one client command, such as `MOVE`, is identified by its first request alone.
-    let identifying = if is_composite(requests) { 1 } else { requests.len() };
-
-    for words in requests.iter().take(identifying).map(|request| request.args.words()) {
-        hasher.update(&(words.len() as u64).to_le_bytes());
-        for (index, word) in words.iter().enumerate() {
-            hasher.update(&(word.len() as u64).to_le_bytes());
-            if index == 0 {
-                hasher.update(&word.to_ascii_lowercase());
-            } else {
-                hasher.update(word);
-            }
-        }
-    }
-    hasher.digest128()
 }
 
 /// Encodes a record. Pub/sub messages are stripped from the reply, so that a retry does not publish them
@@ -229,7 +215,9 @@ mod tests {
 
     #[test]
     fn a_record_matches_only_the_fingerprint_of_its_command() {
-        let of = |words: &[&[u8]]| fingerprint(&[Request::resolve(NamespaceId::ZERO, words).unwrap()]);
+        let of = |words: &[&[u8]]| {
+            fingerprint(&[Request::resolve(NamespaceId::ZERO, words).unwrap()], ScriptForm::Canonical)
+        };
         let incr = of(&[b"INCR", b"k"]);
         assert_eq!(incr, of(&[b"incr", b"k"]));
         assert_ne!(incr, of(&[b"INCR", b"K"]));

@@ -12,6 +12,7 @@ pub mod disk;
 mod errors;
 mod evaluation;
 mod fast_paths;
+mod fingerprint;
 pub mod idempotency;
 mod idempotency_record;
 pub(crate) mod kept_records;

@@ -163,3 +163,35 @@ fn resetting_the_default_user_gives_the_whole_cluster_the_new_password() {
         client.script(&[("AUTH new", "+OK|"), ("SET k v", "+OK|")]);
     }
 }
+
+/// Regression test: a request was identified by the words that its node had forwarded. Those have the rules of the user,
+/// and the text of a script instead of its digest if the node knows it.
+#[test]
+fn the_retry_of_a_script_gets_its_reply_under_other_rules_and_by_digest() {
+    const SCRIPT: &[u8] = b"return redis.call('INCR', KEYS[1])";
+
+    let cluster = Cluster::new();
+    for server in [&crate::client::start(), cluster.server(0)] {
+        let mut admin = server.connect();
+        admin.script(&[("ACL SETUSER u on >p ~* +@all -flushall", "+OK|")]);
+        admin.send(&encode(&[b"SCRIPT", b"LOAD", SCRIPT]));
+        let loaded = admin.reply();
+        let digest = loaded.split('|').nth(1).unwrap();
+
+        let attempt = |command: &[u8], script: &[u8]| {
+            let mut client = server.connect();
+            client.script(&[("AUTH u p", "+OK|"), ("CLIENT REQUESTID once", "+OK|")]);
+            client.send(&encode(&[command, script, b"1", b"counter"]));
+            client.reply()
+        };
+        assert_eq!(attempt(b"EVALSHA", digest.as_bytes()), ":1|");
+
+        admin.script(&[("ACL SETUSER u -rpush", "+OK|")]);
+        assert_eq!(attempt(b"EVALSHA", digest.as_bytes()), ":1|");
+
+        admin.script(&[("SCRIPT FLUSH", "+OK|")]);
+        assert_eq!(attempt(b"EVALSHA", digest.as_bytes()), ":1|");
+        assert_eq!(attempt(b"EVAL", SCRIPT), ":1|");
+        assert!(attempt(b"EVAL", b"return redis.call('DECR', KEYS[1])").contains("another command"));
+    }
+}

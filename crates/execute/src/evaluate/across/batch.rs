@@ -333,11 +333,16 @@ impl Evaluation<'_> {
     ) -> Result<(), Stop> {
         self.groups.end_dry_run()?;
 
-        let format = self.groups.local.error_format();
         let record = match record {
             Some(key) if !own_writes.is_empty() => Some((
                 key,
-                IdempotencyRecord::new(&key.tree_key, requests, &reply(), format, self.groups.now_ms),
+                IdempotencyRecord::new(
+                    &key.tree_key,
+                    requests,
+                    &reply(),
+                    self.groups.local,
+                    self.groups.now_ms,
+                ),
             )),
             _ => None,
         };
