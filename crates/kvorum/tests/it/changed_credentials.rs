@@ -47,6 +47,13 @@ impl Site {
         std::fs::rename(new, file).expect("a new name");
     }
 
+    /// Gives a node a password and the users file of node 0.
+    fn share_file(&self, number: usize, password: &str) {
+        let settings =
+            format!("requirepass = '{password}'\nusers_file = '{}'\n", self.file(0, "acl").display());
+        std::fs::write(self.file(number, "toml"), settings).expect("a file");
+    }
+
     fn launch(&self, number: usize) -> Node {
         let config = format!("--config={}", self.file(number, "toml").display());
         if self.cluster.peers.len() == 1 {
@@ -284,7 +291,7 @@ fn saving_the_users_during_a_rotation_changes_no_password() {
 fn what_another_node_has_saved_to_a_shared_file_is_no_change() {
     let mut site = Site::start(3, "old", "");
     for number in [1, 2] {
-        std::fs::copy(site.file(0, "toml"), site.file(number, "toml")).expect("a file");
+        site.share_file(number, "old");
         site.restart(number);
     }
 
@@ -305,13 +312,60 @@ fn what_another_node_has_saved_to_a_shared_file_is_no_change() {
 #[test]
 fn saving_to_a_shared_file_at_a_node_without_a_password_opens_no_other_node() {
     let mut site = Site::start(3, "", "");
-    let settings = format!("requirepass = 'secret'\nusers_file = '{}'\n", site.file(0, "acl").display());
-    std::fs::write(site.file(1, "toml"), settings).expect("a file");
+    site.share_file(1, "secret");
     site.restart(1);
 
     site.call(0, "ACL SAVE");
     site.restart(1);
     assert_eq!(site.accepted(1, "any secret"), "secret");
+}
+
+/// Regression: while no user was stored, the next start imported the saved line `default nopass`.
+#[test]
+fn a_saved_file_is_not_imported_while_no_user_is_stored() {
+    let mut site = Site { nodes: Vec::new(), cluster: Cluster::new(1) };
+    std::fs::write(site.file(0, "acl"), "").expect("a file");
+    site.share_file(0, "");
+    let node = site.launch(0);
+    assert_eq!(node.connect().call(&["ACL", "SAVE"]), Reply::ok());
+    stop(node);
+
+    site.share_file(0, "secret");
+    site.nodes.push(site.launch(0));
+    assert_eq!(site.accepted(0, "any secret"), "secret");
+}
+
+/// Regression: a save by another node made the whole record look new, so a password of the rollout was applied again.
+#[test]
+fn saving_to_a_shared_file_during_a_rollout_does_not_repeat_its_password() {
+    let mut site = Site::start(3, "old", "");
+    site.share_file(1, "old");
+    site.restart(1);
+    site.call(0, "ACL SETUSER default -flushall");
+
+    site.share_file(0, "new");
+    site.restart(0);
+    site.call(0, "CONFIG SET requirepass typed");
+    site.call(0, "ACL SAVE");
+
+    site.share_file(1, "new");
+    site.restart(1);
+    assert_eq!(site.accepted(1, "old new typed"), "typed");
+}
+
+/// Regression: the saved line counted as applied after the reset had deleted the stored user, so the server needed no
+/// password once `requirepass` was removed.
+#[test]
+fn the_password_in_the_file_takes_over_from_a_removed_requirepass() {
+    let mut site = Site::start(1, "secret", "");
+    site.call(0, "ACL SAVE");
+    stop(site.nodes.remove(0));
+    let config = format!("--config={}", site.file(0, "toml").display());
+    site.nodes.push(Node::start(&site.cluster.data(0), &[&config, "--reset-default-user"]));
+
+    site.share_file(0, "");
+    site.restart(0);
+    assert_eq!(site.accepted(0, "any secret"), "secret");
 }
 
 /// Regression: a restore removed the record of the credentials together with the state of the cluster.

@@ -114,6 +114,19 @@ impl Record {
         }
     }
 
+    /// Records the users of a shared file, which another node has saved in this `version` of the users. The record keeps
+    /// its own version, because this node has not read its other settings, which may have changed.
+    pub(crate) fn note_users_saved_elsewhere(&mut self, users: &FileUsers, version: u64) {
+        let own_version = self.version;
+        self.note_users(users, version, |_| true);
+        self.version = own_version;
+    }
+
+    /// Returns whether `ACL SAVE` has written this line before any user was stored. Nothing else records a line then.
+    fn was_saved_before_first_load(&self, name: &Text, rules: &[u8]) -> bool {
+        self.version == 0 && self.users.get(name).is_some_and(|entry| entry.hash == hash(rules))
+    }
+
     /// Records those changes of the users file that the stored users in `table` already have, so that this node does
     /// not apply them again.
     pub(crate) fn note_users_in_force(&mut self, users: &FileUsers, table: &UserTable) {
@@ -169,7 +182,9 @@ impl Configured {
         for (name, rules) in self.users.iter().flatten() {
             let name = Text(name.clone());
             if is_first_load {
-                rows.insert(name, Some(Text::of(rules)));
+                if !own.is_some_and(|own| own.was_saved_before_first_load(&name, rules)) {
+                    rows.insert(name, Some(Text::of(rules)));
+                }
             } else if let Some(own) = own
                 && own.is_due(rules, others, |record| record.users.get(&name))
             {
@@ -181,6 +196,9 @@ impl Configured {
 
         // A node without a record cannot tell whether its settings are newer than the stored users.
         let Some(own) = own else { return rows };
+        if let Some(rules) = self.line_that_replaces_password(table, own) {
+            rows.entry(Text::of(DEFAULT)).or_insert(Some(Text::of(rules)));
+        }
         if is_first_load {
             return rows;
         }
@@ -202,6 +220,18 @@ impl Configured {
             rows.insert(name, Some(Text::of(&user.text())));
         }
         rows
+    }
+
+    /// Returns the line for `default` if it has a password, and that user is about to lose its only one together with
+    /// `requirepass`. The line may count as applied although the user is not stored, for example after `ACL SAVE`.
+    fn line_that_replaces_password(&self, table: &UserTable, own: &Record) -> Option<&[u8]> {
+        let is_removed = self.password.is_none() && own.password.is_some();
+        if !is_removed || !table.default_follows_settings() {
+            return None;
+        }
+
+        let rules = self.users.as_ref()?.get(DEFAULT)?;
+        User::stored(rules).has_passwords().then_some(rules)
     }
 
     /// Returns whether the line of a user has been removed from the file, unless another node has applied that.

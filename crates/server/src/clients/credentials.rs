@@ -397,7 +397,7 @@ pub(crate) async fn record_save_of_other(shared: &Shared, saved: &str) {
 
     let has_record = shared.acl.record.lock().is_some();
     if has_record && credentials_of_nodes::hash_of(&users) == saved {
-        update_record(shared, |record, version| record.note_users(&users, version, |_| true)).await;
+        update_record(shared, |record, version| record.note_users_saved_elsewhere(&users, version)).await;
     }
 }
 
