@@ -68,8 +68,10 @@ impl Site {
             let own = MemberRecord::decode(&member.name, &stored)?.fork;
             Stamp(own.ok_or_else(|| member_lost(&member.name))?.stamp)
         } else if member.settings.is_replicated_with_cluster() {
-            // The namespace was created after the fork.
-            self.node.history_activity(member.id).await?.extent.horizon
+            // The namespace has become a member after the fork, so the successor lacks all its keys. If it had some when
+            // its history began, reading must fail instead of leaving them out.
+            let horizon = self.node.history_activity(member.id).await?.extent.horizon;
+            if self.had_keys_at(member.id, horizon).await? { Stamp::default() } else { horizon }
         } else {
             return Ok(None);
         };

@@ -3,9 +3,9 @@
 use crate::concurrency::for_each;
 use crate::site::{Result, Site};
 use kvorum_catalog::link::Point;
-use kvorum_history::Stamp;
+use kvorum_history::{Stamp, StoredPlace};
 use kvorum_model::ErrorReply;
-use kvorum_node::{Libraries, NamespaceInfo, NamespaceSettings};
+use kvorum_node::{Libraries, NamespaceId, NamespaceInfo, NamespaceSettings};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,6 +37,14 @@ pub(super) async fn end_of_millisecond(stamp: Stamp) -> Stamp {
 }
 
 impl Site {
+    /// Returns whether a namespace had any key at a stamp of its history.
+    pub(crate) async fn had_keys_at(&self, id: NamespaceId, stamp: Stamp) -> Result<bool> {
+        let start = StoredPlace::default();
+        let pages =
+            for_each(0..id.shards(), |shard| self.node.stored(id, stamp, Some(shard), &start, 1)).await?;
+        Ok(pages.iter().any(|page| !page.patches.is_empty()))
+    }
+
     /// Returns the catalog as this node knows it, with the members at `stamp`.
     pub(super) fn catalog(&self, stamp: Stamp) -> Catalog {
         // The link itself, its copies and the standbys within the cluster belong to this cluster alone.

@@ -11,7 +11,7 @@ use crate::site::{Result, Site};
 use crate::source::WAIT;
 use kvorum_catalog::link::Point;
 use kvorum_catalog::tasks::{Boxed, first};
-use kvorum_history::{Change, Position, Stamp, StoredPlace};
+use kvorum_history::{Change, Position, Stamp};
 use kvorum_model::ErrorReply;
 use kvorum_node::{HistoryActivity, NAMESPACES_MAX, NamespaceId, NamespaceInfo, ReplyMemory};
 use std::cmp::Reverse;
@@ -344,11 +344,7 @@ impl CutReader {
 /// Returns a new member unchanged if it had no keys when its history began. Otherwise its changes alone cannot reproduce
 /// it, so this fails with `HISTORYGONE`, which makes the standby copy the cluster again.
 async fn check_was_empty(site: &Site, id: NamespaceId, newcomer: Newcomer) -> Result<Newcomer> {
-    let start = StoredPlace::default();
-    let pages =
-        for_each(0..id.shards(), |shard| site.node.stored(id, newcomer.first, Some(shard), &start, 1))
-            .await?;
-    if pages.iter().any(|page| !page.patches.is_empty()) {
+    if site.had_keys_at(id, newcomer.first).await? {
         return Err(ErrorReply::new(format!(
             "HISTORYGONE namespace {} had keys before its history began",
             newcomer.name

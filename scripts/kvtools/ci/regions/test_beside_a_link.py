@@ -125,6 +125,24 @@ def test_export_of_changed_namespaces(cluster: Cluster, count: int) -> None:
     assert "lost" in (directory / "0.jsonl").read_text()
 
 
+@pytest.mark.parametrize("count", [1, 3])
+def test_export_of_a_former_cache(cluster: Cluster, count: int) -> None:
+    """Regression test: an export silently left out the keys that a new member had before its history began."""
+    source, standby = linked(cluster, count, True)
+    source.cut()
+    source.call("SET", "a", "lost")
+    source.call("NAMESPACE", "CREATE", "late", "eviction", "volatile-lru")
+    run_in(source, "late", ["SET", "a", "lost"])
+    source.call("NAMESPACE", "SET", "late", "eviction", "off")
+    lose(source)
+
+    standby.act("PROMOTE")
+    bring_back(source)
+    until("the changes are known", 60, lambda: source.status()["unreplicated_after"], explain=source.status)
+    report = kvorum(source, "standby", "export", str(cluster.directory / "lost"), status=1)
+    assert "before you rejoin: late" in report, report
+
+
 def test_dropped_while_behind(cluster: Cluster) -> None:
     """Regression test: nothing showed that a namespace which the source had dropped was behind the others."""
     source, standby = linked(cluster, 1, True)
