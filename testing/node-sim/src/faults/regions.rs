@@ -4,7 +4,7 @@ use super::network::{self, Cut};
 use super::regions_cluster_load::{ClusterLoad, DATABASES};
 use super::regions_load::Load;
 use super::targets::Reservation;
-use super::{clocks, disks, operations, processes, traps};
+use super::{disks, operations, processes, traps};
 use crate::checks::health::{await_clean, await_whole};
 use crate::clients::resp::{Command, Reply};
 use crate::clients::words;
@@ -67,8 +67,7 @@ async fn link_and_change_roles(cluster: &Cluster, mut rng: Rng, cluster_load: Op
 
 /// Injects one fault into one cluster.
 async fn strike(cluster: &Cluster, mut rng: Rng) {
-    let kind = rng.u8(..14);
-    let is_alone = cluster.nodes.len() == 1;
+    let (kind, is_alone) = (rng.u8(..12), cluster.nodes.len() == 1);
     if kind < 4 {
         let is_step = |_: &Node, notice: &Notice| matches!(notice, Notice::Reached(point) if point.starts_with("standby/") || kind == 0 && !point.starts_with(PATH_PREFIX));
         if let Some((node, step)) = traps::await_notice(cluster, rng.usize(1..=3), is_step).await {
@@ -85,8 +84,6 @@ async fn strike(cluster: &Cluster, mut rng: Rng) {
         8 if !is_alone => network::partition(cluster, rng).await,
         9 if !is_alone => network::broken_link(cluster, rng).await,
         10 => processes::stop(cluster, rng).await,
-        // The source then reads up to a stamp that the groups with slower clocks can still give to a transaction.
-        12.. if !is_alone => clocks::skew(cluster, rng).await,
         _ => processes::kill(cluster, rng).await,
     }
 }

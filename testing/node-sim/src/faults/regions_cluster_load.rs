@@ -45,7 +45,7 @@ fn ordered_set([first, second]: Pair) -> String {
 }
 
 /// Reads the sets of a pair at one moment, checks them, and returns their ids.
-async fn check_pair(load: &Load<'_>, client: &mut Client<'_>, pair: Pair) -> Option<Names> {
+async fn check_pair(client: &mut Client<'_>, pair: Pair) -> Option<Names> {
     let names = [atomic_set(pair), ordered_set(pair)];
     let reads = pair
         .into_iter()
@@ -61,9 +61,8 @@ async fn check_pair(load: &Load<'_>, client: &mut Client<'_>, pair: Pair) -> Opt
     let torn: Vec<_> = atomic.symmetric_difference(other_atomic).collect();
     client.require(torn.is_empty(), || format!("transactions across {pair:?} are torn: {torn:?}"));
 
-    // Separate writes are ordered by the clocks of the source, which either side may have been.
-    let has_equal_clocks =
-        load.sides.iter().all(|side| side.expectations.skewed_clocks_until.get() == Duration::ZERO);
+    // Separate writes are ordered by the clocks of the source.
+    let has_equal_clocks = client.cluster.expectations.skewed_clocks_until.get() == Duration::ZERO;
     let early: Vec<_> = effects.difference(causes).filter(|_| has_equal_clocks).collect();
     client.require(early.is_empty(), || format!("writes in {pair:?} lack the writes before them: {early:?}"));
     Some(atomic.union(effects).cloned().collect())
@@ -126,7 +125,7 @@ impl ClusterLoad {
                     "atomic" | "ordered" => {
                         _ = self.add_id(load, &mut client, side, pair, kind == "atomic").await;
                     }
-                    "checker" => _ = check_pair(load, &mut client, pair).await,
+                    "checker" => _ = check_pair(&mut client, pair).await,
                     "tenants" => _ = add_tenant(&mut client).await,
                     "definitions" => self.define(&mut client).await,
                     _ => _ = verify(&mut client).await,
@@ -183,7 +182,7 @@ impl ClusterLoad {
         let mut client = load.client(side, "compare");
         let mut ids = Names::new();
         for pair in PAIRS {
-            ids.extend(check_pair(load, &mut client, pair).await?);
+            ids.extend(check_pair(&mut client, pair).await?);
         }
         check_tenants(&mut client).await?;
 
