@@ -405,10 +405,10 @@ fn a_snapshot_of_a_node_or_cluster_fills_a_new_node() {
             wait_formed(&nodes);
         }
         let large = "x".repeat(20 << 20);
-        assert_eq!(
-            call_with_retry(&mut nodes[0].connect(), &["MSET", "k", "old", "large", &large]),
-            Reply::ok()
-        );
+        // On a busy machine, such a large write can time out with `UNKNOWN`. Repeating it changes nothing.
+        kvorum_testkit::until("the keys are written", || {
+            call_with_retry(&mut nodes[0].connect(), &["MSET", "k", "old", "large", &large]) == Reply::ok()
+        });
 
         let directory = Directory::new();
         let output =
