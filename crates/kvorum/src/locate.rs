@@ -1,8 +1,10 @@
 //! `--server`: one address from which every subcommand finds the node, whichever protocol it uses.
 
+use crate::ask::RESPONSE_TIMEOUT;
 use crate::prompt::Url;
 use crate::settings::{Settings, Sources};
 use std::num::NonZeroU16;
+use std::time::Duration;
 
 /// Loads the settings of a subcommand that uses the Redis protocol. If `server` is set, its URL gives the address and the
 /// login.
@@ -47,15 +49,17 @@ pub(crate) fn over_resp(sources: &Sources) -> Result<Settings, String> {
 /// Loads the settings of a subcommand that uses HTTP. If `server` is set, the node there is asked for its HTTP port over
 /// the Redis protocol.
 pub(crate) fn over_http(sources: &Sources) -> Result<Settings, String> {
+    over_http_within(sources, RESPONSE_TIMEOUT)
+}
+
+/// Like [`over_http`], but waits at most `timeout` for each reply of the node.
+pub(crate) fn over_http_within(sources: &Sources, timeout: Duration) -> Result<Settings, String> {
     let mut settings = over_resp(sources)?;
     if settings.server.is_some() {
         let node = crate::transfer::endpoint(&settings)?;
-        let info = kvorum_transfer::call_once(&node, "0", &["INFO", "server"]);
-        let info = info
-            .map_err(|error| {
-                format!("cannot ask the node for its HTTP port (--http needs no such request): {error}")
-            })?
-            .text();
+        let info = kvorum_transfer::server_info(&node, timeout).map_err(|error| {
+            format!("cannot ask the node for its HTTP port (--http needs no such request): {error}")
+        })?;
 
         let port = info.lines().find_map(|line| line.strip_prefix("http_port:")?.parse::<NonZeroU16>().ok());
         let port = port.ok_or("the node reports no HTTP port: pass --http")?;

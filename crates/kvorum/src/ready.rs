@@ -35,7 +35,7 @@ pub(crate) fn ready(sources: &Sources, wait: Duration) -> Result<(), String> {
 /// Asks the node that `--server` names. HTTP comes first, because it tells why a node is not ready, and because older
 /// releases lack `READY`.
 fn ask_server(sources: &Sources, settings: &Settings) -> Result<String, String> {
-    let why_not_http = match locate::over_http(sources) {
+    let why_not_http = match locate::over_http_within(sources, SHORT_RESPONSE_TIMEOUT) {
         Ok(settings) => return ask_over_http(&NodeClient::for_probes(&settings)?),
         Err(why) => why,
     };

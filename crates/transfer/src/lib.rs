@@ -36,7 +36,7 @@ pub use migrate::control::request_switch;
 pub use migrate::migrate;
 pub use migrate::options::MigrateOptions;
 pub use moment::{Moment, When};
-pub use namespaces::{NamespaceState, call_once, create_namespace, is_ready, namespace_state};
+pub use namespaces::{NamespaceState, call_once, create_namespace, is_ready, namespace_state, server_info};
 pub use remote::connection::{Endpoint, Handshake, Stream};
 pub use remote::pace::Pace;
 pub use report::{Counts, Observer, Progress, Silent};

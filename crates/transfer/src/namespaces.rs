@@ -56,6 +56,12 @@ pub fn is_ready(server: &Endpoint, timeout: std::time::Duration) -> Result<bool>
     Ok(matches!(reply, Reply::Integer(1)))
 }
 
+/// Returns the section `server` of `INFO`. `timeout` applies to each reply.
+pub fn server_info(server: &Endpoint, timeout: std::time::Duration) -> Result<String> {
+    let reply = Connection::with_timeout(server, timeout)?.call(&[b"INFO", b"server"])?;
+    Ok(reply.text())
+}
+
 /// Sends one command to a namespace, and never repeats it.
 pub fn call_once(server: &Endpoint, namespace: &str, words: &[&str]) -> Result<Reply> {
     let mut connection = Connection::open(server)?;

@@ -44,3 +44,14 @@ fn the_check_of_a_server_address_needs_no_password() {
     let _others = [start(1), start(2)];
     until("the node is ready", || is_ready(&first));
 }
+
+/// Regression test: the request for the HTTP port waited ten minutes for its reply, whatever `--wait` was.
+#[test]
+fn the_check_fails_if_the_server_accepts_connections_but_does_not_answer() {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = silent.local_addr().unwrap().to_string();
+    let mut check = program().args(["ready", "--wait", "1", "--server", &address]).spawn().unwrap();
+
+    until("the check has ended", || check.try_wait().unwrap().is_some());
+    assert_eq!(check.wait().unwrap().code(), Some(1));
+}
