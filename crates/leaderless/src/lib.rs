@@ -36,6 +36,7 @@ mod request_handler;
 mod restamp;
 mod roster;
 mod service;
+mod share;
 mod siblings;
 #[cfg(test)]
 mod sim;

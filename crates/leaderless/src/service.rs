@@ -12,6 +12,7 @@ use super::rebuild_state::RebuildState;
 use super::replica::{LeaderlessReplica, Refusal};
 use super::request::RequestContext;
 use super::request_handler::SlowRequests;
+use super::share::RankCounts;
 use super::tombstone_gc::PeerHeartbeats;
 use super::wire::{decode_request, decode_response, encode_request, encode_response};
 use super::{Placement, ReplicaRequest, ReplicaResponse, ReplicaStatus};
@@ -64,6 +65,7 @@ pub struct LeaderlessService {
     /// The set of nodes that store available namespaces, and the version of the cluster map that it was
     /// computed from.
     placement: Mutex<(u64, Arc<Placement>)>,
+    pub(super) rank_counts: Mutex<RankCounts>,
     pub(super) rebuild_state: RebuildState,
     /// Notified when a local replica lacks entries and must be rebuilt from other nodes.
     pub(super) rebuild_needed: Notify,
@@ -118,6 +120,7 @@ impl LeaderlessService {
             hints: Arc::new(Mutex::new(Hints::open(host.store(), HINTS_BYTES_MAX)?)),
             replicas: Mutex::default(),
             placement: Mutex::new((0, Arc::new(Placement::of([])))),
+            rank_counts: Mutex::default(),
             rebuild_state: RebuildState::open(system, host.store())?,
             rebuild_needed: Notify::new(),
             unchecked: Mutex::default(),

@@ -160,6 +160,33 @@ fn all_keys_survive_the_loss_of_a_zone_once_the_upgrade_is_finalized() {
     assert_backup_has_all(&cluster, &nodes[2], "carts", FEW);
 }
 
+/// Regression test: each node assumed that all store equal shares, so the only node of a zone overestimated the
+/// namespace and refused writes below its `max-size`.
+#[test]
+fn nodes_in_unequal_zones_measure_the_same_size() {
+    let cluster = Cluster::new(3);
+    let start = |(number, zone)| cluster.start_with(number, &["--peers", &cluster.list(), "--zone", zone]);
+    let nodes: Vec<Node> = ["a", "b", "b"].into_iter().enumerate().map(start).collect();
+    wait_formed(&nodes);
+
+    let settings = "mode=available replication=2 max-size=1GiB";
+    kvorum(&nodes[0], &format!("namespace create carts {settings}")).expect("a namespace");
+    let value = "v".repeat(4000);
+    for_all_keys(&mut select(&nodes[0], "carts"), 4 * PIPELINE, &["SET", &value], &Reply::ok());
+
+    let metric = |node: &Node, name: &str| -> u64 {
+        let metrics = node.http("GET /metrics", b"").text();
+        let prefix = format!("kvorum_namespace_{name}{{namespace=\"carts\"}} ");
+        metrics.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok()).unwrap_or(0)
+    };
+    until("all nodes measure about one copy", || {
+        // The only node of its zone stores every key.
+        let copy_bytes = metric(&nodes[0], "bytes");
+        let tolerated = copy_bytes * 4 / 5..copy_bytes * 6 / 5;
+        nodes.iter().all(|node| tolerated.contains(&metric(node, "used_bytes")))
+    });
+}
+
 /// Regression test: a cluster named the request id that it had generated as the reason.
 #[test]
 fn a_blocking_pop_is_refused_because_it_needs_a_strong_namespace() {

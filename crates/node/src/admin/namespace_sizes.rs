@@ -5,9 +5,10 @@ use crate::node::Inner;
 use kvorum_catalog::{Mode, Result};
 use kvorum_engine::Tree;
 use kvorum_execute::namespaces::{LocalShare, Namespace};
+use kvorum_model::SLOTS;
 
 /// The default replication factor of an available namespace.
-const COPIES: u64 = 3;
+const COPIES: u8 = 3;
 
 impl Inner {
     /// Updates the remaining space of each namespace that has a size limit, unless an evictor does that. Flushes a
@@ -46,9 +47,12 @@ impl Inner {
         }
 
         if namespace.id().mode() == Mode::Available {
-            let nodes = u64::from(cluster.available.nodes()).max(1);
-            let copies = namespace.settings().replication.map_or(COPIES, u64::from).min(nodes);
-            return LocalShare { absent_shards: Vec::new(), part: copies, whole: nodes };
+            let copies = namespace.settings().replication.unwrap_or(COPIES);
+            return match cluster.available.replicated_slots(copies) {
+                // A node that is being removed still has data, but no longer a share to extrapolate from.
+                0 => LocalShare::default(),
+                slots => LocalShare { absent_shards: Vec::new(), part: slots.into(), whole: SLOTS.into() },
+            };
         }
 
         let absent = namespace.shards().filter(|(id, _)| self.namespaces.read_replica(*id, |_| ()).is_none());

@@ -404,19 +404,21 @@ fn siblings_are_kept_if_the_namespace_is_configured_to_keep_them() {
             shadow: false,
             base: Some(first),
         };
-        let (one, other) = (entry(0, "apples"), entry(1, "pears"));
-        let (winner, sibling) = if one.version > other.version { (&one, &other) } else { (&other, &one) };
-        for (at, entry) in [(0, winner), (1, sibling)] {
-            let service = &world.node(at).inner.cluster.get().unwrap().available;
-            let operation = Operation::Write(entry.clone());
-            let wanted = ClientRequest {
+        let write = async |at: usize, entry: Entry| {
+            let request = ClientRequest {
                 namespace: made.id.id(),
                 key: "cart".into(),
-                operation,
+                operation: Operation::Write(entry),
                 ack: 3,
                 durability: None,
             };
-            service.coordinate(wanted).await.unwrap();
+            let service = &world.node(at).inner.cluster.get().unwrap().available;
+            service.coordinate(request).await.unwrap();
+        };
+        let (one, other) = (entry(0, "apples"), entry(1, "pears"));
+        let (winner, sibling) = if one.version > other.version { (&one, &other) } else { (&other, &one) };
+        for (at, entry) in [(0, winner), (1, sibling)] {
+            write(at, entry.clone()).await;
         }
         let text = |entry: &Entry| String::from_utf8_lossy(entry.value.as_ref().unwrap()).into_owned();
         assert_eq!(on(2, "GET cart").await, text(winner));
@@ -433,16 +435,7 @@ fn siblings_are_kept_if_the_namespace_is_configured_to_keep_them() {
         let base = on(2, "SETV cart seen").await.parse::<u64>().ok();
         let expired = Entry { base, expires_at: Some(1), ..entry(0, "expired") };
         for entry in [expired, Entry { base, ..entry(0, "winner") }] {
-            let service = &world.node(0).inner.cluster.get().unwrap().available;
-            let operation = Operation::Write(entry);
-            let wanted = ClientRequest {
-                namespace: made.id.id(),
-                key: "cart".into(),
-                operation,
-                ack: 3,
-                durability: None,
-            };
-            service.coordinate(wanted).await.unwrap();
+            write(0, entry).await;
         }
         assert_eq!(on(1, "GET cart").await, "winner");
         assert_eq!(on(1, "CONFLICTS cart").await, "Array([])");
