@@ -1,6 +1,8 @@
 //! `INFO`, as monitoring tools read it.
 
 use crate::client::{Client, start, start_in, start_with};
+use crate::cluster::Cluster;
+use kvorum_testkit::until;
 
 fn lines(client: &mut Client, words: &str) -> Vec<String> {
     client.call(words).split('|').skip(1).filter(|line| !line.is_empty()).map(str::to_owned).collect()
@@ -25,6 +27,23 @@ fn info_keyspace_counts_keys_and_not_versions() {
         lines(&mut client, "INFO namespaces"),
         ["# Namespaces", "namespace_entity:keys=1,expires=0,avg_ttl=0"]
     );
+}
+
+// Regression: only an `INFO` outside a transaction counted the keys, so one inside showed the last count, however old.
+#[test]
+fn info_in_a_transaction_counts_the_keys() {
+    let reports_the_key = |mut client: Client| {
+        client.script(&[("MULTI", "+OK|"), ("INFO keyspace", "+QUEUED|")]);
+        client.call("EXEC").contains("|db0:keys=1,")
+    };
+
+    let server = start();
+    assert_eq!(server.connect().call("SET a 1"), "+OK|");
+    assert!(reports_the_key(server.connect()));
+
+    let cluster = Cluster::new();
+    assert_eq!(cluster.connect(0).call("SET a 1"), "+OK|");
+    until("a node reports the key", || (0..3).any(|at| reports_the_key(cluster.connect(at))));
 }
 
 #[test]

@@ -111,6 +111,20 @@ fn pipelined_blocks_get_the_replies_and_events_of_a_single_node() {
     }
 }
 
+/// Regression test: a queued `SCRIPT LOAD` ran after the data commands, so `EVALSHA` behind it got `NOSCRIPT`.
+#[test]
+fn a_transaction_can_call_the_script_that_it_loads() {
+    const DIGEST: &str = "bc70ae583496ef68242126e5f723b4224435af02";
+    let server = start();
+    let cluster = Cluster::new();
+
+    for mut client in [server.connect(), cluster.connect(0), cluster.connect(1), cluster.connect(2)] {
+        client.script(&[("SET a 1", "+OK|"), ("SCRIPT FLUSH", "+OK|")]);
+        let commands = format!("MULTI, SCRIPT LOAD return(7), EVALSHA {DIGEST} 1 a, EXEC");
+        assert_eq!(pipeline(&mut client, &commands).pop().unwrap(), format!("*2|$40|{DIGEST}|:7|"));
+    }
+}
+
 /// Regression test: each node had a cache of its own, although a load balancer sends commands to any node.
 #[test]
 fn scripts_are_loaded_and_flushed_on_all_nodes() {

@@ -177,3 +177,15 @@ fn wait_reports_no_replicas_on_a_standalone_node() {
         ("EXEC", "*4|+OK|:0|*2|:1|:0|-ERR timeout is not an integer or out of range|"),
     ]);
 }
+
+// Regression: the session's copy of the settings, which still had no password, decided whether to show the new one.
+#[test]
+fn config_get_hides_a_password_that_its_transaction_has_set() {
+    let server = start();
+    server.connect().script(&[
+        ("MULTI", "+OK|"),
+        ("CONFIG SET requirepass secret", "+QUEUED|"),
+        ("CONFIG GET requirepass", "+QUEUED|"),
+        ("EXEC", "*2|+OK|*0|"),
+    ]);
+}

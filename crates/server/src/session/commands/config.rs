@@ -16,11 +16,12 @@ impl Session {
         };
 
         // Omit `requirepass` unless the server needs no password, because tools store the settings that they
-        // read.
-        let is_open = self.settings.requirepass.is_none() && self.shared.acl.table().is_open(&self.settings);
-        let is_shown = |entry: &&Entry| entry.name != EVENTS && (entry.name != PASSWORD || is_open);
-        let node_entries = configuration::TABLE.iter().filter(|entry| matches(entry.name)).filter(is_shown);
+        // read. The value itself decides, because the session's copy of the settings may be older.
+        let is_open = self.shared.acl.table().is_open(&self.settings);
+        let node_entries =
+            configuration::TABLE.iter().filter(|entry| matches(entry.name) && entry.name != EVENTS);
         let mut pairs: Vec<_> = node_entries.map(|entry| (entry.name, (entry.get)(&self.shared))).collect();
+        pairs.retain(|(name, value)| *name != PASSWORD || (is_open && value.is_empty()));
 
         for (name, value) in self.settings_of_namespaces().into_iter().filter(|(name, _)| matches(name)) {
             let index = pairs.iter().take_while(|(other, _)| *other < name).count();

@@ -6,6 +6,7 @@ use crate::observe::batch_times::BatchTimes;
 use crate::observe::pending_latencies::PendingLatencies;
 use crate::session::queue::Queued;
 use crate::session::{Queue, Session, waits_for_replicas};
+use crate::status::info;
 use bytes::Bytes;
 use kvorum_model::{Args, ErrorReply, Publication, Reply, Run, SessionCommand};
 use kvorum_node::{
@@ -40,6 +41,14 @@ where
     session.client.progress.set_batch(&requests);
     session.client.progress.activity.advance();
 
+    // `EVALSHA` runs with the data commands, so it needs its script before `SCRIPT LOAD` has its turn. That command then
+    // reports any error.
+    for (queued, words) in queue.commands.iter().zip(&words) {
+        if queued.denied.is_none() && matches!(queued.spec.run, Run::Session(SessionCommand::ScriptLoad)) {
+            let _ = shared.node.load_script(Args::new(words).at(2));
+        }
+    }
+
     // A queued `WAIT` or `WAITAOF` reports which replicas had the connection's writes before the transaction.
     let held =
         if queue.asks_for_replicas() { shared.node.held_now(&session.node).await } else { Held::default() };
@@ -48,6 +57,7 @@ where
         for (command, words) in
             queue.commands.iter().zip(&words).filter(|(queued, _)| queued.denied.is_none())
         {
+            info::prepare(&shared, command.spec, Args::new(words)).await;
             scripts_of_nodes::repeat(&shared, command.spec, Args::new(words)).await;
         }
     }
