@@ -26,10 +26,10 @@ pub(crate) fn check(fs: &dyn Fs, path: &Path, log_dir: &Path, is_used: bool) -> 
     let is_foreign = match (read_id(fs, &id_file)?, read_id(fs, &owner_file)?) {
         (Some(id), Some(owner)) => id != owner,
         (None, Some(_)) => is_used,
-        (Some(_), None) if !is_used => {
-            let expected =
-                "the log that this store has written to a separate directory (see the setting wal_dir)";
-            return Err(Error::damaged(log_dir, 0, expected, "an empty log"));
+        (Some(_), None) if !is_used => return Err(missing_log(log_dir, "an empty log")),
+        (Some(_), None) if is_default_log(fs, path, log_dir) => {
+            let found = "an older log (if you have moved the current one here, also move the file OWNER)";
+            return Err(missing_log(log_dir, found));
         }
         (Some(_), None) if is_default_log_of_other_store(fs, path, log_dir)? => {
             return Err(foreign_log(path, log_dir, &id_file));
@@ -44,17 +44,28 @@ pub(crate) fn has_owner(fs: &dyn Fs, log_dir: &Path) -> Result<bool> {
     Ok(read_id(fs, &log_dir.join(IN_LOG))?.is_some())
 }
 
+/// Returns whether `log_dir` is where the store in `path` keeps its log by default.
+fn is_default_log(fs: &dyn Fs, path: &Path, log_dir: &Path) -> bool {
+    let default = Settings::default().log_dir(path);
+    default == log_dir || fs.is_same_dir(&default, log_dir)
+}
+
 /// Returns whether `log_dir` is where another store than the one in `path` keeps its log by default. Such a log has no
 /// owner file.
 fn is_default_log_of_other_store(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Result<bool> {
     let Some(parent) = log_dir.parent() else { return Ok(false) };
-    let defaults = Settings::default();
-    if defaults.log_dir(parent) != log_dir || fs.is_same_dir(&defaults.log_dir(path), log_dir) {
+    if Settings::default().log_dir(parent) != log_dir || is_default_log(fs, path, log_dir) {
         return Ok(false);
     }
 
     let manifest = parent.join("CURRENT");
     fs.exists(&manifest).map_err(|e| Error::io("look for", &manifest, e))
+}
+
+/// Returns the error for a store whose log is in another directory.
+fn missing_log(log_dir: &Path, found: &str) -> Error {
+    let expected = "the log that this store has written to a separate directory (see the setting wal_dir)";
+    Error::damaged(log_dir, 0, expected, found)
 }
 
 /// Returns the error for another store's log. `objection` is the file without which the log would be accepted.
@@ -68,9 +79,13 @@ fn foreign_log(path: &Path, log_dir: &Path, objection: &Path) -> Error {
     ))
 }
 
-/// Records that the log belongs to the store, unless that is already recorded.
+/// Records that a log in a separate directory belongs to the store, unless that is already recorded.
 pub(crate) fn claim(parts: &Parts, path: &Path, log_dir: &Path, is_used: bool) -> Result<()> {
     let fs = &*parts.fs;
+    if is_default_log(fs, path, log_dir) {
+        return Ok(());
+    }
+
     let id_file = path.join(IN_STORE);
     let owner_file = log_dir.join(IN_LOG);
     let id = read_id(fs, &id_file)?.unwrap_or_else(|| new_id(parts, path));

@@ -3,6 +3,42 @@
 use crate::administration::stop;
 use crate::backup::{kvorum, refused};
 use crate::process::{ANY_PORTS, Node, Reply, run};
+use std::path::Path;
+
+fn copy_files(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).unwrap();
+    for file in std::fs::read_dir(from).unwrap() {
+        let file = file.unwrap();
+        std::fs::copy(file.path(), to.join(file.file_name())).unwrap();
+    }
+}
+
+/// Regression test: a log without an owner was accepted if it had records, so the writes in the copy were lost.
+#[test]
+fn a_store_does_not_start_from_the_original_of_a_copied_log() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("data");
+    let log = folder.path().join("log");
+
+    let node = Node::start(&data, &[]);
+    assert_eq!(node.connect().call(&["SET", "k", "old"]), Reply::ok());
+    stop(node);
+
+    copy_files(&data.join("wal"), &log);
+    let node = Node::start(&data, &["--wal-dir", log.to_str().unwrap()]);
+    assert_eq!(node.connect().call(&["SET", "k", "new"]), Reply::ok());
+    node.kill();
+
+    let output = run(kvorum(&["check"]).arg(&data));
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(!output.status.success() && report.contains("wal_dir"), "{report}");
+    let error = refused(&run(kvorum(&[]).arg("--data").arg(&data).args(ANY_PORTS)));
+    assert!(error.contains("wal_dir"), "{error}");
+
+    std::fs::remove_dir_all(data.join("wal")).unwrap();
+    std::fs::rename(&log, data.join("wal")).unwrap();
+    assert_eq!(Node::start(&data, &[]).connect().call(&["GET", "k"]), Reply::bulk("new"));
+}
 
 /// Regression test: before its first flush or clean shutdown, nothing showed a store that its log was missing.
 #[test]
@@ -130,7 +166,7 @@ fn a_salvage_with_a_wrong_log_directory_fails() {
 fn the_check_accepts_each_log_with_which_the_store_starts() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
-    let check = |log: &std::path::Path| {
+    let check = |log: &Path| {
         let output = run(&mut kvorum(&["check", data.to_str().unwrap(), "--wal-dir", log.to_str().unwrap()]));
         assert!(output.status.success(), "{output:?}");
     };
@@ -144,11 +180,7 @@ fn the_check_accepts_each_log_with_which_the_store_starts() {
     check(&data.join("../data/wal"));
 
     let copy = folder.path().join("copy");
-    std::fs::create_dir(&copy).unwrap();
-    for file in std::fs::read_dir(data.join("wal")).unwrap() {
-        let file = file.unwrap();
-        std::fs::copy(file.path(), copy.join(file.file_name())).unwrap();
-    }
+    copy_files(&data.join("wal"), &copy);
     write(&["--wal-dir", copy.to_str().unwrap()]);
     check(&copy);
 
