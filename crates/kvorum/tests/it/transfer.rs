@@ -135,6 +135,16 @@ fn text_after_a_closing_quote_is_rejected() {
     assert_eq!(rig.call("MGET 1 2 3"), Reply::Array(expected));
 }
 
+/// Regression test: the manifest was looked for only under the name that belongs to a numbered part.
+#[test]
+fn a_base_file_from_before_redis_7_is_refused_if_its_manifest_lists_more() {
+    let rig = Rig::new();
+    rig.write("a.aof", encode(&["SET", "n", "1"]));
+    rig.write("a.aof.1.incr.aof", encode(&["INCR", "n"]));
+    rig.write("a.aof.manifest", "file a.aof seq 1 type b\nfile a.aof.1.incr.aof seq 1 type i\n");
+    rig.expect("import a.aof", 1, "import a.aof.manifest");
+}
+
 /// Regression test: an incremental file was replayed without its base.
 #[test]
 fn one_part_of_an_append_only_file_is_refused() {

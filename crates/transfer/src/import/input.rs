@@ -202,15 +202,21 @@ fn is_manifest(path: &Path) -> bool {
 
 /// Fails if a manifest in the same directory lists the file with others, without which its values are wrong.
 fn refuse_part_of_log(path: &Path) -> Result<()> {
-    // Redis names the parts NAME.NUMBER.base.rdb and NAME.NUMBER.incr.aof, and the manifest NAME.manifest.
-    let manifest = path.with_extension("").with_extension("").with_extension("manifest");
-    let parts = append_only_files(&manifest).unwrap_or_default();
-    if parts.len() > 1 && parts.iter().any(|part| part == path) {
-        fail!(
-            "{} is only one part of an append-only file: import {}, or copy the part to another directory",
-            path.display(),
-            manifest.display()
-        );
+    // Redis names the manifest NAME.manifest, and the parts NAME.NUMBER.base.rdb and NAME.NUMBER.incr.aof. A base
+    // that was written before Redis 7 keeps the name NAME.
+    let of_numbered_part = path.with_extension("").with_extension("").with_extension("manifest");
+    let mut of_old_base = path.as_os_str().to_owned();
+    of_old_base.push(".manifest");
+
+    for manifest in [of_numbered_part, of_old_base.into()] {
+        let parts = append_only_files(&manifest).unwrap_or_default();
+        if parts.len() > 1 && parts.iter().any(|part| part == path) {
+            fail!(
+                "{} is only one part of an append-only file: import {}, or copy the part to another directory",
+                path.display(),
+                manifest.display()
+            );
+        }
     }
     Ok(())
 }
