@@ -187,12 +187,26 @@ fn conclude(
 /// notifications nor a refused command show whether the libraries are complete.
 fn copy_libraries(migration: &mut Migration<'_>) -> Attempt<()> {
     let Migration { target, primaries, findings, .. } = migration;
-    if target.options.from.is_none() {
-        target.replace_libraries(&primaries[0].ask(libraries)?)?;
-        for text in std::mem::take(&mut target.loader.outcome).rejected {
-            findings
-                .note_unsupported(text + " (if the target has an obsolete library, delete that one there)");
+    if target.options.from.is_some() {
+        return Ok(());
+    }
+
+    // Each primary of a Redis Cluster has libraries of its own, although usually the same ones.
+    let mut codes = Vec::new();
+    for primary in primaries.iter_mut() {
+        for code in primary.ask(libraries)? {
+            if !codes.contains(&code) {
+                codes.push(code);
+            }
         }
+    }
+
+    // The last one that is loaded stays, so the first primary decides if a library differs between them.
+    codes.reverse();
+    target.replace_libraries(&codes)?;
+
+    for text in std::mem::take(&mut target.loader.outcome).rejected {
+        findings.note_unsupported(text + " (if the target has an obsolete library, delete that one there)");
     }
     Ok(())
 }

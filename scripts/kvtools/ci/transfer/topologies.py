@@ -105,10 +105,12 @@ def survive(rig: Rig, servers: list[Client], words: list[str], fail_over: Callab
     assert "and corrected 0" in report, "the comparison has hidden a fault of the replay"
     # Sentinels close all connections of a server that they reconfigure.
     servers[1:] = [Client(server.address) for server in servers[1:]]
-    expected: dict[Any, Any] = {}
+    expected: dict[Any, Any] = {"libraries": []}
     for server in servers[1:]:
         if server("ROLE")[0] == b"master":
-            expected |= contents(server, [0])
+            found = contents(server, [0])
+            libraries = sorted(expected["libraries"] + found["libraries"])
+            expected |= found | {"libraries": libraries}
     assert_contents(rig.target(), expected)
     return process
 
@@ -182,6 +184,9 @@ def from_cluster(rig: Rig) -> None:
     words, target = ["migrate", f"redis://{servers[1].address}"], rig.target()
     for server, queue in zip(servers, QUEUES):
         server("SET", f"{queue}old", 1)
+        # Regression: the switch deleted the libraries that the first primary lacked.
+        name = queue.strip("{}")
+        server("FUNCTION", "LOAD", f"#!lua name={name}\nredis.register_function('{name}', function() return 1 end)")
     process = rig.start(*words)
     until("all primaries are copied", 120, lambda: "following" in rig.log())
     servers[2]("FLUSHALL")
