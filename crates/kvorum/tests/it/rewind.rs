@@ -422,6 +422,29 @@ fn a_killed_rewind_is_completed_by_the_flags_that_it_has_printed() {
     assert_eq!(rig.contents(), contents);
 }
 
+/// Regression test: only commands were retried, so a rewind ended when a connection for its next step failed.
+#[test]
+fn a_rewind_continues_if_a_later_connection_fails_while_it_is_opened() {
+    let mut rig = Rig::with_history();
+    rig.run("SET key good");
+    let to = rig.cursor();
+    rig.run("SET key bad");
+
+    // Each connection begins with `PING`.
+    let mut connections = 0;
+    let proxy = Proxy::start(rig.node.resp, move |words| {
+        if words != ["PING"] {
+            return Action::Forward;
+        }
+        connections += 1;
+        if connections % 2 == 0 { Action::Disconnect } else { Action::Forward }
+    });
+    rig.address = proxy.address;
+
+    rig.rewind(&format!("--to {to} --yes"), 0, "restored 1");
+    assert_eq!(rig.run("GET key"), "good");
+}
+
 #[test]
 fn a_short_history_is_lengthened_only_while_keys_are_written() {
     let mut rig = Rig::with_history();

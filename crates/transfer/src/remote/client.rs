@@ -9,6 +9,7 @@ use crate::error::{Context as _, Error, Result, fail, printable};
 use crate::moment::Moment;
 use crate::reply::Reply;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// How long a server may be unavailable before the transfer stops.
@@ -71,14 +72,16 @@ pub(crate) struct Usage {
 }
 
 impl Client {
-    /// Connects without retrying, so that a wrong address is reported at once.
+    /// Connects to a server. The first connection to an endpoint is not retried, so that a wrong address is reported at
+    /// once. A later one is retried by the client's first command.
     pub(crate) fn connect(endpoint: &Endpoint) -> Result<Client> {
-        Ok(Client {
-            endpoint: endpoint.clone(),
-            connection: Some(Connection::open(endpoint)?),
-            past: None,
-            retries: true,
-        })
+        let connection = match Connection::open(endpoint) {
+            Err(Error::Transient(_)) if endpoint.was_reached.load(Relaxed) => None,
+            opened => Some(opened?),
+        };
+
+        endpoint.was_reached.store(true, Relaxed);
+        Ok(Client { endpoint: endpoint.clone(), connection, past: None, retries: true })
     }
 
     /// Connects for a caller that turns to another server if this one fails or is silent for `timeout`.

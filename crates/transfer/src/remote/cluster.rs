@@ -44,7 +44,7 @@ impl Primary {
 
 /// Returns the endpoint of another node, with the login and the certificates of `seed`.
 pub(crate) fn node_at(seed: &Endpoint, address: &str) -> Endpoint {
-    Endpoint { address: address.to_owned(), ..seed.clone() }
+    Endpoint { address: address.to_owned(), was_reached: Default::default(), ..seed.clone() }
 }
 
 /// Returns the line of `CLUSTER NODES` in which the node of `client` describes itself.

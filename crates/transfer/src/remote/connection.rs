@@ -10,6 +10,7 @@ use crate::reply::Reply;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,12 +41,21 @@ pub struct Endpoint {
     pub tls: Option<Handshake>,
     /// The rate of requests, which the clones of this endpoint share.
     pub pace: Pace,
+    /// Whether a client has connected through this endpoint or a clone of it, which shows that the address is right.
+    pub was_reached: Arc<AtomicBool>,
 }
 
 impl Endpoint {
     /// Describes a server without a password or TLS.
     pub fn new(address: impl Into<String>) -> Endpoint {
-        Endpoint { address: address.into(), user: None, password: None, tls: None, pace: Pace::default() }
+        Endpoint {
+            address: address.into(),
+            user: None,
+            password: None,
+            tls: None,
+            pace: Pace::default(),
+            was_reached: Arc::default(),
+        }
     }
 
     /// Opens a stream without logging in, and also returns the socket under it. `timeout` applies to each step.
