@@ -163,6 +163,9 @@ pub(crate) struct LimitCeilings {
 }
 
 impl ServerSettings {
+    /// The longest `timeout`, as in Redis.
+    pub const TIMEOUT_SECONDS_MAX: u64 = i32::MAX as u64;
+
     /// Returns the users file, unless the program generates it.
     pub(crate) fn editable_users_file(&self) -> Option<&PathBuf> {
         if self.has_users_in_configuration { None } else { self.users_file.as_ref() }

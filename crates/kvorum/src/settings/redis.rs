@@ -51,7 +51,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     translated("port bind", "resp", "As in Redis. The default is port 6379 of all addresses."),
     copied("unixsocket", "unix_socket"),
     translated("unixsocketperm", "unix_socket_permissions", "As in Redis, but the default is 700."),
-    copied("requirepass", "requirepass"),
+    Row { note: "The password of the user `default`.", ..copied("requirepass", "requirepass") },
     copied("protected-mode", "protected_mode"),
     copied("aclfile", "users_file"),
     translated(
@@ -63,7 +63,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
         note: "As in Redis, but a value above 1,000,000 is an error.",
         ..copied("maxclients", "max_clients")
     },
-    Row { note: "As in Redis, but a value above 365 days is an error.", ..copied("timeout", "timeout") },
+    copied("timeout", "timeout"),
     translated("tls-port", "resp", "Needs `port 0`, because Kvorum cannot serve both ports."),
     translated("tls-cert-file", "tls_certificate", "The certificate of the server."),
     translated(
@@ -75,7 +75,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     translated(
         "tls-auth-clients",
         "tls_clients",
-        "As in Redis, but a client certificate must be of X.509 version 3 and not marked `CA:TRUE`.",
+        "As in Redis, but a client certificate must be of X.509 version 3, have a [supported key type](../operations/tls.md#supported-certificates) and not be marked `CA:TRUE`.",
     ),
     translated(
         "tls-auth-clients-user",
@@ -111,7 +111,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     translated(
         "include logfile pidfile daemonize supervised",
         "",
-        "As in Redis, but the only wildcard of `include` is one `*` in the file name, the default log goes to standard error, `pidfile` has no default, and only systemd is notified.",
+        "As in Redis, but the only wildcard of `include` is one `*` in the file name, its directory must exist, the default log goes to standard error, `pidfile` has no default, and only systemd is notified.",
     ),
     refused(
         "replicaof slaveof",
@@ -136,7 +136,11 @@ pub(crate) const DIRECTIVES: &[Row] = &[
         "Deny the command with an ACL rule, as in `user default on >PASSWORD ~* &* +@all -flushall`.",
     ),
     refused("acl-pubsub-default", "resetchannels", "Add the rule `&*` to the users who need all channels."),
-    refused("unixsocketgroup", "", "Put the socket into a directory of that group, with the setgid bit."),
+    refused(
+        "unixsocketgroup",
+        "",
+        "Put the socket into a directory of that group, with the setgid bit, and set `unixsocketperm 770`.",
+    ),
     refused("tls-ca-cert-dir", "", "Put these certificates into the file named by `tls-ca-cert-file`."),
     refused("tls-key-file-pass", "", "The key must not be encrypted."),
     refused("tls-ciphers tls-ciphersuites", "", "The ciphers cannot be chosen."),

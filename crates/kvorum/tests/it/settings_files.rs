@@ -31,6 +31,25 @@ fn files_are_read_in_the_encodings_of_common_editors() {
     }
 }
 
+/// Regression test: `CONFIG SET` accepted a longer timeout than the file did, so the node did not start again.
+#[test]
+fn the_longest_timeout_that_config_set_accepts_can_be_saved() {
+    let folder = tempfile::tempdir().unwrap();
+    let config = folder.path().join("kvorum.toml");
+    fs::write(&config, "").unwrap();
+    let start = || Node::start(&folder.path().join("data"), &["--config", config.to_str().unwrap()]);
+
+    let node = start();
+    let mut client = node.connect();
+    assert!(matches!(client.call(&["CONFIG", "SET", "timeout", "2147483648"]), Reply::Error(_)));
+    assert_eq!(client.call(&["CONFIG", "SET", "timeout", "2147483647"]), Reply::ok());
+    assert_eq!(client.call(&["CONFIG", "REWRITE"]), Reply::ok());
+    node.kill();
+
+    let saved = start().connect().call(&["CONFIG", "GET", "timeout"]);
+    assert_eq!(saved, Reply::Array(vec![Reply::bulk("timeout"), Reply::bulk("2147483647")]));
+}
+
 #[test]
 fn the_password_file_is_reloaded() {
     let folder = tempfile::tempdir().unwrap();

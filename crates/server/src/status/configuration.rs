@@ -224,8 +224,11 @@ pub(crate) const TABLE: &[Entry] = &[
         "timeout",
         |shared| shared.settings().timeout_seconds.to_string(),
         |settings, text| {
-            settings.timeout_seconds =
-                text.parse().map_err(|_| "argument couldn't be parsed into an integer")?;
+            let seconds = text.parse().map_err(|_| "argument couldn't be parsed into an integer")?;
+            if seconds > ServerSettings::TIMEOUT_SECONDS_MAX {
+                return Err(format!("argument must be at most {}", ServerSettings::TIMEOUT_SECONDS_MAX));
+            }
+            settings.timeout_seconds = seconds;
             Ok(None)
         },
     ),
