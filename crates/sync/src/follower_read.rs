@@ -95,7 +95,8 @@ impl FollowerReads {
         self.freshen(core);
     }
 
-    fn freshen(&mut self, core: &Core) {
+    /// Advances the time at which the data was current, if the applied index has reached the confirmed commit index.
+    pub(crate) fn freshen(&mut self, core: &Core) {
         if let Some((sent, commit_index)) = self.confirmed
             && commit_index <= core.log.applied.op
         {

@@ -386,6 +386,7 @@ impl Replica {
             if upto.epoch() == self.core.log.epoch {
                 self.core.log.trim(upto.serial());
             }
+            self.reads.freshen(&self.core);
             if !self.reads.is_empty() {
                 self.reads.release_ready(&self.core, out);
             }

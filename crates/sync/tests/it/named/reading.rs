@@ -180,3 +180,22 @@ fn a_read_reply_from_before_a_restart_is_ignored() {
     group.input(3, Input::Message { from: store(1), message: Message::ReadAnswer(Box::new(late)) });
     assert!(group.reported(3).is_empty(), "the second read has no answer yet");
 }
+
+/// Regression test: the age was updated only when the leader's reply arrived, or while other reads were waiting. Under
+/// writes the reply is usually ahead of the follower, so the age kept growing.
+#[test]
+fn the_age_of_stale_reads_is_updated_when_the_follower_reaches_the_commit_index() {
+    let mut group = Group::led(&config());
+    group.cut_off(3);
+    let committed = group.propose(1, &[]).unwrap();
+    group.run();
+
+    let sent = group.now;
+    let message = Message::CommitIndexAt { epoch: epoch(1), sent, committed };
+    group.input(3, Input::Message { from: store(1), message });
+    assert_eq!(group.replica(3).stale_view(sent).unwrap().1, None);
+
+    group.heal();
+    group.settle();
+    assert_eq!(group.replica(3).stale_view(sent), Some((committed, Some(0))));
+}
