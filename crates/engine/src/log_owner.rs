@@ -1,7 +1,9 @@
 //! Ties a log in a separate directory to its store.
 //!
 //! The records of a log do not name their store, so a store would replay another one's log, or start without its
-//! own. Both directories therefore have a file with the same id. Releases up to 0.4.0 ignore these files.
+//! own. Both directories therefore have a file with the same id. A copy of the log has that id too, so they also count
+//! how often the store has been opened, which shows that a copy has fallen behind. Releases up to 0.4.0 ignore these
+//! files.
 
 use crate::error::{Error, Result};
 use crate::fs::{Fs, replace_file};
@@ -15,6 +17,10 @@ const IN_STORE: &str = "LOG_ID";
 /// The file in the log's directory, which may be the same one.
 const IN_LOG: &str = "OWNER";
 
+/// The files that count how often the store has been opened, in its own directory and in that of the log.
+const OPENINGS_IN_STORE: &str = "LOG_OPENINGS";
+const OPENINGS_IN_LOG: &str = "OPENINGS";
+
 const FILE_BYTES_MAX: u64 = 1 << 10;
 
 /// Fails if the log belongs to another store, or if the store's log is elsewhere. `is_used` says whether the log has
@@ -26,17 +32,29 @@ pub(crate) fn check(fs: &dyn Fs, path: &Path, log_dir: &Path, is_used: bool) -> 
     let is_foreign = match (read_id(fs, &id_file)?, read_id(fs, &owner_file)?) {
         (Some(id), Some(owner)) => id != owner,
         (None, Some(_)) => is_used,
-        (Some(_), None) if !is_used => return Err(missing_log(log_dir, "an empty log")),
-        (Some(_), None) if is_default_log(fs, path, log_dir) => {
-            let found = "an older log (if you have moved the current one here, also move the file OWNER)";
-            return Err(missing_log(log_dir, found));
+        (Some(_), None) if !is_used => {
+            let expected =
+                "the log that this store has written to a separate directory (see the setting wal_dir)";
+            return Err(Error::damaged(log_dir, 0, expected, "an empty log"));
         }
         (Some(_), None) if is_default_log_of_other_store(fs, path, log_dir)? => {
             return Err(foreign_log(path, log_dir, &id_file));
         }
         (_, None) => false,
     };
-    if is_foreign { Err(foreign_log(path, log_dir, &owner_file)) } else { Ok(()) }
+    if is_foreign {
+        return Err(foreign_log(path, log_dir, &owner_file));
+    }
+
+    // The log's count is the higher one after a crash between the two writes, and beside an older copy of the store.
+    let in_store = path.join(OPENINGS_IN_STORE);
+    if read_count(fs, &log_dir.join(OPENINGS_IN_LOG))? < read_count(fs, &in_store)? {
+        let expected = "the log with which this store was last opened (see the setting wal_dir)";
+        let found =
+            format!("an older one. If you are sure that it is complete, delete {}", in_store.display());
+        return Err(Error::damaged(log_dir, 0, expected, found));
+    }
+    Ok(())
 }
 
 /// Returns whether some store has claimed the log. [`check`] then finds out whether it is the right one.
@@ -44,28 +62,17 @@ pub(crate) fn has_owner(fs: &dyn Fs, log_dir: &Path) -> Result<bool> {
     Ok(read_id(fs, &log_dir.join(IN_LOG))?.is_some())
 }
 
-/// Returns whether `log_dir` is where the store in `path` keeps its log by default.
-fn is_default_log(fs: &dyn Fs, path: &Path, log_dir: &Path) -> bool {
-    let default = Settings::default().log_dir(path);
-    default == log_dir || fs.is_same_dir(&default, log_dir)
-}
-
 /// Returns whether `log_dir` is where another store than the one in `path` keeps its log by default. Such a log has no
 /// owner file.
 fn is_default_log_of_other_store(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Result<bool> {
     let Some(parent) = log_dir.parent() else { return Ok(false) };
-    if Settings::default().log_dir(parent) != log_dir || is_default_log(fs, path, log_dir) {
+    let defaults = Settings::default();
+    if defaults.log_dir(parent) != log_dir || fs.is_same_dir(&defaults.log_dir(path), log_dir) {
         return Ok(false);
     }
 
     let manifest = parent.join("CURRENT");
     fs.exists(&manifest).map_err(|e| Error::io("look for", &manifest, e))
-}
-
-/// Returns the error for a store whose log is in another directory.
-fn missing_log(log_dir: &Path, found: &str) -> Error {
-    let expected = "the log that this store has written to a separate directory (see the setting wal_dir)";
-    Error::damaged(log_dir, 0, expected, found)
 }
 
 /// Returns the error for another store's log. `objection` is the file without which the log would be accepted.
@@ -79,13 +86,9 @@ fn foreign_log(path: &Path, log_dir: &Path, objection: &Path) -> Error {
     ))
 }
 
-/// Records that a log in a separate directory belongs to the store, unless that is already recorded.
+/// Records that the log belongs to the store, unless that is already recorded.
 pub(crate) fn claim(parts: &Parts, path: &Path, log_dir: &Path, is_used: bool) -> Result<()> {
     let fs = &*parts.fs;
-    if is_default_log(fs, path, log_dir) {
-        return Ok(());
-    }
-
     let id_file = path.join(IN_STORE);
     let owner_file = log_dir.join(IN_LOG);
     let id = read_id(fs, &id_file)?.unwrap_or_else(|| new_id(parts, path));
@@ -98,6 +101,27 @@ pub(crate) fn claim(parts: &Parts, path: &Path, log_dir: &Path, is_used: bool) -
         }
     }
     Ok(())
+}
+
+/// Counts an opening of the store, if it has ever claimed a log. Copies of the log that were made earlier are refused
+/// from now on.
+pub(crate) fn count_opening(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Result<()> {
+    if read_id(fs, &path.join(IN_STORE))?.is_none() {
+        return Ok(());
+    }
+
+    let in_log = log_dir.join(OPENINGS_IN_LOG);
+    let count = read_count(fs, &in_log)?.saturating_add(1);
+    for file in [in_log, path.join(OPENINGS_IN_STORE)] {
+        replace_file(fs, &file, format!("{count}\n").as_bytes())?;
+    }
+    Ok(())
+}
+
+/// Returns the number in a file, or 0 if there is none.
+fn read_count(fs: &dyn Fs, file: &Path) -> Result<u64> {
+    let text = read_id(fs, file)?.unwrap_or_default();
+    Ok(String::from_utf8_lossy(&text).trim().parse().unwrap_or(0))
 }
 
 /// Returns an id that differs between stores. It only has to detect mistakes, so it need not be unpredictable.

@@ -176,6 +176,9 @@ fn describe_log(shared: &Shared, log_dir: &Path, is_used: bool) -> Result<()> {
     {
         tracing::warn!("cannot record which store the log belongs to: {error}");
     }
+    if let Err(error) = log_owner::count_opening(&*shared.parts.fs, &shared.path, log_dir) {
+        tracing::warn!("cannot record which copy of the log is the current one: {error}");
+    }
 
     if shared.settings.wal_retention == WalRetention::All {
         // A crash may have occurred between a change of tree names and the update of the catalog.

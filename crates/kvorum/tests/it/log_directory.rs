@@ -6,38 +6,44 @@ use crate::process::{ANY_PORTS, Node, Reply, run};
 use std::path::Path;
 
 fn copy_files(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for file in std::fs::read_dir(from).unwrap() {
-        let file = file.unwrap();
-        std::fs::copy(file.path(), to.join(file.file_name())).unwrap();
+    std::fs::create_dir_all(to).expect("a directory");
+    for file in std::fs::read_dir(from).expect("a list") {
+        let file = file.expect("an entry");
+        std::fs::copy(file.path(), to.join(file.file_name())).expect("a copy");
     }
 }
 
-/// Regression test: a log without an owner was accepted if it had records, so the writes in the copy were lost.
+/// Regression test: nothing showed which of two copies of a log was in use, so the writes in that one were lost.
 #[test]
 fn a_store_does_not_start_from_the_original_of_a_copied_log() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
-    let log = folder.path().join("log");
+    let default = data.join("wal");
+    let logs = [default.clone(), folder.path().join("first"), folder.path().join("second"), default.clone()];
+    let flags =
+        |log: &Path| if log == default { Vec::new() } else { vec![format!("--wal-dir={}", log.display())] };
+    let start = |log: &Path| Node::start(&data, &Vec::from_iter(flags(log).iter().map(String::as_str)));
 
-    let node = Node::start(&data, &[]);
-    assert_eq!(node.connect().call(&["SET", "k", "old"]), Reply::ok());
+    let node = start(&default);
+    assert_eq!(node.connect().call(&["SET", "k", "0"]), Reply::ok());
     stop(node);
 
-    copy_files(&data.join("wal"), &log);
-    let node = Node::start(&data, &["--wal-dir", log.to_str().unwrap()]);
-    assert_eq!(node.connect().call(&["SET", "k", "new"]), Reply::ok());
-    node.kill();
+    for (count, pair) in (1..).zip(logs.windows(2)) {
+        let [original, copy] = pair else { unreachable!() };
+        let _ = std::fs::remove_dir_all(copy);
+        copy_files(original, copy);
+        let node = start(copy);
+        assert_eq!(node.connect().call(&["INCR", "k"]), Reply::Integer(count));
+        node.kill();
 
-    let output = run(kvorum(&["check"]).arg(&data));
-    let report = String::from_utf8_lossy(&output.stdout);
-    assert!(!output.status.success() && report.contains("wal_dir"), "{report}");
-    let error = refused(&run(kvorum(&[]).arg("--data").arg(&data).args(ANY_PORTS)));
-    assert!(error.contains("wal_dir"), "{error}");
+        let output = run(kvorum(&["check"]).arg(&data).args(flags(original)));
+        let report = String::from_utf8_lossy(&output.stdout);
+        assert!(!output.status.success() && report.contains("wal_dir"), "{output:?}");
+        let error = refused(&run(kvorum(&[]).arg("--data").arg(&data).args(flags(original)).args(ANY_PORTS)));
+        assert!(error.contains("wal_dir"), "{error}");
 
-    std::fs::remove_dir_all(data.join("wal")).unwrap();
-    std::fs::rename(&log, data.join("wal")).unwrap();
-    assert_eq!(Node::start(&data, &[]).connect().call(&["GET", "k"]), Reply::bulk("new"));
+        stop(start(copy));
+    }
 }
 
 /// Regression test: before its first flush or clean shutdown, nothing showed a store that its log was missing.
