@@ -10,7 +10,7 @@ use crate::clock;
 use crate::data::record::describe_key;
 use crate::error::Result;
 use crate::remote::indexes::copy_indexes;
-use crate::remote::scan::libraries;
+use crate::remote::scan::{libraries, merge_libraries};
 use crate::state::open_at;
 use std::io::Write as _;
 use std::time::Duration;
@@ -191,19 +191,11 @@ fn copy_libraries(migration: &mut Migration<'_>) -> Attempt<()> {
         return Ok(());
     }
 
-    // Each primary of a Redis Cluster has libraries of its own, although usually the same ones.
-    let mut codes = Vec::new();
-    for primary in primaries.iter_mut() {
-        for code in primary.ask(libraries)? {
-            if !codes.contains(&code) {
-                codes.push(code);
-            }
-        }
+    let mut lists = Vec::new();
+    for primary in primaries {
+        lists.push(primary.ask(libraries)?);
     }
-
-    // The last one that is loaded stays, so the first primary decides if a library differs between them.
-    codes.reverse();
-    target.replace_libraries(&codes)?;
+    target.replace_libraries(&merge_libraries(&lists))?;
 
     for text in std::mem::take(&mut target.loader.outcome).rejected {
         findings.note_unsupported(text + " (if the target has an obsolete library, delete that one there)");

@@ -10,6 +10,7 @@ use crate::remote::fetch::Fetcher;
 use crate::remote::hold::{hold, release, require_empty};
 use crate::remote::loader::Loader;
 use crate::remote::replay::stored_offset;
+use crate::remote::scan::library_name;
 use crate::remote::scan::{KeyCursor, server_id};
 use crate::report::{Counts, Observer};
 use crate::state::StateFile;
@@ -264,9 +265,4 @@ impl<'t> Target<'t> {
         self.state.bookmark = Default::default();
         self.save()
     }
-}
-
-fn library_name(code: &[u8]) -> Option<String> {
-    let header = std::str::from_utf8(code.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?).ok()?;
-    header.split_whitespace().find_map(|word| word.strip_prefix("name=")).map(str::to_owned)
 }

@@ -216,7 +216,8 @@ impl ClusterScan {
     /// Returns the primaries with their slots, according to the seed or else to the first known primary that answers.
     fn list_owners(&mut self, seed: &Endpoint) -> Result<BTreeMap<String, Slots>> {
         let ask = |node: &Endpoint| owners(&mut Client::connect(node)?);
-        let mut listed = ask(seed);
+        // A new endpoint fails at once if its node is down, instead of being retried.
+        let mut listed = ask(&node_at(seed, &seed.address));
         for address in &self.primaries {
             if matches!(listed, Err(Error::Transient(_))) {
                 listed = ask(&node_at(seed, address));

@@ -15,7 +15,7 @@ use crate::moment::{Moment, When};
 use crate::reply::Reply;
 use kvorum_model::rdb::{open_payload, seal_payload};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 #[derive(Clone, Copy, Default)]
 pub(crate) struct ScanOptions<'o> {
@@ -268,7 +268,15 @@ impl Scanner {
 
     fn read_libraries(&mut self, sink: Sink<'_>) -> Result<()> {
         // Libraries have no history, and the scan's own client may read the past.
-        for code in libraries(&mut Client::connect(&self.seed)?)? {
+        let mut client = Client::connect(&self.seed)?;
+        let mut lists = vec![libraries(&mut client)?];
+        if self.position.cluster.is_some() {
+            for address in owners(&mut client)?.keys() {
+                lists.push(libraries(&mut Client::connect(&node_at(&self.seed, address))?)?);
+            }
+        }
+
+        for code in merge_libraries(&lists) {
             sink(Item::Library(code))?;
         }
         Ok(())
@@ -288,6 +296,21 @@ pub(crate) fn libraries(client: &mut Client) -> Result<Vec<Vec<u8>>> {
     let libraries = kvorum_model::restored_libraries(&seal_payload(body.to_vec()), STRING_BYTES_MAX)
         .context(undecodable)?;
     Ok(libraries.into_iter().map(Vec::from).collect())
+}
+
+/// Combines the libraries of the primaries of a cluster, each of which can have its own. Of several with one name, the
+/// first is kept.
+pub(crate) fn merge_libraries(lists: &[Vec<Vec<u8>>]) -> Vec<Vec<u8>> {
+    let mut names = BTreeSet::new();
+    let mut codes = lists.concat();
+    codes.retain(|code| library_name(code).is_none_or(|name| names.insert(name)));
+    codes
+}
+
+/// Returns the name in the first line of a library's source code.
+pub(crate) fn library_name(code: &[u8]) -> Option<String> {
+    let header = std::str::from_utf8(code.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?).ok()?;
+    header.split_whitespace().find_map(|word| word.strip_prefix("name=")).map(str::to_owned)
 }
 
 /// A scan of the names of the keys in one namespace of one server.

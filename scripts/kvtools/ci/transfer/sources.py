@@ -93,7 +93,13 @@ def redis_cluster(rig: Rig) -> None:
     for tag, owner in owners.items():
         owner.pipeline(("SET", f"{{{tag}}}{index}", os.urandom(2000)) for index in range(100))
     words = "import", f"rediss://:{PASSWORD}@{addresses[1]}", "--source-cacert", "ca.crt"
+    for index, node in enumerate(nodes):
+        node("FUNCTION", "LOAD", f"#!lua name=l{index}\nredis.register_function('f{index}', function() return {index} end)")
     assert "verified 3000 keys" in rig.run(*words, "--verify")
+    # Regression: only the libraries of the named node were read.
+    assert rig.target().pipeline(("FCALL", f"f{index}", 0) for index in range(3)) == [0, 1, 2]
+    for node in nodes:
+        node("FUNCTION", "FLUSH")
     assert f"{nodes[1]('DBSIZE')} written" in rig.run(*words, "--single-node")
     rig.clear()
     for node in nodes:
