@@ -5,6 +5,7 @@
 //! lists exactly what to push back.
 
 use crate::base::time;
+use crate::blocking::put_back::retry_if_full;
 use crate::blocking::waiter::BlockedCommand;
 use crate::execute::caller::publish_messages;
 use crate::execute::retryable_errors::is_retryable;
@@ -119,12 +120,20 @@ impl Pop {
             reply => vec![reply],
         };
         for words in replies.iter().rev().filter_map(|popped| BlockingCall::undo(spec, args, popped)) {
-            let Some(spec) = words.first().and_then(|name| lookup(name)) else { continue };
-            let push = BlockedCommand { spec, namespace: self.command.namespace, words };
             reach!("pop/pushed-back");
-            self.execute(&push, &self.shared.request_ids.make()).await?;
+            if let Err(error) = self.push(words.clone()).await {
+                let script = retry_if_full(&words, &error).ok_or(error)?;
+                self.push(script).await?;
+            }
         }
         Ok(())
+    }
+
+    /// Executes a command that restores elements, exactly once.
+    async fn push(&self, words: Vec<Bytes>) -> Result<(), ErrorReply> {
+        let Some(spec) = words.first().and_then(|name| lookup(name)) else { return Ok(()) };
+        let push = BlockedCommand { spec, namespace: self.command.namespace, words };
+        self.execute(&push, &self.shared.request_ids.make()).await.map(drop)
     }
 
     /// Tries to cancel the pop's request id until the outcome is definite.
@@ -184,8 +193,10 @@ impl Pop {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::blocking::put_back::put_back;
+    use crate::blocking::waiter::ParkedSession;
     use kvorum_model::resolve_forwarded;
-    use kvorum_node::NamespaceId;
+    use kvorum_node::{NamespaceChange, NamespaceId};
 
     fn request<'w>(words: &'w [&'w [u8]]) -> Request<'w> {
         let args = Args::new(words);
@@ -220,6 +231,49 @@ mod tests {
                 guard.0.take().unwrap().undo().await.unwrap();
                 assert_eq!(call(&shared, "LRANGE k 0 -1", None).await, original, "{line}");
             }
+        }
+    }
+
+    /// Regression test: the elements were pushed back by an ordinary write, which a full namespace refuses.
+    #[tokio::test]
+    async fn elements_are_restored_in_a_full_namespace() {
+        let folder = tempfile::tempdir().unwrap();
+        let shared = Arc::new(Shared::in_directory(folder.path()));
+        let members: String = (0..1200).map(|number| format!(" {number} m{number}")).collect();
+        call(&shared, &format!("ZADD set{members}"), None).await;
+        call(&shared, "RPUSH list a b c", None).await;
+
+        let limit = NamespaceChange::parse("max-size", "1MiB").unwrap();
+        shared.node.namespaces().set("0", vec![limit]).await.unwrap();
+        let value = "v".repeat(4 << 20);
+        for key in 0.. {
+            assert!(key < 20, "the namespace has not become full");
+            if call(&shared, &format!("SET {key} {value}"), None).await.is_error() {
+                break;
+            }
+        }
+
+        for (pop, read) in [
+            ("BLMPOP 0 1 list LEFT COUNT 2", "LRANGE list 0 -1"),
+            ("BZMPOP 0 1 set MIN COUNT 1100", "ZRANGE set 0 -1 WITHSCORES"),
+        ] {
+            let original = call(&shared, read, None).await;
+            let words: Vec<&[u8]> = pop.split(' ').map(str::as_bytes).collect();
+            let id = shared.request_ids.make();
+            let mut guard = PopGuard::new(&shared, request(&words), &id, Consistency::default()).unwrap();
+            let guarded = guard.0.take().unwrap();
+
+            call(&shared, pop, Some(&id)).await;
+            guarded.undo().await.unwrap();
+            assert_eq!(call(&shared, read, None).await, original, "{pop} in a cluster");
+
+            let reply = call(&shared, pop, None).await;
+            let command = Arc::new(guarded.command);
+            put_back(
+                ParkedSession { command, session: Session::new(), host: shared.clone(), generation: 0 },
+                reply,
+            );
+            assert_eq!(call(&shared, read, None).await, original, "{pop} on a standalone node");
         }
     }
 }

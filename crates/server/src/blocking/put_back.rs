@@ -2,7 +2,14 @@
 
 use crate::blocking::waiter::{BlockedCommand, ParkedSession};
 use bytes::Bytes;
-use kvorum_model::{Args, BlockingCall, Reply, lookup};
+use kvorum_model::{Args, BlockingCall, Cause, ErrorReply, Reply, lookup};
+
+/// Calls the command `ARGV[1]` with the further arguments in parts, because `unpack` returns only a few thousand values.
+/// The parts have an even length, which keeps each score with its member.
+const PUSH_WITHOUT_LIMIT: &str = "#!lua flags=allow-oom
+for first = 2, #ARGV, 1000 do
+    redis.call(ARGV[1], KEYS[1], unpack(ARGV, first, math.min(first + 999, #ARGV)))
+end";
 
 /// Restores the elements that a command popped, then serves the next blocked clients.
 pub(crate) fn put_back(mut parked: ParkedSession, mut reply: Reply) {
@@ -11,7 +18,16 @@ pub(crate) fn put_back(mut parked: ParkedSession, mut reply: Reply) {
     reply.take_messages(&mut messages);
 
     if let Some(words) = &undo_command {
-        match execute(&mut parked, words) {
+        let mut pushed = execute(&mut parked, words);
+        if let Some(script) =
+            pushed.as_ref().and_then(Reply::error).and_then(|error| retry_if_full(words, error))
+        {
+            // The user needs no permission for the commands that undo its pop.
+            parked.session.rules = None;
+            pushed = execute(&mut parked, &script);
+        }
+
+        match pushed {
             Some(mut reply) if !reply.is_error() => reply.take_messages(&mut messages),
             _ => tracing::warn!("could not restore elements that were popped for a disconnected client"),
         }
@@ -23,6 +39,20 @@ pub(crate) fn put_back(mut parked: ParkedSession, mut reply: Reply) {
     if let Some([_, key, ..]) = undo_command.as_deref() {
         parked.host.serve(key);
     }
+}
+
+/// Returns a replacement for the command `push`, if that has failed with `error` for lack of space. A full namespace or
+/// disk accepts the pop, so it must also accept its undo. A script can do that on leaders of earlier releases too.
+pub(super) fn retry_if_full(push: &[Bytes], error: &ErrorReply) -> Option<Vec<Bytes>> {
+    let [command, key, arguments @ ..] = push else { return None };
+    if !matches!(error.cause(), Cause::NamespaceFull | Cause::DiskFull) {
+        return None;
+    }
+
+    let mut words = Vec::from(["EVAL", PUSH_WITHOUT_LIMIT, "1"].map(Bytes::from));
+    words.extend([key.clone(), command.clone()]);
+    words.extend_from_slice(arguments);
+    Some(words)
 }
 
 /// Executes a command in the parked session, including any disk reads that it needs.
