@@ -2,7 +2,7 @@
 
 use super::kinds::waits_for_replicas;
 use bytes::Bytes;
-use kvorum_model::{Args, CommandSpec, ErrorReply, Flags, Run, check_channel};
+use kvorum_model::{Args, CommandSpec, ErrorReply, Flags, Run, SessionCommand, check_channel};
 use kvorum_node::NamespaceId;
 
 /// Commands between `MULTI` and `EXEC`.
@@ -75,6 +75,22 @@ impl Queue {
     pub(super) fn refused_publish(&self) -> Option<ErrorReply> {
         let mut publishes = self.commands.iter().filter(|queued| queued.spec.is_publish());
         publishes.find_map(|queued| check_channel(queued.words.get(1)?).err())
+    }
+
+    /// Returns the scripts of those `SCRIPT LOAD` commands that an `EVALSHA` follows before any `SCRIPT FLUSH`.
+    pub(super) fn scripts_loaded_before_calls(&self) -> Vec<&Bytes> {
+        let mut scripts = Vec::new();
+        let mut is_called_later = false;
+        for queued in self.commands.iter().rev().filter(|queued| queued.denied.is_none()) {
+            match queued.spec.run {
+                Run::Session(SessionCommand::ScriptLoad) if is_called_later => {
+                    scripts.extend(queued.words.get(2));
+                }
+                Run::Session(SessionCommand::ScriptFlush) => is_called_later = false,
+                _ => is_called_later |= matches!(queued.spec.name, "evalsha" | "evalsha_ro"),
+            }
+        }
+        scripts
     }
 
     pub(super) fn asks_for_replicas(&self) -> bool {

@@ -120,6 +120,9 @@ fn a_transaction_can_call_the_script_that_it_loads() {
 
     for mut client in [server.connect(), cluster.connect(0), cluster.connect(1), cluster.connect(2)] {
         client.script(&[("SET a 1", "+OK|"), ("SCRIPT FLUSH", "+OK|")]);
+        let too_early = format!("MULTI, EVALSHA {DIGEST} 1 a, SCRIPT LOAD return(7), SCRIPT FLUSH, EXEC");
+        assert!(pipeline(&mut client, &too_early).pop().unwrap().contains("NOSCRIPT"));
+
         let commands = format!("MULTI, SCRIPT LOAD return(7), EVALSHA {DIGEST} 1 a, EXEC");
         assert_eq!(pipeline(&mut client, &commands).pop().unwrap(), format!("*2|$40|{DIGEST}|:7|"));
     }

@@ -41,12 +41,9 @@ where
     session.client.progress.set_batch(&requests);
     session.client.progress.activity.advance();
 
-    // `EVALSHA` runs with the data commands, so it needs its script before `SCRIPT LOAD` has its turn. That command then
-    // reports any error.
-    for (queued, words) in queue.commands.iter().zip(&words) {
-        if queued.denied.is_none() && matches!(queued.spec.run, Run::Session(SessionCommand::ScriptLoad)) {
-            let _ = shared.node.load_script(Args::new(words).at(2));
-        }
+    // `EVALSHA` runs with the data commands, before `SCRIPT LOAD` has its turn. That command then reports any error.
+    for script in queue.scripts_loaded_before_calls() {
+        let _ = shared.node.load_script(script);
     }
 
     // A queued `WAIT` or `WAITAOF` reports which replicas had the connection's writes before the transaction.
