@@ -308,6 +308,24 @@ fn what_another_node_has_saved_to_a_shared_file_is_no_change() {
     assert_eq!(site.accepted(0, "old new app:1"), "new");
 }
 
+/// Regression: a new node had no record of the line that `ACL SAVE` had written, so it imported `default nopass` for
+/// the whole cluster.
+#[test]
+fn a_new_node_does_not_import_what_was_saved_before_any_user_was_stored() {
+    let cluster = Cluster::new(3);
+    let file = cluster.data(0).with_extension("acl");
+    std::fs::write(&file, "").expect("a file");
+    let flags = [format!("--users-file={}", file.display()), format!("--peers={}", cluster.list())];
+
+    let open = [0, 1].map(|number| cluster.start_with(number, &[&flags[0], &flags[1]]));
+    assert_eq!(call_with_retry(&mut open[0].connect(), &["ACL", "SAVE"]), Reply::ok());
+
+    let new = cluster.start_with(2, &[&flags[0], &flags[1], "--requirepass=secret"]);
+    let mut client = new.connect();
+    assert_eq!(call_with_retry(&mut client, &["AUTH", "default", "secret"]), Reply::ok());
+    assert_ne!(client.call(&["AUTH", "default", "any"]), Reply::ok());
+}
+
 /// Regression: the other nodes applied the line `default nopass` that a node without a password had saved.
 #[test]
 fn saving_to_a_shared_file_at_a_node_without_a_password_opens_no_other_node() {

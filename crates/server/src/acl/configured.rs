@@ -182,7 +182,8 @@ impl Configured {
         for (name, rules) in self.users.iter().flatten() {
             let name = Text(name.clone());
             if is_first_load {
-                if !own.is_some_and(|own| own.was_saved_before_first_load(&name, rules)) {
+                let mut records = own.into_iter().chain(others);
+                if !records.any(|record| record.was_saved_before_first_load(&name, rules)) {
                     rows.insert(name, Some(Text::of(rules)));
                 }
             } else if let Some(own) = own

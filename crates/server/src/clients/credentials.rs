@@ -188,9 +188,7 @@ async fn apply(shared: &Shared, password: Option<&str>) -> Result<Progress, Stri
     let own_record = shared.acl.record.lock().clone();
     let mut rows = configured.changes(&shared.acl.table(), own_record.as_ref(), &[]);
     if !rows.is_empty() {
-        // Without a record of its own, the node has nothing to compare the others' with.
-        let others =
-            if own_record.is_some() { credentials_of_nodes::records(shared).await } else { Vec::new() };
+        let others = credentials_of_nodes::records(shared).await;
         let make = |table: &UserTable| {
             let rows = configured.changes(table, own_record.as_ref(), &others);
             Ok((rows.clone(), rows))
