@@ -1,6 +1,7 @@
 //! Audits changes to the cluster according to their outcome.
 
 use super::audit::{Audit, Event};
+use kvorum_model::ErrorReply;
 use kvorum_node::Error;
 
 /// An event that is logged with an unknown outcome if it is still present when this guard is dropped.
@@ -38,6 +39,15 @@ impl Audit {
         }
         result
     }
+
+    /// Logs the event of a change that has ended, with `error` if it has not succeeded, unless it was refused.
+    pub(crate) fn add_unless_refused(&self, event: Event, error: Option<&ErrorReply>) {
+        match error {
+            None => self.add(event),
+            Some(error) if error.is_unknown() => self.add(event.with("outcome", "unknown")),
+            Some(_) => {}
+        }
+    }
 }
 
 #[cfg(test)]
@@ -62,10 +72,21 @@ mod tests {
         }
         let abandoned = audit.change::<()>(Event::new("abandoned"), pending());
         assert!(tokio::time::timeout(Duration::ZERO, abandoned).await.is_err());
+        for (name, error) in [("denied", "ERR no"), ("unconfirmed", "UNKNOWN no reply")] {
+            audit.add_unless_refused(Event::new(name), Some(&ErrorReply::new(error)));
+        }
         drop(audit);
         let text = std::fs::read_to_string(file).unwrap();
         let events = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         let outcomes: Value = events.map(|event| json!([event["event"], event["outcome"]])).collect();
-        assert_eq!(outcomes, json!([["done", null], ["late", "unknown"], ["abandoned", "unknown"]]));
+        assert_eq!(
+            outcomes,
+            json!([
+                ["done", null],
+                ["late", "unknown"],
+                ["abandoned", "unknown"],
+                ["unconfirmed", "unknown"]
+            ])
+        );
     }
 }

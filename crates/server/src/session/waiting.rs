@@ -143,14 +143,13 @@ impl Session {
             }
             _ => {
                 let reply = namespace::namespace_command(&self.shared.node, command, args).await;
-                if !reply.is_error() {
-                    let name = match command {
-                        SessionCommand::NamespaceCreate => "namespace_created",
-                        SessionCommand::NamespaceDrop => "namespace_dropped",
-                        _ => "namespace_changed",
-                    };
-                    self.shared.audit.add(self.event(name).with("namespace", args.at(2)));
-                }
+                let name = match command {
+                    SessionCommand::NamespaceCreate => "namespace_created",
+                    SessionCommand::NamespaceDrop => "namespace_dropped",
+                    _ => "namespace_changed",
+                };
+                let event = self.event(name).with("namespace", args.at(2));
+                self.shared.audit.add_unless_refused(event, reply.error());
                 reply
             }
         }

@@ -43,8 +43,8 @@ pub(crate) async fn one(
     let known = namespaces.get(name.as_bytes());
 
     if head.method == Method::DELETE {
-        namespaces.drop(name).await.map_err(|error| of(&error))?;
-        caller.audit_action("namespace_dropped", "namespace", name.as_bytes());
+        let event = caller.event("namespace_dropped").with("namespace", name.as_bytes());
+        shared.audit.change(event, namespaces.drop(name)).await.map_err(|error| of(&error))?;
         return Ok(ShortResponse::json(StatusCode::OK, &json!({ "dropped": name })).into_response());
     }
     if head.method == Method::GET {
@@ -86,20 +86,19 @@ pub(crate) async fn one(
                 );
                 return Err(ShortResponse::text(StatusCode::CONFLICT, text));
             }
-            (StatusCode::OK, namespaces.set(name, changes).await)
+            let event = caller.event("namespace_changed").with("namespace", name.as_bytes());
+            (StatusCode::OK, shared.audit.change(event, namespaces.set(name, changes)).await)
         }
         None => {
             // For a numbered database the route has checked only the permission for `NAMESPACE SET`, which
             // does not allow creating it.
             caller.check(NamespaceId::ZERO, &[b"NAMESPACE", b"CREATE", name.as_bytes()])?;
             let settings = NamespaceSettings::from_changes(&changes).map_err(|error| of(&error))?;
-            (StatusCode::CREATED, namespaces.create(name, settings).await)
+            let event = caller.event("namespace_created").with("namespace", name.as_bytes());
+            (StatusCode::CREATED, shared.audit.change(event, namespaces.create(name, settings)).await)
         }
     };
     let info = info.map_err(|error| of(&error))?;
-
-    let event = if status == StatusCode::CREATED { "namespace_created" } else { "namespace_changed" };
-    caller.audit_action(event, "namespace", name.as_bytes());
     Ok(ShortResponse::json(status, &object(&info)).into_response())
 }
 

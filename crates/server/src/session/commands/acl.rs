@@ -120,10 +120,10 @@ impl Session {
         self.client.postpone_acl_disconnect();
         let changed = renewal::change(&self.shared, change).await;
         self.closing |= self.client.take_acl_disconnect();
-        changed?;
 
-        self.shared.audit.add(self.event("user_changed").with("object", name));
-        Ok(())
+        let event = self.event("user_changed").with("object", name);
+        self.shared.audit.add_unless_refused(event, changed.as_ref().err());
+        changed
     }
 
     /// Executes `ACL DELUSER name …`, and returns how many of the users existed. A connection that deletes its own user
@@ -143,7 +143,10 @@ impl Session {
         });
         let deleted = deletion.await;
         self.closing |= self.client.take_acl_disconnect();
-        let deleted = deleted?;
+        let deleted = deleted.inspect_err(|error| {
+            // It is not known which of the users existed, and unknown names must not be logged.
+            self.shared.audit.add_unless_refused(self.event("user_deleted").with("object", "*"), Some(error));
+        })?;
         self.closing |= deletes_own_user;
 
         for name in &deleted {
