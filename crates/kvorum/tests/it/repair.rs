@@ -2,6 +2,7 @@
 //! recovery from the loss of a majority.
 
 use crate::administration::{get, kvorum, problem, stop, wait_healthy};
+use crate::backup::{backup, last_backup};
 use crate::cluster::{Cluster, call_with_retry, check, wait_formed, write_all};
 use crate::process::{Client, Node, Reply, encode, run};
 use kvorum_testkit::until;
@@ -265,6 +266,20 @@ fn the_scrub_reports_damage_that_no_client_has_read() {
     until("it is reported", || {
         problem(&node, "file_damaged").is_some_and(|problem| problem["severity"] == "error")
     });
+}
+
+/// Regression test: the node recorded the time of the backup when it had sent the last byte, which silenced the alert.
+#[test]
+fn a_backup_that_contains_a_damaged_file_does_not_count_as_a_success() {
+    let cluster = Cluster::new(1);
+    let node = Node::start(&cluster.data(0), &[]);
+    write_all(node.resp);
+    assert!(backup(&node, &cluster.data(0).with_file_name("intact"), &[]).status.success());
+    let intact = last_backup(&node);
+
+    damage_tables(&cluster, 0, "key:");
+    assert!(!backup(&node, &cluster.data(0).with_file_name("damaged"), &[]).status.success());
+    assert_eq!(last_backup(&node), intact);
 }
 
 /// Regression test: a node was ready before it had any replica, so an orchestrator went on and destroyed the

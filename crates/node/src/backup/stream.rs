@@ -197,6 +197,7 @@ impl Backup {
         let following: Vec<_> = following.iter().map(|(_, file)| file.name.as_str()).collect();
         let piece = source.read(&first.name, self.offset, &following)?;
         if piece.is_empty() {
+            source.request_scrub(&self.node, &first.name)?;
             let expected = format!("{} bytes", first.bytes);
             return Err(damaged(first.name.as_ref(), self.offset, expected, "its end"));
         }
@@ -217,8 +218,9 @@ impl Backup {
                 break;
             }
 
-            // The receiver refuses such a file. Its node must learn of it, or every further backup would fail too.
+            // The receiver refuses such a file, so the backup is no success. Its node must learn of it, or every further backup would fail too.
             if std::mem::take(&mut self.hasher).finish() != file.hash {
+                self.saves = None;
                 source.request_scrub(&self.node, &file.name)?;
             }
             self.next = index + 1;
