@@ -27,7 +27,7 @@ groups:
           severity: warning
           problem: standby_lag
         annotations:
-          summary: "a standby has been more than 10 s behind its source for a minute"
+          summary: "the upper bound on a standby's lag has been above 10 s for a minute"
           remedy: "`kvorum standby status` shows the reason"
       - alert: KvorumWarning
         expr: "max by (job, code) (kvorum_problem{severity=\"warning\"}) == 1"
@@ -55,7 +55,7 @@ groups:
           problem: scripts_aborted
         annotations:
           summary: "a limit keeps aborting scripts"
-          remedy: "`kvorum cluster status` names the setting and the client"
+          remedy: "`kvorum cluster status` names the client and the kind of limit"
       - alert: KvorumFileDamaged
         expr: "max_over_time(kvorum_problem{code=\"file_damaged\", node=\"\"}[1h]) == 1 or on (job, instance) increase(kvorum_damaged_files_total[1h]) > 0"
         for: 0s
@@ -63,7 +63,7 @@ groups:
           severity: warning
           problem: file_damaged
         annotations:
-          summary: "a node has found a damaged file in the last hour"
+          summary: "a node has had a damaged file in the last hour"
           remedy: "check its disk, even if the cluster has repaired the damage"
       - alert: KvorumBackupFailing
         expr: "max by (job) (max_over_time(kvorum_problem{code=\"backup_old\"}[5m])) == 1"
@@ -72,7 +72,7 @@ groups:
           severity: critical
           problem: backup_failing
         annotations:
-          summary: "the problem `backup_old`, which concerns scheduled backups, has lasted or kept recurring for more than 10 min"
+          summary: "the problem `backup_old`, which concerns scheduled backups, has lasted for more than 10 min, ignoring gaps of less than 5 min"
           remedy: "`kvorum cluster status` shows the reason"
       - alert: KvorumShardWithoutLeader
         expr: "max by (job, namespace) (kvorum_shards{state=\"no_leader\"}) > 0"
@@ -117,7 +117,7 @@ groups:
           severity: warning
           problem: replica_lag
         annotations:
-          summary: "a node has been more than 10 s behind for 5 min"
+          summary: "for 5 min, a follower has been unreachable or not caught up for more than 10 s"
           remedy: "check its disk, CPU and network"
       - alert: KvorumOutcomeUnknown
         expr: "increase(kvorum_unknown_outcomes_total[10m]) > 0 or increase(kvorum_errors_total{code=\"UNKNOWN\"}[10m]) > 0"
@@ -126,7 +126,7 @@ groups:
           severity: warning
           problem: outcome_unknown
         annotations:
-          summary: "a write was reported to a client with an unknown outcome in the last 10 min"
+          summary: "a client was told of an unknown outcome, usually of a write, in the last 10 min"
           remedy: "read the keys to see whether they were written; the log shows the cause"
       - alert: KvorumHintsDropped
         expr: "increase(kvorum_hints_total{outcome=\"dropped\"}[10m]) > 0"
@@ -162,7 +162,7 @@ groups:
           severity: warning
           problem: slow_commits
         annotations:
-          summary: "the 99th percentile of commit latency has been above 100 ms for 5 min"
+          summary: "the 99th percentile of commit latency, estimated from the histogram, has been above 100 ms for 5 min"
           remedy: "check `kvorum_wal_sync_duration_seconds`; `--wal-dir` can put the log on a faster disk"
       - alert: KvorumClockSkew
         expr: "abs(kvorum_clock_difference_seconds) > 0.25"
@@ -171,7 +171,7 @@ groups:
           severity: warning
           problem: clock_skew
         annotations:
-          summary: "a clock has differed from the majority by more than 250 ms for 5 min"
+          summary: "a clock has differed from the median by more than 250 ms for 5 min"
           remedy: "synchronize the clock (NTP)"
       - alert: KvorumNoClusterSecret
         expr: "kvorum_problem{code=\"no_cluster_secret\"} == 1"
@@ -207,5 +207,5 @@ groups:
           severity: warning
           problem: backup_unverified
         annotations:
-          summary: "a stored object of the scheduled backups has not been read back for 14 days and an hour"
+          summary: "a stored object of the scheduled backups has not been read back for 14 days and an hour; does not fire if `backup_verify_every` is off"
           remedy: "check `backup_verify_every` and the log, or run `kvorum backup TARGET --verify`"

@@ -60,7 +60,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: standby_lag, job: kvorum, namespace: shop}
             exp_annotations:
-              summary: "a standby has been more than 10 s behind its source for a minute"
+              summary: "the upper bound on a standby's lag has been above 10 s for a minute"
               remedy: "`kvorum standby status` shows the reason"
   - interval: 15s
     input_series:
@@ -121,7 +121,7 @@ tests:
           - exp_labels: {severity: warning, problem: scripts_aborted, job: kvorum, instance: 'n1:8379', code: scripts_aborted}
             exp_annotations:
               summary: "a limit keeps aborting scripts"
-              remedy: "`kvorum cluster status` names the setting and the client"
+              remedy: "`kvorum cluster status` names the client and the kind of limit"
   - interval: 15s
     input_series:
       - series: 'kvorum_damaged_files_total{job="kvorum",instance="n1:8379"}'
@@ -140,7 +140,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: file_damaged, job: kvorum, instance: 'n1:8379'}
             exp_annotations:
-              summary: "a node has found a damaged file in the last hour"
+              summary: "a node has had a damaged file in the last hour"
               remedy: "check its disk, even if the cluster has repaired the damage"
   - interval: 15s
     input_series:
@@ -160,7 +160,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, problem: backup_failing, job: kvorum, }
             exp_annotations:
-              summary: "the problem `backup_old`, which concerns scheduled backups, has lasted or kept recurring for more than 10 min"
+              summary: "the problem `backup_old`, which concerns scheduled backups, has lasted for more than 10 min, ignoring gaps of less than 5 min"
               remedy: "`kvorum cluster status` shows the reason"
   - interval: 15s
     input_series:
@@ -260,7 +260,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: replica_lag, job: kvorum, namespace: '0', node: n2}
             exp_annotations:
-              summary: "a node has been more than 10 s behind for 5 min"
+              summary: "for 5 min, a follower has been unreachable or not caught up for more than 10 s"
               remedy: "check its disk, CPU and network"
   - interval: 15s
     input_series:
@@ -280,7 +280,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: outcome_unknown, job: kvorum, instance: 'n1:8379'}
             exp_annotations:
-              summary: "a write was reported to a client with an unknown outcome in the last 10 min"
+              summary: "a client was told of an unknown outcome, usually of a write, in the last 10 min"
               remedy: "read the keys to see whether they were written; the log shows the cause"
   - interval: 15s
     input_series:
@@ -372,7 +372,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: slow_commits, job: kvorum, instance: 'n1:8379'}
             exp_annotations:
-              summary: "the 99th percentile of commit latency has been above 100 ms for 5 min"
+              summary: "the 99th percentile of commit latency, estimated from the histogram, has been above 100 ms for 5 min"
               remedy: "check `kvorum_wal_sync_duration_seconds`; `--wal-dir` can put the log on a faster disk"
   - interval: 15s
     input_series:
@@ -392,7 +392,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: clock_skew, job: kvorum, instance: 'n1:8379'}
             exp_annotations:
-              summary: "a clock has differed from the majority by more than 250 ms for 5 min"
+              summary: "a clock has differed from the median by more than 250 ms for 5 min"
               remedy: "synchronize the clock (NTP)"
   - interval: 15s
     input_series:
@@ -472,7 +472,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: backup_unverified, job: kvorum, }
             exp_annotations:
-              summary: "a stored object of the scheduled backups has not been read back for 14 days and an hour"
+              summary: "a stored object of the scheduled backups has not been read back for 14 days and an hour; does not fire if `backup_verify_every` is off"
               remedy: "check `backup_verify_every` and the log, or run `kvorum backup TARGET --verify`"
   - interval: 1m
     input_series:

@@ -242,7 +242,8 @@ pub(super) const ROLE: Setting = Setting {
     name: "backup_role",
     value: "yes|no",
     default: "no",
-    help: "Get the credentials for the bucket from the role of the machine or pod, in place of keys. Only then is a metadata service contacted.",
+    help: "Get the credentials for the bucket from the role of the machine or pod, in place of keys. Only then is a metadata service contacted.\n\
+           For gs://, default credentials in ~/.config/gcloud take precedence.",
     set: |settings, text| yes_no(text).map(|uses_role| settings.backup.uses_role = uses_role),
     get: |settings| show_yes_no(settings.backup.uses_role),
     quoted: true,
@@ -266,7 +267,8 @@ pub(super) const RETRY_FOR: Setting = Setting {
     name: "backup_retry_for",
     value: "DURATION",
     default: "4m",
-    help: "How long a request to the bucket is repeated after temporary failures, at most 4m. Until the storage has first responded, the limit is 3s.",
+    help: "How long a request to the bucket is repeated after temporary failures, at most 4m. In each backup or restore, the limit is 3s until\n\
+           the storage has responded.",
     // All attempts of a request must end before the lock of the prefix can expire.
     set: |settings, text| {
         duration(text, "s", 0, 240)
@@ -348,7 +350,7 @@ pub(super) const RESTORE_DAMAGED: Setting = Setting {
     name: "restore_damaged",
     value: "refuse|omit|salvage",
     default: "refuse",
-    help: "What a restore does if files of the backup are damaged or missing: it fails, omits the affected replicas of shards, or takes\n\
+    help: "What a restore does if data files of shards in the backup are damaged or missing: it fails, omits the affected replicas of shards, or takes\n\
            what is readable in them, including outdated values.",
     set: |settings, text| {
         let choice = ON_DAMAGE.into_iter().find(|(word, _)| *word == text);

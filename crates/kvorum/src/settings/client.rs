@@ -47,7 +47,8 @@ pub(super) const SKIP_VERIFY: Setting = Setting {
     name: "tls_skip_verify",
     value: "yes|no",
     default: "no",
-    help: "Subcommands accept any certificate, so anyone who can intercept the connection gets the password. The flag is also called --insecure.",
+    help: "Subcommands accept any certificate from a node, so anyone who can intercept the connection gets the password. The flag is also called\n\
+           --insecure.",
     set: |settings, text| yes_no(text).map(|skips| settings.tls_verification.is_skipped = skips),
     get: |settings| show_yes_no(settings.tls_verification.is_skipped),
     quoted: true,

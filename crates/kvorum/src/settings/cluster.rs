@@ -10,9 +10,9 @@ pub(super) const NAME: Setting = Setting {
     name: "name",
     value: "NAME",
     default: "",
-    help: "Name of this node in its cluster. If unset, the name listed for its address in `peers`, or else the host name and peer port. A\n\
-           new, empty node with the name and peer address of a lost node replaces that node, but may need `replace` if that node had the only\n\
-           copy of some keys.",
+    help: "Name of this node in its cluster. If unset, the name listed for its address in `peers`, or without `peers` the host name and peer\n\
+           port. A new, empty node with the name and peer address of a lost node replaces that node if a majority of the voters runs without it,\n\
+           but may need `replace` if that node had the only copy of some keys.",
     set: |settings, text| optional(text, node_name).map(|name| settings.name = name),
     get: |settings| settings.name.clone().unwrap_or_default(),
     quoted: true,
@@ -22,7 +22,8 @@ pub(super) const ZONE: Setting = Setting {
     name: "zone",
     value: "NAME",
     default: "",
-    help: "Failure domain of this node, such as a rack or an availability zone. Replicas and voters are spread over the zones.",
+    help: "Failure domain of this node, such as a rack or an availability zone. Replicas and voters are spread over the zones; available\n\
+           namespaces need cluster version 5 for that.",
     set: |settings, text| optional(text, node_name).map(|zone| settings.zone = zone),
     get: |settings| settings.zone.clone().unwrap_or_default(),
     quoted: true,
@@ -67,9 +68,9 @@ pub(super) const REPLACE: Setting = Setting {
     name: "replace",
     value: "yes|no",
     default: "no",
-    help: "Replace a permanently lost node after it has been unreachable for a few seconds, instead of up to ten minutes. An empty node started with\n\
-           `join` replaces the node of the same name at another address. A node with a copied data directory replaces the node that it was\n\
-           copied from.",
+    help: "Replace a permanently lost node after it has been unreachable for a few seconds, instead of up to ten minutes. An empty node started\n\
+           with `join` replaces the node of the same name at another address, if a majority of the voters runs. A node with a copied data\n\
+           directory replaces the node that it was copied from.",
     set: |settings, text| yes_no(text).map(|flag| settings.replace = flag),
     get: |settings| show_yes_no(settings.replace),
     quoted: true,

@@ -28,7 +28,7 @@ pub(super) const MASTERS: Setting = Setting {
     name: "sentinel_masters",
     value: "all|one",
     default: "all",
-    help: "What `SENTINEL MASTERS` lists: all services, or only `sentinel_name`, for clients such as Ray that require exactly one.",
+    help: "What `SENTINEL MASTERS` lists: all services that the user may see, or only `sentinel_name`, for clients such as Ray that require exactly one.",
     set: |settings, text| {
         settings.sentinel_lists_all = match text {
             "all" => true,

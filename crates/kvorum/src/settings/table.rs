@@ -235,8 +235,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "reset_default_user",
         value: "yes|no",
         default: "no",
-        help: "Restore all permissions of the user `default` at this start, and set its password to `requirepass`. For administrators who are\n\
-               locked out.",
+        help: "Restore all permissions of the user `default` at this start, and set its password to `requirepass`. A line for `default` in\n\
+               `users_file` can override this. For administrators who are locked out.",
         set: |settings, text| yes_no(text).map(|flag| settings.reset_default_user = flag),
         get: |settings| show_yes_no(settings.reset_default_user),
         quoted: true,
@@ -269,7 +269,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "user",
         value: "NAME",
         default: "",
-        help: "User name with which subcommands log in to a node; the password is `requirepass`. If unset, `default` is used. A login in `server` takes precedence.",
+        help: "User name with which subcommands log in to a node; the password is `requirepass`. If unset, `default` or the user of the client\n\
+               certificate is used. A login in `server` takes precedence.",
         set: |settings, text| optional(text, |text| Ok(text.to_owned())).map(|user| settings.user = user),
         get: |settings| settings.user.clone().unwrap_or_default(),
         quoted: true,
@@ -553,7 +554,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "log_format",
         value: "text|json",
         default: "text",
-        help: "Format of the log: text, or one JSON object per line, including the startup messages.",
+        help: "Format of the log: text, or one JSON object per line. With `kvorum serve`, this includes the messages of a successful start.",
         set: |settings, text| {
             let known = LogFormat::ALL.into_iter().find(|format| format.word() == text);
             settings.log_format = known.ok_or("text or json")?;

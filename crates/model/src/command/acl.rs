@@ -30,10 +30,10 @@ pub(crate) const SPECS: &[CommandSpec] = &[CommandSpec::new("acl", -2, Group::Se
     .subcommands(ACL)
     .costs("Depends on subcommand.")
     .differs(
-        "All nodes of a cluster share the same users. Subcommands that change users are not allowed inside \
-         `MULTI`. The rule `db=0,users` restricts a user to these namespaces, and `alldbs` removes the \
-         restriction. `SCAN` and `KEYS` list only keys that the user may access; `FLUSHDB`, `FLUSHALL` and \
-         `RANDOMKEY` require access to all keys.",
+        "All nodes of a cluster share the same users, but `default` has each node's `requirepass` until that user is changed. \
+         Subcommands that change users are not allowed inside `MULTI`. The rule `db=0,users` restricts a user to these namespaces, \
+         and `alldbs` removes the restriction. `SCAN` and `KEYS` list only keys that the user may access; `FLUSHDB`, `FLUSHALL` \
+         and `RANDOMKEY` require access to all keys.",
     )
     .docs("6.0.0", "A container for commands about users and their permissions.")];
 
@@ -45,11 +45,12 @@ const ACL: &[CommandSpec] = &[
     session("acl|deluser", -3, SessionCommand::AclDelUser)
         .arguments(&[USER.multiple()])
         .costs("O(1) amortized time considering the typical user.")
-        .differs("Closes the users' connections on all nodes.")
+        .differs("Closes the users' connections on all reachable nodes.")
         .docs("6.0.0", "Deletes users and closes their connections."),
     session("acl|dryrun", -4, SessionCommand::AclDryRun)
         .arguments(&[USER, Argument::string("command"), Argument::string("arg").optional().multiple()])
-        .docs("7.0.0", "Checks whether a user may run a command, without running it."),
+        .docs("7.0.0", "Checks a command against a user's rules, without running it. Some commands, such as SYNC, need further \
+                        permissions when they run."),
     session("acl|genpass", -2, SessionCommand::AclGenPass)
         .flags(QUIET)
         .arguments(&[Argument::integer("bits").optional()])
@@ -82,7 +83,7 @@ const ACL: &[CommandSpec] = &[
             "Each node logs only its own clients and the scripts that it runs. A failed login includes the \
              user name only if that user exists.",
         )
-        .docs("6.0.0", "Lists this node's denied commands and failed logins, or clears that list."),
+        .docs("6.0.0", "Lists this node's recent failed logins and most of its denied commands, or clears that list."),
     session("acl|save", 2, SessionCommand::AclSave)
         .costs("O(N). Where N is the number of configured users.")
         .docs("6.0.0", "Writes all users to the ACL file."),

@@ -58,14 +58,13 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("2.8.12", "Returns the role of the server."),
     session("monitor", 1, SessionCommand::Monitor)
         .differs(
-            "Shows the commands of this node's Redis protocol clients, but not administrative commands or \
-             those called by scripts. Commands are truncated to 128 arguments of 1,024 bytes each. Passwords \
-             are redacted.",
+            "Shows the commands of this node's authenticated Redis protocol clients, but not administrative commands, `STANDBY \
+             READ`, or those called by scripts or sent to the `--sentinel` listener. Commands are truncated to 128 arguments, \
+             including the name, of 1,024 bytes each. Passwords are redacted.",
         )
         .docs(
             "1.0.0",
-            "Streams the commands of this node's authenticated Redis protocol clients, except administrative \
-             ones and STANDBY READ.",
+            "Streams the commands of this node's authenticated Redis protocol clients that the user may see, except administrative ones and STANDBY READ.",
         ),
     container("latency", LATENCY, "2.8.13", "A container for commands about latency."),
     container(
@@ -122,7 +121,7 @@ const HOT_KEYS: &[CommandSpec] = &[
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
         .differs(
             "As in Valkey, but always enabled. Each entry also has the sampled `reads`, `writes` and \
-             `bytes` of about the last minute, and `error`, the number of further accesses that may have \
+             `bytes`, which are halved every 30 seconds, and `error`, the number of further accesses that may have \
              occurred. A node reports the commands that it executes, mostly those of the groups that it \
              leads; `/v1/hotkeys?scope=cluster` queries all nodes.",
         )
@@ -139,8 +138,7 @@ const MEMORY: &[CommandSpec] = &[
         .differs(
             "Counts the key, the value and 40 bytes, before compression. A large collection adds about 60 \
              bytes per element, and its size is extrapolated from its first `SAMPLES` elements (default 5; \
-             0 reads all). So is the size of a large string written with `SETBIT` or `SETRANGE`, whose gaps \
-             do not count.",
+             0 reads all). So is the size of a large string written with `SETBIT` or `SETRANGE`; use `SAMPLES 0` to exclude its gaps.",
         )
         .costs("O(N) where N is the number of samples.")
         .docs("4.0.0", "Estimates the size of a key and its value in bytes."),

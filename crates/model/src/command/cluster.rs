@@ -22,9 +22,9 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .subcommands(CLUSTER)
         .costs("Depends on subcommand.")
         .differs(
-            "Subcommands other than `HELP` need the `--resp-cluster` listener; on the other listeners for data \
-             they fail as in Redis without cluster support. Every node with that listener is reported as a \
-             primary, and a slot's other replicas are not listed.",
+            "Subcommands other than `HELP` need the `--resp-cluster` listener; on the other listeners for data, the supported ones \
+             fail as in Redis without cluster support. Every node with that listener is reported as a primary, and a slot's other \
+             replicas are not listed.",
         )
         .docs("3.0.0", "A container for commands about the cluster."),
     session("readonly", 1, SessionCommand::ReadOnly)
@@ -35,7 +35,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     session("readwrite", 1, SessionCommand::ReadWrite)
         .flags(QUICK)
         .category(Categories::CONNECTION)
-        .docs("3.0.0", "Reverts READONLY."),
+        .docs("3.0.0", "Ends READONLY, and resets the connection's read mode to the default."),
     session("asking", 1, SessionCommand::Asking)
         .flags(Flags::FAST)
         .category(Categories::CONNECTION)
@@ -56,18 +56,21 @@ const CLUSTER: &[CommandSpec] = &[
         .flags(Flags::STALE)
         .tips(CHANGING)
         .costs("O(N) where N is the number of nodes.")
-        .docs("3.0.0", "Lists the nodes with their slots."),
+        .docs("3.0.0", "Lists the nodes that have a `resp_cluster` listener, with their slots."),
     session("cluster|shards", 2, SessionCommand::ClusterShards)
         .flags(ANY_TIME)
         .tips(CHANGING)
         .costs("O(N) where N is the number of nodes.")
-        .docs("7.0.0", "Returns the slots with the nodes that serve them."),
+        .docs("7.0.0", "Lists the nodes that have a `resp_cluster` listener, with the slots that they lead."),
     session("cluster|slots", 2, SessionCommand::ClusterSlots)
         .flags(ANY_TIME)
         .tips(CHANGING)
         .costs("O(N) where N is the number of nodes.")
         .deprecated("7.0.0", "`CLUSTER SHARDS`")
-        .docs("3.0.0", "Returns the ranges of slots with the nodes that serve them."),
+        .docs(
+            "3.0.0",
+            "Returns the ranges of slots whose leader has a `resp_cluster` listener, with that leader.",
+        ),
     session("cluster|keyslot", 3, SessionCommand::ClusterKeySlot)
         .flags(Flags::STALE)
         .arguments(&[Argument::string("key")])

@@ -131,7 +131,7 @@ const CLIENT: &[CommandSpec] = &[
         .arguments(&[Argument::string("trace-id")])
         .docs(
             super::SINCE_0_2,
-            "Sets the trace id that `/v1/slowlog` shows for the following commands. An empty id clears it.",
+            "Sets the trace id that `/v1/slowlog` shows for the following commands. An empty id clears it. The commands of a transaction share one id.",
         ),
     session("client|info", 2, SessionCommand::ClientInfo)
         .flags(QUIET)
@@ -237,10 +237,10 @@ const CLIENT: &[CommandSpec] = &[
     session("client|caching", 3, SessionCommand::ClientCaching)
         .flags(QUIET)
         .arguments(&[Argument::one_of("mode", &[Argument::word("yes", "YES"), Argument::word("no", "NO")])])
-        .docs("6.0.0", "Controls whether the keys that the next command reads are tracked."),
+        .docs("6.0.0", "Controls whether the keys that the next command or transaction reads are tracked."),
     session("client|getredir", 2, SessionCommand::ClientGetRedir)
         .flags(QUIET)
-        .docs("6.0.0", "Returns the id of the connection that receives this connection's invalidations."),
+        .docs("6.0.0", "Returns the id of the connection to which invalidations are redirected, 0 without redirection, or -1 if tracking is off."),
     answer("client|help", 2, client_help).flags(ANY_TIME).docs("5.0.0", "Lists the subcommands of CLIENT."),
 ];
 

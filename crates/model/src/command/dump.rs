@@ -60,9 +60,10 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .costs("O(N) where N is the length of the value; O(N*log(N)) for a sorted set.")
         .differs(
             "Accepts payloads of Redis 2.6 to 8.10 and Valkey 7 to 9.0, except arrays, template hashes, module types other than \
-             JSON documents and Redis' Bloom filters, and streams that use `XNACK` or `XADD … IDMP`. `IDLETIME` and `FREQ` are validated and ignored.",
+             JSON documents and Redis' Bloom filters in their current encodings, and streams that use `XNACK` or `XADD … IDMP`. \
+             `IDLETIME` and `FREQ` are validated and ignored.",
         )
-        .docs("2.6.0", "Creates a key from a value that DUMP returned in Kvorum or Redis."),
+        .docs("2.6.0", "Creates a key from a value that DUMP returned in Kvorum or Redis, if Kvorum supports its type and features."),
 ];
 
 fn dump<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {

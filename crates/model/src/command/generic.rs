@@ -70,8 +70,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         )
         .docs(
             "3.0.0",
-            "Waits until a number of replicas have the connection's writes to strong namespaces, or the \
-             timeout expires. A node without a peer port does not wait.",
+            "Waits until a number of replicas have the connection's writes to strong namespaces, or the timeout expires. It does \
+             not wait without such writes, in `MULTI` or a script, or on a node without a peer port.",
         ),
     waiting("waitaof", 4, SessionCommand::WaitAof)
         .arguments(&[
@@ -82,9 +82,9 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .differs("The local count refers to the group's leader, or to the standalone node.")
         .docs(
             "7.2.0",
-            "Waits until the connection's writes to strong namespaces survive a power loss, locally and on \
-             a number of replicas, or the timeout expires. A node without a peer port does not wait for \
-             replicas.",
+            "Waits until the connection's writes to strong namespaces survive a power loss, locally and on a number of replicas, \
+             or the timeout expires. It does not wait for replicas without such writes, in `MULTI` or a script, or on a node \
+             without a peer port.",
         ),
 ];
 

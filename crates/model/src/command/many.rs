@@ -39,7 +39,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .costs("O(N) where N is the number of keys.")
         .differs(
             "Outside `MULTI` and scripts, and without `CLIENT REQUESTID`, a command with more than 10,000 \
-             keys, or larger than an eighth of `memory`, is executed in several parts on a standalone node, \
+             keys, or larger than about an eighth of `memory`, is executed in several parts on a standalone node, \
              each of which is atomic. A cluster never splits it once a second node has joined.",
         )
         .events(string_set)

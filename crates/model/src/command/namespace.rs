@@ -68,15 +68,16 @@ const NAMESPACE: &[CommandSpec] = &[
     session("namespace|list", 2, SessionCommand::NamespaceList)
         .flags(ANY_TIME)
         .costs("O(N) where N is the number of namespaces.")
-        .docs(SINCE_0_1, "Lists the namespaces with their settings."),
+        .docs(SINCE_0_1, "Lists the namespaces that the user may access, with their settings."),
     session("namespace|create", -3, SessionCommand::NamespaceCreate)
         .flags(CHANGE)
         .arguments(&[NAME, SETTINGS.optional()])
         .docs(
             SINCE_0_1,
-            "Creates a namespace, or gives other settings to a numbered database that is still unused or has \
-             just been dropped. Settings: mode, shards, groups, pipelines, replication, durability, history, \
-             grace, read, conflicts, events, expiry, max-size, eviction, leader-zone, history-size.",
+            "Creates a namespace, or gives other settings to a numbered database that is unused and not replicated to a standby \
+             cluster. Dropping a database without a history makes it unused. Settings: mode, shards, groups, pipelines, \
+             replication, durability, history, grace, read, conflicts, events, expiry, max-size, eviction, leader-zone, \
+             history-size.",
         ),
     session("namespace|set", -5, SessionCommand::NamespaceSet)
         .flags(CHANGE)

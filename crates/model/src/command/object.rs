@@ -43,11 +43,11 @@ const OBJECT: &[CommandSpec] = &[
         ),
     spec("object|freq", freq)
         .differs(
-            "Always available, so `redis-cli --hotkeys` works. Returns the accesses of about the last minute \
-             on the scale of Redis' LFU counter, or 0 if the key is not among the hot keys.",
+            "Always available, so `redis-cli --hotkeys` works. Returns one node's sampled access count, halved every 30 seconds, \
+             on the scale of Redis' LFU counter, or 0 if that node has no count for the key.",
         )
         .reads_access_count()
-        .docs("4.0.0", "Returns the access frequency of a key."),
+        .docs("4.0.0", "Returns a logarithmic estimate of a key's recent accesses, or 0 if it is not among the hot keys."),
     CommandSpec::new("object|help", 2, Group::Generic, Run::Answer(object_help))
         .flags(Flags::LOADING.with(Flags::STALE))
         .category(Categories::KEYSPACE)

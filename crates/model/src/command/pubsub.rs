@@ -65,14 +65,14 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             "O(N+M) where N is the number of clients subscribed to the channel and M is the number of \
              subscribed patterns.",
         )
-        .differs("Reaches and counts the subscribers of all reachable nodes.")
+        .differs("Sends to and counts the subscribers of all reachable nodes.")
         .docs("2.0.0", "Sends a message to a channel."),
     session("spublish", 3, SessionCommand::SPublish)
         .flags(ANY_TIME.with(Flags::FAST))
         .key(NO_KEY)
         .arguments(&[SHARD_CHANNEL, MESSAGE])
         .costs("O(N) where N is the number of clients subscribed to the shard channel.")
-        .differs("Reaches and counts the subscribers of all reachable nodes.")
+        .differs("Sends to and counts the subscribers of all reachable nodes.")
         .docs("7.0.0", "Sends a message to a shard channel."),
     CommandSpec::new("pubsub", -2, Group::PubSub, Run::Container)
         .subcommands(PUBSUB)
@@ -96,7 +96,7 @@ const PUBSUB: &[CommandSpec] = &[
     question("pubsub|numsub", -2, SessionCommand::PubSubNumSub)
         .arguments(&[CHANNEL.optional().multiple()])
         .costs("O(N) where N is the number of requested channels.")
-        .docs("2.8.0", "Counts the subscribers of channels."),
+        .docs("2.8.0", "Counts the subscribers of channels, without those of patterns."),
     question("pubsub|numpat", 2, SessionCommand::PubSubNumPat)
         .docs("2.8.0", "Counts the patterns with subscribers."),
     question("pubsub|shardchannels", -2, SessionCommand::PubSubShardChannels)

@@ -78,7 +78,7 @@ const SCRIPT: &[CommandSpec] = &[
         .arguments(&[Argument::string("script")])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .costs("O(N) with N being the length in bytes of the script body.")
-        .docs("2.6.0", "Adds a script to the cache and returns its SHA-1 digest."),
+        .docs("2.6.0", "Adds a script to the cache, if it fits, and returns its SHA-1 digest."),
     sub("script|exists", -3, SessionCommand::ScriptExists)
         .arguments(&[Argument::string("sha1").multiple()])
         .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])

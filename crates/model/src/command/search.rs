@@ -116,7 +116,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     spec("ft.search", -3, SessionCommand::Search, READS)
         .arguments(SEARCH)
         .costs("O(N) where N is the number of documents that match the most selective condition.")
-        .differs("Sees every acknowledged write, and finds nearest vectors exactly. Fails at its timeout instead of returning partial results. Not allowed in transactions and scripts.")
+        .differs("Sees every acknowledged write to keys of up to 32 KiB, and finds nearest vectors exactly. Fails at its timeout \
+                  instead of returning partial results. Not allowed in transactions and scripts.")
         .docs("1.0.0", "Finds the documents of an index that match a query."),
     spec("ft.info", 2, SessionCommand::IndexInfo, READS)
         .arguments(&[INDEX])
@@ -124,7 +125,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("1.0.0", "Returns the definition of an index and its number of documents."),
     spec("ft._list", 1, SessionCommand::IndexList, READS)
         .costs("O(N) where N is the number of indexes.")
-        .docs("2.0.0", "Returns the names of the indexes."),
+        .docs("2.0.0", "Returns the names of the namespace's indexes whose keys the user may read."),
     spec("ft.dropindex", -2, SessionCommand::IndexDrop, WRITES)
         .category(Categories::SEARCH.with(Categories::DANGEROUS))
         .arguments(&[INDEX, flag("delete-documents", "DD")])

@@ -113,7 +113,7 @@ const CONFIG: &[CommandSpec] = &[
         .arguments(&[Argument::string("parameter").multiple()])
         .costs("O(N) where N is the number of parameters.")
         .differs("Never returns the password: `requirepass` is omitted while one is set.")
-        .docs("2.0.0", "Returns the settings whose names match the patterns."),
+        .docs("2.0.0", "Returns the Redis-style settings whose names match the patterns, but never the password."),
     session("config|set", -4, SessionCommand::ConfigSet)
         .uses_namespace(sets_namespace)
         .flags(ADMIN)
@@ -132,12 +132,12 @@ const CONFIG: &[CommandSpec] = &[
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .differs(
             "Writes the settings that both `CONFIG SET` and the file support: `durability`, `log`, \
-             `max_clients`, `protected_mode`, `requirepass`, `timeout`, `tls_certificate`, `tls_key`. A new \
+             `max_clients`, `protected_mode`, `requirepass` (unless `requirepass_file` is set), `timeout`, `tls_certificate`, `tls_key`. A new \
              password of a [stored user `default`](../operations/security.md#the-default-user), as in a \
              cluster, is not written. [In \
              the place of `redis-server`](redis-server.md), it writes the changed directives and users.",
         )
-        .docs("2.8.0", "Writes the changed settings that the configuration file supports into that file."),
+        .docs("2.8.0", "Writes the changed settings that the configuration file supports into that file, normally including the password."),
     CommandSpec::new("config|help", 2, Group::Server, Run::Answer(config_help))
         .flags(ANY_TIME)
         .docs("5.0.0", "Lists the subcommands of CONFIG."),
@@ -158,12 +158,12 @@ const SLOWLOG: &[CommandSpec] = &[
     session("slowlog|len", 2, SessionCommand::SlowlogLen)
         .flags(ADMIN_ANYWHERE)
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"])
-        .docs("2.2.12", "Counts the entries of the slow log."),
+        .docs("2.2.12", "Counts the entries of the slow log that the user may see."),
     session("slowlog|reset", 2, SessionCommand::SlowlogReset)
         .flags(ADMIN_ANYWHERE)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .costs("O(N) where N is the number of entries in the log.")
-        .docs("2.2.12", "Clears the slow log."),
+        .docs("2.2.12", "Removes the entries of the slow log that the user may see."),
     CommandSpec::new("slowlog|help", 2, Group::Server, Run::Answer(slowlog_help))
         .flags(ANY_TIME)
         .docs("6.2.0", "Lists the subcommands of SLOWLOG."),

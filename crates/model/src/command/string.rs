@@ -66,7 +66,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         ),
     spec("conflicts", 2, conflicts).key(RO_ACCESS).flags(READ).arguments(&[KEY]).docs(
         super::SINCE_0_1,
-        "Returns the concurrent writes that lost against a key's value, newest first and with their \
+        "Returns up to 16 concurrent writes that lost against a key's value, newest first and with their \
              versions, in an available namespace that keeps conflicts.",
     ),
     spec("set", -3, set)
@@ -76,9 +76,9 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .available(Available::If(is_blind_set))
         .writes_string(set_as_plain_write)
         .differs(
-            "Adds `IFVERSION version`, which writes only if the key has this version (0 means that it does \
-             not exist) and otherwise returns `CONFLICT <current version>`. It cannot be combined with \
-             another condition.",
+            "Adds `IFVERSION version`, which writes only if the key has this version (0 means that it does not exist) and \
+             otherwise returns `CONFLICT <current version>`. It cannot be combined with another condition. In an available \
+             namespace of a cluster, concurrent conditional writes may both succeed.",
         )
         .events(set_events)
         .key_access(set_access)

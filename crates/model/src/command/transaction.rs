@@ -17,12 +17,15 @@ const fn spec(name: &'static str, arity: i32, run: SessionCommand) -> CommandSpe
 
 pub(crate) const SPECS: &[CommandSpec] = &[
     spec("multi", 1, SessionCommand::Multi)
-        .differs("A crash never leaves a transaction partly applied.")
+        .differs("A crash never leaves a transaction's writes to keys partly applied.")
         .docs("1.2.0", "Starts a transaction: the commands that follow are queued."),
     spec("exec", 1, SessionCommand::Exec)
         .flags(QUIET.with(Flags::SKIP_SLOWLOG))
         .costs("Depends on commands in the transaction")
-        .docs("1.2.0", "Executes the queued commands atomically."),
+        .docs(
+            "1.2.0",
+            "Executes the queued commands on keys atomically, and then the other queued commands.",
+        ),
     spec("discard", 1, SessionCommand::Discard)
         .costs("O(N) where N is the number of queued commands.")
         .docs("2.0.0", "Discards the queued commands."),
@@ -34,6 +37,6 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             "Compares versions, so a key that was changed and changed back counts as modified. `FLUSHDB` \
              can also count as modifying keys that do not exist.",
         )
-        .docs("2.2.0", "Makes the next transaction fail if any of the keys is modified before it."),
+        .docs("2.2.0", "Makes the next transaction fail if a command modifies any of the keys before it."),
     spec("unwatch", 1, SessionCommand::Unwatch).docs("2.2.0", "Stops watching all keys."),
 ];

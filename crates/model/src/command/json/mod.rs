@@ -69,13 +69,13 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             .token("FPHA")
             .optional(),
         ])
-        .differs("`FPHA` rounds the numbers but saves no space, and they are returned with all their digits. `FORMAT BSON` is refused.")
+        .differs("`FPHA` rounds arrays of numbers but saves no space, and they are returned with all their digits. `FORMAT BSON` is refused.")
         .docs(SINCE, "Replaces the values at a path, or adds a member or a document."),
     write("json.mset", -4, set::mset)
         .keys(-1, 3, RW_ACCESS_UPDATE)
         .arguments(&[Argument::block("data", &[KEY, PATH, JSON]).multiple()])
         .differs("If a key is repeated, each change sees the earlier ones.")
-        .docs(SINCE, "Sets values in several documents atomically."),
+        .docs(SINCE, "Sets values in several documents in one atomic write, skipping a member whose parent object does not exist."),
     write("json.merge", -4, set::merge)
         .arguments(&[KEY, PATH, JSON, Argument::one_of("format", &[Argument::word("json", "JSON")]).token("FORMAT").optional()])
         .docs(SINCE, "Applies a merge patch (RFC 7396) to the values at a path, or adds it unchanged as a member or a document."),
@@ -102,7 +102,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .arguments(&[KEYS, PATH])
         .docs(SINCE, "Returns the values at a path in several documents."),
     read("json.type", -2, inspect::type_of).docs(SINCE, "Returns the types of the values at a path."),
-    read("json.resp", -2, inspect::resp).docs(SINCE, "Returns the values at a path as nested arrays."),
+    read("json.resp", -2, inspect::resp).docs(SINCE, "Returns the values at a path as RESP types, with arrays and objects as nested arrays."),
     read("json.strlen", -2, inspect::strlen).docs(SINCE, "Returns the lengths of the strings at a path, in bytes."),
     read("json.arrlen", -2, inspect::arrlen).docs(SINCE, "Returns the lengths of the arrays at a path."),
     read("json.objlen", -2, inspect::objlen).docs(SINCE, "Returns the numbers of members of the objects at a path."),
@@ -120,7 +120,9 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .differs("A legacy path without a number is an error with RESP3 too, here and in `JSON.NUMMULTBY` and `JSON.NUMPOWBY`.")
         .docs(SINCE, "Adds to the numbers at a path."),
     write("json.nummultby", 4, update::nummultby).arguments(KEY_PATH_NUMBER).docs(SINCE, "Multiplies the numbers at a path."),
-    write("json.numpowby", 4, update::numpowby).arguments(KEY_PATH_NUMBER).docs(SINCE, "Raises the numbers at a path to a power. For an integer, a negative exponent must be a float."),
+    write("json.numpowby", 4, update::numpowby)
+        .arguments(KEY_PATH_NUMBER)
+        .docs(SINCE, "Raises the numbers at a path to a power. For a signed 64-bit integer, a negative exponent must be a float."),
     write("json.toggle", 3, update::toggle).arguments(&[KEY, PATH]).docs(SINCE, "Negates the booleans at a path."),
     write("json.strappend", -3, update::strappend)
         .arguments(&[KEY, PATH.optional(), Argument::string("json-string")])

@@ -41,7 +41,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .blocking(parse_pop, Some(|_, popped| push_back(popped, End::Left)))
         .docs(
             "2.0.0",
-            "Pops the first element of the first non-empty list. Blocks until one is available or the \
+            "Pops the first element of the first non-empty list. Can block until one is available or the \
              timeout expires.",
         ),
     pop("brpop", brpop)
@@ -49,7 +49,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .blocking(parse_pop, Some(|_, popped| push_back(popped, End::Right)))
         .docs(
             "2.0.0",
-            "Pops the last element of the first non-empty list. Blocks until one is available or the timeout \
+            "Pops the last element of the first non-empty list. Can block until one is available or the timeout \
              expires.",
         ),
     waits("blmpop", -5, blmpop)
@@ -68,7 +68,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .costs(PER_KEY_AND_POPPED)
         .docs(
             "7.0.0",
-            "Pops elements from one end of the first non-empty list. Blocks until one is available or the \
+            "Pops elements from one end of the first non-empty list. Can block until one is available or the \
              timeout expires.",
         ),
     waits("blmove", 6, blmove)
@@ -84,7 +84,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .events(lmove_events)
         .event_order(EventOrder::DestinationFirst)
         .blocking(parse_blmove, None)
-        .docs("6.2.0", "Like LMOVE, but blocks until an element is available or the timeout expires."),
+        .docs("6.2.0", "Like LMOVE, but can block until an element is available or the timeout expires."),
     waits("brpoplpush", 4, brpoplpush)
         .key_specs(FROM_ONE_TO_ANOTHER)
         .flags(WAITS.with(Flags::DENYOOM).with(Flags::MOVES))
@@ -93,7 +93,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .events(rpoplpush_events)
         .event_order(EventOrder::DestinationFirst)
         .blocking(parse_brpoplpush, None)
-        .docs("2.2.0", "Like RPOPLPUSH, but blocks until an element is available or the timeout expires."),
+        .docs("2.2.0", "Like RPOPLPUSH, but can block until an element is available or the timeout expires."),
 ];
 
 /// Parses `key … timeout`.

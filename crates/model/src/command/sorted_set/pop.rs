@@ -62,12 +62,12 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("7.0.0", "Pops members from the first non-empty sorted set."),
     wait("bzpopmin", bzpopmin).events(|change| pop_events(change, End::Lowest)).docs(
         "5.0.0",
-        "Pops the lowest-scored member of the first non-empty sorted set. Blocks until one is available or \
+        "Pops the lowest-scored member of the first non-empty sorted set. Can block until one is available or \
          the timeout expires.",
     ),
     wait("bzpopmax", bzpopmax).events(|change| pop_events(change, End::Highest)).docs(
         "5.0.0",
-        "Pops the highest-scored member of the first non-empty sorted set. Blocks until one is available or \
+        "Pops the highest-scored member of the first non-empty sorted set. Can block until one is available or \
          the timeout expires.",
     ),
     spec("bzmpop", -5, bzmpop)
@@ -87,7 +87,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .costs(PER_KEY_AND_POPPED)
         .docs(
             "7.0.0",
-            "Pops members from the first non-empty sorted set. Blocks until one is available or the timeout \
+            "Pops members from the first non-empty sorted set. Can block until one is available or the timeout \
              expires.",
         ),
 ];

@@ -125,7 +125,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .tips(CHANGING)
         .costs("O(N) where N is the number of entries removed or remaining, whichever is smaller.")
         .differs(NODES)
-        .docs("5.0.0", "Removes the oldest entries of a stream and returns their number."),
+        .docs("5.0.0", "Removes the oldest entries of a stream, with `ACKED` only acknowledged ones, and returns their number."),
     spec("xdel", -3, change::xdel)
         .key(RW_DELETE)
         .flags(FAST)
@@ -153,7 +153,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             Argument::integer("entries-added").token("ENTRIESADDED").since("7.0.0").optional(),
             Argument::string("max-deleted-id").token("MAXDELETEDID").since("7.0.0").optional(),
         ])
-        .docs("5.0.0", "Sets a stream's last id, its count of added entries and its highest deleted id."),
+        .docs("5.0.0", "Sets a stream's last id, and optionally its count of added entries and a nonzero highest deleted id."),
     spec("xlen", 2, range::xlen)
         .key(RO)
         .flags(READ.with(Flags::FAST))
@@ -181,7 +181,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .blocking(|args| read_options::blocking_call(args, false), None)
         .docs(
             "5.0.0",
-            "Returns the entries of streams after the given ids. With BLOCK, waits for new entries.",
+            "Returns the entries of streams after the given ids, or the last entry for `+`. With BLOCK, can wait for new entries.",
         ),
     read("xreadgroup", -7, read::xreadgroup)
         .key_specs(&[streams(4)])
@@ -199,7 +199,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs(
             "5.0.0",
             "Returns entries not yet delivered to the group (id `>`), or the consumer's pending entries. \
-             With `>`, CLAIM also takes over idle pending entries, and BLOCK waits for entries.",
+             With `>`, CLAIM also takes over idle pending entries, and BLOCK can wait for entries.",
         ),
     spec("xack", -4, pending::xack)
         .key(RW_UPDATE)

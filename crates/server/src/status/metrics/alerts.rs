@@ -54,7 +54,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "max by (job, namespace) (kvorum_standby_lag_seconds) > 10",
         "1m",
-        "a standby has been more than 10 s behind its source for a minute",
+        "the upper bound on a standby's lag has been above 10 s for a minute",
         "`kvorum standby status` shows the reason",
     ),
     alert(
@@ -79,14 +79,14 @@ pub(super) const ALERTS: &[Alert] = &[
         "kvorum_problem{code=\"scripts_aborted\", node=\"\"} == 1",
         "0s",
         "a limit keeps aborting scripts",
-        "`kvorum cluster status` names the setting and the client",
+        "`kvorum cluster status` names the client and the kind of limit",
     ),
     alert(
         "file_damaged",
         "warning",
         "max_over_time(kvorum_problem{code=\"file_damaged\", node=\"\"}[1h]) == 1 or on (job, instance) increase(kvorum_damaged_files_total[1h]) > 0",
         "0s",
-        "a node has found a damaged file in the last hour",
+        "a node has had a damaged file in the last hour",
         "check its disk, even if the cluster has repaired the damage",
     ),
     alert(
@@ -94,7 +94,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "critical",
         "max by (job) (max_over_time(kvorum_problem{code=\"backup_old\"}[5m])) == 1",
         "15m",
-        "the problem `backup_old`, which concerns scheduled backups, has lasted or kept recurring for more than 10 min",
+        "the problem `backup_old`, which concerns scheduled backups, has lasted for more than 10 min, ignoring gaps of less than 5 min",
         "`kvorum cluster status` shows the reason",
     ),
     alert(
@@ -134,7 +134,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "max by (job, namespace, node) (kvorum_replication_lag_seconds) > 10",
         "5m",
-        "a node has been more than 10 s behind for 5 min",
+        "for 5 min, a follower has been unreachable or not caught up for more than 10 s",
         "check its disk, CPU and network",
     ),
     alert(
@@ -142,7 +142,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "increase(kvorum_unknown_outcomes_total[10m]) > 0 or increase(kvorum_errors_total{code=\"UNKNOWN\"}[10m]) > 0",
         "0s",
-        "a write was reported to a client with an unknown outcome in the last 10 min",
+        "a client was told of an unknown outcome, usually of a write, in the last 10 min",
         "read the keys to see whether they were written; the log shows the cause",
     ),
     alert(
@@ -174,7 +174,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "histogram_quantile(0.99, sum by (job, instance, le) (rate(kvorum_commit_duration_seconds_bucket[5m]))) > 0.1",
         "5m",
-        "the 99th percentile of commit latency has been above 100 ms for 5 min",
+        "the 99th percentile of commit latency, estimated from the histogram, has been above 100 ms for 5 min",
         "check `kvorum_wal_sync_duration_seconds`; `--wal-dir` can put the log on a faster disk",
     ),
     alert(
@@ -182,7 +182,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "abs(kvorum_clock_difference_seconds) > 0.25",
         "5m",
-        "a clock has differed from the majority by more than 250 ms for 5 min",
+        "a clock has differed from the median by more than 250 ms for 5 min",
         "synchronize the clock (NTP)",
     ),
     alert(
@@ -214,7 +214,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "max by (job) (kvorum_backup_unverified_age_seconds) > 14 * 86400",
         "1h",
-        "a stored object of the scheduled backups has not been read back for 14 days and an hour",
+        "a stored object of the scheduled backups has not been read back for 14 days and an hour; does not fire if `backup_verify_every` is off",
         "check `backup_verify_every` and the log, or run `kvorum backup TARGET --verify`",
     ),
 ];

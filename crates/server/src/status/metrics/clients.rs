@@ -61,7 +61,8 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "errors",
         &["code"],
-        "Errors from executing or refusing Redis protocol commands, without Sentinel connections, by error code; uncommon codes are summed as other",
+        "Errors from executing or refusing Redis protocol commands, without Sentinel connections, by error code; uncommon codes \
+         are summed as other, and only the first 128 distinct codes are counted",
         |from, to| {
             let errors = from.shared.command_stats.errors();
             let mut other = 0;
@@ -93,11 +94,16 @@ pub(super) const METRICS: &[Metric] = &[
         to.with(["resp"], resp);
         to.with(["http"], all.saturating_sub(resp));
     }),
-    counter("connections", &["protocol"], "Accepted connections", |from, to| {
-        let http = read(&from.shared.counters.http_connections);
-        to.with(["resp"], read(&from.shared.counters.connections).saturating_sub(http));
-        to.with(["http"], http);
-    }),
+    counter(
+        "connections",
+        &["protocol"],
+        "Accepted connections, without HTTP connections served beyond `maxclients`",
+        |from, to| {
+            let http = read(&from.shared.counters.http_connections);
+            to.with(["resp"], read(&from.shared.counters.connections).saturating_sub(http));
+            to.with(["http"], http);
+        },
+    ),
     counter(
         "connections_rejected",
         &["reason"],
@@ -129,9 +135,14 @@ pub(super) const METRICS: &[Metric] = &[
     counter("input_bytes", &[], "Bytes received over RESP, without Sentinel connections", |from, to| {
         to.one(read(&from.shared.counters.input_bytes));
     }),
-    counter("output_bytes", &[], "Bytes sent over RESP, without Sentinel connections", |from, to| {
-        to.one(read(&from.shared.counters.output_bytes));
-    }),
+    counter(
+        "output_bytes",
+        &[],
+        "Bytes sent or queued for sending over RESP, without Sentinel connections",
+        |from, to| {
+            to.one(read(&from.shared.counters.output_bytes));
+        },
+    ),
     counter(
         "unknown_outcomes",
         &[],
@@ -140,7 +151,9 @@ pub(super) const METRICS: &[Metric] = &[
             to.one(from.shared.command_stats.unknown_outcomes.count());
         },
     ),
-    counter("login_failures", &[], "Failed logins", |from, to| to.one(from.shared.logins.failed())),
+    counter("login_failures", &[], "Logins that failed because of invalid credentials", |from, to| {
+        to.one(from.shared.logins.failed());
+    }),
     gauge(
         "tls_certificate_seconds_left",
         &[],
@@ -180,7 +193,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "pubsub_subscribed_names",
         &[],
-        "Channels, patterns and shard channels that clients of this node have subscribed to",
+        "Channels, patterns and shard channels that clients of this node have subscribed to, without Sentinel connections",
         |from, to| to.one(from.pubsub.channels + from.pubsub.patterns + from.pubsub.shard_channels),
     ),
     counter(
@@ -262,7 +275,8 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
     gauge(
         "standby_lag_seconds",
         &["namespace"],
-        "Upper bound on how far a standby is behind its source. The source reports it too, once it has learnt the lag",
+        "Upper bound on how far a standby was behind its source at the last update, about once a second. The source reports it \
+         too, once it has learnt the lag",
         |from, to| {
             for link in from.shared.node.links() {
                 if let Some(lag) = link.lag_seconds {
@@ -271,9 +285,16 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
             }
         },
     ),
-    gauge("namespace_keys", &["namespace"], "Keys on this node: exact up to 100,000", |from, to| {
-        of_each(from, to, |namespace| namespace.census.map_or(namespace.keys_estimate, |census| census.keys));
-    }),
+    gauge(
+        "namespace_keys",
+        &["namespace"],
+        "Keys on this node at the last count, which is cached for up to 10 seconds; estimated above 100,000",
+        |from, to| {
+            of_each(from, to, |namespace| {
+                namespace.census.map_or(namespace.keys_estimate, |census| census.keys)
+            });
+        },
+    ),
     gauge(
         "namespace_bytes",
         &["namespace"],

@@ -68,7 +68,8 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "replication_lag_seconds",
         &["namespace", "node"],
-        "How long a follower has been unreachable or missing entries other than those in flight; the maximum over the groups that this node leads",
+        "How long this node, as leader, has seen a follower unreachable or missing entries other than those in flight; the maximum \
+         over the groups that this node leads",
         |from, to| {
             for lag in &from.measures.lags {
                 to.with([&lag.namespace, &lag.node], lag.time.as_secs_f64());
@@ -129,7 +130,7 @@ pub(super) const METRICS: &[Metric] = &[
     of_cluster!("cluster_nodes", "Nodes in the cluster", |cluster| cluster.nodes.len()),
     of_cluster!(
         "cluster_nodes_reachable",
-        "Nodes that this node is connected to, including itself",
+        "Nodes of the cluster that this node is connected to, including itself once it has joined",
         |cluster| cluster.nodes.iter().filter(|node| node.reachable).count()
     ),
     of_cluster!(
@@ -140,9 +141,11 @@ pub(super) const METRICS: &[Metric] = &[
     of_cluster!("cluster_leads", "Shards that this node leads", |cluster| {
         cluster.count_shards(|group| group.local_role() == Some("leader"))
     }),
-    of_cluster!("cluster_clocks_wrong", "Nodes whose clocks differ from those of most nodes", |cluster| {
-        cluster.nodes.iter().filter(|node| node.clock_wrong).count()
-    }),
+    of_cluster!(
+        "cluster_clocks_wrong",
+        "Nodes whose clocks differ from the median by more than `max_clock_skew`; 0 unless a majority agrees",
+        |cluster| cluster.nodes.iter().filter(|node| node.clock_wrong).count()
+    ),
     of_cluster!(
         "clock_difference_seconds",
         "Offset of this node's clock from the median of the reachable nodes' clocks; positive if it is ahead, and 0 if the offset is unknown",
@@ -175,7 +178,8 @@ pub(super) const OF_AVAILABLE: &[Metric] = &[
     counter(
         "repaired_entries",
         &["by"],
-        "Missing or outdated entries that this node has sent for read repair (read), or has sent or fetched for anti-entropy (comparison)",
+        "Missing or outdated entries that this node has sent for read repair (read), or has sent or fetched in completed \
+         anti-entropy comparisons (comparison)",
         |from, to| {
             to.with(["read"], from.available("entries_repaired"));
             to.with(["comparison"], from.available("entries_compared_and_moved"));

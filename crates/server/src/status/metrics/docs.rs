@@ -12,8 +12,8 @@ use std::path::Path;
 
 const HEAD: &str = "# Metrics
 
-Every node exports its metrics at `GET /metrics` in the OpenMetrics text format, or in the older Prometheus
-format if the request has `Accept: text/plain`. If a password is set, send it as `Authorization: Bearer`.
+Every node with HTTP enabled exports its metrics at `GET /metrics` in the OpenMetrics text format, or in the older Prometheus
+format if `Accept` lists `text/plain` but not OpenMetrics. If a password is set, send it as `Authorization: Bearer`.
 Without a password, host names such as those in the example below must be listed in the setting `http_hosts`.
 [`ops/alerts.yml`](../../ops/alerts.yml) contains alert rules and [`ops/grafana.json`](../../ops/grafana.json) a
 dashboard. Both expect one job that scrapes all nodes, and the rules expect it to be named `kvorum`.

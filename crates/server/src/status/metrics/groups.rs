@@ -7,7 +7,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "planner_decisions",
         &["action", "reason"],
-        "Automatic splits, merges and moves of leaders that the whole cluster has completed",
+        "The planner's splits, merges and moves of leaders that the whole cluster has completed, without failovers and the balancing of leader counts",
         |from, to| {
             for kind in from.cluster.iter().flat_map(|cluster| &cluster.planner.completed) {
                 to.with([&kind.action, kind.reason], kind.count);
@@ -17,7 +17,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "planner_decisions_running",
         &[],
-        "Automatic splits, merges and moves of leaders that are in progress in the whole cluster",
+        "Decisions of those kinds that are in progress in the whole cluster",
         |from, to| {
             if let Some(cluster) = &from.cluster {
                 let running = cluster.planner.decisions.iter().filter(|decision| decision.state == "running");
@@ -38,7 +38,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "cross_group_transactions",
         &[],
-        "Transactions across groups that this node has coordinated and committed",
+        "Transactions across groups that this node has coordinated and committed; pipelined ones that run together count as one",
         |from, to| to.one(from.measures.transactions.committed.load(Relaxed)),
     ),
     counter(

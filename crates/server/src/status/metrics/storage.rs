@@ -15,7 +15,7 @@ pub(super) const METRICS: &[Metric] = &[
     histogram(
         "disk_read_duration_seconds",
         &[],
-        "How long commands waited for keys that were not in memory",
+        "How long commands waited for keys that were not in memory, without reads of the elements of large collections",
         |from, to| to.one(from.measures.disk_read_times),
     ),
     gauge(
