@@ -18,7 +18,7 @@ use bytes::Bytes;
 use coverage::{CountedRequest, Coverage};
 pub(super) use coverage::{Sources, StartState};
 use hashbrown::HashMap;
-use kvorum_catalog::keys::{USER_KEYS_END, sibling_key, user_key, with_user_key};
+use kvorum_catalog::keys::{KeyKind, USER_KEYS_END, sibling_key, user_key, with_user_key};
 use kvorum_catalog::{Error, NamespaceId, ShardId};
 use kvorum_engine::{
     Attributes, Batch, Cached, Direction, Durability, Found, FoundKind, FoundVersion, Sequence, Store, Tree,
@@ -102,6 +102,8 @@ pub(crate) struct LeaderlessReplica {
     placement_fingerprint: RwLock<Option<u64>>,
     coverage: Coverage,
     keeps_siblings: AtomicBool,
+    /// Whether the trees may have records of siblings, even if the namespace no longer keeps any.
+    may_have_siblings: AtomicBool,
     /// Versions above this one were issued by a clock that was wrongly ahead, so any new write replaces them.
     wrong_above: AtomicU64,
     /// See [`LeaderlessReplica::take_highest_written`].
@@ -126,6 +128,7 @@ impl LeaderlessReplica {
         let coverage = Coverage::default();
         let placement_fingerprint = RwLock::new(None);
         let keeps_siblings = AtomicBool::new(false);
+        let has_siblings = trees.iter().any(|tree| tree.entries_with(KeyKind::Sibling as u8) > 0);
         let stripes = (0..siblings::STRIPES).map(|_| Mutex::default()).collect();
 
         LeaderlessReplica {
@@ -139,6 +142,7 @@ impl LeaderlessReplica {
             placement_fingerprint,
             coverage,
             keeps_siblings,
+            may_have_siblings: AtomicBool::new(has_siblings),
             wrong_above: AtomicU64::new(u64::MAX),
             highest_written: AtomicU64::new(0),
             stripes,
@@ -369,7 +373,9 @@ impl LeaderlessReplica {
         ceiling: u64,
     ) -> Option<Result<(ReplicaResponse, Sequence), Refusal>> {
         let newest = View::newest();
-        if self.keeps_siblings() {
+        let ends_siblings =
+            matches!(ask, ReplicaRequest::Write { entry, .. } if self.may_end_siblings(entry));
+        if self.keeps_siblings() || ends_siblings {
             return None;
         }
 
@@ -414,7 +420,12 @@ impl LeaderlessReplica {
     ) -> Result<(ReplicaResponse, Sequence), Refusal> {
         let (_, tree) = self.tree_of(key)?;
         let found = with_user_key(key, |key| tree.version_of(key, &View::newest()))?;
-        self.keep(key, entry, reason, placement, found, Batch::new())
+
+        let mut batch = Batch::new();
+        if self.may_end_siblings(entry) && found.is_none_or(|found| found.version < entry.version) {
+            self.delete_siblings(key, &mut batch)?;
+        }
+        self.keep(key, entry, reason, placement, found, batch)
     }
 
     fn is_owner(&self, key: &[u8], entry: &Entry, placement: &Placement) -> bool {
@@ -526,11 +537,10 @@ impl LeaderlessReplica {
         batch.take_over();
         with_user_key(key, |key| batch.delete(tree, key, entry.version, attributes));
 
-        if self.keeps_siblings() && self.get(key)?.is_none_or(|found| found.version <= entry.version) {
-            let row_key = sibling_key(key);
-            if let Some(row) = tree.get(&row_key, &View::newest())? {
-                batch.delete(tree, &row_key, row.version + 1, Attributes::default());
-            }
+        if self.may_have_siblings.load(Relaxed)
+            && self.get(key)?.is_none_or(|found| found.version <= entry.version)
+        {
+            self.delete_siblings(key, &mut batch)?;
         }
 
         // Do not wait for this write to be durable: if it is lost, the copy is found and removed again.

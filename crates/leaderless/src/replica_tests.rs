@@ -456,6 +456,45 @@ fn the_record_of_the_siblings_ends_with_its_key() {
     assert_eq!(record_expiry(), Some(EXPIRY_MS));
 }
 
+/// Regression test: the record is purged later than the key's tombstone, and a write in between took over its siblings.
+#[test]
+fn a_key_that_was_purged_has_no_siblings_when_it_is_written_again() {
+    let replica = replica(ONE);
+    let key = key_of(ONE);
+    replica.set_keeps_siblings(true);
+    write(&replica, &key, &Entry { base: Some(1), ..entry(5, None, 1) });
+    write(&replica, &key, &Entry { base: Some(1), ..entry(4, Some("loser"), 1) });
+
+    // Another replica with only the record is in the state that the purge of the tombstone leaves.
+    let record = replica.trees[0].get(&sibling_key(&key), &View::newest()).unwrap().unwrap();
+    let purged = self::replica(ONE);
+    purged.set_keeps_siblings(true);
+    let mut batch = Batch::new();
+    batch.put(&purged.trees[0], &sibling_key(&key), record.version, &record.value, Attributes::default());
+    drop(purged.store.write(&batch, Durability::Written).unwrap());
+
+    write(&purged, &key, &Entry { base: Some(0), ..entry(9, Some("new"), 1) });
+    assert_eq!(versions_with_siblings(&purged, &key), [9]);
+}
+
+/// Regression test: with `conflicts newest`, no write touched the records, so those from before stayed for ever.
+#[test]
+fn a_deletion_removes_the_siblings_after_the_namespace_has_stopped_keeping_them() {
+    let replica = replica(ONE);
+    let key = key_of(ONE);
+    replica.set_keeps_siblings(true);
+    write(&replica, &key, &Entry { base: Some(1), ..entry(5, Some("value"), 1) });
+    replica.set_keeps_siblings(false);
+
+    let deletion = entry(6, None, 1);
+    let request =
+        ReplicaRequest::Write { key: key.clone(), entry: deletion.clone(), reason: WriteReason::Repair };
+    assert!(replica.handle_cached(&request, &placement(), u64::MAX).is_none());
+    write(&replica, &key, &deletion);
+    let record = replica.trees[0].get(&sibling_key(&key), &View::newest()).unwrap();
+    assert!(record.is_none_or(|record| record.value.is_empty()));
+}
+
 /// Regression test: an entry that had arrived without its base kept the assumed one for ever, so its replica refused the
 /// siblings that the others had.
 #[test]

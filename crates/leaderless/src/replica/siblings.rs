@@ -24,6 +24,7 @@ impl LeaderlessReplica {
             return;
         }
         self.keeps_siblings.store(keeps, Relaxed);
+        self.may_have_siblings.store(true, Relaxed);
 
         // The setting decides whether the digests cover the siblings, so the cached ones are out of date.
         for index in 0..self.shards() {
@@ -33,6 +34,22 @@ impl LeaderlessReplica {
 
     pub(super) fn keeps_siblings(&self) -> bool {
         self.keeps_siblings.load(Relaxed)
+    }
+
+    /// Returns whether `entry` deletes its key, now or when it expires, and a record of siblings from the time when the
+    /// namespace kept them could outlast that key.
+    pub(super) fn may_end_siblings(&self, entry: &Entry) -> bool {
+        self.may_have_siblings.load(Relaxed) && record_attributes(entry).expires_at.is_some()
+    }
+
+    /// Adds to `batch` the deletion of the key's record of siblings, if it has one.
+    pub(super) fn delete_siblings(&self, key: &[u8], batch: &mut Batch) -> Result<(), Refusal> {
+        let (_, tree) = self.tree_of(key)?;
+        let row_key = sibling_key(key);
+        if let Some(row) = tree.get(&row_key, &View::newest())? {
+            batch.delete(tree, &row_key, row.version + 1, Attributes::default());
+        }
+        Ok(())
     }
 
     /// Locks the stripe of `key`. The lock is held while the key's siblings are read and written.
@@ -66,7 +83,8 @@ impl LeaderlessReplica {
             // An entry from a wrong clock is replaced by any write, and its siblings go with it.
             let is_from_wrong_clock = found.as_ref().is_some_and(|found| self.is_wrong(found.version));
             let stored = found.map(entry_of);
-            let mut siblings = before.clone();
+            // A record without an entry belongs to a key that has been purged, and only waits for its own removal.
+            let mut siblings = if stored.is_some() { before.clone() } else { Siblings::default() };
             if is_from_wrong_clock {
                 siblings = Siblings::of(vec![entry.clone()]);
             } else {
