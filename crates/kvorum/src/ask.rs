@@ -19,7 +19,7 @@ use ureq::{Agent, Body, RequestBuilder};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The response timeout. A node flushes before it sends a backup, so the first byte may take a while.
-pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The response timeout for requests that a node serves immediately or after an election.
 pub(crate) const SHORT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);

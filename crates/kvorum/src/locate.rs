@@ -1,10 +1,12 @@
 //! `--server`: one address from which every subcommand finds the node, whichever protocol it uses.
 
-use crate::ask::RESPONSE_TIMEOUT;
 use crate::prompt::Url;
 use crate::settings::{Settings, Sources};
 use std::num::NonZeroU16;
 use std::time::Duration;
+
+/// How long a node may take to report its HTTP port. It answers at once unless its clients are paused.
+const PORT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Loads the settings of a subcommand that uses the Redis protocol. If `server` is set, its URL gives the address and the
 /// login.
@@ -49,7 +51,7 @@ pub(crate) fn over_resp(sources: &Sources) -> Result<Settings, String> {
 /// Loads the settings of a subcommand that uses HTTP. If `server` is set, the node there is asked for its HTTP port over
 /// the Redis protocol.
 pub(crate) fn over_http(sources: &Sources) -> Result<Settings, String> {
-    over_http_within(sources, RESPONSE_TIMEOUT)
+    over_http_within(sources, PORT_TIMEOUT)
 }
 
 /// Like [`over_http`], but waits at most `timeout` for each reply of the node.

@@ -2,6 +2,8 @@
 
 use kvorum_server::ServerSettings;
 
+/// A larger memory budget is lowered to this, which no machine has, so that multiples of it do not overflow.
+pub(super) const MEMORY_BYTES_MAX: u64 = 1 << 50;
 pub(super) const THREADS_MAX: usize = 1024;
 pub(super) const CLIENTS_MAX: usize = 1_000_000;
 pub(super) const TIMEOUT_SECONDS_MAX: usize = ServerSettings::TIMEOUT_SECONDS_MAX as usize;

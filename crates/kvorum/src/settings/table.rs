@@ -1,6 +1,6 @@
 //! The single definition of every setting.
 
-use super::bounds::{CLIENTS_MAX, THREADS_MAX, TIMEOUT_SECONDS_MAX};
+use super::bounds::{CLIENTS_MAX, MEMORY_BYTES_MAX, THREADS_MAX, TIMEOUT_SECONDS_MAX};
 use super::machine_memory::MEMORY_BYTES_MIN;
 use super::parse::{
     address, audit_target, bytes_from, count, durability, duration, host, name_field, optional, path,
@@ -137,7 +137,8 @@ pub(crate) const TABLE: &[Setting] = &[
                for each background job beyond two. The rest goes to caches and filters, which shrink to make room for data in use by\n\
                clients.",
         set: |settings, text| {
-            settings.memory = if text == "auto" { None } else { Some(bytes_from(text, MEMORY_BYTES_MIN)?) };
+            let bytes = if text == "auto" { None } else { Some(bytes_from(text, MEMORY_BYTES_MIN)?) };
+            settings.memory = bytes.map(|bytes| bytes.min(MEMORY_BYTES_MAX));
             Ok(())
         },
         get: |settings| settings.memory.map_or_else(|| String::from("auto"), show_bytes),

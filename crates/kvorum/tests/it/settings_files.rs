@@ -101,3 +101,11 @@ fn arguments_of_redis_server_get_a_pointer_to_ours() {
         assert!(!output.status.success() && error.contains(advice), "{error}");
     }
 }
+
+/// Regression test: multiples of the budget overflowed. `CONFIG REWRITE` can save such a value as `maxmemory`.
+#[test]
+fn a_node_starts_with_the_largest_memory_budget() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::start(folder.path(), &["--memory", &i64::MAX.to_string()]);
+    assert_eq!(node.connect().call(&["SET", "k", "v"]), Reply::ok());
+}
