@@ -143,6 +143,10 @@ fn a_base_file_from_before_redis_7_is_refused_if_its_manifest_lists_more() {
     rig.write("a.aof.1.incr.aof", encode(&["INCR", "n"]));
     rig.write("a.aof.manifest", "file a.aof seq 1 type b\nfile a.aof.1.incr.aof seq 1 type i\n");
     rig.expect("import a.aof", 1, "import a.aof.manifest");
+
+    let directory = rig.directory.path();
+    std::os::unix::fs::symlink(directory.join("a.aof"), directory.join("link.aof")).unwrap();
+    rig.expect("import link.aof", 1, "a.aof.manifest");
 }
 
 /// Regression test: an incremental file was replayed without its base.

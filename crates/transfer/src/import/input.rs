@@ -202,6 +202,15 @@ fn is_manifest(path: &Path) -> bool {
 
 /// Fails if a manifest in the same directory lists the file with others, without which its values are wrong.
 fn refuse_part_of_log(path: &Path) -> Result<()> {
+    refuse_listed_part(path)?;
+    match path.canonicalize() {
+        Ok(target) if path.is_symlink() => refuse_listed_part(&target),
+        _ => Ok(()),
+    }
+}
+
+/// Like [`refuse_part_of_log`], without following a symbolic link to another directory.
+fn refuse_listed_part(path: &Path) -> Result<()> {
     // Redis names the manifest NAME.manifest, and the parts NAME.NUMBER.base.rdb and NAME.NUMBER.incr.aof. A base
     // that was written before Redis 7 keeps the name NAME.
     let of_numbered_part = path.with_extension("").with_extension("").with_extension("manifest");
