@@ -315,12 +315,14 @@ fn a_new_node_does_not_import_what_was_saved_before_any_user_was_stored() {
     let cluster = Cluster::new(3);
     let file = cluster.data(0).with_extension("acl");
     std::fs::write(&file, "").expect("a file");
-    let flags = [format!("--users-file={}", file.display()), format!("--peers={}", cluster.list())];
+    let users = format!("--users-file={}", file.display());
+    let founders = format!("--peers=n0={},n1={}", cluster.peers[0], cluster.peers[1]);
+    let join = format!("--join={}", cluster.peers[0]);
 
-    let open = [0, 1].map(|number| cluster.start_with(number, &[&flags[0], &flags[1]]));
+    let open = [0, 1].map(|number| cluster.start_with(number, &[&users, &founders]));
     assert_eq!(call_with_retry(&mut open[0].connect(), &["ACL", "SAVE"]), Reply::ok());
 
-    let new = cluster.start_with(2, &[&flags[0], &flags[1], "--requirepass=secret"]);
+    let new = cluster.start_with(2, &[&users, &join, "--requirepass=secret"]);
     let mut client = new.connect();
     assert_eq!(call_with_retry(&mut client, &["AUTH", "default", "secret"]), Reply::ok());
     assert_ne!(client.call(&["AUTH", "default", "any"]), Reply::ok());

@@ -7,6 +7,8 @@ use std::path::Path;
 
 fn copy_files(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("a directory");
+    std::fs::set_permissions(to, from.metadata().expect("the original").permissions())
+        .expect("its permissions");
     for file in std::fs::read_dir(from).expect("a list") {
         let file = file.expect("an entry");
         std::fs::copy(file.path(), to.join(file.file_name())).expect("a copy");
