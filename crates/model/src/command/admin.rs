@@ -64,7 +64,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         )
         .docs(
             "1.0.0",
-            "Streams the commands of this node's authenticated Redis protocol clients that the user may see, except administrative ones and STANDBY READ.",
+            "Streams the commands that this node's authenticated Redis protocol clients send, except administrative commands, \
+             STANDBY READ and commands that the user may not see.",
         ),
     container("latency", LATENCY, "2.8.13", "A container for commands about latency."),
     container(

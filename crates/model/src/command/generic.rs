@@ -83,8 +83,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs(
             "7.2.0",
             "Waits until the connection's writes to strong namespaces survive a power loss, locally and on a number of replicas, \
-             or the timeout expires. It does not wait for replicas without such writes, in `MULTI` or a script, or on a node \
-             without a peer port.",
+             or the timeout expires. It does not wait in `MULTI` or a script, and it waits for replicas only if there are such \
+             writes and the node has a peer port.",
         ),
 ];
 

@@ -69,11 +69,11 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("1.0.0", "Counts the keys of the namespace."),
     flush("flushdb", Keyspace::FlushDb).available(Available::No).docs(
         "1.0.0",
-        "Removes all keys of the selected namespace and, outside MULTI and scripts, normally its search indexes.",
+        "Removes all keys of the selected namespace. Outside MULTI and scripts, it normally also drops the namespace's search indexes.",
     ),
     flush("flushall", Keyspace::FlushAll).docs(
         "1.0.0",
-        "Removes all keys of all numbered databases and, outside MULTI, normally their search indexes.",
+        "Removes all keys of all numbered databases. Outside MULTI, it normally also drops their search indexes.",
     ),
 ];
 

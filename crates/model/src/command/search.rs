@@ -116,7 +116,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     spec("ft.search", -3, SessionCommand::Search, READS)
         .arguments(SEARCH)
         .costs("O(N) where N is the number of documents that match the most selective condition.")
-        .differs("Sees every acknowledged write to keys of up to 32 KiB, and finds nearest vectors exactly. Fails at its timeout \
+        .differs("Sees every acknowledged write to keys whose names have at most 32 KiB, and finds nearest vectors exactly. Fails at its timeout \
                   instead of returning partial results. Not allowed in transactions and scripts.")
         .docs("1.0.0", "Finds the documents of an index that match a query."),
     spec("ft.info", 2, SessionCommand::IndexInfo, READS)

@@ -75,7 +75,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .keys(-1, 3, RW_ACCESS_UPDATE)
         .arguments(&[Argument::block("data", &[KEY, PATH, JSON]).multiple()])
         .differs("If a key is repeated, each change sees the earlier ones.")
-        .docs(SINCE, "Sets values in several documents in one atomic write, skipping a member whose parent object does not exist."),
+        .docs(SINCE, "Sets values in several documents in one atomic write. In an existing document, it skips a member whose \
+                      parent object does not exist."),
     write("json.merge", -4, set::merge)
         .arguments(&[KEY, PATH, JSON, Argument::one_of("format", &[Argument::word("json", "JSON")]).token("FORMAT").optional()])
         .docs(SINCE, "Applies a merge patch (RFC 7396) to the values at a path, or adds it unchanged as a member or a document."),

@@ -125,7 +125,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .tips(CHANGING)
         .costs("O(N) where N is the number of entries removed or remaining, whichever is smaller.")
         .differs(NODES)
-        .docs("5.0.0", "Removes the oldest entries of a stream, with `ACKED` only acknowledged ones, and returns their number."),
+        .docs("5.0.0", "Removes the oldest entries of a stream, with `ACKED` only those that no consumer group still needs, and returns their number."),
     spec("xdel", -3, change::xdel)
         .key(RW_DELETE)
         .flags(FAST)

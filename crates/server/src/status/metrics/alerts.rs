@@ -55,7 +55,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "max by (job, namespace) (kvorum_standby_lag_seconds) > 10",
         "1m",
         "the upper bound on a standby's lag has been above 10 s for a minute",
-        "`kvorum standby status` shows the reason",
+        "check `kvorum standby status` for an error",
     ),
     alert(
         "warning",
@@ -134,7 +134,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "max by (job, namespace, node) (kvorum_replication_lag_seconds) > 10",
         "5m",
-        "for 5 min, a follower has been unreachable or not caught up for more than 10 s",
+        "a follower's replication lag has been above 10 s for 5 min; an unreachable follower counts as lagging",
         "check its disk, CPU and network",
     ),
     alert(

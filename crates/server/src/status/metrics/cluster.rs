@@ -143,7 +143,7 @@ pub(super) const METRICS: &[Metric] = &[
     }),
     of_cluster!(
         "cluster_clocks_wrong",
-        "Nodes whose clocks differ from the median by more than `max_clock_skew`; 0 unless a majority agrees",
+        "Nodes whose clocks differ from the median by more than `max_clock_skew` plus the error of measurement; 0 unless a majority agrees",
         |cluster| cluster.nodes.iter().filter(|node| node.clock_wrong).count()
     ),
     of_cluster!(
