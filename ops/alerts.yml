@@ -28,7 +28,7 @@ groups:
           problem: standby_lag
         annotations:
           summary: "the upper bound on a standby's lag has been above 10 s for a minute"
-          remedy: "`kvorum standby status` shows the reason"
+          remedy: "check `kvorum standby status` for an error"
       - alert: KvorumWarning
         expr: "max by (job, code) (kvorum_problem{severity=\"warning\"}) == 1"
         for: 1h
@@ -117,7 +117,7 @@ groups:
           severity: warning
           problem: replica_lag
         annotations:
-          summary: "for 5 min, a follower has been unreachable or not caught up for more than 10 s"
+          summary: "a follower's replication lag has been above 10 s for 5 min; an unreachable follower counts as lagging"
           remedy: "check its disk, CPU and network"
       - alert: KvorumOutcomeUnknown
         expr: "increase(kvorum_unknown_outcomes_total[10m]) > 0 or increase(kvorum_errors_total{code=\"UNKNOWN\"}[10m]) > 0"

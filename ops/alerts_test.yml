@@ -61,7 +61,7 @@ tests:
           - exp_labels: {severity: warning, problem: standby_lag, job: kvorum, namespace: shop}
             exp_annotations:
               summary: "the upper bound on a standby's lag has been above 10 s for a minute"
-              remedy: "`kvorum standby status` shows the reason"
+              remedy: "check `kvorum standby status` for an error"
   - interval: 15s
     input_series:
       - series: 'kvorum_problem{job="kvorum",instance="n1:8379",code="link_broken",severity="warning"}'
@@ -260,7 +260,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: replica_lag, job: kvorum, namespace: '0', node: n2}
             exp_annotations:
-              summary: "for 5 min, a follower has been unreachable or not caught up for more than 10 s"
+              summary: "a follower's replication lag has been above 10 s for 5 min; an unreachable follower counts as lagging"
               remedy: "check its disk, CPU and network"
   - interval: 15s
     input_series:
