@@ -163,7 +163,7 @@ fn all_keys_survive_the_loss_of_a_zone_once_the_upgrade_is_finalized() {
 /// Regression test: each node assumed that all store equal shares, so the only node of a zone overestimated the
 /// namespace and refused writes below its `max-size`.
 #[test]
-fn nodes_in_unequal_zones_measure_the_same_size() {
+fn no_node_overestimates_a_namespace_if_the_zones_are_unequal() {
     let cluster = Cluster::new(3);
     let start = |(number, zone)| cluster.start_with(number, &["--peers", &cluster.list(), "--zone", zone]);
     let nodes: Vec<Node> = ["a", "b", "b"].into_iter().enumerate().map(start).collect();
@@ -179,11 +179,12 @@ fn nodes_in_unequal_zones_measure_the_same_size() {
         let prefix = format!("kvorum_namespace_{name}{{namespace=\"carts\"}} ");
         metrics.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok()).unwrap_or(0)
     };
-    until("all nodes measure about one copy", || {
+    until("the first node measures one copy, and the others no more", || {
         // The only node of its zone stores every key.
         let copy_bytes = metric(&nodes[0], "bytes");
-        let tolerated = copy_bytes * 4 / 5..copy_bytes * 6 / 5;
-        nodes.iter().all(|node| tolerated.contains(&metric(node, "used_bytes")))
+        let tolerated = copy_bytes / 2..copy_bytes;
+        metric(&nodes[0], "used_bytes") == copy_bytes
+            && nodes[1..].iter().all(|node| tolerated.contains(&metric(node, "used_bytes")))
     });
 }
 

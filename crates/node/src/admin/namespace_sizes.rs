@@ -48,10 +48,16 @@ impl Inner {
 
         if namespace.id().mode() == Mode::Available {
             let copies = namespace.settings().replication.unwrap_or(COPIES);
-            return match cluster.available.replicated_slots(copies) {
-                // A node that is being removed still has data, but no longer a share to extrapolate from.
-                0 => LocalShare::default(),
-                slots => LocalShare { absent_shards: Vec::new(), part: slots.into(), whole: SLOTS.into() },
+            let own_slots = u64::from(cluster.available.replicated_slots(copies));
+
+            // A node whose share has shrunk still has the entries that it is handing off. Assuming at least an equal
+            // share keeps it from refusing writes meanwhile.
+            let nodes = u64::from(cluster.available.nodes()).max(1);
+            let equal_slots = u64::from(SLOTS) * u64::from(copies).min(nodes) / nodes;
+            return LocalShare {
+                absent_shards: Vec::new(),
+                part: own_slots.max(equal_slots),
+                whole: SLOTS.into(),
             };
         }
 
