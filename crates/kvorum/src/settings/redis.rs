@@ -63,7 +63,10 @@ pub(crate) const DIRECTIVES: &[Row] = &[
         note: "As in Redis, but a value above 1,000,000 is an error.",
         ..copied("maxclients", "max_clients")
     },
-    copied("timeout", "timeout"),
+    Row {
+        note: "As in Redis, but a client that has stopped reading a reply does not count as idle.",
+        ..copied("timeout", "timeout")
+    },
     translated("tls-port", "resp", "Needs `port 0`, because Kvorum cannot serve both ports."),
     translated("tls-cert-file", "tls_certificate", "The certificate of the server."),
     translated(

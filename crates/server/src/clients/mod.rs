@@ -93,15 +93,20 @@ pub(crate) struct ClientAttributes {
 impl Client {
     /// Records that input has arrived and is being served.
     pub(crate) fn begin(&self, now: Instant) {
-        let ms = u64::try_from(now.duration_since(self.opened).as_millis()).unwrap_or(u64::MAX);
-        self.active_ms.store(ms, Relaxed);
+        self.note_activity(now);
         self.busy.store(true, Relaxed);
     }
 
-    /// Records that the input has been served.
-    pub(crate) fn end(&self) {
+    /// Records that the input has been served. The client was not idle while it waited for a blocking command.
+    pub(crate) fn end(&self, now: Instant) {
+        self.note_activity(now);
         self.busy.store(false, Relaxed);
         self.progress.activity.rest();
+    }
+
+    fn note_activity(&self, now: Instant) {
+        let ms = u64::try_from(now.duration_since(self.opened).as_millis()).unwrap_or(u64::MAX);
+        self.active_ms.store(ms, Relaxed);
     }
 
     /// Adds to the command count. Only the connection itself calls this, so no atomic read-modify-write is
@@ -110,7 +115,7 @@ impl Client {
         self.commands.store(self.commands.load(Relaxed) + count as u64, Relaxed);
     }
 
-    /// Time since the last input.
+    /// Time since the last input arrived or, if that is later, was served.
     pub(crate) fn idle(&self, now: Instant) -> Duration {
         now.duration_since(self.opened).saturating_sub(Duration::from_millis(self.active_ms.load(Relaxed)))
     }

@@ -122,7 +122,7 @@ impl ThreadContext {
             if connection.parser.incomplete_words() < offload::WORDS_MIN {
                 offload::end().await;
             }
-            client.end();
+            client.end(time::now());
             served.ok()?;
 
             let is_stopping = shared.shutdown.is_stopping();

@@ -118,7 +118,7 @@ impl Connection {
             }
 
             if !parsed.more {
-                self.session.client.end();
+                self.session.client.end(time::now());
                 return Ok(());
             }
         }

@@ -1,6 +1,7 @@
 //! Sessions: greetings, namespaces, names, settings, protocol versions.
 
 use crate::client::{encode, start, start_with};
+use kvorum_testkit::until;
 
 #[test]
 fn basic_commands_work_on_a_new_connection() {
@@ -188,4 +189,22 @@ fn config_get_hides_a_password_that_its_transaction_has_set() {
         ("CONFIG GET requirepass", "+QUEUED|"),
         ("EXEC", "*2|+OK|*0|"),
     ]);
+}
+
+// Regression: the idle time counted from the arrival of the command, so `timeout` closed the connection of a worker as
+// soon as it had received its job.
+#[test]
+fn the_wait_of_a_blocking_command_is_no_idle_time() {
+    let server = start();
+    let mut worker = server.connect();
+    worker.script(&[("CLIENT SETNAME worker", "+OK|"), ("BLPOP jobs 3", "*-1|")]);
+
+    until("the worker's idle time begins after its wait", || {
+        let clients = server.connect().call("CLIENT LIST");
+        let line = clients.lines().find(|line| line.contains("name=worker")).unwrap();
+        let seconds = |name: &str| -> u64 {
+            line.split(' ').find_map(|field| field.strip_prefix(name)).unwrap().parse().unwrap()
+        };
+        seconds("age=") >= seconds("idle=") + 2
+    });
 }
