@@ -308,6 +308,22 @@ fn what_another_node_has_saved_to_a_shared_file_is_no_change() {
     assert_eq!(site.accepted(0, "old new app:1"), "new");
 }
 
+/// Regression: the saved line was stored with its own password, which `requirepass` had replaced since.
+#[test]
+fn removing_requirepass_does_not_bring_back_the_password_of_an_old_saved_line() {
+    // While the nodes have different passwords, `ACL SAVE` does not store `default`.
+    let mut site = Site::start(3, "old", "");
+    site.configure(1, "new", "");
+    site.restart(1);
+    site.call(0, "ACL SAVE");
+
+    for password in ["new", ""] {
+        site.share_file(0, password);
+        site.restart(0);
+        assert_eq!(site.accepted(0, "old new"), "new");
+    }
+}
+
 /// Regression: a new node had no record of the line that `ACL SAVE` had written, so it imported `default nopass` for
 /// the whole cluster.
 #[test]
@@ -325,6 +341,8 @@ fn a_new_node_does_not_import_what_was_saved_before_any_user_was_stored() {
     let new = cluster.start_with(2, &[&users, &join, "--requirepass=secret"]);
     let mut client = new.connect();
     assert_eq!(call_with_retry(&mut client, &["AUTH", "default", "secret"]), Reply::ok());
+    // Unlike a login, a write waits until the node has applied its users file.
+    assert_eq!(call_with_retry(&mut client, &["SET", "k", "v"]), Reply::ok());
     assert_ne!(client.call(&["AUTH", "default", "any"]), Reply::ok());
 }
 

@@ -198,7 +198,7 @@ impl Configured {
         // A node without a record cannot tell whether its settings are newer than the stored users.
         let Some(own) = own else { return rows };
         if let Some(rules) = self.line_that_replaces_password(table, own) {
-            rows.entry(Text::of(DEFAULT)).or_insert(Some(Text::of(rules)));
+            rows.entry(Text::of(DEFAULT)).or_insert(Some(rules));
         }
         if is_first_load {
             return rows;
@@ -225,14 +225,25 @@ impl Configured {
 
     /// Returns the line for `default` if it has a password, and that user is about to lose its only one together with
     /// `requirepass`. The line may count as applied although the user is not stored, for example after `ACL SAVE`.
-    fn line_that_replaces_password(&self, table: &UserTable, own: &Record) -> Option<&[u8]> {
+    fn line_that_replaces_password(&self, table: &UserTable, own: &Record) -> Option<Text> {
         let is_removed = self.password.is_none() && own.password.is_some();
         if !is_removed || !table.default_follows_settings() {
             return None;
         }
 
         let rules = self.users.as_ref()?.get(DEFAULT)?;
-        User::stored(rules).has_passwords().then_some(rules)
+        let user = User::stored(rules);
+        let last_hash = own.password_hash()?;
+        if !user.has_passwords() {
+            return None;
+        }
+        if user.has_password_hash(last_hash) {
+            return Some(Text::of(rules));
+        }
+
+        // The line was saved before `requirepass` was changed, so its passwords have been revoked.
+        let renewed = [rules.as_slice(), b" resetpass #", last_hash.as_bytes()].concat();
+        Some(Text::of(&User::stored(&renewed).text()))
     }
 
     /// Returns whether the line of a user has been removed from the file, unless another node has applied that.
