@@ -108,4 +108,5 @@ fn a_node_starts_with_the_largest_memory_budget() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(folder.path(), &["--memory", &i64::MAX.to_string()]);
     assert_eq!(node.connect().call(&["SET", "k", "v"]), Reply::ok());
+    assert_eq!(node.connect().call(&["SAVE"]), Reply::ok());
 }
