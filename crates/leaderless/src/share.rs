@@ -1,7 +1,6 @@
 //! How much of an available namespace this node stores. A node in a zone with fewer nodes stores more than the others.
 
 use crate::Placement;
-use crate::service::LeaderlessService;
 use kvorum_model::SLOTS;
 use kvorum_sync::StoreId;
 
@@ -14,6 +13,16 @@ pub(crate) struct RankCounts {
 }
 
 impl RankCounts {
+    /// Returns the number of slots of which `store` is a replica if each slot has `from` replicas.
+    pub(crate) fn replicated_slots(&mut self, placement: &Placement, store: StoreId, from: u8) -> u16 {
+        // Counting ranks every slot, and each namespace with a size limit asks once a second.
+        if self.placement != placement.fingerprint() {
+            *self = RankCounts::of(placement, store);
+        }
+
+        self.slots_by_rank.iter().take(from.into()).sum()
+    }
+
     fn of(placement: &Placement, store: StoreId) -> RankCounts {
         let mut slots_by_rank = vec![0; placement.node_count()];
         for slot in 0..SLOTS {
@@ -22,20 +31,5 @@ impl RankCounts {
             }
         }
         RankCounts { placement: placement.fingerprint(), slots_by_rank }
-    }
-}
-
-impl LeaderlessService {
-    /// Returns the number of slots of which this node is a replica if each slot has `from` replicas.
-    pub fn replicated_slots(&self, from: u8) -> u16 {
-        let placement = self.placement();
-
-        // Counting ranks every slot, and each namespace with a size limit asks once a second.
-        let mut counts = self.rank_counts.lock();
-        if counts.placement != placement.fingerprint() {
-            *counts = RankCounts::of(&placement, self.me);
-        }
-
-        counts.slots_by_rank.iter().take(from.into()).sum()
     }
 }
