@@ -2,7 +2,9 @@
 
 use super::kinds::waits_for_replicas;
 use bytes::Bytes;
-use kvorum_model::{Args, CommandSpec, ErrorReply, Flags, Run, SessionCommand, check_channel};
+use kvorum_model::{
+    Args, CommandSpec, ErrorReply, Flags, Run, SessionCommand, check_channel, script_command_by_text,
+};
 use kvorum_node::NamespaceId;
 
 /// Commands between `MULTI` and `EXEC`.
@@ -87,7 +89,7 @@ impl Queue {
                     scripts.extend(queued.words.get(2));
                 }
                 Run::Session(SessionCommand::ScriptFlush) => is_called_later = false,
-                _ => is_called_later |= matches!(queued.spec.name, "evalsha" | "evalsha_ro"),
+                _ => is_called_later |= script_command_by_text(queued.spec.name.as_bytes()).is_some(),
             }
         }
         scripts
