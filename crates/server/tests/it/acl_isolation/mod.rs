@@ -40,7 +40,7 @@ const EXCEPTIONS: &[(&[&str], &str)] = &[
             "latency|histogram",
             "hotkeys|get",
         ],
-        "describe the whole server",
+        "reveal the activity of other users",
     ),
     (
         &[
@@ -50,11 +50,11 @@ const EXCEPTIONS: &[(&[&str], &str)] = &[
             "GET /v1/cluster",
             "GET /v1/cluster/verify",
         ],
-        "describe the whole server",
+        "reveal the activity of other users",
     ),
     (
         &["GET /v1/log", "GET /v1/diagnostics", "GET /v1/clients", "GET /v1/hotkeys"],
-        "describe the whole server",
+        "reveal the activity of other users",
     ),
 ];
 
