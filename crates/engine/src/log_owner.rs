@@ -103,8 +103,8 @@ pub(crate) fn claim(parts: &Parts, path: &Path, log_dir: &Path, is_used: bool) -
     Ok(())
 }
 
-/// Counts an opening of the store, if it has ever claimed a log. Copies of the log that were made earlier are refused
-/// from now on.
+/// Increments the count of openings in both directories, if the store has ever claimed a log. From then on, [`check`]
+/// refuses copies of the log that were made before this opening.
 pub(crate) fn count_opening(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Result<()> {
     if read_id(fs, &path.join(IN_STORE))?.is_none() {
         return Ok(());

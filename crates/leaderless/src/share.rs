@@ -15,7 +15,8 @@ pub(crate) struct RankCounts {
 impl RankCounts {
     /// Returns the number of slots of which `store` is a replica if each slot has `from` replicas.
     pub(crate) fn replicated_slots(&mut self, placement: &Placement, store: StoreId, from: u8) -> u16 {
-        // Counting ranks every slot, and each namespace with a size limit asks once a second.
+        // The counts are cached, because computing them ranks all slots, and each namespace with a size limit needs them
+        // once a second.
         if self.placement != placement.fingerprint() {
             *self = RankCounts::of(placement, store);
         }

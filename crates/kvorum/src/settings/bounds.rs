@@ -2,7 +2,8 @@
 
 use kvorum_server::ServerSettings;
 
-/// A larger memory budget is lowered to this, which no machine has, so that multiples of it do not overflow.
+/// The largest memory budget, 1 PiB. Larger values are clamped, because the engine multiplies the budget and would
+/// overflow.
 pub(super) const MEMORY_BYTES_MAX: u64 = 1 << 50;
 pub(super) const THREADS_MAX: usize = 1024;
 pub(super) const CLIENTS_MAX: usize = 1_000_000;

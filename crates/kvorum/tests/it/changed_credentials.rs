@@ -308,7 +308,8 @@ fn what_another_node_has_saved_to_a_shared_file_is_no_change() {
     assert_eq!(site.accepted(0, "old new app:1"), "new");
 }
 
-/// Regression: the saved line was stored with its own password, which `requirepass` had replaced since.
+/// Regression: when `requirepass` was removed, `default` got the password that `ACL SAVE` had written to the users file,
+/// although that password had been revoked since.
 #[test]
 fn removing_requirepass_does_not_bring_back_the_password_of_an_old_saved_line() {
     // While the nodes have different passwords, `ACL SAVE` does not store `default`.

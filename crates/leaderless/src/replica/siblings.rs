@@ -36,8 +36,8 @@ impl LeaderlessReplica {
         self.keeps_siblings.load(Relaxed)
     }
 
-    /// Returns whether `entry` deletes its key, now or when it expires, and a record of siblings from the time when the
-    /// namespace kept them could outlast that key.
+    /// Returns whether a write of `entry` must look for a leftover record of siblings. That is the case if the namespace
+    /// has kept siblings before, and `entry` is a deletion or expires, so that the record would outlast its key.
     pub(super) fn may_end_siblings(&self, entry: &Entry) -> bool {
         self.may_have_siblings.load(Relaxed) && record_attributes(entry).expires_at.is_some()
     }

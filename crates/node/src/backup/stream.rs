@@ -218,7 +218,8 @@ impl Backup {
                 break;
             }
 
-            // The receiver refuses such a file, so the backup is no success. Its node must learn of it, or every further backup would fail too.
+            // The receiver rejects a file with a wrong hash, so the backup must not be recorded as successful. The node
+            // that stores the file must find the damage, or every further backup would fail too.
             if std::mem::take(&mut self.hasher).finish() != file.hash {
                 self.saves = None;
                 source.request_scrub(&self.node, &file.name)?;

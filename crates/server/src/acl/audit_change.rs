@@ -40,7 +40,7 @@ impl Audit {
         result
     }
 
-    /// Logs the event of a change that has ended, with `error` if it has not succeeded, unless it was refused.
+    /// Logs `event` if a change has succeeded or its outcome is unknown. `error` is the error that the change returned.
     pub(crate) fn add_unless_refused(&self, event: Event, error: Option<&ErrorReply>) {
         match error {
             None => self.add(event),

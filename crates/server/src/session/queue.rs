@@ -79,7 +79,8 @@ impl Queue {
         publishes.find_map(|queued| check_channel(queued.words.get(1)?).err())
     }
 
-    /// Returns the scripts of those `SCRIPT LOAD` commands that an `EVALSHA` follows before any `SCRIPT FLUSH`.
+    /// Returns the scripts that an `EVALSHA` in this transaction may need: the text of each `SCRIPT LOAD` that is followed
+    /// by an `EVALSHA` with no `SCRIPT FLUSH` in between.
     pub(super) fn scripts_loaded_before_calls(&self) -> Vec<&Bytes> {
         let mut scripts = Vec::new();
         let mut is_called_later = false;

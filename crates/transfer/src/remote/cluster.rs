@@ -216,7 +216,8 @@ impl ClusterScan {
     /// Returns the primaries with their slots, according to the seed or else to the first known primary that answers.
     fn list_owners(&mut self, seed: &Endpoint) -> Result<BTreeMap<String, Slots>> {
         let ask = |node: &Endpoint| owners(&mut Client::connect(node)?);
-        // A new endpoint fails at once if its node is down, instead of being retried.
+        // Connecting to `seed` itself would be retried for a minute, because it has been reached before. A fresh endpoint
+        // for its address fails at once, so that another primary can be asked.
         let mut listed = ask(&node_at(seed, &seed.address));
         for address in &self.primaries {
             if matches!(listed, Err(Error::Transient(_))) {

@@ -67,7 +67,8 @@ async fn link_and_change_roles(cluster: &Cluster, mut rng: Rng, cluster_load: Op
 
 /// Injects one fault into one cluster.
 async fn strike(cluster: &Cluster, mut rng: Rng) {
-    let (kind, is_alone) = (rng.u8(..12), cluster.nodes.len() == 1);
+    let kind = rng.u8(..12);
+    let is_alone = cluster.nodes.len() == 1;
     if kind < 4 {
         let is_step = |_: &Node, notice: &Notice| matches!(notice, Notice::Reached(point) if point.starts_with("standby/") || kind == 0 && !point.starts_with(PATH_PREFIX));
         if let Some((node, step)) = traps::await_notice(cluster, rng.usize(1..=3), is_step).await {

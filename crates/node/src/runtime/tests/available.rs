@@ -415,7 +415,8 @@ fn siblings_are_kept_if_the_namespace_is_configured_to_keep_them() {
             let service = &world.node(at).inner.cluster.get().unwrap().available;
             service.coordinate(request).await.unwrap();
         };
-        let (one, other) = (entry(0, "apples"), entry(1, "pears"));
+        let one = entry(0, "apples");
+        let other = entry(1, "pears");
         let (winner, sibling) = if one.version > other.version { (&one, &other) } else { (&other, &one) };
         for (at, entry) in [(0, winner), (1, sibling)] {
             write(at, entry.clone()).await;
