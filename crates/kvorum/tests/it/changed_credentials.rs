@@ -3,7 +3,7 @@
 //! Regression tests: the settings were only read as long as no user was stored, so revoked passwords kept working.
 
 use crate::administration::stop;
-use crate::cluster::{Cluster, call_with_retry};
+use crate::cluster::{Cluster, call_with_retry, wait_formed};
 use crate::process::{Node, Reply, http, program, run};
 use kvorum_testkit::until;
 use std::path::PathBuf;
@@ -390,6 +390,49 @@ fn saving_to_a_shared_file_during_a_rollout_does_not_repeat_its_password() {
     site.share_file(1, "new");
     site.restart(1);
     assert_eq!(site.accepted(1, "old new typed"), "typed");
+}
+
+/// Regression: these commands also marked the node's password as new, so it applied that of the rollout again.
+#[test]
+fn saving_or_loading_at_a_node_that_is_behind_does_not_repeat_the_password_of_a_rollout() {
+    for command in ["ACL SAVE", "ACL LOAD"] {
+        let mut site = Site::start(3, "old", "");
+        site.call(0, "ACL SETUSER default -flushall");
+
+        site.configure(0, "new", "");
+        site.restart(0);
+        site.call(0, "CONFIG SET requirepass typed");
+        until("the other node has the password", || site.accepted(1, "old new typed") == "typed");
+
+        site.configure(1, "new", "user added on >1");
+        site.call(1, command);
+        site.restart(1);
+        assert_eq!(site.accepted(1, "old new typed"), "typed", "{command}");
+    }
+}
+
+/// Regression: the backup of a cluster has no records, so the restored node imported the saved line `default nopass`.
+#[test]
+fn a_restored_node_does_not_import_what_was_saved_before_any_user_was_stored() {
+    for count in [1, 3] {
+        let cluster = Cluster::new(count);
+        let file = cluster.data(0).with_extension("acl");
+        std::fs::write(&file, "").expect("a file");
+        let users = format!("--users-file={}", file.display());
+        let start = |number| cluster.start_with(number, &[&users, "--peers", &cluster.list()]);
+        let nodes: Vec<Node> = (0..count).map(start).collect();
+        wait_formed(&nodes);
+        assert_eq!(call_with_retry(&mut nodes[0].connect(), &["ACL", "SAVE"]), Reply::ok());
+
+        let backup = cluster.data(0).with_extension("backup").display().to_string();
+        let output = run(program().args(["backup", &backup, "--server", &nodes[0].resp.to_string()]));
+        assert!(output.status.success(), "{output:?}");
+
+        let restored =
+            Node::start(&cluster.data(9), &["--restore-from", &backup, &users, "--requirepass=secret"]);
+        assert_ne!(restored.connect().call(&["AUTH", "default", "any"]), Reply::ok());
+        assert_eq!(restored.connect().call(&["AUTH", "default", "secret"]), Reply::ok());
+    }
 }
 
 /// Regression: the saved line counted as applied after the reset had deleted the stored user, so the server needed no

@@ -47,8 +47,11 @@ impl Entry {
 /// The credentials that a node has last read from its settings. It is stored and sent to other nodes as JSON.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// The version of the users when the record last changed.
+    /// The version of the users when the recorded lines of the file last changed.
     version: u64,
+    /// The same for the password. It is separate, because `ACL LOAD` and `ACL SAVE` do not read `requirepass`.
+    #[serde(default)]
+    password_version: u64,
     password: Option<Entry>,
     users: BTreeMap<Text, Entry>,
     /// The users whose lines were removed, each with the version of the users at that time. The newest is last.
@@ -83,7 +86,7 @@ impl Record {
             applied_in,
             ..Entry::default()
         });
-        self.version = version;
+        self.password_version = version;
     }
 
     /// Records the users of the file. `is_applied` selects those that this node has stored, in this `version`. Lines
@@ -112,14 +115,6 @@ impl Record {
             self.users = entries;
             self.version = version;
         }
-    }
-
-    /// Records the users of a shared file, which another node has saved in this `version` of the users. The record keeps
-    /// its own version, because this node has not read its other settings, which may have changed.
-    pub(crate) fn note_users_saved_elsewhere(&mut self, users: &FileUsers, version: u64) {
-        let own_version = self.version;
-        self.note_users(users, version, |_| true);
-        self.version = own_version;
     }
 
     /// Returns whether `ACL SAVE` has written this line before any user was stored. Nothing else records a line then.
@@ -158,18 +153,35 @@ impl Record {
         Text::of(&user.text())
     }
 
-    /// Returns whether a credential of the settings must be applied: its `value` differs from this record, and no other
-    /// node has applied the same change in the meantime. Applying it again in a rolling restart would undo the `ACL`
-    /// commands since then. `entry_of` finds the credential in a record.
-    fn is_due(&self, value: &[u8], others: &[Record], entry_of: impl Fn(&Record) -> Option<&Entry>) -> bool {
-        let hash = hash(value);
-        if entry_of(self).is_some_and(|entry| entry.hash == hash) {
-            return false;
-        }
-
-        let latest = others.iter().filter_map(entry_of).max_by_key(|entry| entry.applied_in);
-        !latest.is_some_and(|entry| entry.hash == hash && entry.applied_in > self.version)
+    /// Returns whether a line of the users file must be applied.
+    fn is_line_due(&self, name: &Text, rules: &[u8], others: &[Record]) -> bool {
+        let of_others = others.iter().filter_map(|other| other.users.get(name));
+        is_due(rules, self.users.get(name), self.version, of_others)
     }
+
+    /// Returns whether `requirepass` must be applied.
+    fn is_password_due(&self, password: &[u8], others: &[Record]) -> bool {
+        let of_others = others.iter().filter_map(|other| other.password.as_ref());
+        is_due(password, self.password.as_ref(), self.password_version, of_others)
+    }
+}
+
+/// Returns whether a credential of the settings must be applied: its `value` differs from the `own` entry, which is as of
+/// `version`, and no other node has applied the same change in the meantime. Applying it again in a rolling restart would
+/// undo the `ACL` commands since then.
+fn is_due<'e>(
+    value: &[u8],
+    own: Option<&Entry>,
+    version: u64,
+    others: impl Iterator<Item = &'e Entry>,
+) -> bool {
+    let hash = hash(value);
+    if own.is_some_and(|entry| entry.hash == hash) {
+        return false;
+    }
+
+    let latest = others.max_by_key(|entry| entry.applied_in);
+    !latest.is_some_and(|entry| entry.hash == hash && entry.applied_in > version)
 }
 
 impl Configured {
@@ -187,7 +199,7 @@ impl Configured {
                     rows.insert(name, Some(Text::of(rules)));
                 }
             } else if let Some(own) = own
-                && own.is_due(rules, others, |record| record.users.get(&name))
+                && own.is_line_due(&name, rules, others)
             {
                 let implicit = (name.0 == DEFAULT).then(|| User::with_all_rights(self.password.as_deref()));
                 let rules = own.rules_to_store(&name, rules, table.stored(&name.0).or(implicit.as_ref()));
@@ -267,7 +279,7 @@ impl Configured {
 
         let password = password.as_bytes();
         let has_lost_line = self.is_removal_due(own, others, &Text::of(DEFAULT));
-        if !has_lost_line && !own.is_due(password, others, |record| record.password.as_ref()) {
+        if !has_lost_line && !own.is_password_due(password, others) {
             return None;
         }
 

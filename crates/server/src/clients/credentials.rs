@@ -367,6 +367,23 @@ async fn store_default_user(shared: &Shared) {
     }
 }
 
+/// Raises the version of the users if it is still 0, at which a node imports its whole file. Otherwise a node that does
+/// not know the records, as after a restore, would import a saved `default nopass` in spite of `requirepass`.
+async fn end_first_load(shared: &Shared) {
+    if shared.acl.table().version > 0 {
+        return;
+    }
+
+    // At version 0 the user `default` is not stored, so deleting it changes only the version.
+    let raise = |table: &UserTable| {
+        let row = (table.version == 0).then(|| (Text::of(DEFAULT), None));
+        Ok((Rows::from_iter(row), ()))
+    };
+    if let Err(error) = change(shared, raise).await {
+        tracing::warn!("cannot record that the users file has been saved: {}", error.text());
+    }
+}
+
 /// Writes the users to a file, and records that this was no change by the operator, also at the nodes that share the file.
 pub(crate) async fn save(shared: &Shared, path: &Path) -> io::Result<()> {
     let configuring = shared.acl.configuring.lock().await;
@@ -378,6 +395,7 @@ pub(crate) async fn save(shared: &Shared, path: &Path) -> io::Result<()> {
     spawn_blocking(move || file::write(&path, &table, &settings)).await??;
 
     store_default_user(shared).await;
+    end_first_load(shared).await;
     update_record(shared, |record, version| record.note_users(&users, version, |_| true)).await;
 
     // Two nodes that save at the same time would otherwise wait for each other's lock.
@@ -395,7 +413,7 @@ pub(crate) async fn record_save_of_other(shared: &Shared, saved: &str) {
 
     let has_record = shared.acl.record.lock().is_some();
     if has_record && credentials_of_nodes::hash_of(&users) == saved {
-        update_record(shared, |record, version| record.note_users_saved_elsewhere(&users, version)).await;
+        update_record(shared, |record, version| record.note_users(&users, version, |_| true)).await;
     }
 }
 
