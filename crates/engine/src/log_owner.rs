@@ -40,21 +40,57 @@ pub(crate) fn check(fs: &dyn Fs, path: &Path, log_dir: &Path, is_used: bool) -> 
         (Some(_), None) if is_default_log_of_other_store(fs, path, log_dir)? => {
             return Err(foreign_log(path, log_dir, &id_file));
         }
+        (None, None) if has_own_log(fs, path)? && is_default_log_of_other_store(fs, path, log_dir)? => {
+            return Err(Error::Invalid(format!(
+                "{} is in the directory of another store, and the log is still in {}: do not set wal_dir",
+                log_dir.display(),
+                Settings::default().log_dir(path).display()
+            )));
+        }
         (_, None) => false,
     };
     if is_foreign {
         return Err(foreign_log(path, log_dir, &owner_file));
     }
 
-    // The log's count is the higher one after a crash between the two writes, and beside an older copy of the store.
-    let in_store = path.join(OPENINGS_IN_STORE);
-    if read_count(fs, &log_dir.join(OPENINGS_IN_LOG))? < read_count(fs, &in_store)? {
+    if is_outdated(fs, path, log_dir)? {
+        let in_store = path.join(OPENINGS_IN_STORE);
         let expected = "the log with which this store was last opened (see the setting wal_dir)";
         let found =
             format!("an older one. If you are sure that it is complete, delete {}", in_store.display());
         return Err(Error::damaged(log_dir, 0, expected, found));
     }
     Ok(())
+}
+
+/// Fails if the store was last opened with another log than the one in its default directory. That is a mistake in the
+/// settings, and must not be reported as damage, after which a node of a cluster would replace its intact store.
+pub(crate) fn check_default_dir(fs: &dyn Fs, path: &Path) -> Result<()> {
+    let log_dir = Settings::default().log_dir(path);
+    if !is_outdated(fs, path, &log_dir)? {
+        return Ok(());
+    }
+
+    Err(Error::Invalid(format!(
+        "{} does not hold the log with which the store was last opened: set wal_dir to the directory of that log. If \
+         that log is lost, or if you are sure that this one is complete, delete {}",
+        log_dir.display(),
+        path.join(OPENINGS_IN_STORE).display()
+    )))
+}
+
+/// Returns whether the store has been opened with a later log than the one in `log_dir`.
+fn is_outdated(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Result<bool> {
+    // The log's count is the higher one after a crash between the two writes, and beside an older copy of the store.
+    let in_log = read_count(fs, &log_dir.join(OPENINGS_IN_LOG))?;
+    let in_store = read_count(fs, &path.join(OPENINGS_IN_STORE))?;
+    Ok(in_log < in_store)
+}
+
+/// Returns whether the store's default directory for the log exists.
+fn has_own_log(fs: &dyn Fs, path: &Path) -> Result<bool> {
+    let log_dir = Settings::default().log_dir(path);
+    fs.exists(&log_dir).map_err(|e| Error::io("look for", &log_dir, e))
 }
 
 /// Returns whether some store has claimed the log. [`check`] then finds out whether it is the right one.

@@ -76,6 +76,10 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
     if settings.wal_dir.is_some() && fs.exists(&log_dir).unwrap_or(false) {
         warn_if_open_to_others(&*fs, &log_dir);
     }
+    if settings.wal_dir.is_none() {
+        log_owner::check_default_dir(&*fs, path)?;
+    }
+
     let (log, stored) = Log::open(Arc::clone(&fs), &log_dir, &log_settings)?;
     let is_log_used = stored.next_sequence() > log_settings.begins_at;
     log_owner::check(&*fs, path, &log_dir, is_log_used)?;

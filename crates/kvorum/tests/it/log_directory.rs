@@ -2,6 +2,7 @@
 
 use crate::administration::stop;
 use crate::backup::{kvorum, refused};
+use crate::cluster::{Cluster, wait_formed};
 use crate::process::{ANY_PORTS, Node, Reply, run};
 use std::path::Path;
 
@@ -63,6 +64,42 @@ fn a_store_does_not_start_without_its_separate_log() {
     let error = refused(&run(kvorum(&[]).arg("--data").arg(&data).args(ANY_PORTS)));
     assert!(error.contains("wal_dir"), "{error}");
     assert_eq!(Node::start(&data, &flags).connect().call(&["GET", "k"]), Reply::bulk("v"));
+}
+
+/// Regression test: the missing log counted as damage, so the node gave up its intact store.
+#[test]
+fn a_node_of_a_cluster_keeps_its_store_if_wal_dir_is_left_out() {
+    let cluster = Cluster::new(3);
+    let peers = format!("--peers={}", cluster.list());
+    let log = format!("--wal-dir={}", cluster.data(0).with_extension("log").display());
+    let mut nodes = vec![cluster.start_with(0, &[&peers, &log])];
+    nodes.extend([1, 2].map(|number| cluster.start_with(number, &[&peers])));
+    wait_formed(&nodes);
+    stop(nodes.remove(0));
+
+    let flags = ["--name=n0", &format!("--peer={}", cluster.peers[0]), &peers];
+    let error = refused(&run(kvorum(&[]).arg("--data").arg(cluster.data(0)).args(flags).args(ANY_PORTS)));
+    assert!(error.contains("set wal_dir"), "{error}");
+
+    nodes.insert(0, cluster.start_with(0, &[&peers, &log]));
+    wait_formed(&nodes);
+    assert!(!cluster.data(0).join("damaged").exists());
+}
+
+/// Regression test: two stores that had never used `--wal-dir` had no ids, so one replayed the log of the other.
+#[test]
+fn a_store_does_not_start_with_the_default_log_of_another_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let stores = [folder.path().join("first"), folder.path().join("second")];
+    for data in &stores {
+        let node = Node::start(data, &[]);
+        assert_eq!(node.connect().call(&["SET", "k", "v"]), Reply::ok());
+        node.kill();
+    }
+
+    let log = format!("--wal-dir={}", stores[0].join("wal").display());
+    let error = refused(&run(kvorum(&[&log]).arg("--data").arg(&stores[1]).args(ANY_PORTS)));
+    assert!(error.contains("another store"), "{error}");
 }
 
 /// Regression test: both commands reported "no damage", and the salvaged store lacked the writes in the log.
