@@ -83,6 +83,8 @@ pub enum Feature {
     Documents,
     /// The definitions of search indexes, and the requests of a search.
     Search,
+    /// The request for digests of an available namespace that leave out tombstones and expired values.
+    LiveDigests,
 }
 
 impl Feature {
@@ -122,6 +124,7 @@ impl Feature {
             Feature::RisingLockStamps => (6, "replicating during a long transaction"),
             Feature::Documents => (6, "a JSON document or a Bloom filter"),
             Feature::Search => (6, "a search index"),
+            Feature::LiveDigests => (6, "comparing replicas without their tombstones"),
         }
     }
 

@@ -1,6 +1,7 @@
 //! A node's local replica of an available namespace. The highest version wins, so writes may arrive in any
 //! order, more than once, and from any node.
 
+mod copies;
 mod coverage;
 mod listing;
 mod reading;
@@ -77,12 +78,21 @@ impl From<kvorum_engine::Error> for Refusal {
     }
 }
 
+/// The entries that a comparison of replicas covers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    /// All values, and the tombstones that this replica may not purge yet.
+    Unpurged,
+    /// The values that have not expired at this Unix time in milliseconds.
+    LiveAt(u64),
+}
+
 /// The cached digests of a shard's keys and versions, by hash slot and by the entries' replication factor.
 #[derive(Default)]
 struct Digests {
-    /// The number of changes to the shard, and the version up to which tombstones may be purged, when the
-    /// digests were computed. The digests are outdated once either differs.
-    at: Option<(u64, u64)>,
+    /// The number of changes to the shard, the version up to which tombstones may be purged, and the scope with which
+    /// the digests were computed. The digests are outdated once one of them differs.
+    at: Option<(u64, u64, Scope)>,
     sums: HashMap<(u16, u8), u64>,
 }
 
@@ -94,6 +104,7 @@ pub(crate) struct LeaderlessReplica {
     trees: Vec<Tree>,
     changes: Vec<AtomicU64>,
     digests: Vec<Mutex<Digests>>,
+    copies_sample: Mutex<copies::CopiesSample>,
     /// Tombstones up to this version may have been purged.
     tombstone_floor: AtomicU64,
     /// The fingerprint of the set of nodes that this replica uses, once it is set. Requests hold the read
@@ -138,6 +149,7 @@ impl LeaderlessReplica {
             trees,
             changes,
             digests,
+            copies_sample: Mutex::default(),
             tombstone_floor,
             placement_fingerprint,
             coverage,
@@ -263,6 +275,7 @@ impl LeaderlessReplica {
             }
             ReplicaRequest::Digests { .. }
             | ReplicaRequest::DigestsWith { .. }
+            | ReplicaRequest::LiveDigests { .. }
             | ReplicaRequest::List { .. }
             | ReplicaRequest::Fetch { .. }
                 if self.is_stale() =>
@@ -337,6 +350,10 @@ impl LeaderlessReplica {
             }
             ReplicaRequest::Digests { index } => {
                 Ok((ReplicaResponse::Digests(self.digests(*index, from, placement)?), 0))
+            }
+            ReplicaRequest::LiveDigests { index, peer, now_ms } => {
+                let digests = self.digests_of(Scope::LiveAt(*now_ms), *index, *peer, placement)?;
+                Ok((ReplicaResponse::Digests(digests), 0))
             }
             ReplicaRequest::DigestsWith { index, peer } => {
                 Ok((ReplicaResponse::Digests(self.digests(*index, *peer, placement)?), 0))

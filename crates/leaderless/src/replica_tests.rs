@@ -109,6 +109,30 @@ fn a_shadow_replaces_older_copies_and_yields_to_its_own_entry() {
     assert_eq!(second.entry(&key).unwrap(), Some(entry(3, Some("new"), 2)));
 }
 
+/// Regression test: `cluster verify` compared tombstones, which each replica purges at its own time.
+#[test]
+fn the_live_digests_do_not_depend_on_how_far_a_replica_has_purged() {
+    let key = key_of(ONE);
+    let live = |replica: &LeaderlessReplica| {
+        let request = ReplicaRequest::LiveDigests { index: 0, peer: ONE, now_ms: 100 };
+        replica.handle(TWO, &request, &placement(), u64::MAX).unwrap().0
+    };
+    let expired = Entry { expires_at: Some(100), ..entry(9, Some("expired"), 1) };
+
+    for last in [entry(9, None, 1), expired] {
+        let [purged, unpurged] = [replica(ONE), replica(ONE)];
+        write(&purged, &key, &entry(9, None, 1));
+        purged.set_tombstone_floor(9).unwrap();
+
+        write(&unpurged, &key, &entry(4, Some("old"), 1));
+        assert_ne!(live(&purged), live(&unpurged), "a missed deletion is a difference");
+
+        write(&unpurged, &key, &last);
+        assert_eq!(live(&purged), live(&unpurged));
+        assert_ne!(unpurged.digests(0, ONE, &placement()).unwrap(), [], "repair still compares the entry");
+    }
+}
+
 #[test]
 fn a_purged_tombstone_does_not_bring_back_the_value() {
     let (replica, key) = (replica(ONE), key_of(ONE));

@@ -65,7 +65,7 @@ pub struct LeaderlessService {
     /// The set of nodes that store available namespaces, and the version of the cluster map that it was
     /// computed from.
     placement: Mutex<(u64, Arc<Placement>)>,
-    rank_counts: Mutex<RankCounts>,
+    pub(super) rank_counts: Mutex<RankCounts>,
     pub(super) rebuild_state: RebuildState,
     /// Notified when a local replica lacks entries and must be rebuilt from other nodes.
     pub(super) rebuild_needed: Notify,
@@ -170,12 +170,6 @@ impl LeaderlessService {
             return 0;
         }
         u32::try_from(self.placement().node_count()).unwrap_or(u32::MAX)
-    }
-
-    /// Returns the number of slots of which this node is a replica if each slot has `from` replicas.
-    pub fn replicated_slots(&self, from: u8) -> u16 {
-        let placement = self.placement();
-        self.rank_counts.lock().replicated_slots(&placement, self.me, from)
     }
 
     /// Returns the data still to be handed off, if this node is being removed.
@@ -287,7 +281,9 @@ impl LeaderlessService {
         let mut time_left = until.saturating_duration_since(Instant::now());
         if matches!(
             ask,
-            ReplicaRequest::StrongDigest { at: Some(_), .. } | ReplicaRequest::DigestsWith { .. }
+            ReplicaRequest::StrongDigest { at: Some(_), .. }
+                | ReplicaRequest::DigestsWith { .. }
+                | ReplicaRequest::LiveDigests { .. }
         ) {
             time_left += SHARD_READ_TIME_MAX;
         }

@@ -1,8 +1,44 @@
 //! How much of an available namespace this node stores. A node in a zone with fewer nodes stores more than the others.
 
-use crate::Placement;
+use crate::{LeaderlessService, Placement};
 use kvorum_model::SLOTS;
 use kvorum_sync::StoreId;
+use std::time::Duration;
+
+impl LeaderlessService {
+    /// Returns how much of one copy of a namespace this node stores, as a number of slots. `from` is the namespace's
+    /// replication factor, and `now` the monotonic time. Blocks.
+    ///
+    /// The result is rather too high than too low, because a node that underestimates its share overestimates the
+    /// namespace, and refuses writes below its `max-size`.
+    pub fn stored_slots(&self, namespace: u16, from: u8, now: Duration) -> u64 {
+        let placement = self.placement();
+        let slots_with = |from: u8| {
+            let own_slots = self.rank_counts.lock().replicated_slots(&placement, self.me, from);
+
+            // A node whose share has shrunk still has the entries that it is handing off.
+            let nodes = placement.node_count().max(1) as u64;
+            let equal_slots = u64::from(SLOTS) * u64::from(from).min(nodes) / nodes;
+            u64::from(own_slots).max(equal_slots).max(1)
+        };
+
+        let nominal_slots = slots_with(from);
+        if nominal_slots == u64::from(SLOTS) {
+            return nominal_slots;
+        }
+
+        // Entries keep the number of copies with which they were written, also after the factor has been lowered.
+        let replica = self.replicas.lock().get(&namespace).cloned();
+        let sample = replica.map(|replica| replica.sampled_copies(now)).unwrap_or_default();
+        if sample.iter().all(|copies| *copies <= from) {
+            return nominal_slots;
+        }
+
+        // A local entry stands for a number of entries that is inversely proportional to its share.
+        let inverse_sum: f64 = sample.iter().map(|copies| 1.0 / slots_with(from.max(*copies)) as f64).sum();
+        (sample.len() as f64 / inverse_sum).round() as u64
+    }
+}
 
 /// The number of slots in whose preference list a node has each rank.
 #[derive(Default)]
@@ -14,7 +50,7 @@ pub(crate) struct RankCounts {
 
 impl RankCounts {
     /// Returns the number of slots of which `store` is a replica if each slot has `from` replicas.
-    pub(crate) fn replicated_slots(&mut self, placement: &Placement, store: StoreId, from: u8) -> u16 {
+    fn replicated_slots(&mut self, placement: &Placement, store: StoreId, from: u8) -> u16 {
         // The counts are cached, because computing them ranks all slots, and each namespace with a size limit needs them
         // once a second.
         if self.placement != placement.fingerprint() {

@@ -34,6 +34,9 @@ pub enum ReplicaRequest {
     /// Return the digests of a shard's slots, covering the entries that both the receiver and `peer` should
     /// store.
     DigestsWith { index: u16, peer: StoreId },
+    /// Like `DigestsWith`, but cover only the values that clients would read at the Unix time `now_ms`. Unlike
+    /// tombstones, those do not depend on how far a replica has purged.
+    LiveDigests { index: u16, peer: StoreId, now_ms: u64 },
     /// For a strong namespace, return the replica's applied index and the digest of its data at version `at`,
     /// excluding entries that have expired by `expired_ms`.
     StrongDigest { index: u16, at: Option<u64>, expired_ms: u64 },
@@ -243,6 +246,12 @@ pub(crate) fn encode_request(head: &RequestHeader, ask: &ReplicaRequest) -> Byte
             to.put_u64_le(*now_ms);
             to.put_u64_le(*seen_ms);
         }
+        ReplicaRequest::LiveDigests { index, peer, now_ms } => {
+            to.put_u8(14);
+            to.put_u16_le(*index);
+            to.put_u64_le(peer.0);
+            to.put_u64_le(*now_ms);
+        }
     }
     to.freeze()
 }
@@ -307,6 +316,11 @@ pub(crate) fn decode_request(mut from: Bytes) -> Read<(RequestHeader, ReplicaReq
         13 => ReplicaRequest::Heartbeat {
             now_ms: from.try_get_u64_le().ok()?,
             seen_ms: from.try_get_u64_le().ok()?,
+        },
+        14 => ReplicaRequest::LiveDigests {
+            index: from.try_get_u16_le().ok()?,
+            peer: StoreId(from.try_get_u64_le().ok()?),
+            now_ms: from.try_get_u64_le().ok()?,
         },
         _ => return None,
     };

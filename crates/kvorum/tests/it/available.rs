@@ -174,18 +174,38 @@ fn no_node_overestimates_a_namespace_if_the_zones_are_unequal() {
     let value = "v".repeat(4000);
     for_all_keys(&mut select(&nodes[0], "carts"), 4 * PIPELINE, &["SET", &value], &Reply::ok());
 
-    let metric = |node: &Node, name: &str| -> u64 {
-        let metrics = node.http("GET /metrics", b"").text();
-        let prefix = format!("kvorum_namespace_{name}{{namespace=\"carts\"}} ");
-        metrics.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok()).unwrap_or(0)
-    };
     until("the first node measures one copy, and the others no more", || {
         // The only node of its zone stores every key.
-        let copy_bytes = metric(&nodes[0], "bytes");
+        let copy_bytes = metric_of_carts(&nodes[0], "bytes");
         let tolerated = copy_bytes / 2..copy_bytes;
-        metric(&nodes[0], "used_bytes") == copy_bytes
-            && nodes[1..].iter().all(|node| tolerated.contains(&metric(node, "used_bytes")))
+        metric_of_carts(&nodes[0], "used_bytes") == copy_bytes
+            && nodes[1..].iter().all(|node| tolerated.contains(&metric_of_carts(node, "used_bytes")))
     });
+}
+
+/// Regression test: a node took the new factor for all entries, and so measured three times their size.
+#[test]
+fn lowering_the_replication_does_not_fill_a_namespace() {
+    let cluster = Cluster::new(3);
+    let nodes = cluster.start_all();
+    wait_formed(&nodes);
+
+    kvorum(&nodes[0], "namespace create carts mode=available").expect("a namespace");
+    let value = "v".repeat(4000);
+    for_all_keys(&mut select(&nodes[0], "carts"), 4 * PIPELINE, &["SET", &value], &Reply::ok());
+
+    // Only a namespace with a limit is measured, so no measurement is from before this change.
+    kvorum(&nodes[0], "namespace set carts replication=1 max-size=1GiB").expect("a change");
+    until("each node measures one copy", || {
+        let is_exact = |node| metric_of_carts(node, "used_bytes") == metric_of_carts(node, "bytes");
+        nodes.iter().all(|node| metric_of_carts(node, "bytes") > 0 && is_exact(node))
+    });
+}
+
+fn metric_of_carts(node: &Node, name: &str) -> u64 {
+    let metrics = node.http("GET /metrics", b"").text();
+    let prefix = format!("kvorum_namespace_{name}{{namespace=\"carts\"}} ");
+    metrics.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok()).unwrap_or(0)
 }
 
 /// Regression test: a cluster named the request id that it had generated as the reason.

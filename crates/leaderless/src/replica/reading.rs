@@ -43,7 +43,7 @@ impl LeaderlessReplica {
         }
 
         let mut listed = Vec::new();
-        self.scan(index, (low, high), |entry| {
+        self.scan(index, (low, high), Scope::Unpurged, |entry| {
             if slots.is_empty() || slots.contains(&slot(&entry.key)) {
                 listed.push(entry);
             }
@@ -52,12 +52,23 @@ impl LeaderlessReplica {
         Ok(listed)
     }
 
-    /// Returns a digest for each slot, covering the entries that both this node and `peer` should store.
-    ///
-    /// `index` is the shard. The sums are cached by slot and number of copies (`from`), and the shard is scanned again
-    /// only after it or its tombstone floor has changed.
+    /// Returns the digests that anti-entropy compares: those of [`Self::digests_of`] all entries that may not be purged.
     pub(crate) fn digests(
         &self,
+        index: u16,
+        peer: StoreId,
+        placement: &Placement,
+    ) -> Result<Vec<(u16, u64)>, Refusal> {
+        self.digests_of(Scope::Unpurged, index, peer, placement)
+    }
+
+    /// Returns a digest for each slot, covering the entries in `scope` that both this node and `peer` should store.
+    ///
+    /// `index` is the shard. The sums are cached by slot and number of copies (`from`), and the shard is scanned again
+    /// only after it, its tombstone floor or the scope has changed.
+    pub(super) fn digests_of(
+        &self,
+        scope: Scope,
         index: u16,
         peer: StoreId,
         placement: &Placement,
@@ -68,10 +79,10 @@ impl LeaderlessReplica {
         };
 
         let mut digests = digests.lock();
-        let shard_state = (changes.load(Acquire), self.tombstone_floor.load(Acquire));
+        let shard_state = (changes.load(Acquire), self.tombstone_floor.load(Acquire), scope);
         if digests.at != Some(shard_state) {
             let mut sums = HashMap::new();
-            self.scan(index, (Bound::Unbounded, Bound::Excluded(USER_KEYS_END)), |entry| {
+            self.scan(index, (Bound::Unbounded, Bound::Excluded(USER_KEYS_END)), scope, |entry| {
                 if !entry.shadow {
                     let version =
                         if is_mutated(Mutation::DigestsWithoutVersions) { 0 } else { entry.version };
@@ -107,7 +118,7 @@ impl LeaderlessReplica {
         let after = after.map(user_key);
         let low = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut misplaced = Vec::new();
-        self.scan(index, (low, Bound::Excluded(USER_KEYS_END)), |entry| {
+        self.scan(index, (low, Bound::Excluded(USER_KEYS_END)), Scope::Unpurged, |entry| {
             let rank = placement.rank(slot(&entry.key), self.me);
             let is_owner =
                 rank.is_some_and(|rank| rank < entry.from) || is_mutated(Mutation::StoresBeyondFrom);
@@ -120,11 +131,12 @@ impl LeaderlessReplica {
     }
 
     /// Passes the keys and versions of shard `index` within `bounds` to `take` in key order, until it returns false.
-    /// Includes tombstones unless they may already be purged, and gives each key a digest of its siblings.
+    /// Includes only the entries in `scope`, and gives each key a digest of its siblings.
     fn scan(
         &self,
         index: u16,
         bounds: (Bound<&[u8]>, Bound<&[u8]>),
+        scope: Scope,
         mut take: impl FnMut(KeyVersion) -> bool,
     ) -> Result<(), Refusal> {
         let tree = self.trees.get(usize::from(index)).ok_or(Refusal::NoShard(index))?;
@@ -144,8 +156,13 @@ impl LeaderlessReplica {
         for found in range {
             let (key, found) = found?;
             let is_deletion = found.kind == FoundKind::Tombstone;
-            let is_purgeable = is_deletion && found.version <= floor;
-            if is_purgeable || (is_deletion && is_mutated(Mutation::ComparesNoDeletions)) {
+            let is_left_out = match scope {
+                Scope::Unpurged => is_deletion && found.version <= floor,
+                Scope::LiveAt(now_ms) => {
+                    is_deletion || found.expires_at.is_some_and(|expiry| expiry <= now_ms)
+                }
+            };
+            if is_left_out || (is_deletion && is_mutated(Mutation::ComparesNoDeletions)) {
                 continue;
             }
 

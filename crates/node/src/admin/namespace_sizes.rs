@@ -48,17 +48,8 @@ impl Inner {
 
         if namespace.id().mode() == Mode::Available {
             let copies = namespace.settings().replication.unwrap_or(COPIES);
-            let own_slots = u64::from(cluster.available.replicated_slots(copies));
-
-            // A node whose share has shrunk still has the entries that it is handing off. Assuming at least an equal
-            // share keeps it from refusing writes meanwhile.
-            let nodes = u64::from(cluster.available.nodes()).max(1);
-            let equal_slots = u64::from(SLOTS) * u64::from(copies).min(nodes) / nodes;
-            return LocalShare {
-                absent_shards: Vec::new(),
-                part: own_slots.max(equal_slots),
-                whole: SLOTS.into(),
-            };
+            let part = cluster.available.stored_slots(namespace.id().id(), copies, self.clock.monotonic());
+            return LocalShare { absent_shards: Vec::new(), part, whole: SLOTS.into() };
         }
 
         let absent = namespace.shards().filter(|(id, _)| self.namespaces.read_replica(*id, |_| ()).is_none());

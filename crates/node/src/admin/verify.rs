@@ -4,6 +4,7 @@ use crate::node::Node;
 use crate::runtime::Cluster;
 use kvorum_catalog::operations::{Operation, OperationKind, pause_after};
 use kvorum_catalog::tasks::{Boxed, join};
+use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Mode, Result, ShardId};
 use kvorum_control::Map;
 use kvorum_execute::namespaces::ReplicationMode;
@@ -371,12 +372,13 @@ impl Verifier<'_> {
 
         let mut mismatches = BTreeSet::new();
         let (unreachable, reachable) = self.split_by_reach(&stores);
+        let now_ms = self.node.now_ms();
         check.is_over = true;
         for (index, one) in reachable.iter().enumerate() {
             for other in reachable.iter().skip(index + 1) {
                 let (Some(ones), Some(others)) = (
-                    self.digests(&context, shard.index, *one, *other).await,
-                    self.digests(&context, shard.index, *other, *one).await,
+                    self.digests(&context, shard.index, *one, *other, now_ms).await,
+                    self.digests(&context, shard.index, *other, *one, now_ms).await,
                 ) else {
                     let detail = format!("no answer from {} or {}", self.name(*one), self.name(*other));
                     return self.verified(shard, &stores, None, detail);
@@ -432,8 +434,15 @@ impl Verifier<'_> {
         index: u16,
         of: StoreId,
         with: StoreId,
+        now_ms: u64,
     ) -> Option<BTreeSet<(u16, u64)>> {
-        match self.service().ask(context, of, ReplicaRequest::DigestsWith { index, peer: with }).await? {
+        let request = if Feature::LiveDigests.is_in(self.node.inner.cluster_version()) {
+            ReplicaRequest::LiveDigests { index, peer: with, now_ms }
+        } else {
+            ReplicaRequest::DigestsWith { index, peer: with }
+        };
+
+        match self.service().ask(context, of, request).await? {
             ReplicaResponse::Digests(digests) => Some(digests.into_iter().collect()),
             _ => None,
         }
