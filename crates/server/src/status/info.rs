@@ -87,7 +87,12 @@ pub(crate) fn text_blocking(shared: &Shared, namespace: NamespaceId, args: Args<
 /// Counts the keys if a command reports their number. Counting may block on the disk, so it runs on
 /// another thread.
 pub(crate) async fn prepare(shared: &Shared, spec: &CommandSpec, args: Args<'_>) {
-    if matches!(spec.run, Run::Session(SessionCommand::Info)) && reports_keys(args) {
+    let needs_count = match spec.run {
+        Run::Session(SessionCommand::Info) => reports_keys(args),
+        Run::Session(SessionCommand::MemoryStats) => true,
+        _ => false,
+    };
+    if needs_count {
         count_keys(shared).await;
     }
 }

@@ -208,6 +208,17 @@ fn introspection_commands_describe_the_server() {
     assert!(client.call("DEBUG OBJECT a").starts_with("-ERR DEBUG command not allowed."));
 }
 
+/// Regression test: only `INFO` counted the keys, so the reply had the number as of the last `INFO`.
+#[test]
+fn memory_stats_counts_the_keys() {
+    let server = start_with(|_| {});
+    let mut client = server.connect();
+    client.script(&[("MSET a 1 b 2 c 3", "+OK|")]);
+
+    let stats = client.call("MEMORY STATS");
+    assert!(stats.contains("|keys.count|:3|"), "{stats}");
+}
+
 #[test]
 fn slow_commands_are_recorded_if_the_latency_monitor_is_enabled() {
     let server = start_with(|settings| settings.debug_commands = true);
