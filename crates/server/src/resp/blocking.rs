@@ -412,10 +412,14 @@ impl Pipeline {
                 let has_destination =
                     has_type_changed && request.spec.keys_of(request.args).count() > call.keys.len();
                 let is_ignored = has_type_changed
-                    && (!has_destination || self.wrong_type(request, call, 0, wire).await?.is_some());
+                    && (!has_destination || is_wrong_type(&self.length_of(request, call, 0, wire).await?));
                 return self.reply_unless_waiting(is_ignored, request, attempt, tries, wire).await;
             }
         }
+
+        // A pop takes from the first key that has elements, so it needs the lengths of the keys before its last turn.
+        let is_pop = matches!(call.value_type, ValueType::List | ValueType::SortedSet);
+        let last_turn = turns.iter().rposition(|is_turn| *is_turn).filter(|_| is_pop);
 
         for (key_index, (key, is_turn)) in call.keys.iter().zip(turns).enumerate() {
             if is_turn {
@@ -426,9 +430,23 @@ impl Pipeline {
                 if self.reply_unless_waiting(is_ignored, request, attempt, tries, wire).await? {
                     return Ok(true);
                 }
-            } else if is_first && let Some(error) = self.wrong_type(request, call, key_index, wire).await? {
-                self.answer(error, wire).await?;
+                continue;
+            }
+
+            let has_priority = last_turn.is_some_and(|last_turn| key_index < last_turn);
+            if !is_first && !has_priority {
+                continue;
+            }
+
+            let length = self.length_of(request, call, key_index, wire).await?;
+            if is_first && is_wrong_type(&length) {
+                self.answer(length, wire).await?;
                 return Ok(true);
+            }
+            if has_priority && matches!(length, Reply::Integer(1..)) {
+                // The clients that are ahead are served first, and may leave elements for this one.
+                tries.pause = Some(PAUSE);
+                return Ok(false);
             }
         }
 
@@ -471,26 +489,26 @@ impl Pipeline {
         Ok(true)
     }
 
-    /// Returns the `WRONGTYPE` error if the key at `key_index` holds a different type than the command waits
-    /// for.
-    async fn wrong_type(
+    /// Returns the number of elements of the key at `key_index`, or the `WRONGTYPE` error if it holds a different type
+    /// than the command waits for.
+    async fn length_of(
         &mut self,
         request: Request<'_>,
         call: &BlockingCall<'_>,
         key_index: usize,
         wire: &mut ClientSocket,
-    ) -> io::Result<Option<Reply>> {
+    ) -> io::Result<Reply> {
         let name = match call.value_type {
             ValueType::List => &b"LLEN"[..],
             ValueType::SortedSet => b"ZCARD",
             _ => b"XLEN",
         };
-        let (Some(spec), Some(key)) = (lookup(name), call.keys.get(key_index)) else { return Ok(None) };
+        let (Some(spec), Some(key)) = (lookup(name), call.keys.get(key_index)) else { return Ok(Reply::Nil) };
 
         let words = [name, key];
         let request = Request { spec, args: Args::new(&words), ..request };
         let attempt = self.run_one(request, wire).await?;
-        Ok((attempt.code() == Code::WrongType).then_some(attempt.reply))
+        Ok(attempt.reply)
     }
 
     /// Executes a blocking command once, without waiting for elements, under the idempotency key in `tries`. The result
@@ -656,4 +674,8 @@ impl RetryState {
             attempt.code() == Code::CrossSlot && call.keys.len() > 1 && !self.has_client_request_id;
         self.tries_keys_separately
     }
+}
+
+fn is_wrong_type(reply: &Reply) -> bool {
+    reply.error().is_some_and(|error| error.code() == Code::WrongType)
 }

@@ -2,7 +2,7 @@
 
 use crate::acl_cluster::call_until;
 use crate::blocking::{ask, until_blocked};
-use crate::client::{Client, encode};
+use crate::client::{Client, encode, start};
 use crate::cluster::Cluster;
 use kvorum_testkit::{sized, until};
 use std::collections::BTreeSet;
@@ -69,6 +69,34 @@ fn clients_wait_at_any_node_and_lose_no_job_when_a_node_stops() {
     });
     assert_eq!(all.len(), JOBS);
     assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), JOBS, "a job was done twice");
+}
+
+// Regression: the client skipped the key for which another one had waited longer, although it had enough for both.
+#[test]
+fn a_pop_takes_from_a_later_key_only_if_the_earlier_ones_are_empty() {
+    let cluster = Cluster::new();
+    let standalone = start();
+
+    for server in [cluster.server(0), cluster.server(1), &standalone] {
+        let mut producer = server.connect();
+        for _ in 0..10 {
+            let [mut first, mut second] = [server.connect(), server.connect()];
+            ask(&mut first, "BLPOP high 0");
+            until_blocked(server, 1);
+            ask(&mut second, "BLPOP high low 0");
+            until_blocked(server, 2);
+
+            producer.script(&[
+                ("MULTI", "+OK|"),
+                ("RPUSH low x", "+QUEUED|"),
+                ("RPUSH high a b", "+QUEUED|"),
+                ("EXEC", "*2|:1|:2|"),
+            ]);
+            assert_eq!(first.reply(), "*2|$4|high|$1|a|");
+            assert_eq!(second.reply(), "*2|$4|high|$1|b|");
+            assert_eq!(producer.call("DEL high low"), ":1|");
+        }
+    }
 }
 
 // Regression: a pop that waited for a majority was committed after its client had gone, and the job was lost.
