@@ -196,6 +196,7 @@ impl LocalStore {
         let namespace = self.namespaces.add(id, name, settings, self.epoch)?;
         self.pubsub.describe(namespace.id(), name, settings.events);
         self.pubsub.forget(before);
+        self.pubsub.invalidate_client_caches();
         self.reserve_last_uses();
 
         self.namespaces.retire(&self.store, before)?;
@@ -220,6 +221,7 @@ impl LocalStore {
 
         self.namespaces.remove(id);
         self.pubsub.forget(id);
+        self.pubsub.invalidate_client_caches();
         table::drop_trees(&self.store, id)
     }
 }

@@ -166,6 +166,31 @@ fn move_and_a_flush_in_a_script_send_invalidations() {
     assert_eq!(reader.reply(), ALL);
 }
 
+/// Regression test: only the commands that flush invalidated all keys.
+#[test]
+fn dropping_a_namespace_invalidates_the_caches() {
+    let cluster = Cluster::new();
+    let standalone = start();
+
+    for (reading, writing) in [(&standalone, &standalone), (cluster.server(0), cluster.server(1))] {
+        let mut writer = writing.connect();
+        writer.script(&[("NAMESPACE CREATE carts", "+OK|")]);
+
+        for name in ["3", "carts"] {
+            let select = format!("SELECT {name}");
+            writer.script(&[(&select, "+OK|"), ("SET a 1", "+OK|"), ("SELECT 0", "+OK|")]);
+            let mut reader = connect_resp3(reading);
+            reader.script(&[(&select, "+OK|"), ("CLIENT TRACKING ON", "+OK|")]);
+            // In a cluster, the reader can also be told of the write above, or that it may have missed one.
+            reader.send(b"GET a\r\n");
+            while reader.reply() != "$1|1|" {}
+
+            assert_eq!(writer.call(&format!("NAMESPACE DROP {name}")), "+OK|");
+            while reader.reply() != ALL {}
+        }
+    }
+}
+
 /// Sends inline commands, separated by `;`, as one pipeline. Returns the keys that were invalidated until the
 /// connection was idle again.
 pub(crate) fn invalidated_after(client: &mut Client, pipeline: &str) -> BTreeSet<String> {
