@@ -65,6 +65,8 @@ impl Session {
     /// Executes a command. If the connection is lost, the error explains what that means for the command. It follows
     /// redirects if they are enabled.
     pub(super) fn call(&mut self, words: &[Vec<u8>]) -> Result<Reply, String> {
+        // `EXEC` closes the transaction, but is the last part of it.
+        let was_in_transaction = self.transaction.is_open();
         let mut reply = self.call_once(words);
         // A command that affects only its connection can be repeated. The next commands rely on its effect.
         if reply.is_err() && Part::changed_by(words).is_some() && !interrupt::is_pending() {
@@ -73,7 +75,7 @@ impl Session {
 
         let mut reply = reply?;
         for _ in 0..REDIRECTS_MAX {
-            let Some(address) = self.redirect(&reply) else { break };
+            let Some(address) = self.redirect(&reply, was_in_transaction) else { break };
             self.state.target.address = address;
             self.connection = None;
             self.state.target.socket = None;
@@ -89,9 +91,9 @@ impl Session {
 
     /// Returns the address to which a reply redirects. A transaction would not survive the change of
     /// connection, and the other server may not know the outcome of a request id, so neither is redirected.
-    fn redirect(&self, reply: &Reply) -> Option<String> {
+    fn redirect(&self, reply: &Reply, was_in_transaction: bool) -> Option<String> {
         let State { target, request_id, .. } = &self.state;
-        let may_follow = target.follows_redirects && !self.transaction.is_open() && request_id.is_none();
+        let may_follow = target.follows_redirects && !was_in_transaction && request_id.is_none();
         if !may_follow || !matches!(reply, Reply::Error(_)) {
             return None;
         }

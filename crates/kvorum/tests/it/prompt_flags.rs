@@ -114,6 +114,27 @@ fn redirects_are_followed_on_request() {
     assert_eq!(cli("-c").unwrap(), "1\n");
 }
 
+/// Regression test: the transaction counted as closed by then, so `EXEC` alone was sent to the other server.
+#[test]
+fn the_redirect_of_a_transaction_is_not_followed() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::start(&folder.path().join("data"), &[]);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let moved = format!("-MOVED 1 {}\r\n", node.resp);
+    std::thread::spawn(move || {
+        let mut peer = Client::over(listener.accept().unwrap().0);
+        for reply in ["+OK\r\n", "+QUEUED\r\n", &moved] {
+            peer.read().unwrap();
+            peer.send(reply.as_bytes()).unwrap();
+        }
+    });
+
+    let result = cli(&node, folder.path(), &format!("-c -p {port}"), b"MULTI\nINCR n\nEXEC\n");
+    let (Ok(text) | Err(text)) = result;
+    assert!(text.contains("MOVED"), "{text}");
+}
+
 /// Regression test: the closed connection counted as a failure.
 #[test]
 fn a_shutdown_succeeds() {
