@@ -174,7 +174,8 @@ fn missing_commands(source: &mut Client) -> Result<Vec<String>> {
 
     let mut missing = Vec::new();
     for name in statistics.0.keys().filter_map(|name| name.strip_prefix("cmdstat_")) {
-        if kvorum_model::find(name.as_bytes()).is_none() {
+        // `LOLWUT` has the flag `readonly`, although it only draws a picture.
+        if kvorum_model::find(name.as_bytes()).is_none() && name != "lolwut" {
             let spec = source.ask(&[b"COMMAND", b"INFO", name.as_bytes()])?;
             // The third item of a command's description lists its flags.
             let has = |flag: &[u8]| spec.at(0).at(2).items().iter().any(|found| found.bytes() == flag);

@@ -103,11 +103,10 @@ impl Follower {
         let other = other_namespace(&words);
 
         let is_selected = match words[0].as_slice() {
-            b"FLUSHALL" | b"SWAPDB" => true,
             b"FUNCTION" | b"SCRIPT" => options.from.is_none(),
             // The switch copies the definitions of search indexes.
             name if name.starts_with(b"FT.") || name.starts_with(b"_FT.") => false,
-            _ => options.selects(&database) || other.as_ref().is_some_and(|other| options.selects(other)),
+            _ => options.is_affected_by(&database, &words),
         };
         if !is_selected || pending.is_foreign(&words) {
             return Ok(());

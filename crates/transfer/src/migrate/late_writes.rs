@@ -3,12 +3,13 @@
 
 use super::link::{FullSync, Link};
 use super::notifications::Subscription;
+use super::options::MigrateOptions;
 use super::state::CopyState;
 use super::target::Target;
 use super::worker::Worker;
 use crate::clock::{self, Interval};
 use crate::data::batch::Batch;
-use crate::data::record::describe_key;
+use crate::data::record::{Words, describe_key};
 use crate::data::translate::{adapt, may_be_expiration};
 use crate::error::{Context as _, Result, fail};
 use crate::remote::replay::Position;
@@ -35,6 +36,18 @@ struct Late {
 }
 
 impl Late {
+    /// Counts a command that was sent in `database` if it concerns the migration, and saves it if that database is migrated.
+    fn note_command(&mut self, options: &MigrateOptions, database: &str, words: &Words) {
+        if options.selects(database) {
+            self.unsaved.push(&[b"SELECT", options.namespace_of(database).as_bytes()]);
+            self.unsaved.push_words(words);
+        } else if !options.is_affected_by(database, words) {
+            return;
+        }
+
+        self.count(!may_be_expiration(words));
+    }
+
     fn count(&mut self, is_write: bool) {
         if is_write {
             self.writes += 1;
@@ -59,13 +72,8 @@ impl Witness {
                 let received = link.spool.end();
                 link.spool.read(start_offset, u64::MAX, &mut |mut words, after| {
                     position.offset = after;
-                    if adapt(&mut position.namespace, &mut words).is_some()
-                        && target.options.selects(&position.namespace)
-                    {
-                        late.count(!may_be_expiration(&words));
-                        late.unsaved
-                            .push(&[b"SELECT", target.options.namespace_of(&position.namespace).as_bytes()]);
-                        late.unsaved.push_words(&words);
+                    if adapt(&mut position.namespace, &mut words).is_some() {
+                        late.note_command(target.options, &position.namespace, &words);
                     }
                     Ok(())
                 })?;
@@ -137,5 +145,24 @@ pub(super) fn record(
         if bytes.is_empty() {
             clock::pause(Duration::from_millis(50));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression test: only the database in which a command was sent decided whether it counted.
+    #[test]
+    fn commands_of_other_databases_count_if_they_change_the_migrated_one() {
+        let options = MigrateOptions { from: Some("1".to_owned()), ..MigrateOptions::default() };
+        let mut late = Late::default();
+        for command in ["SET k v", "MOVE k 2", "MOVE k 1", "FLUSHALL"] {
+            let words: Words = command.split(' ').map(Vec::from).collect();
+            late.note_command(&options, "0", &words);
+        }
+
+        assert_eq!(late.writes, 2);
+        assert!(late.unsaved.bytes.is_empty(), "replaying them would change other databases");
     }
 }

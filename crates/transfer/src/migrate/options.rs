@@ -1,6 +1,7 @@
 //! The options of a migration.
 
-use crate::data::record::Namespace;
+use crate::data::record::{Namespace, Words};
+use crate::data::translate::other_namespace;
 use crate::remote::connection::Endpoint;
 use std::path::PathBuf;
 
@@ -32,6 +33,13 @@ pub struct MigrateOptions {
 impl MigrateOptions {
     pub(super) fn selects(&self, database: &str) -> bool {
         self.from.as_deref().is_none_or(|from| from == database)
+    }
+
+    /// Returns whether a command that was sent in `database` can change the keys of a selected database.
+    pub(super) fn is_affected_by(&self, database: &str, words: &Words) -> bool {
+        matches!(words[0].as_slice(), b"FLUSHALL" | b"SWAPDB")
+            || self.selects(database)
+            || other_namespace(words).is_some_and(|other| self.selects(&other))
     }
 
     /// Returns the namespace of a selected database.
