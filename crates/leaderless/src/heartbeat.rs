@@ -232,6 +232,11 @@ impl LeaderlessService {
     /// Persists the time of the last lease renewal. Does nothing while a replica is stale, because a restart
     /// would then forget that it is stale.
     async fn store_liveness(self: &Arc<Self>) {
+        // A replica finds out whether it is stale when it is opened, from the time that is replaced here.
+        if !self.open_replicas().await {
+            return;
+        }
+
         let open = self.opened();
         let Some(host) = self.host() else { return };
         if open.iter().any(|(_, replica)| replica.is_stale()) {

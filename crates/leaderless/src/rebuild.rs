@@ -79,8 +79,8 @@ impl LeaderlessService {
         self.rebuild_state.begin(map.namespaces.keys().next_back().copied().unwrap_or(0))
     }
 
-    /// Opens the replicas of all available namespaces that have trees on this node.
-    pub(super) async fn open_replicas(self: &Arc<Self>) {
+    /// Opens the replicas of all available namespaces that have trees on this node. Returns whether it succeeded.
+    pub(super) async fn open_replicas(self: &Arc<Self>) -> bool {
         let service = Arc::clone(self);
         let opened = blocking(move || {
             let Some(host) = service.host() else { return Ok(()) };
@@ -93,9 +93,11 @@ impl LeaderlessService {
             Ok(())
         });
 
-        if let Err(error) = opened.await {
+        let opened = opened.await;
+        if let Err(error) = &opened {
             tracing::warn!("a replica of an available namespace cannot be opened yet: {error}");
         }
+        opened.is_ok()
     }
 
     /// Applies a changed set of nodes to all open replicas, some of which may now own more hash slots.

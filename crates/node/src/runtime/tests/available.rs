@@ -45,7 +45,7 @@ pub(super) async fn end(world: &mut World, number: usize, cleanly: bool) {
 }
 
 /// Waits until no running node is rebuilding a namespace.
-async fn wait_until_rebuilt(world: &World) {
+pub(super) async fn wait_until_rebuilt(world: &World) {
     for node in world.running() {
         let is_whole = || node.stats().available.contains(&("namespaces_rebuilding", 0));
         until("replicas are whole", node, is_whole).await;

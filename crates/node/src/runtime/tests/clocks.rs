@@ -1,6 +1,6 @@
 //! Incorrect wall clocks, and purging that depends on time.
 
-use super::available::{end, local_value, quorum, until, value, wait_until_connected};
+use super::available::{end, local_value, quorum, until, value, wait_until_connected, wait_until_rebuilt};
 use super::*;
 use crate::TransactionOutcome;
 use kvorum_engine::Clock;
@@ -193,6 +193,31 @@ fn a_write_with_a_future_timestamp_loses_against_later_writes() {
 }
 
 /// Regression: only the refusals of repairs were counted, and not those of the writes of clients.
+/// Regression test: the node could record that it was alive before it had opened its replicas, and then took them for
+/// current although the others might have purged tombstones.
+#[test]
+fn a_node_that_was_off_for_the_grace_period_rebuilds_after_any_number_of_starts() {
+    run(async {
+        let clock = Arc::new(OffsetClock::default());
+        let mut world = World::with_parts(3, BTreeMap::new(), BTreeMap::from([(0, clock.clone() as _)]));
+        wait_until_connected(&world, 3).await;
+        world.node(0).entity().put(b"k", b"v", quorum(3, 3)).await.unwrap();
+        wait_until_rebuilt(&world).await;
+        for number in 0..3 {
+            end(&mut world, number, true).await;
+        }
+
+        clock.ahead_ms.store(11 * 24 * HOUR_MS, Relaxed);
+        for _ in 0..5 {
+            world.open(0);
+            let node = world.node(0);
+            let is_rebuilding = || node.stats().available.contains(&("namespaces_rebuilding", 1));
+            until("the replica is being rebuilt", node, is_rebuilding).await;
+            end(&mut world, 0, true).await;
+        }
+    });
+}
+
 #[test]
 fn a_replica_counts_the_writes_that_it_refuses_as_too_far_ahead() {
     run(async {
