@@ -60,7 +60,8 @@ pub(super) fn settings(
 ) -> Result<Vec<(&'static str, String)>, String> {
     let address = listeners.first().map_or((Ipv4Addr::LOCALHOST, 0).into(), |first| first.address);
     let mut settings = vec![("resp", address.to_string())];
-    if let Some(mode) = configuration.value("unixsocketperm")?.filter(|mode| *mode != "0") {
+    // Redis takes zero, in any spelling, for the default.
+    if let Some(mode) = configuration.value("unixsocketperm")?.filter(|mode| mode.parse() != Ok(0_u32)) {
         settings.push(("unix_socket_permissions", mode.to_owned()));
     }
     if configuration.number("tls-port", 0)? == 0 {

@@ -8,6 +8,7 @@ use kvorum_testkit::until;
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::net::{Ipv6Addr, TcpListener};
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -92,6 +93,16 @@ impl Directory {
         assert_eq!(fs::read_dir(&directory.0).unwrap().count(), 1);
         directory
     }
+}
+
+/// Regression test: only the text `0` stood for the default, so nobody could use the socket.
+#[test]
+fn socket_permissions_of_zero_mean_the_default() {
+    let directory = Directory::new();
+    let _server = directory.start("--unixsocketperm 000");
+
+    let mode = directory.path("s").metadata().unwrap().permissions().mode();
+    assert_eq!(mode & 0o777, 0o700);
 }
 
 #[test]

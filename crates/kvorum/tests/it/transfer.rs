@@ -133,6 +133,10 @@ fn text_after_a_closing_quote_is_rejected() {
     rig.expect("import t.csv --key {id} --value a", 2, "line 2: text follows a closing quote");
     let expected = vec![Reply::Nil, Reply::bulk("\"Hi\" he said"), Reply::bulk("5\" disk")];
     assert_eq!(rig.call("MGET 1 2 3"), Reply::Array(expected));
+
+    let rig = Rig::new();
+    rig.write("u.csv", "id,a\n4,\"Ada\" \"Lovelace\"\n5,\"Ada\"\n");
+    rig.expect("import u.csv --key {id} --value a", 2, "line 2: text follows a closing quote");
 }
 
 /// Regression test: the manifest was looked for only under the name that belongs to a numbered part.

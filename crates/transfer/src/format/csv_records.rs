@@ -20,8 +20,9 @@ pub(super) struct Row {
 /// Returns whether a field starts with a quote and continues after the closing one.
 fn has_text_after_quote(field: &[u8]) -> bool {
     // Every second part is outside the quotes. It is empty between the two halves of an escaped quote.
-    field.starts_with(b"\"")
-        && field.split(|byte| *byte == b'"').step_by(2).any(|part| !part.trim_ascii().is_empty())
+    // White space may follow only the last quote.
+    let mut outside = field.trim_ascii_end().split(|byte| *byte == b'"').step_by(2);
+    field.starts_with(b"\"") && outside.any(|part| !part.is_empty())
 }
 
 pub(super) struct Records<R> {

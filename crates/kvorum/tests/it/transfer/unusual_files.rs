@@ -94,6 +94,7 @@ fn a_json_line_beyond_the_limit_is_refused_before_its_end() {
 
 /// Regression test: a line that the target would accept aborted the program if `ulimit` left no room for it.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's limit on the data segment")]
 fn a_record_that_exceeds_the_memory_of_the_program_is_refused() {
     const BYTES: u32 = 300 << 20;
     let folder = tempfile::tempdir().unwrap();
