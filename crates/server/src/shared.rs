@@ -358,7 +358,10 @@ impl Shared {
         if self.shutdown.is_imminent() {
             return Some(String::from("stopping"));
         }
-        self.node.unready().map(|problem| format!("{}: {}", problem.text, problem.remedy))
+        if let Some(problem) = self.node.unready() {
+            return Some(format!("{}: {}", problem.text, problem.remedy));
+        }
+        self.acl.is_awaited().then(|| String::from("the node has not loaded its users yet"))
     }
 
     /// Returns the values that `CONFIG SET` has given to settings.

@@ -325,6 +325,22 @@ fn removing_requirepass_does_not_bring_back_the_password_of_an_old_saved_line() 
     }
 }
 
+/// Regression: the edited line got the passwords of a user that had just lost its only one.
+#[test]
+fn removing_requirepass_while_editing_the_saved_line_keeps_the_password() {
+    // While the nodes have different passwords, `ACL SAVE` does not store `default`.
+    let mut site = Site::start(3, "old", "");
+    site.configure(1, "new", "");
+    site.restart(1);
+    site.call(0, "ACL SAVE");
+
+    let saved = std::fs::read_to_string(site.file(0, "acl")).expect("the file");
+    let line = saved.lines().find(|line| line.starts_with("user default")).expect("a line");
+    site.configure(0, "", &format!("{line} -flushall"));
+    site.restart(0);
+    assert_eq!(site.accepted(0, "any old"), "old");
+}
+
 /// Regression: a new node had no record of the line that `ACL SAVE` had written, so it imported `default nopass` for
 /// the whole cluster.
 #[test]
@@ -463,6 +479,21 @@ fn a_restored_node_applies_a_changed_password() {
     let restored = Node::start(&site.cluster.data(9), &["--restore-from", &backup, "--requirepass", "new"]);
     assert_ne!(restored.connect().call(&["AUTH", "old"]), Reply::ok());
     assert_eq!(restored.connect().call(&["AUTH", "new"]), Reply::ok());
+}
+
+/// Regression: `/readyz` did not wait for the users file, so a load balancer sent clients that were refused.
+#[test]
+fn a_node_is_ready_only_once_it_has_applied_its_users_file() {
+    let mut site = Site::start(3, "", "");
+    for password in 1..=3 {
+        stop(site.nodes.remove(0));
+        site.configure(0, "", &format!("user app on >{password}"));
+        site.nodes.insert(0, site.launch(0));
+
+        until("the node is ready", || site.nodes[0].http("GET /readyz", b"").status == 200);
+        let reply = site.nodes[0].connect().call(&["INFO", "cluster"]);
+        assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
+    }
 }
 
 #[test]

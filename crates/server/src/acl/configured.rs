@@ -201,7 +201,7 @@ impl Configured {
             } else if let Some(own) = own
                 && own.is_line_due(&name, rules, others)
             {
-                let implicit = (name.0 == DEFAULT).then(|| User::with_all_rights(self.password.as_deref()));
+                let implicit = (name.0 == DEFAULT).then(|| self.implicit_default(own, rules));
                 let rules = own.rules_to_store(&name, rules, table.stored(&name.0).or(implicit.as_ref()));
                 rows.insert(name, Some(rules));
             }
@@ -233,6 +233,17 @@ impl Configured {
             rows.insert(name, Some(Text::of(&user.text())));
         }
         rows
+    }
+
+    /// Returns the user `default` as it is while it is not stored. If `requirepass` has just been removed, it still has
+    /// that password, unless its `line` has none either.
+    fn implicit_default(&self, own: &Record, line: &[u8]) -> User {
+        match own.password_hash() {
+            Some(last_hash) if self.password.is_none() && User::stored(line).has_passwords() => {
+                User::stored(format!("on #{last_hash}").as_bytes())
+            }
+            _ => User::with_all_rights(self.password.as_deref()),
+        }
     }
 
     /// Returns the line for `default` if it has a password, and that user is about to lose its only one together with
