@@ -169,6 +169,11 @@ fn spawn_connection(
     match endpoint {
         Endpoint::Resp | Endpoint::RespReplica | Endpoint::RespCluster | Endpoint::Sentinel => {
             let client = shared.clients.open(Arc::clone(&account), descriptor, local_address, endpoint);
+            // The session begins only after the first byte if TLS is optional, and the time for a login must run before that.
+            let needs_login =
+                endpoint != Endpoint::Sentinel && !shared.acl.table().is_open(&shared.settings());
+            client.set_authenticated(!needs_login);
+
             let listed_client = Arc::clone(&client);
             let task = tasks.spawn(async move {
                 let _resources = resources;
