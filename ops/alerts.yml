@@ -28,7 +28,7 @@ groups:
           problem: standby_lag
         annotations:
           summary: "the upper bound on a standby's lag has been above 10 s for a minute"
-          remedy: "check `kvorum standby status` for an error"
+          remedy: "check `kvorum standby status [NAMESPACE]` for an error"
       - alert: KvorumWarning
         expr: "max by (job, code) (kvorum_problem{severity=\"warning\"}) == 1"
         for: 1h
@@ -189,7 +189,7 @@ groups:
           severity: warning
           problem: certificate_expires
         annotations:
-          summary: "a certificate expires soon, has expired or is unusable"
+          summary: "a node's certificate for clients or other nodes expires soon, has expired or is unusable"
           remedy: "replace the certificate file with a renewed one"
       - alert: KvorumBackupOld
         expr: "time() - topk by (job) (1, kvorum_backup_last_success_timestamp_seconds) > 2 * 86400"
@@ -198,7 +198,7 @@ groups:
           severity: warning
           problem: backup_old
         annotations:
-          summary: "the last backup has been older than 2 days for an hour; without `backup_to`, checkpoints count too; does not fire before the first one"
+          summary: "the last backup that a node sent, even if the client failed to store it, has been older than 2 days for an hour; without `backup_to`, checkpoints count too; does not fire before the first one"
           remedy: "run `kvorum backup TARGET`, or set `backup_to`"
       - alert: KvorumBackupUnverified
         expr: "max by (job) (kvorum_backup_unverified_age_seconds) > 14 * 86400"

@@ -61,7 +61,7 @@ tests:
           - exp_labels: {severity: warning, problem: standby_lag, job: kvorum, namespace: shop}
             exp_annotations:
               summary: "the upper bound on a standby's lag has been above 10 s for a minute"
-              remedy: "check `kvorum standby status` for an error"
+              remedy: "check `kvorum standby status [NAMESPACE]` for an error"
   - interval: 15s
     input_series:
       - series: 'kvorum_problem{job="kvorum",instance="n1:8379",code="link_broken",severity="warning"}'
@@ -432,7 +432,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: certificate_expires, job: kvorum, instance: 'n1:8379', code: certificate_refused}
             exp_annotations:
-              summary: "a certificate expires soon, has expired or is unusable"
+              summary: "a node's certificate for clients or other nodes expires soon, has expired or is unusable"
               remedy: "replace the certificate file with a renewed one"
   - interval: 15s
     input_series:
@@ -452,7 +452,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: backup_old, job: kvorum, instance: 'n1:8379'}
             exp_annotations:
-              summary: "the last backup has been older than 2 days for an hour; without `backup_to`, checkpoints count too; does not fire before the first one"
+              summary: "the last backup that a node sent, even if the client failed to store it, has been older than 2 days for an hour; without `backup_to`, checkpoints count too; does not fire before the first one"
               remedy: "run `kvorum backup TARGET`, or set `backup_to`"
   - interval: 15s
     input_series:

@@ -350,7 +350,7 @@ pub(super) const RESTORE_DAMAGED: Setting = Setting {
     name: "restore_damaged",
     value: "refuse|omit|salvage",
     default: "refuse",
-    help: "What a restore does if data files of shards in the backup are damaged or missing: it fails, omits the affected replicas of shards, or takes\n\
+    help: "What a restore does if data files of the requested shards are damaged or missing: it fails, omits the affected replicas of shards, or takes\n\
            what is readable in them, including outdated values.",
     set: |settings, text| {
         let choice = ON_DAMAGE.into_iter().find(|(word, _)| *word == text);

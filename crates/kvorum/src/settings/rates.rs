@@ -42,7 +42,8 @@ pub(super) const VERIFY: Setting = Setting {
     name: "verify_rate",
     value: "SIZE",
     default: "0",
-    help: "Approximate bytes per second that each replica reads for a `kvorum cluster verify` through this node; 0 means no limit.",
+    help: "Approximate bytes per second that each replica reads for a `kvorum cluster verify` through this node; 0 means no limit. It applies\n\
+           only to namespaces of which this node stores data.",
     set: |settings, text| limit(text).map(|bytes| settings.rates.verify = bytes),
     get: |settings| show_bytes(settings.rates.verify),
     quoted: true,

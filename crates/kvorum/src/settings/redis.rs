@@ -49,7 +49,10 @@ const fn refused(names: &'static str, unless: &'static str, note: &'static str) 
 /// The first row that matches a name applies.
 pub(crate) const DIRECTIVES: &[Row] = &[
     translated("port bind", "resp", "As in Redis. The default is port 6379 of all addresses."),
-    copied("unixsocket", "unix_socket"),
+    Row {
+        note: "As in Redis, but only an unused socket at that path is replaced.",
+        ..copied("unixsocket", "unix_socket")
+    },
     translated("unixsocketperm", "unix_socket_permissions", "As in Redis, but the default is 700."),
     Row { note: "The password of the user `default`.", ..copied("requirepass", "requirepass") },
     copied("protected-mode", "protected_mode"),
@@ -78,7 +81,8 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     translated(
         "tls-auth-clients",
         "tls_clients",
-        "As in Redis, but a client certificate must be of X.509 version 3, have a [supported key type](../operations/tls.md#supported-certificates) and not be marked `CA:TRUE`.",
+        "As in Redis, but a client certificate must be of X.509 version 3, have a [supported key \
+         type](../operations/tls.md#supported-certificates) and signature algorithm, and not be marked `CA:TRUE`.",
     ),
     translated(
         "tls-auth-clients-user",
@@ -107,7 +111,9 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     ),
     configured(
         "client-output-buffer-limit client-query-buffer-limit proto-max-bulk-len",
-        "As in Redis, within the size limits of Kvorum. Normal clients have no soft limit.",
+        "As in Redis, within the size limits of Kvorum, but `proto-max-bulk-len` limits only arguments. Normal clients have no \
+         soft limit, and the hard one disconnects only those that [stop \
+         reading](../reference/limits.md#pipelines-and-slow-clients).",
     ),
     translated("enable-debug-command", "debug_commands", "`local` counts as `no`."),
     translated("loglevel", "log", "`nothing` still logs errors."),
@@ -179,7 +185,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     ),
     ignored(
         "lua-time-limit busy-reply-threshold",
-        "A long script does not block the server, but can delay other writes. `max-script-time` aborts it.",
+        "A long script can delay other writes, but normally does not block the server. `max-script-time` aborts it, though not during `table.sort`.",
     ),
     ignored(
         "enable-protected-configs enable-module-command",

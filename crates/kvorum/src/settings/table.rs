@@ -130,7 +130,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "memory",
         value: "SIZE|auto",
         default: "auto",
-        help: "Memory budget of the process, kept to within 10% for budgets of 128MiB or more. `auto` uses a quarter of the memory that the\n\
+        help: "Memory budget of the process, normally kept to within 10% for budgets of 128MiB or more. `auto` uses a quarter of the memory that the\n\
                machine and the control group allow, raised to 256MiB or to two thirds of that limit, whichever is less;\n\
                set it explicitly if several nodes share a machine. A quarter goes to\n\
                write buffers, a sixteenth to log buffers, and 104MiB (at most three eighths) to the program and background work, plus 16MiB\n\
@@ -226,8 +226,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "users_file",
         value: "FILE",
         default: "",
-        help: "ACL file with users and their permissions, in the Redis format. A start and SIGHUP apply the lines that have changed, and\n\
-               ACL LOAD applies all. ACL SAVE writes it.",
+        help: "ACL file with users and their permissions, in the Redis format. A start and SIGHUP apply the changes in the file, and ACL LOAD\n\
+               applies all of it. ACL SAVE writes it.",
         set: |settings, text| optional(text, path).map(|path| settings.users_file = path),
         get: |settings| shown(settings.users_file.as_ref()),
         quoted: true,
@@ -555,7 +555,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "log_format",
         value: "text|json",
         default: "text",
-        help: "Format of the log: text, or one JSON object per line. With `kvorum serve`, this includes the messages of a successful start.",
+        help: "Format of the log: text, or one JSON object per line. With `kvorum serve`, this includes the startup message.",
         set: |settings, text| {
             let known = LogFormat::ALL.into_iter().find(|format| format.word() == text);
             settings.log_format = known.ok_or("text or json")?;

@@ -224,7 +224,7 @@ environment, and that over the file. For example, `max_clients = 500`, `KVORUM_M
 | kind | spellings |
 | --- | --- |
 | size | `512MiB`, `1Gi`, `1.5GB`, `512m`, or a number of bytes. Units with an `i` are powers of 1024, and the others are powers of 1000. |
-| duration | A number in the unit of the setting (seconds if it names none), or with `ms`, `s`, `m`, `h` or `d`. It must come to a whole number of the setting's unit. `backup_every`, `backup_keep` and `backup_verify_every` require a unit, in lower case. |
+| duration | A number in the unit of the setting (seconds if it names none), or with `ms`, `s`, `m`, `h` or `d`. Rounded up to a millisecond, it must come to a whole number of the setting's unit. `backup_every`, `backup_keep` and `backup_verify_every` require a unit, in lower case. |
 | keyword | Upper or lower case. For a `yes` or `no`, you can also write `true`, `on` or `1`, and `false`, `off` or `0`. |
 | list | Items separated by commas, or a TOML array of strings. |
 | path | Relative to the working directory. A leading `~/` is the home directory, unless the path exists as written. Variables are not expanded. |
@@ -233,7 +233,7 @@ environment, and that over the file. For example, `max_clients = 500`, `KVORUM_M
 A secret can be given directly or in a file (`requirepass` or `requirepass_file`, `cluster_secret` or `cluster_secret_file`). The source with
 the highest precedence decides, but an empty value does not override the other form. One source cannot set both. A secret file has no comments, and whitespace around the secret is ignored.
 
-Files with settings, users, secrets and certificates can be UTF-8, with or without a byte-order mark, or UTF-16 with one.
+Files with settings, users, secrets and certificates can be UTF-8, with or without a byte-order mark, or UTF-16 with one. A cluster secret with many non-ASCII characters must be UTF-8 without a mark.
 
 An unknown variable `KVORUM_…` is an error only if it resembles a setting of Kvorum or Redis, or contains `PASS`, `SECRET`, `TLS` or `DATA_`.
 [`kvorum redis-server`](../guide/redis-server.md) runs with a `redis.conf`.

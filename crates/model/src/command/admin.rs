@@ -58,7 +58,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("2.8.12", "Returns the role of the server."),
     session("monitor", 1, SessionCommand::Monitor)
         .differs(
-            "Shows the commands of this node's authenticated Redis protocol clients, but not administrative commands, `STANDBY \
+            "Shows the commands of this node's authenticated Redis protocol clients that the user may see, but not administrative commands, `STANDBY \
              READ`, or those called by scripts or sent to the `--sentinel` listener. Commands are truncated to 128 arguments, \
              including the name, of 1,024 bytes each. Passwords are redacted.",
         )
@@ -121,10 +121,10 @@ const HOT_KEYS: &[CommandSpec] = &[
     session("hotkeys|get", 2, SessionCommand::HotKeysGet)
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
         .differs(
-            "As in Valkey, but always enabled. Each entry also has the sampled `reads`, `writes` and \
-             `bytes`, which are halved every 30 seconds, and `error`, the number of further accesses that may have \
-             occurred. A node reports the commands that it executes, mostly those of the groups that it \
-             leads; `/v1/hotkeys?scope=cluster` queries all nodes.",
+            "As in Valkey, but always enabled, and omits keys longer than 1,024 bytes and the undeclared keys of scripts. Each \
+             entry also has the sampled `reads`, `writes` and `bytes`, which are halved every 30 seconds, and `error`, the number \
+             of further accesses that may have occurred. A node reports the commands that it executes, mostly those of the groups \
+             that it leads; `/v1/hotkeys?scope=cluster` queries all nodes.",
         )
         .docs(super::SINCE_0_2, "Returns the most frequently accessed keys on this node."),
     session("hotkeys|reset", 2, SessionCommand::HotKeysReset)

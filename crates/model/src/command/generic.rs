@@ -79,7 +79,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             Argument::integer("numreplicas"),
             Argument::integer("timeout"),
         ])
-        .differs("The local count refers to the group's leader, or to the standalone node.")
+        .differs("The local count refers to the group's leader, or to the standalone node. In a cluster, it ignores writes to available namespaces.")
         .docs(
             "7.2.0",
             "Waits until the connection's writes to strong namespaces survive a power loss, locally and on a number of replicas, \

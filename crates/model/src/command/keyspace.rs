@@ -43,7 +43,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         ])
         .tips(&["nondeterministic_output", "request_policy:special"])
         .costs("O(1) per call, O(N) for a complete iteration over N keys.")
-        .differs("In a strong namespace, a cursor is valid on every node, even after a restart.")
+        .differs("In a strong namespace, a cursor is valid on every node, even after a restart. If its key has been deleted, the \
+                  scan may go back and repeat keys.")
         .docs("2.8.0", "Iterates over the keys of the namespace."),
     spec("keys", 2, Group::Generic, Keyspace::Keys)
         .flags(Flags::READONLY)

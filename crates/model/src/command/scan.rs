@@ -20,9 +20,9 @@ pub(super) const HASH_ARGUMENTS: &[Argument] =
 
 pub(super) const COSTS: &str = "O(COUNT) per call, O(N) for a complete iteration over N elements.";
 
-pub(super) const DIFFERS: &str = "The first call returns the whole collection, regardless of `COUNT`, if it \
-     is packed (up to 128 elements and 1,024 bytes), or has up to 128 elements with names and values of up \
-     to 64 bytes. Otherwise `COUNT` is capped at 4,096.";
+pub(super) const DIFFERS: &str = "The first call returns the whole collection, regardless of `COUNT`, if it is packed (up to 128 elements and 1,024 bytes), or \
+     has up to 128 elements with names and values of up to 64 bytes, counting expired fields that are still stored. Otherwise \
+     `COUNT` is capped at 4,096.";
 
 /// The maximum number of elements that one call examines, regardless of `COUNT`.
 const COUNT_MAX: u64 = 4_096;

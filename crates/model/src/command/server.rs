@@ -135,7 +135,7 @@ const CONFIG: &[CommandSpec] = &[
              `max_clients`, `protected_mode`, `requirepass` (unless `requirepass_file` is set), `timeout`, `tls_certificate`, `tls_key`. A new \
              password of a [stored user `default`](../operations/security.md#the-default-user), as in a \
              cluster, is not written. [In \
-             the place of `redis-server`](redis-server.md), it writes the changed directives and users.",
+             the place of `redis-server`](redis-server.md), it writes the changed directives and, unless `aclfile` is set, the changed users.",
         )
         .docs("2.8.0", "Writes the changed settings that the configuration file supports into that file, normally including the password."),
     CommandSpec::new("config|help", 2, Group::Server, Run::Answer(config_help))

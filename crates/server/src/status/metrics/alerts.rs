@@ -55,7 +55,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "max by (job, namespace) (kvorum_standby_lag_seconds) > 10",
         "1m",
         "the upper bound on a standby's lag has been above 10 s for a minute",
-        "check `kvorum standby status` for an error",
+        "check `kvorum standby status [NAMESPACE]` for an error",
     ),
     alert(
         "warning",
@@ -198,7 +198,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "kvorum_problem{code=~\"(client_)?certificate_(expires|refused)\"} == 1",
         "0s",
-        "a certificate expires soon, has expired or is unusable",
+        "a node's certificate for clients or other nodes expires soon, has expired or is unusable",
         "replace the certificate file with a renewed one",
     ),
     alert(
@@ -206,7 +206,8 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "time() - topk by (job) (1, kvorum_backup_last_success_timestamp_seconds) > 2 * 86400",
         "1h",
-        "the last backup has been older than 2 days for an hour; without `backup_to`, checkpoints count too; does not fire before the first one",
+        "the last backup that a node sent, even if the client failed to store it, has been older than 2 days for an hour; without \
+         `backup_to`, checkpoints count too; does not fire before the first one",
         "run `kvorum backup TARGET`, or set `backup_to`",
     ),
     alert(

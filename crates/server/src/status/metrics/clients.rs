@@ -38,7 +38,8 @@ pub(super) const METRICS: &[Metric] = &[
     histogram(
         "command_duration_seconds",
         &["command"],
-        "Duration of Redis protocol commands, including the whole wait for their commit and for other nodes, but not the wait for data in a blocking command; without Sentinel connections",
+        "Duration of Redis protocol commands, including the whole wait for their commit and for other nodes, but not the wait for \
+         data in a blocking command other than `CHANGES`; without Sentinel connections",
         |from, to| {
             for (name, times) in from.shared.command_stats.times() {
                 to.with([name], times);
@@ -61,7 +62,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "errors",
         &["code"],
-        "Errors from executing or refusing Redis protocol commands, without Sentinel connections, by error code; uncommon codes \
+        "Most errors from executing or refusing Redis protocol commands, without Sentinel connections, by error code; uncommon codes \
          are summed as other, and only the first 128 distinct codes are counted",
         |from, to| {
             let errors = from.shared.command_stats.errors();
@@ -88,12 +89,17 @@ pub(super) const METRICS: &[Metric] = &[
             }
         },
     ),
-    gauge("open_connections", &["protocol"], "Open connections", |from, to| {
-        let all = from.shared.clients.count();
-        let resp = from.shared.clients.list().len();
-        to.with(["resp"], resp);
-        to.with(["http"], all.saturating_sub(resp));
-    }),
+    gauge(
+        "open_connections",
+        &["protocol"],
+        "Open connections, without HTTP connections served beyond `maxclients`",
+        |from, to| {
+            let all = from.shared.clients.count();
+            let resp = from.shared.clients.list().len();
+            to.with(["resp"], resp);
+            to.with(["http"], all.saturating_sub(resp));
+        },
+    ),
     counter(
         "connections",
         &["protocol"],
@@ -199,7 +205,8 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "pubsub_messages_lost",
         &[],
-        "Messages for subscribers on other nodes that were dropped, usually because there was no connection or its queue was full",
+        "Messages for subscribers on other nodes that were dropped, usually because a connection broke or its queue was full; \
+         without those for nodes already known to be unreachable",
         |from, to| to.one(from.pubsub.lost),
     ),
 ];
@@ -208,7 +215,8 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
     counter(
         "namespace_operations",
         &["namespace", "kind"],
-        "Data commands and scripts of this node's RESP clients; kind is read or write. Some are left out, such as `MOVE`, `FT.SEARCH` and blocking commands that timed out",
+        "Data commands and scripts of this node's RESP clients; kind is read or write. A transaction counts for the namespace \
+         selected at its end. Some are left out, such as `MOVE`, `FT.SEARCH` and blocking commands that timed out",
         |from, to| {
             for (name, counts) in
                 from.shared.command_stats.namespaces(&from.shared.node, &from.node.namespaces)

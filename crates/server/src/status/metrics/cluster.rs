@@ -68,7 +68,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "replication_lag_seconds",
         &["namespace", "node"],
-        "How long this node, as leader, has seen a follower unreachable or missing entries other than those in flight; the maximum \
+        "How long this node, as leader, has seen a follower unreachable, catching up or more than 2,048 entries behind; the maximum \
          over the groups that this node leads",
         |from, to| {
             for lag in &from.measures.lags {
@@ -188,7 +188,8 @@ pub(super) const OF_AVAILABLE: &[Metric] = &[
     counter(
         "superseded_writes",
         &[],
-        "Attempts to write a key that found a newer version on a replica; a write that is retried can count several times",
+        "Attempts to write a key that found a newer version on a replica before reaching their write quorum; a write that is \
+         retried can count several times",
         |from, to| {
             to.one(from.available("writes_superseded"));
         },

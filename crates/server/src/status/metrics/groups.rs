@@ -7,7 +7,8 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "planner_decisions",
         &["action", "reason"],
-        "The planner's splits, merges and moves of leaders that the whole cluster has completed, without failovers and the balancing of leader counts",
+        "The planner's splits, merges and moves of leaders that the whole cluster has completed, without moves for failures, slow \
+         disks, drains or the balancing of leader counts",
         |from, to| {
             for kind in from.cluster.iter().flat_map(|cluster| &cluster.planner.completed) {
                 to.with([&kind.action, kind.reason], kind.count);

@@ -15,7 +15,8 @@ pub(super) const METRICS: &[Metric] = &[
     histogram(
         "disk_read_duration_seconds",
         &[],
-        "How long commands waited for keys that were not in memory, without reads of the elements of large collections",
+        "How long commands waited for keys that were not in memory, without reads of the elements of large collections or, in a \
+         cluster, of available namespaces",
         |from, to| to.one(from.measures.disk_read_times),
     ),
     gauge(
@@ -53,7 +54,8 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "skipped_entries",
         &[],
-        "Deleted, expired and overwritten entries that scans have passed over, except in scans that met few; it falls when a namespace is dropped",
+        "Deleted, expired and overwritten entries that scans have passed over, minus one for each live key found, except in scans \
+         that met few; it falls when a namespace is dropped",
         |from, to| to.one(from.measures.store.skipped_entries),
     ),
     gauge(
@@ -123,7 +125,8 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "write_stall_seconds",
         &[],
-        "Time during which writes were delayed because flushes or compactions were behind",
+        "Time during which writes were delayed because flushes or compactions were behind; a cluster leaves out some delays, such \
+         as those in available namespaces",
         |from, to| {
             to.one(from.measures.stalled.as_secs_f64());
         },

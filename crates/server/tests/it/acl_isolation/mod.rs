@@ -60,7 +60,7 @@ const EXCEPTIONS: &[(&[&str], &str)] = &[
 
 /// The further exceptions for a user who may use a namespace, but only some of its keys.
 const EXCEPTIONS_FOR_KEYS: &[(&[&str], &str)] = &[
-    (&["dbsize"], "counts all keys of the namespace"),
+    (&["dbsize"], "also counts hidden keys"),
     (
         &["namespace|set", "namespace|drop", "config|set", "DELETE /v1/ns/{namespace}"],
         "manage a namespace as a whole",
