@@ -26,6 +26,7 @@ mod lost_update_model;
 mod merged_range;
 mod mutations;
 mod preference_list;
+mod rank_counts;
 mod rebuild;
 mod rebuild_state;
 mod repair_loop;

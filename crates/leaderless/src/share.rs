@@ -1,8 +1,7 @@
-//! How much of an available namespace this node stores. A node in a zone with fewer nodes stores more than the others.
+//! Estimates how much of an available namespace this node stores.
 
-use crate::{LeaderlessService, Placement};
+use crate::service::LeaderlessService;
 use kvorum_model::SLOTS;
-use kvorum_sync::StoreId;
 use std::time::Duration;
 
 impl LeaderlessService {
@@ -37,36 +36,5 @@ impl LeaderlessService {
         // A local entry stands for a number of entries that is inversely proportional to its share.
         let inverse_sum: f64 = sample.iter().map(|copies| 1.0 / slots_with(from.max(*copies)) as f64).sum();
         (sample.len() as f64 / inverse_sum).round() as u64
-    }
-}
-
-/// The number of slots in whose preference list a node has each rank.
-#[derive(Default)]
-pub(crate) struct RankCounts {
-    /// The fingerprint of the placement that was counted.
-    placement: u64,
-    slots_by_rank: Vec<u16>,
-}
-
-impl RankCounts {
-    /// Returns the number of slots of which `store` is a replica if each slot has `from` replicas.
-    fn replicated_slots(&mut self, placement: &Placement, store: StoreId, from: u8) -> u16 {
-        // The counts are cached, because computing them ranks all slots, and each namespace with a size limit needs them
-        // once a second.
-        if self.placement != placement.fingerprint() {
-            *self = RankCounts::of(placement, store);
-        }
-
-        self.slots_by_rank.iter().take(from.into()).sum()
-    }
-
-    fn of(placement: &Placement, store: StoreId) -> RankCounts {
-        let mut slots_by_rank = vec![0; placement.node_count()];
-        for slot in 0..SLOTS {
-            if let Some(rank) = placement.rank(slot, store) {
-                slots_by_rank[usize::from(rank)] += 1;
-            }
-        }
-        RankCounts { placement: placement.fingerprint(), slots_by_rank }
     }
 }

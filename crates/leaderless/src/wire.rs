@@ -175,8 +175,7 @@ const REASON_MOVE: u8 = 255;
 const DURABILITIES: [Option<Durability>; 4] =
     [None, Some(Durability::Buffered), Some(Durability::Written), Some(Durability::Synced)];
 
-/// Encodes a request: the header, a byte for its kind, and its fields. The numbers of the kinds must match
-/// `decode_request`.
+/// Encodes a request with its header.
 pub(crate) fn encode_request(head: &RequestHeader, ask: &ReplicaRequest) -> Bytes {
     let mut to = BytesMut::new();
     to.put_u16_le(head.namespace);
@@ -184,15 +183,21 @@ pub(crate) fn encode_request(head: &RequestHeader, ask: &ReplicaRequest) -> Byte
     let durability = DURABILITIES.iter().position(|durability| *durability == head.durability);
     to.put_u8(durability.expect("every durability class has a number") as u8);
 
+    put_request(ask, &mut to);
+    to.freeze()
+}
+
+/// Appends a byte for the kind of a request, and its fields. The numbers of the kinds must match `decode_request`.
+fn put_request(ask: &ReplicaRequest, to: &mut BytesMut) {
     match ask {
         ReplicaRequest::Write { key, entry, reason } => {
             to.put_slice(&[0, reason.number()]);
-            put_bytes(key, &mut to);
-            put_entry(entry, &mut to);
+            put_bytes(key, to);
+            put_entry(entry, to);
         }
         ReplicaRequest::Read { key, ack, from } => {
             to.put_slice(&[1, *ack, *from]);
-            put_bytes(key, &mut to);
+            put_bytes(key, to);
         }
         ReplicaRequest::Digests { index } => {
             to.put_u8(2);
@@ -201,18 +206,18 @@ pub(crate) fn encode_request(head: &RequestHeader, ask: &ReplicaRequest) -> Byte
         ReplicaRequest::List { index, slots, after } => {
             to.put_u8(3);
             to.put_u16_le(*index);
-            put_all(slots, &mut to, |slot, to| to.put_u16_le(*slot));
+            put_all(slots, to, |slot, to| to.put_u16_le(*slot));
             to.put_u8(u8::from(after.is_some()));
-            put_bytes(after.as_deref().unwrap_or_default(), &mut to);
+            put_bytes(after.as_deref().unwrap_or_default(), to);
         }
         ReplicaRequest::Fetch { index, keys } => {
             to.put_u8(4);
             to.put_u16_le(*index);
-            put_all(keys, &mut to, |key, to| put_bytes(key, to));
+            put_all(keys, to, |key, to| put_bytes(key, to));
         }
         ReplicaRequest::Status => to.put_u8(5),
         ReplicaRequest::Range { from, is_first, end } => {
-            put_range(6, from, *is_first, end.as_deref(), &mut to);
+            put_range(6, from, *is_first, end.as_deref(), to);
         }
         ReplicaRequest::DigestsWith { index, peer } => {
             to.put_u8(7);
@@ -222,15 +227,15 @@ pub(crate) fn encode_request(head: &RequestHeader, ask: &ReplicaRequest) -> Byte
         ReplicaRequest::StrongDigest { index, at, expired_ms } => {
             to.put_u8(8);
             to.put_u16_le(*index);
-            put_all(at.as_slice(), &mut to, |at, to| to.put_u64_le(*at));
+            put_all(at.as_slice(), to, |at, to| to.put_u64_le(*at));
             to.put_u64_le(*expired_ms);
         }
         ReplicaRequest::Siblings { key, ack, from } => {
             to.put_slice(&[9, *ack, *from]);
-            put_bytes(key, &mut to);
+            put_bytes(key, to);
         }
         ReplicaRequest::Keys { from, is_first, end, most } => {
-            put_range(10, from, *is_first, end.as_deref(), &mut to);
+            put_range(10, from, *is_first, end.as_deref(), to);
             to.put_u16_le(*most);
         }
         ReplicaRequest::KeyOfCursor { cursor, search } => {
@@ -253,7 +258,6 @@ pub(crate) fn encode_request(head: &RequestHeader, ask: &ReplicaRequest) -> Byte
             to.put_u64_le(*now_ms);
         }
     }
-    to.freeze()
 }
 
 /// Decodes a request, or returns `None` if the bytes are malformed.
