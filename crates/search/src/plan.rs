@@ -75,8 +75,8 @@ impl Plan {
             // `FILTER` can name such a field.
             Expression::Numbers { field, .. } if schema.fields[*field].has(Flag::NoIndex) => Plan::All,
             Expression::Numbers { field, low, high } => {
-                let low = number_or(*low, f64::NEG_INFINITY);
-                let high = number_or(*high, f64::INFINITY);
+                let low = included_end(*low, f64::next_up).unwrap_or(f64::NEG_INFINITY);
+                let high = included_end(*high, f64::next_down).unwrap_or(f64::INFINITY);
                 if low > high {
                     return Plan::Union(Vec::new());
                 }
@@ -123,10 +123,13 @@ fn beginning_with(prefix: Vec<u8>) -> Plan {
     Plan::Terms(TermRange { first: prefix.clone(), last: prefix })
 }
 
-fn number_or(bound: Bound<f64>, unbounded: f64) -> f64 {
+/// Returns the last number that an end of a range includes. `step_inward` returns the neighbour of an excluded one,
+/// which most documents may have, as in `@n>0`.
+fn included_end(bound: Bound<f64>, step_inward: fn(f64) -> f64) -> Option<f64> {
     match bound {
-        Bound::Included(number) | Bound::Excluded(number) => number,
-        Bound::Unbounded => unbounded,
+        Bound::Included(number) => Some(number),
+        Bound::Excluded(number) => Some(step_inward(number)),
+        Bound::Unbounded => None,
     }
 }
 

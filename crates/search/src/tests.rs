@@ -165,6 +165,21 @@ fn queries_find_their_documents() {
 }
 
 /// Regression test: a Greek word in capitals did not match the same word in small letters, which ends in another sigma.
+/// Regression test: an excluded end counted as included, so a search read all documents with that number.
+#[test]
+fn the_plan_leaves_out_the_excluded_end_of_a_range() {
+    let schema = schema();
+    let content = Content::Json(r#"{"price":0}"#.into());
+    let document = Document::extract(&schema, &content, 1 << 20).unwrap().unwrap();
+
+    for (range, is_read) in [("[(0 1]", false), ("[-1 (0]", false), ("[0 1]", true), ("[(-1 (1]", true)] {
+        let query = format!("@price:{range}");
+        let words = [query.as_str()];
+        let search = Search::parse(&schema, &words).unwrap();
+        assert_eq!(includes(&Plan::of_search(&search), &schema, &document), is_read, "{range}");
+    }
+}
+
 #[test]
 fn a_final_sigma_equals_the_other_forms() {
     assert_eq!(crate::text::lower_case("ΟΔΟΣ".as_bytes()), crate::text::lower_case("οδος".as_bytes()));
