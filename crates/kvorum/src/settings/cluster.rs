@@ -70,7 +70,7 @@ pub(super) const REPLACE: Setting = Setting {
     default: "no",
     help: "Replace a permanently lost node after it has been unreachable for a few seconds, instead of up to ten minutes. An empty node started\n\
            with `join` replaces the node of the same name at another address, if a majority of the voters runs. A node with a copied data\n\
-           directory replaces the node that it was copied from.",
+           directory replaces the node that it was copied from, once enough other voters confirm that it is gone, or else after ten minutes.",
     set: |settings, text| yes_no(text).map(|flag| settings.replace = flag),
     get: |settings| show_yes_no(settings.replace),
     quoted: true,

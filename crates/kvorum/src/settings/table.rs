@@ -462,8 +462,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "databases",
         value: "N",
         default: "16",
-        help: "Number of numbered databases, from 16 to 256. The node creates the missing ones, in a cluster for all nodes. A lower value\n\
-               removes none. More than 16 need cluster version 5 or later.",
+        help: "Number of numbered databases, from 16 to 256. The node creates the missing ones, in a cluster for all nodes, within the limit of\n\
+               24,576 shards in total. A lower value removes none. More than 16 need cluster version 5 or later.",
         set: |settings, text| {
             count(text, STRONG_NAMESPACES.into(), DATABASES_MAX.into())
                 .map(|count| settings.databases = count)
@@ -475,8 +475,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "database_shards",
         value: "N",
         default: "16",
-        help: "Number of shards in each numbered database of a new cluster or a new standalone node; set it on all founding nodes. A database\n\
-               can be split into at most this many replica groups.",
+        help: "Number of shards in each numbered database of a cluster or standalone node that starts without data; set it on all founding nodes.\n\
+               A database can be split into at most this many replica groups.",
         set: |settings, text| {
             count(text, 1, usize::from(SHARDS_MAX)).map(|shards| settings.database_shards = shards)
         },
@@ -487,7 +487,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "initial_version",
         value: "N",
         default: "6",
-        help: "Cluster version of a new cluster or a new standalone node. To be able to go back to an older release, choose 5 for 0.4.0, 4 for 0.3.0, or 3 for 0.2.0.",
+        help: "Cluster version of a cluster or standalone node that starts without data. To be able to go back to an older release, choose 5 for\n\
+               0.4.0, 4 for 0.3.0, or 3 for 0.2.0.",
         set: |settings, text| {
             count(text, OLDEST.into(), NEWEST.into()).map(|version| settings.initial_version = version)
         },

@@ -83,7 +83,7 @@ const ACL: &[CommandSpec] = &[
             "Each node logs only its own clients and the scripts that it runs. A failed login includes the \
              user name only if that user exists.",
         )
-        .docs("6.0.0", "Lists this node's recent failed logins and most of its denied commands, or clears that list."),
+        .docs("6.0.0", "Lists this node's recent failed password logins and most of its denied commands, or clears that list."),
     session("acl|save", 2, SessionCommand::AclSave)
         .costs("O(N). Where N is the number of configured users.")
         .docs("6.0.0", "Writes all users to the ACL file."),

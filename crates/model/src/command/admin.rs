@@ -65,7 +65,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs(
             "1.0.0",
             "Streams the commands that this node's authenticated Redis protocol clients send, except administrative commands, \
-             STANDBY READ and commands that the user may not see.",
+             STANDBY READ, commands sent to the Sentinel listener and commands that the user may not see.",
         ),
     container("latency", LATENCY, "2.8.13", "A container for commands about latency."),
     container(
@@ -126,7 +126,7 @@ const HOT_KEYS: &[CommandSpec] = &[
              of further accesses that may have occurred. A node reports the commands that it executes, mostly those of the groups \
              that it leads; `/v1/hotkeys?scope=cluster` queries all nodes.",
         )
-        .docs(super::SINCE_0_2, "Returns the most frequently accessed keys on this node."),
+        .docs(super::SINCE_0_2, "Returns the most frequently accessed keys of up to 1,024 bytes on this node."),
     session("hotkeys|reset", 2, SessionCommand::HotKeysReset)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs(super::SINCE_0_2, "Resets the access counts of keys."),

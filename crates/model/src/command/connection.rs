@@ -181,7 +181,7 @@ const CLIENT: &[CommandSpec] = &[
             "Affects only this node's Redis protocol clients. Outside `MULTI`, `CLIENT PAUSE` and \
              `CLIENT UNPAUSE` are never suspended.",
         )
-        .docs("3.0.0", "Suspends the commands of this node's Redis protocol clients."),
+        .docs("3.0.0", "Suspends new commands of this node's Redis protocol clients. A pipeline that has begun may continue."),
     session("client|unpause", 2, SessionCommand::ClientUnpause)
         .flags(QUIET.with(Flags::ADMIN))
         .costs("O(N) where N is the number of paused clients.")
@@ -230,14 +230,14 @@ const CLIENT: &[CommandSpec] = &[
             Argument::word("noloop", "NOLOOP").optional(),
         ])
         .differs("Not allowed inside `MULTI`.")
-        .docs("6.0.0", "Turns invalidation messages for client-side caching on or off."),
+        .docs("6.0.0", "Turns invalidation messages for client-side caching on or off. BCAST does not cover available namespaces."),
     session("client|trackinginfo", 2, SessionCommand::ClientTrackingInfo)
         .flags(QUIET)
         .docs("6.2.0", "Returns the connection's settings for client-side caching."),
     session("client|caching", 3, SessionCommand::ClientCaching)
         .flags(QUIET)
         .arguments(&[Argument::one_of("mode", &[Argument::word("yes", "YES"), Argument::word("no", "NO")])])
-        .docs("6.0.0", "Controls whether the keys that the next command or transaction reads are tracked."),
+        .docs("6.0.0", "Controls whether the keys that the next command or transaction reads are tracked. CLIENT commands do not count."),
     session("client|getredir", 2, SessionCommand::ClientGetRedir)
         .flags(QUIET)
         .docs("6.0.0", "Returns the id of the connection to which invalidations are redirected, 0 without redirection, or -1 if tracking is off."),

@@ -68,7 +68,7 @@ const NAMESPACE: &[CommandSpec] = &[
     session("namespace|list", 2, SessionCommand::NamespaceList)
         .flags(ANY_TIME)
         .costs("O(N) where N is the number of namespaces.")
-        .docs(SINCE_0_1, "Lists the namespaces that the user may access, with their settings."),
+        .docs(SINCE_0_1, "Lists the namespaces for which the user may run this command, with their settings."),
     session("namespace|create", -3, SessionCommand::NamespaceCreate)
         .flags(CHANGE)
         .arguments(&[NAME, SETTINGS.optional()])

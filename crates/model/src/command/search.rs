@@ -125,7 +125,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("1.0.0", "Returns the definition of an index and its number of documents."),
     spec("ft._list", 1, SessionCommand::IndexList, READS)
         .costs("O(N) where N is the number of indexes.")
-        .docs("2.0.0", "Returns the names of the namespace's indexes whose keys the user may read."),
+        .docs("2.0.0", "Returns the names of the namespace's indexes whose keys the user may read through patterns such as `~prefix*`."),
     spec("ft.dropindex", -2, SessionCommand::IndexDrop, WRITES)
         .category(Categories::SEARCH.with(Categories::DANGEROUS))
         .arguments(&[INDEX, flag("delete-documents", "DD")])

@@ -55,7 +55,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         )
         .docs(
             "1.0.0",
-            "Stops this node. ABORT only returns an error, because a shutdown cannot be cancelled.",
+            "Stops this node, unless SAVE fails, even with FORCE. ABORT only returns an error, because a shutdown cannot be cancelled.",
         ),
     session("bgsave", -1, SessionCommand::BgSave)
         .flags(SAVING)

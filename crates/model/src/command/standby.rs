@@ -80,7 +80,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .docs(SINCE_0_5, "An internal command with which a standby reads the users of its source."),
     spec("standby|status", 2)
         .flags(WAITS.with(Flags::READONLY))
-        .docs(SINCE_0_4, "Returns the role and the lag of the selected namespace."),
+        .docs(SINCE_0_4, "Returns the role and the lag of the selected namespace, or of its cluster if that is linked as a whole."),
     spec("standby|read", 3)
         .flags(WAITS.with(Flags::READONLY).with(Flags::SKIP_SLOWLOG).with(Flags::SKIP_MONITOR))
         .arguments(&[Argument::string("request")])

@@ -18,13 +18,13 @@ const fn spec(name: &'static str, arity: i32, run: SessionCommand) -> CommandSpe
 pub(crate) const SPECS: &[CommandSpec] = &[
     spec("multi", 1, SessionCommand::Multi)
         .differs("A crash never leaves a transaction's writes to keys partly applied.")
-        .docs("1.2.0", "Starts a transaction: the commands that follow are queued."),
+        .docs("1.2.0", "Starts a transaction: the commands that follow are queued if they are allowed in it."),
     spec("exec", 1, SessionCommand::Exec)
         .flags(QUIET.with(Flags::SKIP_SLOWLOG))
         .costs("Depends on commands in the transaction")
         .docs(
             "1.2.0",
-            "Executes the queued commands on keys atomically, and then the other queued commands.",
+            "Executes the queued commands on keys atomically, and then the other queued commands. A queued `SELECT` applies to the commands after it.",
         ),
     spec("discard", 1, SessionCommand::Discard)
         .costs("O(N) where N is the number of queued commands.")

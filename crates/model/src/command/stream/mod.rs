@@ -137,7 +137,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .flags(FAST)
         .arguments(&[KEY, POLICY, COUNTED_IDS])
         .costs(PER_ID_AND_GROUP)
-        .docs("8.2.0", "Deletes entries of a stream, with `ACKED` only those that all groups acknowledged."),
+        .docs("8.2.0", "Deletes entries of a stream, with `ACKED` only those that no consumer group still needs."),
     spec("xackdel", -6, delete::xackdel)
         .key(&["RW", "update", "delete"])
         .flags(FAST)
