@@ -124,7 +124,19 @@ impl Log {
         let lock = open_directory(&*fs, dir)?;
         let chain = segments::resolve(&*fs, dir, settings.needed_from)?;
         let stored = UnreplayedLog::settle(&*fs, dir, settings, &chain, true)?;
-        for path in &chain.void {
+
+        let mut unwanted = chain.void.clone();
+        for path in &chain.unreadable {
+            if settings.retention == WalRetention::All {
+                tracing::warn!(
+                    "the header of {} is damaged, so a rebuild from the log would lack its records",
+                    path.display()
+                );
+            } else {
+                unwanted.push(path.clone());
+            }
+        }
+        for path in &unwanted {
             fs.remove(path).map_err(|error| Error::io("remove", path, error))?;
         }
 

@@ -31,6 +31,8 @@ pub(super) struct Chain {
     pub(super) older: Vec<Segment>,
     /// Segments that were preallocated and never used, or that a crash cut off before they had any records.
     pub(super) void: Vec<PathBuf>,
+    /// Segments that are not needed, and have data behind an unusable header.
+    pub(super) unreadable: Vec<PathBuf>,
     /// The highest id in any file name.
     pub(super) highest_id: u64,
 }
@@ -75,7 +77,12 @@ pub(super) fn resolve(fs: &dyn Fs, dir: &Path, needed_from: Sequence) -> Result<
         if id > newest && unusable.body_used {
             return Err(Error::damaged(&path, 0, "the header of a log segment", unusable.found));
         }
-        chain.void.push(path);
+
+        if unusable.body_used {
+            chain.unreadable.push(path);
+        } else {
+            chain.void.push(path);
+        }
     }
 
     chain.live = link(dir, &mut valid, newest, needed_from)?;

@@ -97,3 +97,15 @@ fn a_store_refuses_the_separate_log_of_another_store() {
     let store = Store::open("/store", archived(), parts(&fs)).expect("the log's owner");
     assert_eq!(content(&store).expect("it can be read"), expected);
 }
+
+/// Regression test: opening the store took such a segment for an unused one, and deleted its intact records.
+#[test]
+fn a_retained_segment_with_a_damaged_header_is_kept() {
+    let fs = SimFs::new(3);
+    live(&fs);
+    let oldest = Path::new("/log/000000000001.wal");
+    fs.damage(oldest, 50, 1).expect("the segment exists");
+
+    Store::open("/store", archived(), parts(&fs)).expect("the store does not need the segment");
+    assert!(fs.exists(oldest).expect("a directory"));
+}
