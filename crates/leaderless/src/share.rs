@@ -28,13 +28,18 @@ impl LeaderlessService {
 
         // Entries keep the number of copies with which they were written, also after the factor has been lowered.
         let replica = self.replicas.lock().get(&namespace).cloned();
-        let sample = replica.map(|replica| replica.sampled_copies(now)).unwrap_or_default();
-        if sample.iter().all(|copies| *copies <= from) {
+        let sample = replica.map(|replica| replica.sampled_entries(now)).unwrap_or_default();
+        if sample.iter().all(|entry| entry.copies <= from) {
             return nominal_slots;
         }
 
-        // A local entry stands for a number of entries that is inversely proportional to its share.
-        let inverse_sum: f64 = sample.iter().map(|copies| 1.0 / slots_with(from.max(*copies)) as f64).sum();
-        (sample.len() as f64 / inverse_sum).round() as u64
+        // A local byte stands for an amount of data that is inversely proportional to the node's share of such entries.
+        let mut local_bytes = 0.0;
+        let mut bytes_per_slot = 0.0;
+        for entry in sample {
+            local_bytes += entry.bytes as f64;
+            bytes_per_slot += entry.bytes as f64 / slots_with(from.max(entry.copies)) as f64;
+        }
+        nominal_slots.max((local_bytes / bytes_per_slot).round() as u64)
     }
 }

@@ -202,6 +202,29 @@ fn lowering_the_replication_does_not_fill_a_namespace() {
     });
 }
 
+/// Regression test: all keys had the same weight, so many small ones with one copy multiplied the size of the large ones.
+#[test]
+fn small_keys_with_fewer_copies_do_not_fill_a_namespace() {
+    let cluster = Cluster::new(3);
+    let nodes = cluster.start_all();
+    wait_formed(&nodes);
+
+    kvorum(&nodes[0], "namespace create carts mode=available").expect("a namespace");
+    let mut client = select(&nodes[0], "carts");
+    let value = "v".repeat(20_000);
+    for number in 0..100 {
+        assert_eq!(client.call(&["SET", &format!("large{number}"), &value]), Reply::ok());
+    }
+
+    kvorum(&nodes[0], "namespace set carts replication=1").expect("a change");
+    for_all_keys(&mut client, 4 * PIPELINE, &["SET", "v"], &Reply::ok());
+    kvorum(&nodes[0], "namespace set carts max-size=1GiB").expect("a change");
+    for node in &nodes {
+        until("the node has measured", || metric_of_carts(node, "used_bytes") > 0);
+        assert!(metric_of_carts(node, "used_bytes") < metric_of_carts(node, "bytes") * 5 / 4);
+    }
+}
+
 fn metric_of_carts(node: &Node, name: &str) -> u64 {
     let metrics = node.http("GET /metrics", b"").text();
     let prefix = format!("kvorum_namespace_{name}{{namespace=\"carts\"}} ");
