@@ -37,14 +37,12 @@ pub(crate) fn check(fs: &dyn Fs, path: &Path, log_dir: &Path, is_used: bool) -> 
                 "the log that this store has written to a separate directory (see the setting wal_dir)";
             return Err(Error::damaged(log_dir, 0, expected, "an empty log"));
         }
-        (Some(_), None) if is_default_log_of_other_store(fs, path, log_dir)? => {
-            return Err(foreign_log(path, log_dir, &id_file));
-        }
-        (None, None) if has_own_log(fs, path)? && is_default_log_of_other_store(fs, path, log_dir)? => {
+        (_, None) if is_default_log_of_other_store(fs, path, log_dir)? => {
             return Err(Error::Invalid(format!(
-                "{} is in the directory of another store, and the log is still in {}: do not set wal_dir",
+                "{} is in the directory of another store than {}: use the store's own log directory. If you are sure that \
+                 they belong together, move the log out of that directory",
                 log_dir.display(),
-                Settings::default().log_dir(path).display()
+                path.display()
             )));
         }
         (_, None) => false,
@@ -85,12 +83,6 @@ fn is_outdated(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Result<bool> {
     let in_log = read_count(fs, &log_dir.join(OPENINGS_IN_LOG))?;
     let in_store = read_count(fs, &path.join(OPENINGS_IN_STORE))?;
     Ok(in_log < in_store)
-}
-
-/// Returns whether the store's default directory for the log exists.
-fn has_own_log(fs: &dyn Fs, path: &Path) -> Result<bool> {
-    let log_dir = Settings::default().log_dir(path);
-    fs.exists(&log_dir).map_err(|e| Error::io("look for", &log_dir, e))
 }
 
 /// Returns whether some store has claimed the log. [`check`] then finds out whether it is the right one.

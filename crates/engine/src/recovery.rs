@@ -80,7 +80,9 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
         log_owner::check_default_dir(&*fs, path)?;
     }
 
-    let (log, stored) = Log::open(Arc::clone(&fs), &log_dir, &log_settings)?;
+    let opened = Log::open(Arc::clone(&fs), &log_dir, &log_settings);
+    let (log, stored) =
+        opened.map_err(|error| explain_log_error(&*fs, path, &log_dir, &log_settings, error))?;
     let is_log_used = stored.next_sequence() > log_settings.begins_at;
     log_owner::check(&*fs, path, &log_dir, is_log_used)?;
     if settings.wal_dir.is_some() && !is_log_used {
@@ -130,6 +132,30 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
     Ok(shared)
 }
 
+/// Returns the error for a log that could not be opened. A wrong directory usually looks like a damaged log, but must be
+/// reported as a mistake in the settings, or a node of a cluster would replace its intact store.
+fn explain_log_error(
+    fs: &dyn Fs,
+    path: &Path,
+    log_dir: &Path,
+    log_settings: &LogSettings,
+    error: Error,
+) -> Error {
+    if !matches!(error, Error::Damaged { .. }) {
+        return error;
+    }
+    if let Err(foreign @ Error::Invalid(_)) = log_owner::check(fs, path, log_dir, true) {
+        return foreign;
+    }
+
+    let own_dir = Settings::default().log_dir(path);
+    let is_left_behind = !fs.is_same_dir(&own_dir, log_dir)
+        && log_owner::has_owner(fs, log_dir).is_ok_and(|has_owner| !has_owner)
+        && log_owner::check_default_dir(fs, path).is_ok()
+        && wal::inspect(fs, &own_dir, log_settings, &mut |_, _| Ok(())).is_ok();
+    if is_left_behind { abandoned_log(&own_dir, log_dir) } else { error }
+}
+
 /// Fails if there is a log with records, but no store. Nothing may be written before this check, because the next start
 /// would take the log for that of the new store.
 fn refuse_log_without_manifest(fs: &dyn Fs, path: &Path, settings: &Settings) -> Result<()> {
@@ -164,12 +190,15 @@ pub(crate) fn refuse_abandoned_log(
         return Ok(());
     }
 
-    let text = format!(
+    wal::inspect(fs, &own_dir, log_settings, &mut |_, _| Err(abandoned_log(&own_dir, log_dir))).map(drop)
+}
+
+fn abandoned_log(own_dir: &Path, log_dir: &Path) -> Error {
+    Error::Invalid(format!(
         "the log is still in {}: move its files to {}, or do not set wal_dir",
         own_dir.display(),
         log_dir.display()
-    );
-    wal::inspect(fs, &own_dir, log_settings, &mut |_, _| Err(Error::Invalid(text.clone()))).map(drop)
+    ))
 }
 
 /// Brings the files beside the log's segments up to date: its owner, and the names of the trees.

@@ -68,7 +68,7 @@ fn a_store_does_not_start_without_its_separate_log() {
 
 /// Regression test: the missing log counted as damage, so the node gave up its intact store.
 #[test]
-fn a_node_of_a_cluster_keeps_its_store_if_wal_dir_is_left_out() {
+fn a_node_of_a_cluster_keeps_its_store_if_wal_dir_is_missing_or_wrong() {
     let cluster = Cluster::new(3);
     let peers = format!("--peers={}", cluster.list());
     let log = format!("--wal-dir={}", cluster.data(0).with_extension("log").display());
@@ -81,9 +81,23 @@ fn a_node_of_a_cluster_keeps_its_store_if_wal_dir_is_left_out() {
     let error = refused(&run(kvorum(&[]).arg("--data").arg(cluster.data(0)).args(flags).args(ANY_PORTS)));
     assert!(error.contains("set wal_dir"), "{error}");
 
+    // This log is shorter than the node's own, so it also looks damaged.
+    let other = cluster.data(0).with_extension("other");
+    stop(Node::start(&other, &[]));
+    let foreign = format!("--wal-dir={}", other.join("wal").display());
+    let error =
+        refused(&run(kvorum(&[&foreign]).arg("--data").arg(cluster.data(0)).args(flags).args(ANY_PORTS)));
+    assert!(error.contains("another store"), "{error}");
+
     nodes.insert(0, cluster.start_with(0, &[&peers, &log]));
     wait_formed(&nodes);
     assert!(!cluster.data(0).join("damaged").exists());
+
+    stop(nodes.remove(1));
+    let empty = format!("--wal-dir={}", cluster.data(1).with_extension("log").display());
+    let flags = ["--name=n1", &format!("--peer={}", cluster.peers[1]), &peers, &empty];
+    let error = refused(&run(kvorum(&[]).arg("--data").arg(cluster.data(1)).args(flags).args(ANY_PORTS)));
+    assert!(error.contains("move its files"), "{error}");
 }
 
 /// Regression test: two stores that had never used `--wal-dir` had no ids, so one replayed the log of the other.
@@ -98,6 +112,7 @@ fn a_store_does_not_start_with_the_default_log_of_another_one() {
     }
 
     let log = format!("--wal-dir={}", stores[0].join("wal").display());
+    std::fs::rename(stores[1].join("wal"), folder.path().join("moved")).unwrap();
     let error = refused(&run(kvorum(&[&log]).arg("--data").arg(&stores[1]).args(ANY_PORTS)));
     assert!(error.contains("another store"), "{error}");
 }
@@ -193,9 +208,9 @@ fn a_salvage_with_a_wrong_log_directory_fails() {
     }
     assert!(!folder.path().join("saved").exists());
 
-    for log in ["absent", "fourth/wal"] {
+    for (log, reason) in [("absent", "the log is still in"), ("fourth/wal", "another store")] {
         let error = refused(&salvage("third", log));
-        assert!(error.contains("the log is still in"), "{error}");
+        assert!(error.contains(reason), "{error}");
     }
     assert!(!folder.path().join("saved").exists());
 
