@@ -341,6 +341,21 @@ fn removing_requirepass_while_editing_the_saved_line_keeps_the_password() {
     assert_eq!(site.accepted(0, "any old"), "old");
 }
 
+/// Regression: the edited line got the missing password of the node that read it, for the whole cluster.
+#[test]
+fn a_node_without_requirepass_keeps_the_password_of_an_edited_line() {
+    let mut site = Site::start(3, "", "");
+    site.share_file(1, "secret");
+    site.restart(1);
+    site.call(1, "ACL SAVE");
+
+    let saved = std::fs::read_to_string(site.file(0, "acl")).expect("the file");
+    let line = saved.lines().find(|line| line.starts_with("user default")).expect("a line");
+    site.configure(0, "", &format!("{line} -flushall"));
+    site.restart(0);
+    assert_eq!(site.accepted(0, "any secret"), "secret");
+}
+
 /// Regression: a new node had no record of the line that `ACL SAVE` had written, so it imported `default nopass` for
 /// the whole cluster.
 #[test]

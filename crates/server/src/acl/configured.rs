@@ -50,8 +50,9 @@ pub(crate) struct Record {
     /// The version of the users when the recorded lines of the file last changed.
     version: u64,
     /// The same for the password. It is separate, because `ACL LOAD` and `ACL SAVE` do not read `requirepass`.
+    /// `None` stands for `version`.
     #[serde(default)]
-    password_version: u64,
+    password_version: Option<u64>,
     password: Option<Entry>,
     users: BTreeMap<Text, Entry>,
     /// The users whose lines were removed, each with the version of the users at that time. The newest is last.
@@ -86,7 +87,7 @@ impl Record {
             applied_in,
             ..Entry::default()
         });
-        self.password_version = version;
+        self.password_version = Some(version);
     }
 
     /// Records the users of the file. `is_applied` selects those that this node has stored, in this `version`. Lines
@@ -113,6 +114,7 @@ impl Record {
 
         if entries != self.users {
             self.users = entries;
+            self.password_version.get_or_insert(self.version);
             self.version = version;
         }
     }
@@ -162,7 +164,7 @@ impl Record {
     /// Returns whether `requirepass` must be applied.
     fn is_password_due(&self, password: &[u8], others: &[Record]) -> bool {
         let of_others = others.iter().filter_map(|other| other.password.as_ref());
-        is_due(password, self.password.as_ref(), self.password_version, of_others)
+        is_due(password, self.password.as_ref(), self.password_version.unwrap_or(self.version), of_others)
     }
 }
 
@@ -201,7 +203,7 @@ impl Configured {
             } else if let Some(own) = own
                 && own.is_line_due(&name, rules, others)
             {
-                let implicit = (name.0 == DEFAULT).then(|| self.implicit_default(own, rules));
+                let implicit = (name.0 == DEFAULT).then(|| self.implicit_default(own, rules)).flatten();
                 let rules = own.rules_to_store(&name, rules, table.stored(&name.0).or(implicit.as_ref()));
                 rows.insert(name, Some(rules));
             }
@@ -235,15 +237,15 @@ impl Configured {
         rows
     }
 
-    /// Returns the user `default` as it is while it is not stored. If `requirepass` has just been removed, it still has
-    /// that password, unless its `line` has none either.
-    fn implicit_default(&self, own: &Record, line: &[u8]) -> User {
-        match own.password_hash() {
-            Some(last_hash) if self.password.is_none() && User::stored(line).has_passwords() => {
-                User::stored(format!("on #{last_hash}").as_bytes())
-            }
-            _ => User::with_all_rights(self.password.as_deref()),
+    /// Returns the user `default` as it is while it is not stored. A node without `requirepass` must not take the password
+    /// from a `line` that has one, so it returns the user with the password that it last had, or else `None`.
+    fn implicit_default(&self, own: &Record, line: &[u8]) -> Option<User> {
+        if self.password.is_some() || !User::stored(line).has_passwords() {
+            return Some(User::with_all_rights(self.password.as_deref()));
         }
+
+        let last_hash = own.password_hash()?;
+        Some(User::stored(format!("on #{last_hash}").as_bytes()))
     }
 
     /// Returns the line for `default` if it has a password, and that user is about to lose its only one together with
