@@ -18,6 +18,9 @@ use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+/// How long an HTTP client may take to begin, if the first byte decides whether it uses TLS.
+const FIRST_BYTE_WITHIN: Duration = Duration::from_secs(60);
+
 /// Capacity of the queue of accepted connections.
 const ARRIVALS_MAX: usize = 1024;
 
@@ -170,9 +173,9 @@ fn spawn_connection(
         Endpoint::Resp | Endpoint::RespReplica | Endpoint::RespCluster | Endpoint::Sentinel => {
             let client = shared.clients.open(Arc::clone(&account), descriptor, local_address, endpoint);
             // The session begins only after the first byte if TLS is optional, and the time for a login must run before that.
-            let needs_login =
-                endpoint != Endpoint::Sentinel && !shared.acl.table().is_open(&shared.settings());
-            client.set_authenticated(!needs_login);
+            let settings = shared.settings();
+            let is_anonymous = endpoint == Endpoint::Sentinel && !settings.sentinel_auth;
+            client.set_authenticated(is_anonymous || shared.acl.table().is_open(&settings));
 
             let listed_client = Arc::clone(&client);
             let task = tasks.spawn(async move {
@@ -199,7 +202,8 @@ fn spawn_connection(
             let task_account = Arc::clone(&account);
             let task = tasks.spawn(async move {
                 let _resources = resources;
-                let Some(stream) = tls::open(stream, peer, endpoint, denied, &shared).await else { return };
+                let opening = tls::open(stream, peer, endpoint, denied, &shared);
+                let Ok(Some(stream)) = tokio::time::timeout(FIRST_BYTE_WITHIN, opening).await else { return };
                 http::serve(
                     stream,
                     shared,
