@@ -31,6 +31,9 @@ const RETRY_EVERY: Duration = Duration::from_secs(5);
 /// The pause after a pop that was definitely not executed because its shard has no leader or no capacity.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// How long a pop waits for the clients that are ahead of it at an earlier key, before it takes from a later one.
+const YIELD_MAX: Duration = Duration::from_secs(1);
+
 /// The longest interval at which a blocked `XREADGROUP … CLAIM` looks for idle entries.
 const CLAIM_EVERY_MAX: Duration = Duration::from_secs(1);
 
@@ -95,6 +98,8 @@ pub(super) struct RetryState {
     /// Whether the blocked client is retrying its command without having been notified of a write to its
     /// keys.
     is_unprompted: bool,
+    /// Since when a pop has passed over its later keys, to wait for its turn at an earlier one that has elements.
+    yields_since: Option<Instant>,
     /// The time until which a new blocking command ignores that its client has closed the connection (see
     /// [`HALF_CLOSE_GRACE`]); `None` once every key has been tried.
     grace_until: Option<Instant>,
@@ -227,6 +232,7 @@ impl Pipeline {
             pause: None,
             refusal: None,
             is_unprompted: false,
+            yields_since: None,
             grace_until,
         }
     }
@@ -291,7 +297,7 @@ impl Pipeline {
                     break Reply::Error(error);
                 }
 
-                match self.try_keys(request, &call, &membership, &mut tries, wire).await {
+                match self.try_keys(request, &call, &membership, &mut tries, until, wire).await {
                     Ok(false) => {}
                     Err(error) if error.kind() == CLIENT_GONE => return self.leave(),
                     answered => return answered.map(drop),
@@ -395,6 +401,7 @@ impl Pipeline {
         call: &BlockingCall<'_>,
         membership: &QueueMembership,
         tries: &mut RetryState,
+        until: Option<Instant>,
         wire: &mut ClientSocket,
     ) -> io::Result<bool> {
         let turns = membership.turns();
@@ -443,13 +450,14 @@ impl Pipeline {
                 self.answer(length, wire).await?;
                 return Ok(true);
             }
-            if has_priority && matches!(length, Reply::Integer(1..)) {
-                // The clients that are ahead are served first, and may leave elements for this one.
+            // The clients that are ahead are served first, and may leave elements for this one.
+            if has_priority && matches!(length, Reply::Integer(1..)) && tries.may_yield(until) {
                 tries.pause = Some(PAUSE);
                 return Ok(false);
             }
         }
 
+        tries.yields_since = None;
         Ok(false)
     }
 
@@ -658,6 +666,14 @@ impl RetryState {
             "UNKNOWN an attempt got no reply and may still be executed: repeat it with the same request id";
         let refusal = self.refusal.take();
         if self.may_run_later { Some(Reply::Error(ErrorReply::new(unknown))) } else { refusal }
+    }
+
+    /// Returns whether a pop may keep waiting for its turn at an earlier key. The client that is ahead may be stalled, and
+    /// the later keys must be tried before the command's deadline, `until`.
+    fn may_yield(&mut self, until: Option<Instant>) -> bool {
+        let now = time::now();
+        let since = *self.yields_since.get_or_insert(now);
+        now < since + YIELD_MAX && until.is_none_or(|until| now + 2 * PAUSE < until)
     }
 
     /// Returns whether a connection that writes one of the awaited keys may execute the blocked command on
