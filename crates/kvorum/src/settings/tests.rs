@@ -224,7 +224,7 @@ environment, and that over the file. For example, `max_clients = 500`, `KVORUM_M
 | kind | spellings |
 | --- | --- |
 | size | `512MiB`, `1Gi`, `1.5GB`, `512m`, or a number of bytes. Units with an `i` are powers of 1024, and the others are powers of 1000. |
-| duration | A number in the unit of the setting (seconds if it names none), or with `ms`, `s`, `m`, `h` or `d`. Rounded up to a millisecond, it must come to a whole number of the setting's unit. `backup_every`, `backup_keep` and `backup_verify_every` require a unit, in lower case. |
+| duration | A whole number in the unit of the setting (seconds if it names none), or a number with `ms`, `s`, `m`, `h` or `d`. Rounded up to a millisecond, it must come to a whole number of the setting's unit. `backup_every`, `backup_keep` and `backup_verify_every` require a unit, in lower case. |
 | keyword | Upper or lower case. For a `yes` or `no`, you can also write `true`, `on` or `1`, and `false`, `off` or `0`. |
 | list | Items separated by commas, or a TOML array of strings. |
 | path | Relative to the working directory. A leading `~/` is the home directory, unless the path exists as written. Variables are not expanded. |

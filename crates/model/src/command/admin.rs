@@ -58,7 +58,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("2.8.12", "Returns the role of the server."),
     session("monitor", 1, SessionCommand::Monitor)
         .differs(
-            "Shows the commands of this node's authenticated Redis protocol clients that the user may see, but not administrative commands, `STANDBY \
+            "Shows the commands that the user may see from this node's authenticated Redis protocol clients, but not administrative commands, `STANDBY \
              READ`, or those called by scripts or sent to the `--sentinel` listener. Commands are truncated to 128 arguments, \
              including the name, of 1,024 bytes each. Passwords are redacted.",
         )

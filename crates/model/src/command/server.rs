@@ -55,7 +55,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         )
         .docs(
             "1.0.0",
-            "Stops this node, unless SAVE fails, even with FORCE. ABORT only returns an error, because a shutdown cannot be cancelled.",
+            "Stops this node. If SAVE fails, the node keeps running, even with FORCE. ABORT only returns an error, because a \
+             shutdown cannot be cancelled.",
         ),
     session("bgsave", -1, SessionCommand::BgSave)
         .flags(SAVING)

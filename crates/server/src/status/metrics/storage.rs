@@ -54,8 +54,8 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "skipped_entries",
         &[],
-        "Deleted, expired and overwritten entries that scans have passed over, minus one for each live key found, except in scans \
-         that met few; it falls when a namespace is dropped",
+        "Deleted, expired and overwritten entries that scans have passed over, minus one for each live key found; a scan that \
+         would add less than 16 is left out; it falls when a namespace is dropped",
         |from, to| to.one(from.measures.store.skipped_entries),
     ),
     gauge(
