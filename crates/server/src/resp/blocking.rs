@@ -75,6 +75,14 @@ enum Event {
     Gone,
 }
 
+/// How the wait of a blocked client has ended.
+enum Outcome {
+    /// An execution of the command has produced the reply.
+    Attempt(Attempt),
+    /// The command was not executed, for example because it timed out.
+    Reply(Reply),
+}
+
 /// The retry state of a blocked client.
 pub(super) struct RetryState {
     /// The idempotency key of the next attempt. It is always set in a cluster, so that retrying a pop whose reply
@@ -283,7 +291,7 @@ impl Pipeline {
         let _overhead = Overhead::new(&shared.memory, BLOCKED_BYTES);
         shared.wait_queues.subscribe(&shared.node).await;
 
-        let reply = loop {
+        let outcome = loop {
             let paused_until = self.session.paused_until(command.spec, args);
             let generation = shared.generation();
             if paused_until.is_none() {
@@ -294,13 +302,14 @@ impl Pipeline {
 
                 // The user may have lost permissions in the meantime.
                 if let Err(error) = self.session.permit_again(command.spec, args) {
-                    break Reply::Error(error);
+                    break Outcome::Reply(Reply::Error(error));
                 }
 
                 match self.try_keys(request, &call, &membership, &mut tries, until, wire).await {
-                    Ok(false) => {}
+                    Ok(None) => {}
+                    Ok(Some(outcome)) => break outcome,
                     Err(error) if error.kind() == CLIENT_GONE => return self.leave(),
-                    answered => return answered.map(drop),
+                    Err(error) => return Err(error),
                 }
 
                 // No write announces that a stream expires or a pending entry becomes idle, so `XREADGROUP` needs a
@@ -326,19 +335,36 @@ impl Pipeline {
             if let Some((session, delivered)) = membership.waiter.unpark().await {
                 self.session.node = session;
                 if let Some(delivered) = delivered {
-                    return self.reply_with(request, delivered.into(), &tries, wire).await;
+                    break Outcome::Attempt(delivered.into());
                 }
             }
             if let Event::Over(reply) = event {
-                break tries.final_error().unwrap_or(reply);
+                break Outcome::Reply(tries.final_error().unwrap_or(reply));
             }
         };
 
+        // Sending a long reply waits for the client to read it, which must not hold up the clients behind it.
         drop(membership);
-        self.note_failure(&reply);
-        // As in Redis, the time for which a command was blocked does not count as its duration.
-        shared.command_stats.command(command.spec, &reply, Duration::ZERO);
-        self.answer(reply, wire).await
+        self.end_wait(request, outcome, &tries, wire).await
+    }
+
+    /// Sends the reply of a command that has been blocked.
+    async fn end_wait(
+        &mut self,
+        request: Request<'_>,
+        outcome: Outcome,
+        tries: &RetryState,
+        wire: &mut ClientSocket,
+    ) -> io::Result<()> {
+        match outcome {
+            Outcome::Attempt(attempt) => self.reply_with(request, attempt, tries, wire).await,
+            Outcome::Reply(reply) => {
+                self.note_failure(&reply);
+                // As in Redis, the time for which a command was blocked does not count as its duration.
+                self.shared().command_stats.command(request.spec, &reply, Duration::ZERO);
+                self.answer(reply, wire).await
+            }
+        }
     }
 
     /// Waits until the client should retry its keys or its wait is over. `until` is the command's deadline, and
@@ -392,7 +418,7 @@ impl Pipeline {
     }
 
     /// Tries a blocking command on each key for which this client is next in the wait queue: on all at once if it is
-    /// next for all and they can be tried together, and otherwise one by one. Returns whether the client got a reply.
+    /// next for all and they can be tried together, and otherwise one by one. Returns `None` if the client keeps waiting.
     /// Only the first attempt reports an awaited key of the wrong type; later ones keep waiting, except for the reader
     /// of a consumer group (`call.reader`).
     async fn try_keys(
@@ -403,7 +429,7 @@ impl Pipeline {
         tries: &mut RetryState,
         until: Option<Instant>,
         wire: &mut ClientSocket,
-    ) -> io::Result<bool> {
+    ) -> io::Result<Option<Outcome>> {
         let turns = membership.turns();
         let is_first = std::mem::replace(&mut tries.is_first, false);
 
@@ -420,7 +446,7 @@ impl Pipeline {
                     has_type_changed && request.spec.keys_of(request.args).count() > call.keys.len();
                 let is_ignored = has_type_changed
                     && (!has_destination || is_wrong_type(&self.length_of(request, call, 0, wire).await?));
-                return self.reply_unless_waiting(is_ignored, request, attempt, tries, wire).await;
+                return Ok(self.outcome_of(attempt, is_ignored, request, tries));
             }
         }
 
@@ -434,8 +460,8 @@ impl Pipeline {
                 let request = Request { args: Args::new(&words), ..request };
                 let attempt = self.attempt(request, tries, wire).await?;
                 let is_ignored = attempt.code() == Code::WrongType && !is_first && call.reader.is_none();
-                if self.reply_unless_waiting(is_ignored, request, attempt, tries, wire).await? {
-                    return Ok(true);
+                if let Some(outcome) = self.outcome_of(attempt, is_ignored, request, tries) {
+                    return Ok(Some(outcome));
                 }
                 continue;
             }
@@ -447,18 +473,17 @@ impl Pipeline {
 
             let length = self.length_of(request, call, key_index, wire).await?;
             if is_first && is_wrong_type(&length) {
-                self.answer(length, wire).await?;
-                return Ok(true);
+                return Ok(Some(Outcome::Reply(length)));
             }
             // The clients that are ahead are served first, and may leave elements for this one.
             if has_priority && matches!(length, Reply::Integer(1..)) && tries.may_yield(until) {
                 tries.pause = Some(PAUSE);
-                return Ok(false);
+                return Ok(None);
             }
         }
 
         tries.yields_since = None;
-        Ok(false)
+        Ok(None)
     }
 
     /// Returns whether an attempt has failed for a temporary reason. A `READONLY` error is temporary while the
@@ -472,29 +497,26 @@ impl Pipeline {
                 || node.is_writable(namespace))
     }
 
-    /// Sends the result of an attempt at a blocking command to the client, unless the client has to keep waiting.
-    /// Returns whether it replied. The client keeps waiting after a temporary error, after nil, and if `is_ignored` is
-    /// set.
-    async fn reply_unless_waiting(
-        &mut self,
+    /// Returns the outcome if `attempt` ends the wait. The client keeps waiting after a temporary error, after nil, and
+    /// if `is_ignored` is set.
+    fn outcome_of(
+        &self,
+        attempt: Attempt,
         is_ignored: bool,
         request: Request<'_>,
-        attempt: Attempt,
         tries: &mut RetryState,
-        wire: &mut ClientSocket,
-    ) -> io::Result<bool> {
+    ) -> Option<Outcome> {
         if self.may_succeed_later(request, &attempt) {
             tries.pause = Some(PAUSE);
-            return Ok(false);
+            return None;
         }
 
         if is_ignored || attempt.is_nil() {
-            return Ok(false);
+            return None;
         }
 
         counters::add(&self.shared().counters.late_wakeups, usize::from(tries.is_unprompted));
-        self.reply_with(request, attempt, tries, wire).await?;
-        Ok(true)
+        Some(Outcome::Attempt(attempt))
     }
 
     /// Returns the number of elements of the key at `key_index`, or the `WRONGTYPE` error if it holds a different type

@@ -99,19 +99,23 @@ fn a_pop_takes_from_a_later_key_only_if_the_earlier_ones_are_empty() {
     }
 }
 
-// Regression: the client waited for its turn at the first key until its timeout, although the second had an element.
+// Regression: a client stayed at the head of the wait queue until it had read its reply.
 #[test]
-fn a_client_that_does_not_read_keeps_no_other_from_its_later_keys() {
+fn a_client_that_does_not_read_its_reply_keeps_no_other_waiting() {
     let cluster = Cluster::new();
-    let mut stalled = cluster.connect(0);
-    ask(&mut stalled, "BLPOP high 0");
-    until_blocked(cluster.server(0), 1);
+    let standalone = start();
+    let larger_than_socket_buffers = vec![b'v'; 8 << 20];
 
-    let mut client = cluster.connect(0);
-    client.send(&encode(&[b"RPUSH", b"high", &vec![b'v'; 8 << 20], b"second"]));
-    assert_eq!(client.reply(), ":2|");
-    assert_eq!(client.call("RPUSH low x"), ":1|");
-    assert!(client.call("BLPOP high low 20").starts_with("*2|"));
+    for server in [cluster.server(0), &standalone] {
+        let mut stalled = server.connect();
+        ask(&mut stalled, "BLPOP jobs 0");
+        until_blocked(server, 1);
+
+        let mut client = server.connect();
+        client.send(&encode(&[b"RPUSH", b"jobs", &larger_than_socket_buffers, b"second"]));
+        assert_eq!(client.reply(), ":2|");
+        assert_eq!(client.call("BLPOP jobs 20"), "*2|$4|jobs|$6|second|");
+    }
 }
 
 // Regression: a pop that waited for a majority was committed after its client had gone, and the job was lost.
