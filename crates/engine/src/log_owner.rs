@@ -77,6 +77,21 @@ pub(crate) fn check_default_dir(fs: &dyn Fs, path: &Path) -> Result<()> {
     )))
 }
 
+/// Fails if the store has used a separate log directory, and `log_dir` does not exist. A mistyped path or a missing mount is
+/// more likely than a lost log, so this is not reported as damage either.
+pub(crate) fn check_separate_dir(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Result<()> {
+    let exists = fs.exists(log_dir).map_err(|e| Error::io("look for", log_dir, e))?;
+    if exists || read_id(fs, &path.join(IN_STORE))?.is_none() {
+        return Ok(());
+    }
+
+    Err(Error::Invalid(format!(
+        "{} does not exist: set wal_dir to the directory of the store's log. If that log is lost, create an empty directory \
+         in its place",
+        log_dir.display()
+    )))
+}
+
 /// Returns whether the store has been opened with a later log than the one in `log_dir`.
 fn is_outdated(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Result<bool> {
     // The log's count is the higher one after a crash between the two writes, and beside an older copy of the store.

@@ -76,8 +76,9 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
     if settings.wal_dir.is_some() && fs.exists(&log_dir).unwrap_or(false) {
         warn_if_open_to_others(&*fs, &log_dir);
     }
-    if settings.wal_dir.is_none() {
-        log_owner::check_default_dir(&*fs, path)?;
+    match settings.wal_dir {
+        Some(_) => log_owner::check_separate_dir(&*fs, path, &log_dir)?,
+        None => log_owner::check_default_dir(&*fs, path)?,
     }
 
     let opened = Log::open(Arc::clone(&fs), &log_dir, &log_settings);

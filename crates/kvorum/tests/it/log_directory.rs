@@ -81,6 +81,11 @@ fn a_node_of_a_cluster_keeps_its_store_if_wal_dir_is_missing_or_wrong() {
     let error = refused(&run(kvorum(&[]).arg("--data").arg(cluster.data(0)).args(flags).args(ANY_PORTS)));
     assert!(error.contains("set wal_dir"), "{error}");
 
+    let mistyped = format!("--wal-dir={}", cluster.data(0).with_extension("lg").display());
+    let error =
+        refused(&run(kvorum(&[&mistyped]).arg("--data").arg(cluster.data(0)).args(flags).args(ANY_PORTS)));
+    assert!(error.contains("does not exist"), "{error}");
+
     // This log is shorter than the node's own, so it also looks damaged.
     let other = cluster.data(0).with_extension("other");
     stop(Node::start(&other, &[]));
