@@ -106,6 +106,11 @@ pub(super) struct RetryState {
     /// Whether the blocked client is retrying its command without having been notified of a write to its
     /// keys.
     is_unprompted: bool,
+    /// Whether the command has been tried on all of its keys. Until then it must not time out, because nil says that
+    /// they were empty.
+    has_tried_all_keys: bool,
+    /// Whether the command is tried ahead of the clients that have waited longer, because its time is up.
+    skips_queues: bool,
     /// Since when a pop has passed over its later keys, to wait for its turn at an earlier one that has elements.
     yields_since: Option<Instant>,
     /// The time until which a new blocking command ignores that its client has closed the connection (see
@@ -240,6 +245,8 @@ impl Pipeline {
             pause: None,
             refusal: None,
             is_unprompted: false,
+            has_tried_all_keys: false,
+            skips_queues: false,
             yields_since: None,
             grace_until,
         }
@@ -399,7 +406,7 @@ impl Pipeline {
                     "UNBLOCKED client unblocked via CLIENT UNBLOCK",
                 )),
             }),
-            () = deadline_passed(until) => Event::Over(Reply::NilArray),
+            () = deadline_passed(until) => tries.time_out(),
             () = shared.pause.wait(paused_until.unwrap_or_else(time::now)), if paused_until.is_some() => {
                 Event::Retry
             }
@@ -430,10 +437,12 @@ impl Pipeline {
         until: Option<Instant>,
         wire: &mut ClientSocket,
     ) -> io::Result<Option<Outcome>> {
-        let turns = membership.turns();
+        let turns = if tries.skips_queues { vec![true; call.keys.len()] } else { membership.turns() };
+        let has_all_turns = turns.iter().all(|is_turn| *is_turn);
         let is_first = std::mem::replace(&mut tries.is_first, false);
+        tries.has_tried_all_keys |= has_all_turns;
 
-        if !tries.tries_keys_separately && turns.iter().all(|is_turn| *is_turn) {
+        if has_all_turns && !tries.tries_keys_separately {
             let attempt = self.attempt(request, tries, wire).await?;
             let has_type_changed = attempt.code() == Code::WrongType && !is_first && call.reader.is_none();
             let needs_separate_tries =
@@ -688,6 +697,16 @@ impl RetryState {
             "UNKNOWN an attempt got no reply and may still be executed: repeat it with the same request id";
         let refusal = self.refusal.take();
         if self.may_run_later { Some(Reply::Error(ErrorReply::new(unknown))) } else { refusal }
+    }
+
+    /// Returns the event for a command whose timeout has passed. It gets one attempt if it has never had its turn.
+    fn time_out(&mut self) -> Event {
+        if self.has_tried_all_keys || self.skips_queues {
+            return Event::Over(Reply::NilArray);
+        }
+
+        self.skips_queues = true;
+        Event::Retry
     }
 
     /// Returns whether a pop may keep waiting for its turn at an earlier key. The client that is ahead may be stalled, and

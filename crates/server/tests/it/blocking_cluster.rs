@@ -118,6 +118,32 @@ fn a_client_that_does_not_read_its_reply_keeps_no_other_waiting() {
     }
 }
 
+// Regression: a client whose time was up before its turn got nil, although the list was full.
+#[test]
+fn a_pop_does_not_time_out_while_its_list_has_elements() {
+    const WORKERS: usize = 20;
+    const POPS: usize = 20;
+    let cluster = Cluster::new();
+    let standalone = start();
+
+    for server in [cluster.server(0), &standalone] {
+        let mut workers = Vec::from_iter((0..WORKERS).map(|_| server.connect()));
+        for worker in &mut workers {
+            let hasty_pops = encode(&[b"BLPOP", b"other", b"jobs", b"0.001"]).repeat(POPS - 1);
+            worker.send(&[encode(&[b"BLPOP", b"other", b"jobs", b"0"]), hasty_pops].concat());
+        }
+        until_blocked(server, WORKERS);
+
+        let push = format!("RPUSH jobs{}", " job".repeat(WORKERS * POPS));
+        assert!(server.connect().call(&push).starts_with(':'));
+        for worker in &mut workers {
+            for _ in 0..POPS {
+                assert_eq!(worker.reply(), "*2|$4|jobs|$3|job|");
+            }
+        }
+    }
+}
+
 // Regression: a pop that waited for a majority was committed after its client had gone, and the job was lost.
 #[test]
 fn a_pop_that_commits_after_its_client_has_gone_is_undone() {
