@@ -5,7 +5,7 @@ use super::kinds::{frames_writes, routes_writes};
 use crate::acl::audit;
 use crate::acl::limits::Seat;
 use crate::acl::trust::NO_USERS;
-use crate::acl::{DEFAULT, Denied, Event, Namespace, Rights};
+use crate::acl::{DEFAULT, Denied, Event, Namespace, Rights, check_debug};
 use crate::base::endpoint::Endpoint;
 use crate::observe::slow_log::Entry;
 use bytes::Bytes;
@@ -325,7 +325,7 @@ impl Session {
     /// Returns whether the user may run a data command, `MULTI`, `EXEC` or `PUBLISH`. A denial is not logged. The
     /// commands of a user with limits must be admitted one by one.
     pub(crate) fn is_allowed(&self, spec: &'static CommandSpec, args: Args<'_>) -> bool {
-        if self.login.rights.limits.is_set() {
+        if self.login.rights.limits.is_set() || check_debug(&self.settings, spec).is_err() {
             return false;
         }
 

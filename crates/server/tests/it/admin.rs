@@ -1,6 +1,7 @@
 //! Administrative commands.
 
 use crate::client::{Client, encode, start, start_on, start_with};
+use crate::cluster::Cluster;
 use kvorum_node::{Node, NodeSettings};
 use kvorum_testkit::until;
 use std::sync::Arc;
@@ -206,6 +207,24 @@ fn introspection_commands_describe_the_server() {
     assert_eq!(client.call("LATENCY HISTOGRAM set"), "*0|");
     assert!(client.call("DEBUG SLEEP 0").starts_with("-ERR DEBUG command not allowed."));
     assert!(client.call("DEBUG OBJECT a").starts_with("-ERR DEBUG command not allowed."));
+}
+
+/// Regression test: a transaction that arrived whole was forwarded without the check for `DEBUG`.
+#[test]
+fn debug_is_refused_in_a_pipelined_transaction() {
+    let cluster = Cluster::new();
+    let standalone = start();
+
+    for server in cluster.running().chain([&standalone]) {
+        let mut client = server.connect();
+        client.script(&[("SET a 1", "+OK|")]);
+
+        let commands = [encode(&[b"MULTI"]), encode(&[b"DEBUG", b"OBJECT", b"a"]), encode(&[b"EXEC"])];
+        client.send(&commands.concat());
+        assert_eq!(client.reply(), "+OK|");
+        assert!(client.reply().starts_with("-ERR DEBUG command not allowed."));
+        assert!(client.reply().starts_with("-EXECABORT"));
+    }
 }
 
 /// Regression test: only `INFO` counted the keys, so the reply had the number as of the last `INFO`.
