@@ -6,7 +6,7 @@ use kvorum_catalog::keys::{USER_KEYS_END, user_key};
 use kvorum_catalog::{Mode, NamespaceId, Result};
 use kvorum_engine::{ChangeMark, Direction, Snapshot, Tree, TreeId, View};
 use kvorum_execute::LocalStore;
-use kvorum_model::{ValueType, expired_since, key_expiry};
+use kvorum_model::{ValueType, expired_since, is_internal_key, key_expiry};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -200,8 +200,9 @@ impl KeyCounts {
         }
 
         for entry in tree.range(from..end, &View::newest().of(snapshot), Direction::Forward)?.keys_only() {
-            let (_, found) = entry?;
-            if expired_since(found.expires_at, now_ms).is_some() {
+            let (key, found) = entry?;
+            let is_internal = key.get(1..).is_some_and(is_internal_key);
+            if is_internal || expired_since(found.expires_at, now_ms).is_some() {
                 continue;
             }
 

@@ -1,7 +1,8 @@
 //! `INFO`, as monitoring tools read it.
 
-use crate::client::{Client, start, start_in, start_with};
+use crate::client::{Client, encode, start, start_in, start_with};
 use crate::cluster::Cluster;
+use kvorum_model::INTERNAL_PREFIX;
 use kvorum_testkit::until;
 
 fn lines(client: &mut Client, words: &str) -> Vec<String> {
@@ -27,6 +28,23 @@ fn info_keyspace_counts_keys_and_not_versions() {
         lines(&mut client, "INFO namespaces"),
         ["# Namespaces", "namespace_entity:keys=1,expires=0,avg_ttl=0"]
     );
+}
+
+// Regression: the keys in which a standby keeps its position were counted, unlike in `DBSIZE`.
+#[test]
+fn info_keyspace_leaves_out_internal_keys() {
+    let cluster = Cluster::new();
+    let standalone = start();
+    let internal_key = [INTERNAL_PREFIX, b"position"].concat();
+
+    for server in [cluster.server(0), &standalone] {
+        let mut client = server.connect();
+        client.send(&encode(&[b"MSET", &internal_key, b"1", b"a", b"1"]));
+        assert_eq!(client.reply(), "+OK|");
+
+        until("the node has both keys", || lines(&mut client, "INFO keyspace").len() == 2);
+        assert_eq!(lines(&mut client, "INFO keyspace")[1], "db0:keys=1,expires=0,avg_ttl=0");
+    }
 }
 
 // Regression: only an `INFO` outside a transaction counted the keys, so one inside showed the last count, however old.
