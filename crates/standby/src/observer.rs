@@ -186,7 +186,8 @@ impl Site {
     pub fn wait_for_standby(&self, namespace: NamespaceId, term: Option<u64>) -> Boxed<'_, Result<bool>> {
         Box::pin(async move {
             let (holder, side) = self.standby_to_wait_for(namespace).await?;
-            if term.is_some_and(|term| term != holder.settings.link().term) {
+            let has_term = |info: &NamespaceInfo| term.is_none_or(|term| term == info.settings.link().term);
+            if !has_term(&holder) {
                 return Ok(false);
             }
 
@@ -201,6 +202,11 @@ impl Site {
             loop {
                 let asked = self.observations.asked.notified();
                 let position = self.observations.last(&side).and_then(|observed| observed.valid_position());
+
+                // A promotion raises the term only when it ends, which may be after the command has begun.
+                let current = self.namespaces().by_id(holder.id);
+                let Some(current) = current.filter(has_term) else { return Ok(false) };
+
                 if position.is_some_and(|point| point.has_history_of(own) && point.stamp >= stamp.0)
                     || is_mutated!("wait-does-not-wait")
                 {
@@ -208,8 +214,7 @@ impl Site {
                 }
 
                 let (_, address) = &side;
-                let current = self.namespaces().by_id(holder.id);
-                if !current.is_some_and(|current| current.settings.link().standbys.contains_key(address)) {
+                if !current.settings.link().standbys.contains_key(address) {
                     return Ok(false);
                 }
                 self.observations.await_stamp(&side, stamp.0);

@@ -10,7 +10,7 @@ import pytest
 from kvtools.ci.regions.rig import bring_back, has_copied_again, kvorum, linked, lose, run_in, start
 from kvtools.harness.cluster import Cluster
 from kvtools.harness.regions import Site
-from kvtools.harness.resp import Connection, errors_in
+from kvtools.harness.resp import Connection, Error, errors_in
 from kvtools.harness.wait import until
 
 # Each size of a site is tested with one kind of link, and the other way round in the next test.
@@ -110,6 +110,32 @@ def test_wait(cluster: Cluster, count: int, is_whole: bool) -> None:
     source.act("REJOIN")
     assert standby.call("STANDBY", "WAIT", 120_000, "TERM", standby.status()["term"]) == 1
     assert standby.call("STANDBY", "WAIT", 120_000, "TERM", term) == 0
+
+
+@pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.slow)])
+def test_wait_during_promotion(cluster: Cluster, count: int) -> None:
+    """Regression test: a wait that began before the promotion had raised the term confirmed a lost write."""
+    source, standby = linked(cluster, count, True)
+    term = source.status()["term"]
+    source.cut()
+    source.call("SET", "a", "lost")
+    lose(source)
+
+    def first_accepted_wait() -> object:
+        deadline = time.monotonic() + 120
+        with standby.node.connect() as connection:
+            while True:
+                [reply] = connection.pipeline(["STANDBY", "WAIT", 120_000, "TERM", term])
+                if not isinstance(reply, Error) or time.monotonic() > deadline:
+                    return reply
+
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(first_accepted_wait)
+        standby.act("PROMOTE")
+        bring_back(source)
+        source.await_role("superseded")
+        source.act("REJOIN")
+        assert waiting.result() == 0
 
 
 @LINKS
