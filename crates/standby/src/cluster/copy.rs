@@ -78,6 +78,10 @@ impl Task<'_> {
         let current_ms = self.site.node.now_ms();
         let catalog: Catalog = peer.ask_json(Request::Catalog { closes: true }).await?;
         let mut roster = self.site.roster(self.info.id).await?;
+        if target.position.source.lineage != source.history.lineage {
+            // The namespaces of an earlier source may hold the only copy of their keys, and this one has not dropped them.
+            roster.others.clear();
+        }
         self.copy_code_and_users(target, &mut roster, peer, &catalog).await?;
 
         let mut members = Vec::new();

@@ -39,6 +39,25 @@ def settle(source: Site) -> None:
 
 
 @pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.slow)])
+def test_another_source(cluster: Cluster, count: int) -> None:
+    """Regression test: the available namespaces of an earlier source were dropped, as if the new one had dropped them."""
+    first, standby = linked(cluster, count, True)
+    first.call("NAMESPACE", "CREATE", "carts", "mode", "available")
+    until("the standby has the namespace", 60, lambda: "carts" in namespaces(standby))
+    lose(first)
+    standby.act("PROMOTE")
+    kvorum(standby, "standby", "remove", first.url)
+    assert run_in(standby, "carts", ["SET", "a", "kept"]) == ["OK"]
+
+    second = Site(start(cluster).nodes, is_whole=True)
+    kvorum(second, "standby", "add", standby.url)
+    kvorum(standby, "standby", "follow", second.url, "--replace")
+    kvorum(standby, "standby", "status", "--wait", "120")
+    assert "carts" in namespaces(standby)
+    assert run_in(standby, "carts", ["GET", "a"]) == ["kept"]
+
+
+@pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.slow)])
 def test_definitions(cluster: Cluster, count: int) -> None:
     """Namespaces, settings, users and functions are copied, also when they change later, and in both directions."""
     source, standby = (Site(start(cluster, count).nodes, is_whole=True) for _ in range(2))
