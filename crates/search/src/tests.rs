@@ -164,7 +164,6 @@ fn queries_find_their_documents() {
     }
 }
 
-/// Regression test: a Greek word in capitals did not match the same word in small letters, which ends in another sigma.
 /// Regression test: an excluded end counted as included, so a search read all documents with that number.
 #[test]
 fn the_plan_leaves_out_the_excluded_end_of_a_range() {
@@ -180,6 +179,7 @@ fn the_plan_leaves_out_the_excluded_end_of_a_range() {
     }
 }
 
+/// Regression test: a Greek word in capitals did not match the same word in small letters, which ends in another sigma.
 #[test]
 fn a_final_sigma_equals_the_other_forms() {
     assert_eq!(crate::text::lower_case("ΟΔΟΣ".as_bytes()), crate::text::lower_case("οδος".as_bytes()));

@@ -192,7 +192,6 @@ fn a_write_with_a_future_timestamp_loses_against_later_writes() {
     });
 }
 
-/// Regression: only the refusals of repairs were counted, and not those of the writes of clients.
 /// Regression test: the node could record that it was alive before it had opened its replicas, and then took them for
 /// current although the others might have purged tombstones.
 #[test]
@@ -218,6 +217,7 @@ fn a_node_that_was_off_for_the_grace_period_rebuilds_after_any_number_of_starts(
     });
 }
 
+/// Regression: only the refusals of repairs were counted, and not those of the writes of clients.
 #[test]
 fn a_replica_counts_the_writes_that_it_refuses_as_too_far_ahead() {
     run(async {
