@@ -24,7 +24,7 @@ const INCARNATION_BYTES: usize = size_of::<Incarnation>();
 /// How long to wait before counting a namespace's live data again after a count was given up.
 const COUNT_BACKOFF: Duration = Duration::from_secs(30);
 
-/// How often the live data of a full available namespace is counted even if nothing was written, because keys may have
+/// How often the live data of a full namespace is counted even if nothing was written, because keys may have
 /// expired meanwhile.
 const RECOUNT_EVERY: Duration = Duration::from_secs(10);
 
@@ -124,9 +124,8 @@ impl UsageMeter {
         usage.stored_bytes = self.share.extrapolate(bytes);
 
         let is_near_limit = usage.stored_bytes >= bytes_max / 4 * 3;
-        let is_recount_due = self.expired_by_ms.is_some()
-            && self.last.charged_bytes() >= bytes_max
-            && self.now >= self.counted_at + RECOUNT_EVERY;
+        let was_full = self.last.charged_bytes() >= bytes_max;
+        let is_recount_due = was_full && self.now >= self.counted_at + RECOUNT_EVERY;
 
         if usage.is_unchanged_since(&self.last) && self.last.live_bytes.is_some() && !is_recount_due {
             usage = self.last;

@@ -121,6 +121,32 @@ fn a_drop_interrupted_by_a_crash_is_completed_at_startup() {
     assert_eq!(trees(&node), with - 16);
 }
 
+/// Regression test: the size was counted again only after a write, which the full namespace refused.
+#[test]
+fn a_full_namespace_accepts_writes_after_a_few_keys_have_expired() {
+    let world = World::new();
+    let node = world.open();
+    let mut client = Client::new(&node);
+    let mut random = fastrand::Rng::with_seed(1);
+    for number in 0..53 {
+        let value: String = (0..20_000).map(|_| random.alphanumeric()).collect();
+        let expiry = if number % 12 == 0 { "PX 100000" } else { "" };
+        client.run(&format!("SET k{number} {value} {expiry}"));
+    }
+    wait(node.namespaces().set("0", settings("max-size=1MiB"))).unwrap();
+
+    let run_for_seconds = |seconds: u64| {
+        for _ in 0..seconds {
+            world.clock.add(1000);
+            node.upkeep().unwrap();
+        }
+    };
+    run_for_seconds(20);
+    assert!(client.text("SET a 1").contains("OOM"));
+    run_for_seconds(4000);
+    assert_eq!(client.text("SET a 1"), "OK");
+}
+
 #[test]
 fn invalid_names_and_too_many_shards_are_refused() {
     let world = World::new();
