@@ -185,7 +185,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     ),
     ignored(
         "lua-time-limit busy-reply-threshold",
-        "A long script can delay other writes, but normally does not block the server. `max-script-time` aborts it, though `table.sort` can delay that.",
+        "A long script can delay other writes, but normally does not block the server. `max-script-time` aborts it, though sorting or compiling can delay that.",
     ),
     ignored(
         "enable-protected-configs enable-module-command",
