@@ -205,8 +205,8 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "pubsub_messages_lost",
         &[],
-        "Messages for subscribers on other nodes that were dropped, usually because a connection broke or its queue was full; \
-         without those for nodes already known to be unreachable",
+        "Messages for subscribers on other nodes that could not be queued, usually because the queue was full or the connection had \
+         just broken; without those that were already queued when it broke, or for nodes known to be unreachable",
         |from, to| to.one(from.pubsub.lost),
     ),
 ];
