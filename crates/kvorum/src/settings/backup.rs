@@ -173,7 +173,7 @@ pub(super) const VERIFY_EVERY: Setting = Setting {
     value: "DURATION|off",
     default: "7d",
     help: "Time over which the backed-up files in a bucket are all read back and verified. Each backup reads its share, and replaces damaged objects\n\
-           whose files the node still has.",
+           that it needs.",
     set: |settings, text| {
         let every = (text != "off").then(|| period(text)).transpose();
         settings.backup.verify_every = every.map_err(|form| format!("off or {form}"))?;

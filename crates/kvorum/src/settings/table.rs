@@ -160,7 +160,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "max_script_time",
         value: "MILLISECONDS",
         default: "",
-        help: "CPU time after which a script or function is aborted without changes. If unset, a minute, but as little as 3 seconds for a script that\n\
+        help: "CPU time after which a script or function is aborted without changes; sorting or compiling can exceed it. If unset, a minute, but as little as 3 seconds for a script that\n\
                would delay others or waste disk space.",
         set: |settings, text| {
             optional(text, |text| duration(text, "ms", 10, 3_600_000))
@@ -188,7 +188,7 @@ pub(crate) const TABLE: &[Setting] = &[
         value: "needed|all",
         default: "needed",
         help: "Retention of the write-ahead log. With `all` from the first start, the data directory can be rebuilt from the log, except for\n\
-               data restored from a backup or loaded from the files of Redis at startup, and files that a replica received while catching up.",
+               data that was restored, salvaged, rebuilt, or loaded from the files of Redis at startup, and files that a replica received while catching up.",
         set: |settings, text| {
             settings.keep_whole_wal = match text {
                 "needed" => false,
@@ -271,7 +271,7 @@ pub(crate) const TABLE: &[Setting] = &[
         value: "NAME",
         default: "",
         help: "User name with which subcommands log in to a node; the password is `requirepass`. If unset, `default` or the user of the client\n\
-               certificate is used. A login in `server` takes precedence.",
+               certificate is used. A login in `server` takes precedence, but `kvorum cli` prefers --user and REDISCLI_AUTH.",
         set: |settings, text| optional(text, |text| Ok(text.to_owned())).map(|user| settings.user = user),
         get: |settings| settings.user.clone().unwrap_or_default(),
         quoted: true,
@@ -475,7 +475,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "database_shards",
         value: "N",
         default: "16",
-        help: "Number of shards in each numbered database of a cluster or standalone node that starts without data; set it on all founding nodes.\n\
+        help: "Number of shards that a numbered database gets when it is created; use the same value on all nodes.\n\
                A database can be split into at most this many replica groups.",
         set: |settings, text| {
             count(text, 1, usize::from(SHARDS_MAX)).map(|shards| settings.database_shards = shards)

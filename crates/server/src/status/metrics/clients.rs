@@ -184,7 +184,7 @@ pub(super) const METRICS: &[Metric] = &[
             }
         },
     ),
-    counter("audit_events_lost", &[], "Events that could not be written to the audit log", |from, to| {
+    counter("audit_events_lost", &[], "Events that could not be written to the audit file", |from, to| {
         to.one(from.shared.audit.lost());
     }),
     gauge("blocked_clients", &[], "Clients blocked on lists, sorted sets or streams", |from, to| {

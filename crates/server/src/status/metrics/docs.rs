@@ -21,6 +21,7 @@ dashboard. Both expect one job that scrapes all nodes, and the rules expect it t
 ```yaml
 scrape_configs:
   - job_name: kvorum
+    scrape_interval: 15s # The alert write_stalls needs 30s or less.
     static_configs:
       - targets: [n1:8379, n2:8379, n3:8379]
 ```

@@ -113,7 +113,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "compaction_bytes",
         &["direction"],
-        "Bytes that compactions have read and written",
+        "Bytes that compactions have read from tables, and written to tables and blob files",
         |from, to| {
             to.with(["read"], from.measures.store.compaction.read_bytes);
             to.with(["written"], from.measures.store.compaction.written_bytes);
