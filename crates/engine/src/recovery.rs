@@ -18,7 +18,7 @@ use crate::version::{
     Files, Graveyard, StoreState, VersionSet, current_is_missing, read_manifest, read_whole,
     repair_legacy_order, rescue, sort_legacy_level_0,
 };
-use crate::wal::{self, Log, LogSettings, Recovered as LogFound, Torn, write_catalog};
+use crate::wal::{self, Log, LogSettings, Recovered as LogFound, Torn, UnreplayedLog, write_catalog};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -73,22 +73,8 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
 
     let log_settings = log_settings(&*fs, path, &settings, &state)?;
     let log_dir = settings.log_dir(path);
-    if settings.wal_dir.is_some() && fs.exists(&log_dir).unwrap_or(false) {
-        warn_if_open_to_others(&*fs, &log_dir);
-    }
-    match settings.wal_dir {
-        Some(_) => log_owner::check_separate_dir(&*fs, path, &log_dir)?,
-        None => log_owner::check_default_dir(&*fs, path)?,
-    }
-
-    let opened = Log::open(Arc::clone(&fs), &log_dir, &log_settings);
-    let (log, stored) =
-        opened.map_err(|error| explain_log_error(&*fs, path, &log_dir, &log_settings, error))?;
+    let (log, stored) = open_log(&fs, path, &settings, &log_settings)?;
     let is_log_used = stored.next_sequence() > log_settings.begins_at;
-    log_owner::check(&*fs, path, &log_dir, is_log_used)?;
-    if settings.wal_dir.is_some() && !is_log_used {
-        refuse_abandoned_log(&*fs, path, &log_dir, &log_settings)?;
-    }
 
     // On a full disk, a new manifest needs the space of the ballast file (an emergency reserve) and of the
     // unused log segments.
@@ -131,6 +117,34 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
     shared.disk.measure();
     describe_log(&shared, &log_dir, is_log_used)?;
     Ok(shared)
+}
+
+/// Opens the log of the store in `path`. Fails if the directory holds another log than the store's own.
+fn open_log(
+    fs: &Arc<dyn Fs>,
+    path: &Path,
+    settings: &Settings,
+    log_settings: &LogSettings,
+) -> Result<(Arc<Log>, UnreplayedLog)> {
+    let log_dir = settings.log_dir(path);
+    if settings.wal_dir.is_some() && fs.exists(&log_dir).unwrap_or(false) {
+        warn_if_open_to_others(&**fs, &log_dir);
+    }
+    match settings.wal_dir {
+        Some(_) => log_owner::check_separate_dir(&**fs, path, &log_dir)?,
+        None => log_owner::check_default_dir(&**fs, path)?,
+    }
+
+    let opened = Log::open(Arc::clone(fs), &log_dir, log_settings);
+    let (log, stored) =
+        opened.map_err(|error| explain_log_error(&**fs, path, &log_dir, log_settings, error))?;
+
+    let is_used = stored.next_sequence() > log_settings.begins_at;
+    log_owner::check(&**fs, path, &log_dir, is_used)?;
+    if settings.wal_dir.is_some() && !is_used {
+        refuse_abandoned_log(&**fs, path, &log_dir, log_settings)?;
+    }
+    Ok((log, stored))
 }
 
 /// Returns the error for a log that could not be opened. A wrong directory usually looks like a damaged log, but must be

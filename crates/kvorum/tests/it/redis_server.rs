@@ -95,7 +95,7 @@ impl Directory {
     }
 }
 
-/// Regression test: only the text `0` stood for the default, so nobody could use the socket.
+/// Regression test: only the text `0` stood for the default, so no client could use the socket.
 #[test]
 fn socket_permissions_of_zero_mean_the_default() {
     let directory = Directory::new();
