@@ -77,7 +77,7 @@ pub(crate) fn check_default_dir(fs: &dyn Fs, path: &Path) -> Result<()> {
     )))
 }
 
-/// Fails if the store has used a separate log directory, and `log_dir` does not exist. A mistyped path or a missing mount is
+/// Fails if the store has used a separate log directory, and `log_dir` does not exist. A mistyped path is
 /// more likely than a lost log, so this is not reported as damage either.
 pub(crate) fn check_separate_dir(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Result<()> {
     let exists = fs.exists(log_dir).map_err(|e| Error::io("look for", log_dir, e))?;

@@ -125,7 +125,9 @@ impl UsageMeter {
 
         let is_near_limit = usage.stored_bytes >= bytes_max / 4 * 3;
         let was_full = self.last.charged_bytes() >= bytes_max;
-        let is_recount_due = was_full && self.now >= self.counted_at + RECOUNT_EVERY;
+        let is_recount_due = was_full
+            && self.now >= self.counted_at + RECOUNT_EVERY
+            && (self.expired_by_ms.is_some() || trees.iter().any(|tree| has_expiry_times(tree)));
 
         if usage.is_unchanged_since(&self.last) && self.last.live_bytes.is_some() && !is_recount_due {
             usage = self.last;
@@ -141,6 +143,11 @@ impl UsageMeter {
         self.last = usage;
         usage
     }
+}
+
+/// Returns whether the tree's tables have entries that can expire. The memtables of a full namespace are soon flushed.
+fn has_expiry_times(tree: &Tree) -> bool {
+    *tree.expired_bytes(u64::MAX).end() > 0
 }
 
 /// Returns the total size of the live entries in `trees`, or `None` if the trees have too many entries for

@@ -51,6 +51,8 @@ struct State {
 struct Queue {
     kind: WaitKind,
     waiting: BTreeMap<u64, Arc<Waiter>>,
+    /// Whether the latest attempt at the head of the queue has got a reply, so that the key may have more elements.
+    is_advancing: bool,
 }
 
 /// The kind of data that clients are waiting for. Each kind has its own queue, so that clients of one kind do
@@ -192,7 +194,7 @@ impl WaitQueues {
                 }
                 None => {
                     let waiting = BTreeMap::from([(ticket, Arc::clone(&waiter))]);
-                    queues.push(Queue { kind: kind.clone(), waiting });
+                    queues.push(Queue { kind: kind.clone(), waiting, is_advancing: false });
                 }
             }
         }
@@ -250,6 +252,10 @@ impl WaitQueues {
 impl State {
     fn queue(&self, kind: &WaitKind, key: &[u8]) -> Option<&Queue> {
         self.by_key.get(key)?.iter().find(|queue| queue.kind == *kind)
+    }
+
+    fn queue_mut(&mut self, kind: &WaitKind, key: &[u8]) -> Option<&mut Queue> {
+        self.by_key.get_mut(key)?.iter_mut().find(|queue| queue.kind == *kind)
     }
 
     /// Removes a client from a queue. If `wakes` is set and the client was first, wakes the next client,
@@ -310,8 +316,34 @@ impl QueueMembership {
         self.waiter.keys.iter().map(has_turn).collect()
     }
 
-    /// Counts the client as blocked, after an attempt found nothing.
-    pub(crate) fn block(&mut self) {
+    /// Returns whether the clients that are ahead in one of the queues are being served, one after the other.
+    pub(crate) fn is_advancing(&self) -> bool {
+        let state = self.queues.state.lock();
+        let mut queues = self.waiter.keys.iter().filter_map(|key| state.queue(&self.kind, key));
+        queues.any(|queue| queue.is_advancing)
+    }
+
+    /// Records that the client's attempt has got a reply, in the queues in which it is first. The next client of each is
+    /// woken when this one leaves, and then either gets a reply too, or [blocks](QueueMembership::block).
+    pub(crate) fn note_served(&self) {
+        if !self.kind.is_shared() {
+            self.set_advancing(&self.turns(), true);
+        }
+    }
+
+    fn set_advancing(&self, turns: &[bool], is_advancing: bool) {
+        let mut state = self.queues.state.lock();
+        for (key, &is_turn) in self.waiter.keys.iter().zip(turns) {
+            if is_turn && let Some(queue) = state.queue_mut(&self.kind, key) {
+                queue.is_advancing = is_advancing;
+            }
+        }
+    }
+
+    /// Counts the client as blocked, after it has got nothing from the keys for which it had its [`turns`](Self::turns).
+    pub(crate) fn block(&mut self, turns: &[bool]) {
+        self.set_advancing(turns, false);
+
         if !self.is_blocked {
             self.is_blocked = true;
             self.queues.blocked.fetch_add(1, Relaxed);

@@ -106,11 +106,6 @@ pub(super) struct RetryState {
     /// Whether the blocked client is retrying its command without having been notified of a write to its
     /// keys.
     is_unprompted: bool,
-    /// Whether the command has been tried on all of its keys. Until then it must not time out, because nil says that
-    /// they were empty.
-    has_tried_all_keys: bool,
-    /// Whether the command is tried ahead of the clients that have waited longer, because its time is up.
-    skips_queues: bool,
     /// Since when a pop has passed over its later keys, to wait for its turn at an earlier one that has elements.
     yields_since: Option<Instant>,
     /// The time until which a new blocking command ignores that its client has closed the connection (see
@@ -245,8 +240,6 @@ impl Pipeline {
             pause: None,
             refusal: None,
             is_unprompted: false,
-            has_tried_all_keys: false,
-            skips_queues: false,
             yields_since: None,
             grace_until,
         }
@@ -301,6 +294,7 @@ impl Pipeline {
         let outcome = loop {
             let paused_until = self.session.paused_until(command.spec, args);
             let generation = shared.generation();
+            let turns = membership.turns();
             if paused_until.is_none() {
                 if let Some(command) = command.in_replacement(&shared.node) {
                     *next = Some(PendingWait { command: command.into(), tries, until });
@@ -312,9 +306,12 @@ impl Pipeline {
                     break Outcome::Reply(Reply::Error(error));
                 }
 
-                match self.try_keys(request, &call, &membership, &mut tries, until, wire).await {
+                match self.try_keys(request, &call, &turns, &mut tries, until, wire).await {
                     Ok(None) => {}
-                    Ok(Some(outcome)) => break outcome,
+                    Ok(Some(outcome)) => {
+                        membership.note_served();
+                        break outcome;
+                    }
                     Err(error) if error.kind() == CLIENT_GONE => return self.leave(),
                     Err(error) => return Err(error),
                 }
@@ -332,7 +329,7 @@ impl Pipeline {
                 }
             }
 
-            membership.block();
+            membership.block(&turns);
             client.progress.activity.rest();
             let event = self.until_event(&membership, until, paused_until, &mut tries, wire).await;
             if matches!(event, Event::Gone) {
@@ -387,10 +384,6 @@ impl Pipeline {
     ) -> Event {
         let shared = &self.session.shared;
         let client = &self.session.client;
-        let deadline_passed = async |until: Option<Instant>| match until {
-            Some(until) => sleep_until(until).await,
-            None => std::future::pending().await,
-        };
 
         let pause = tries.pause.take().unwrap_or(RETRY_EVERY);
         tries.is_unprompted = false;
@@ -406,7 +399,7 @@ impl Pipeline {
                     "UNBLOCKED client unblocked via CLIENT UNBLOCK",
                 )),
             }),
-            () = deadline_passed(until) => tries.time_out(),
+            () = timed_out(membership, until) => Event::Over(Reply::NilArray),
             () = shared.pause.wait(paused_until.unwrap_or_else(time::now)), if paused_until.is_some() => {
                 Event::Retry
             }
@@ -432,15 +425,13 @@ impl Pipeline {
         &mut self,
         request: Request<'_>,
         call: &BlockingCall<'_>,
-        membership: &QueueMembership,
+        turns: &[bool],
         tries: &mut RetryState,
         until: Option<Instant>,
         wire: &mut ClientSocket,
     ) -> io::Result<Option<Outcome>> {
-        let turns = if tries.skips_queues { vec![true; call.keys.len()] } else { membership.turns() };
         let has_all_turns = turns.iter().all(|is_turn| *is_turn);
         let is_first = std::mem::replace(&mut tries.is_first, false);
-        tries.has_tried_all_keys |= has_all_turns;
 
         if has_all_turns && !tries.tries_keys_separately {
             let attempt = self.attempt(request, tries, wire).await?;
@@ -463,7 +454,7 @@ impl Pipeline {
         let is_pop = matches!(call.value_type, ValueType::List | ValueType::SortedSet);
         let last_turn = turns.iter().rposition(|is_turn| *is_turn).filter(|_| is_pop);
 
-        for (key_index, (key, is_turn)) in call.keys.iter().zip(turns).enumerate() {
+        for (key_index, (key, &is_turn)) in call.keys.iter().zip(turns).enumerate() {
             if is_turn {
                 let words = call.only(key);
                 let request = Request { args: Args::new(&words), ..request };
@@ -675,6 +666,17 @@ impl Pipeline {
     }
 }
 
+/// Completes when a blocked command may time out. Nil says that its keys are empty, so beyond its deadline, `until`, it
+/// keeps waiting for its turn for as long as the clients ahead of it get elements.
+async fn timed_out(membership: &QueueMembership, until: Option<Instant>) {
+    let Some(until) = until else { return std::future::pending().await };
+    sleep_until(until).await;
+
+    while membership.is_advancing() {
+        sleep(PAUSE).await;
+    }
+}
+
 /// Returns when a blocked `XREADGROUP` must try again for a reason that no write announces: it fails when its
 /// stream expires, and with `CLAIM` it succeeds when a pending entry has been idle long enough.
 fn reader_pause(call: &BlockingCall<'_>, until_expiry: Option<Duration>) -> Option<Duration> {
@@ -697,16 +699,6 @@ impl RetryState {
             "UNKNOWN an attempt got no reply and may still be executed: repeat it with the same request id";
         let refusal = self.refusal.take();
         if self.may_run_later { Some(Reply::Error(ErrorReply::new(unknown))) } else { refusal }
-    }
-
-    /// Returns the event for a command whose timeout has passed. It gets one attempt if it has never had its turn.
-    fn time_out(&mut self) -> Event {
-        if self.has_tried_all_keys || self.skips_queues {
-            return Event::Over(Reply::NilArray);
-        }
-
-        self.skips_queues = true;
-        Event::Retry
     }
 
     /// Returns whether a pop may keep waiting for its turn at an earlier key. The client that is ahead may be stalled, and
