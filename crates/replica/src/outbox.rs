@@ -63,8 +63,7 @@ pub enum ReplicaInput {
 pub struct Send {
     /// The store of the replica to which the message is sent.
     pub to: StoreId,
-    /// The connection on which to send the message: the control connection or one of the data connections to
-    /// the recipient.
+    /// The connection on which to send the message.
     pub lane: Lane,
     /// The replication message, with its payload.
     pub message: ShardMessage,

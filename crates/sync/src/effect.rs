@@ -26,6 +26,8 @@ pub enum Lane {
     Control,
     /// One of the data connections.
     Data(u8),
+    /// The connection for transfers between replicas, which would delay the messages on any other.
+    Bulk,
 }
 
 /// The outcome of an item that was still pending when its leader was deposed.

@@ -14,7 +14,7 @@
 use std::sync::Arc;
 
 use crate::core::Core;
-use crate::effect::{Alarm, Effect, Effects};
+use crate::effect::{After, Alarm, Effect, Effects, Lane};
 use crate::input::Input;
 use crate::message::{Fetch, Message, Piece, TransferKind, Want};
 use crate::mutations::Rule;
@@ -419,7 +419,8 @@ impl Servings {
                 let transfer_kind = serving.transfer_kind;
                 let cursor = serving.own_id.before(&cursor);
                 let piece = Piece { transfer, epoch, number, transfer_kind, items, cursor, end };
-                out.send(serving.to, Message::Piece(Box::new(piece)));
+                let message = Message::Piece(Box::new(piece));
+                out.push(Effect::Send { to: serving.to, lane: Lane::Bulk, message, after: After::Now });
             }
             Input::PieceFailed { transfer } => {
                 if let Some(position) = self.list.iter().position(|serving| serving.id == transfer) {

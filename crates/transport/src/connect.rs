@@ -19,6 +19,7 @@ use tokio::net::TcpStream;
 pub(super) struct SessionRules<'a> {
     pub(super) identity: Identity,
     pub(super) lanes: u8,
+    pub(super) knows_bulk: bool,
     pub(super) secret: Option<&'a Secret>,
     pub(super) previous_secret: Option<Option<&'a Secret>>,
     pub(super) tls: Option<Tls>,
@@ -203,8 +204,9 @@ impl SessionRules<'_> {
 
         let identity = self.identity.clone();
         let lanes = self.lanes;
+        let knows_bulk = self.knows_bulk;
         let secret = self.secret.is_some();
-        Ok(Hello { identity, purpose, session, lanes, secret, nonce })
+        Ok(Hello { identity, purpose, session, lanes, knows_bulk, secret, nonce })
     }
 
     /// Checks the other node's hello. Fails if that node is in another cluster, if only one side has a cluster secret, if

@@ -34,7 +34,7 @@ pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-/// How often a control connection is pinged, and how long it may be silent.
+/// How often a control or bulk connection is pinged, and how long it may be silent.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PingSettings {
     pub(super) ping_every: Duration,
@@ -163,7 +163,7 @@ impl Connection {
     async fn read(&self, mut from: impl AsyncRead + Unpin) -> String {
         let mut decoder = Decoder::new(self.link.bounds.frame_bytes_max);
         let mut buffer = ReadBuffer::new();
-        let is_data = self.link.lane != Lane::Control;
+        let is_data = matches!(self.link.lane, Lane::Data(_));
         loop {
             let missing_bytes = loop {
                 match decoder.next(buffer.bytes()) {
@@ -220,7 +220,11 @@ impl Connection {
             Kind::Ping => self.link.send_own(Kind::Pong, Bytes::new()),
             Kind::Pong => {
                 self.with_meter(DelayMeter::end_ping);
-                if let Some(sent) = self.pinged.lock().take() {
+
+                // A ping on a bulk connection may have waited behind a transfer, so it does not measure the distance.
+                if self.link.lane == Lane::Control
+                    && let Some(sent) = self.pinged.lock().take()
+                {
                     let micros = u64::try_from(sent.elapsed().as_micros()).unwrap_or(u64::MAX);
                     self.link.counts.round_trip_micros.store(micros, Relaxed);
                 }

@@ -4,7 +4,7 @@
 use crate::types::{Identity, Secret};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use hmac::{Hmac, KeyInit, Mac};
-use kvorum_sync::StoreId;
+use kvorum_sync::{Lane, StoreId};
 use sha2::Sha256;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -43,14 +43,34 @@ pub(super) enum Purpose {
     Data(u8),
     /// One call, to a node that need not be a peer.
     Ask,
+    /// The connection of a session for transfers between replicas.
+    Bulk,
 }
 
 impl Purpose {
+    pub(super) fn of_lane(lane: Lane) -> Purpose {
+        match lane {
+            Lane::Control => Purpose::Control,
+            Lane::Data(number) => Purpose::Data(number),
+            Lane::Bulk => Purpose::Bulk,
+        }
+    }
+
+    /// Returns the lane of a connection that joins an existing session.
+    pub(super) fn joining_lane(self) -> Option<Lane> {
+        match self {
+            Purpose::Data(number) => Some(Lane::Data(number)),
+            Purpose::Bulk => Some(Lane::Bulk),
+            Purpose::Control | Purpose::Ask => None,
+        }
+    }
+
     fn numbers(self) -> (u8, u8) {
         match self {
             Purpose::Control => (0, 0),
             Purpose::Data(lane) => (1, lane),
             Purpose::Ask => (2, 0),
+            Purpose::Bulk => (3, 0),
         }
     }
 
@@ -59,6 +79,7 @@ impl Purpose {
             (0, 0) => Ok(Purpose::Control),
             (1, lane) => Ok(Purpose::Data(lane)),
             (2, 0) => Ok(Purpose::Ask),
+            (3, 0) => Ok(Purpose::Bulk),
             _ => Err(format!("unknown connection purpose {purpose}.{lane}")),
         }
     }
@@ -183,6 +204,8 @@ pub(super) struct Hello {
     pub(super) session: u64,
     /// The number of data connections (lanes) that this side proposes for the session.
     pub(super) lanes: u8,
+    /// Whether this side can have a bulk connection. Releases up to 0.4.0 cannot.
+    pub(super) knows_bulk: bool,
     /// Whether this side has a cluster secret.
     pub(super) secret: bool,
     /// This side's random challenge.
@@ -271,6 +294,7 @@ impl Hello {
         to.put_u8(u8::from(self.secret));
         to.put_u64_le(self.session);
         put_identity(&self.identity, to);
+        to.put_u8(u8::from(self.knows_bulk));
     }
 
     /// Decodes a hello, or returns `None` if the body is truncated.
@@ -283,13 +307,15 @@ impl Hello {
         let secret = body.try_get_u8().ok()? == 1;
         let session = body.try_get_u64_le().ok()?;
 
-        let identity = read_identity(body)?;
-        let to_hello = |purpose| Hello { identity, purpose, session, lanes, secret, nonce };
+        let identity = read_identity(&mut body)?;
+        let knows_bulk = body.first() == Some(&1);
+
+        let to_hello = |purpose| Hello { identity, purpose, session, lanes, knows_bulk, secret, nonce };
         Some(Purpose::of(purpose, lane).map(to_hello))
     }
 }
 
-/// Encodes an identity. Readers ignore trailing bytes, so later versions can append fields.
+/// Encodes an identity. Readers ignore unknown trailing bytes, so later versions can append fields to a hello.
 pub(super) fn put_identity(identity: &Identity, to: &mut BytesMut) {
     to.put_u64_le(identity.store.0);
     to.put_u8(u8::from(identity.cluster.is_some()));
@@ -303,16 +329,15 @@ pub(super) fn put_identity(identity: &Identity, to: &mut BytesMut) {
 }
 
 /// Decodes an identity, or returns `None` if it is truncated. An earlier release does not send `life`, which is then 0.
-pub(super) fn read_identity(mut body: &[u8]) -> Option<Identity> {
+pub(super) fn read_identity(body: &mut &[u8]) -> Option<Identity> {
     let store = StoreId(body.try_get_u64_le().ok()?);
     let has_cluster = body.try_get_u8().ok()? == 1;
     let cluster = body.try_get_u128_le().ok()?;
     let empty = body.try_get_u8().ok()? == 1;
     let map_version = body.try_get_u64_le().ok()?;
     let name_bytes = body.try_get_u16_le().ok()?;
-    let (name, mut rest) = body.split_at_checked(usize::from(name_bytes))?;
-    let name = printable(name);
-    let life = rest.try_get_u64_le().unwrap_or_default();
+    let name = printable(body.split_off(..usize::from(name_bytes))?);
+    let life = body.try_get_u64_le().unwrap_or_default();
     Some(Identity { store, name, cluster: has_cluster.then_some(cluster), empty, map_version, life })
 }
 
@@ -401,7 +426,7 @@ pub fn decode_handshake(bytes: &[u8]) -> Result<(), String> {
     if let Some(greeting) = bytes.first_chunk() {
         let _ = (Greeting::decode(greeting), Answer::decode(greeting));
     }
-    let _ = read_identity(bytes);
+    let _ = read_identity(&mut &*bytes);
 
     let mut rest = bytes;
     while let Some(length) = Record::length(rest)? {

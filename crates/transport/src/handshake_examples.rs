@@ -12,7 +12,15 @@ pub(super) fn identity(store: u64, cluster: Option<u128>) -> Identity {
 
 pub(super) fn hello() -> Hello {
     let identity = identity(7, Some(9));
-    Hello { identity, purpose: Purpose::Data(3), session: 77, lanes: 4, secret: true, nonce: [5; 32] }
+    Hello {
+        identity,
+        purpose: Purpose::Data(3),
+        session: 77,
+        lanes: 4,
+        knows_bulk: true,
+        secret: true,
+        nonce: [5; 32],
+    }
 }
 
 pub(super) fn records() -> [Record; 3] {

@@ -9,7 +9,7 @@ fn handshake_messages_round_trip() {
         assert_eq!(Record::length(&bytes[..4]), Ok(Some(bytes.len())));
         assert_eq!(Record::decode(&bytes), Ok(record));
     }
-    for purpose in [Purpose::Control, Purpose::Data(0), Purpose::Data(255), Purpose::Ask] {
+    for purpose in [Purpose::Control, Purpose::Data(0), Purpose::Data(255), Purpose::Ask, Purpose::Bulk] {
         let greeting = Greeting::new(purpose, true);
         assert_eq!(Greeting::decode(&greeting.encode()), Ok(greeting));
     }

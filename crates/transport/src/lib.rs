@@ -1,5 +1,5 @@
 //! Sessions between nodes: framed messages over TCP, or TLS if configured. Each pair of nodes has one control
-//! connection and several data lanes.
+//! connection, several data lanes, and a bulk connection for transfers between replicas.
 //!
 //! This crate implements the format described in `docs/internals/formats/peer.md`. Control lanes run on a dedicated
 //! thread, so that neither a busy shard nor a slow disk makes a node appear dead.

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-/// A session with one peer: a control connection, and the data connections (lanes) that belong to it.
+/// A session with one peer: a control connection, and the data and bulk connections that belong to it.
 pub(super) struct Session {
     pub(super) peer: StoreId,
     /// The session number, chosen by the dialling side. Data connections use it to identify their session.
@@ -21,7 +21,23 @@ pub(super) struct Session {
     pub(super) dialler: StoreId,
     pub(super) control: Arc<Link>,
     pub(super) identity: Mutex<Identity>,
+    pub(super) lanes: SessionLanes,
+    /// The data connections in the order of their numbers, and then the bulk connection.
     data: Mutex<Vec<Option<Arc<Link>>>>,
+}
+
+/// The connections that a session has besides its control connection.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SessionLanes {
+    /// The number of data connections, at least one.
+    pub(super) data: u8,
+    pub(super) has_bulk: bool,
+}
+
+impl SessionLanes {
+    pub(super) fn iter(self) -> impl Iterator<Item = Lane> {
+        (0..self.data).map(Lane::Data).chain(self.has_bulk.then_some(Lane::Bulk))
+    }
 }
 
 impl Session {
@@ -29,35 +45,30 @@ impl Session {
         identity: Identity,
         number: u64,
         dialler: StoreId,
-        lanes: u8,
+        lanes: SessionLanes,
         control: Arc<Link>,
     ) -> Arc<Session> {
-        let data = Mutex::new(vec![None; usize::from(lanes.max(1))]);
+        let data = Mutex::new(vec![None; lanes.iter().count()]);
         Arc::new(Session {
             peer: identity.store,
             number,
             dialler,
             control,
             identity: Mutex::new(identity),
+            lanes,
             data,
         })
     }
 
-    pub(super) fn lanes(&self) -> u8 {
-        u8::try_from(self.data.lock().len()).unwrap_or(u8::MAX)
-    }
-
-    /// Returns the send queue of a connection, or `None` if that data connection is down. Lane numbers wrap around at the
-    /// session's number of lanes.
+    /// Returns the send queue of a connection, or `None` if that connection is down. Lane numbers wrap around at the
+    /// session's number of lanes. A peer without a bulk connection gets that traffic on the control connection.
     fn link(&self, lane: Lane) -> Option<Arc<Link>> {
-        match lane {
-            Lane::Control => Some(Arc::clone(&self.control)),
-            Lane::Data(lane) => {
-                let data = self.data.lock();
-                let lane = usize::from(lane).checked_rem(data.len())?;
-                data.get(lane)?.clone()
-            }
-        }
+        let position = match lane {
+            Lane::Data(number) => number.checked_rem(self.lanes.data)?,
+            Lane::Bulk if self.lanes.has_bulk => self.lanes.data,
+            Lane::Bulk | Lane::Control => return Some(Arc::clone(&self.control)),
+        };
+        self.data.lock().get(usize::from(position))?.clone()
     }
 
     fn is_whole(&self) -> bool {
@@ -246,14 +257,15 @@ impl Peers {
         Ok(())
     }
 
-    /// Attaches a data connection (lane) to its session with `peer`.
+    /// Attaches a data or bulk connection to its session with `peer`.
     pub(super) fn attach(&self, peer: StoreId, session: u64, link: &Arc<Link>) -> Result<(), String> {
         let current = self.session(peer).filter(|current| current.number == session);
         let current = current.ok_or("there is no such session")?;
-        let Lane::Data(lane) = link.lane else { return Err("it is not a data lane".into()) };
+        let position = current.lanes.iter().position(|lane| lane == link.lane);
 
         let mut data = current.data.lock();
-        let slot = data.get_mut(usize::from(lane)).ok_or("the session has no such lane")?;
+        let slot =
+            position.and_then(|position| data.get_mut(position)).ok_or("the session has no such lane")?;
         let previous = slot.replace(Arc::clone(link));
         drop(data);
 
@@ -284,7 +296,7 @@ impl Peers {
         self.changed.notify_one();
     }
 
-    /// Removes a data connection (lane) that has ended from its session with `peer`.
+    /// Removes a data or bulk connection that has ended from its session with `peer`.
     pub(super) fn detach(&self, peer: StoreId, link: &Arc<Link>, reason: &str) {
         link.close(reason);
         let Some(session) = self.session(peer) else { return };

@@ -159,7 +159,7 @@ impl Link {
             }
             self.wake.notified().await;
             // Let the thread's other tasks add their frames to the same write. Control frames are not delayed.
-            if self.lane != Lane::Control {
+            if matches!(self.lane, Lane::Data(_)) {
                 gather(|| self.queued_bytes()).await;
             }
         }

@@ -7,9 +7,9 @@ use crate::connect::{
     DialRequest, Established, IncomingConnection, SessionRules, UNREACHABLE, accept, dial, read_greeting,
 };
 use crate::connection::{Connection, Io, PingSettings};
-use crate::handshake::{Greeting, Purpose, judge, put_identity, read_identity};
+use crate::handshake::{Greeting, Hello, Purpose, judge, put_identity, read_identity};
 use crate::one_shot;
-use crate::peers::{Peers, Reachability, Session};
+use crate::peers::{Peers, Reachability, Session, SessionLanes};
 use crate::send_queue::{Link, LinkLimits};
 use crate::tls::Tls;
 use crate::types::{Handler, Identity, TransportSettings};
@@ -30,6 +30,10 @@ const UNAUTHENTICATED_MAX: usize = 256;
 
 /// The maximum number of warnings remembered in order to log each only once.
 const WARNINGS_MAX: usize = 256;
+
+/// A bulk connection may be unused for months. Pings keep a firewall from dropping it, or reveal that one has.
+const BULK_PING_EVERY: Duration = Duration::from_secs(5);
+const BULK_SILENCE_MAX: Duration = Duration::from_secs(30);
 
 pub(super) struct Sessions {
     pub(super) settings: TransportSettings,
@@ -85,9 +89,12 @@ impl Sessions {
         self.identity.read().store
     }
 
-    /// Returns the runtime of the thread that runs the data connections numbered `lane`.
-    fn thread_of(&self, lane: u8) -> &Handle {
-        let thread = usize::from(lane).checked_rem(self.data.len()).and_then(|thread| self.data.get(thread));
+    /// Returns the runtime of the thread that runs the connections of `lane`. Bulk connections stay off the threads that
+    /// serve clients.
+    fn thread_of(&self, lane: Lane) -> &Handle {
+        let Lane::Data(number) = lane else { return &self.control };
+        let thread =
+            usize::from(number).checked_rem(self.data.len()).and_then(|thread| self.data.get(thread));
         thread.unwrap_or(&self.control)
     }
 
@@ -95,6 +102,7 @@ impl Sessions {
         SessionRules {
             identity: self.identity.read().clone(),
             lanes: self.settings.lanes.max(1),
+            knows_bulk: true,
             secret: self.settings.secret.as_ref(),
             previous_secret: self.settings.previous_secret.as_ref().map(Option::as_ref),
             is_tls_optional: self.settings.is_tls_optional,
@@ -216,29 +224,36 @@ impl Sessions {
         let rules = self.rules();
         let Established { io, hello } = self.with_connect_timeout(dial(&rules, address, request)).await?;
 
-        let session = self.session(hello.identity, number, self.me(), hello.lanes);
+        let session = self.session(&hello, number, self.me());
         self.peers.begin(&session)?;
 
-        for lane in 0..session.lanes() {
+        for lane in session.lanes.iter() {
             let keep = Arc::clone(self).keep_lane(Arc::clone(&session), lane, address.to_owned());
             self.thread_of(lane).spawn(keep);
         }
         Ok((session, io))
     }
 
-    fn session(&self, identity: Identity, number: u64, dialler: StoreId, lanes: u8) -> Arc<Session> {
+    /// Creates a session with the peer that has sent `hello`.
+    fn session(&self, hello: &Hello, number: u64, dialler: StoreId) -> Arc<Session> {
+        let identity = hello.identity.clone();
+        let data = hello.lanes.min(self.settings.lanes).max(1);
+        let lanes = SessionLanes { data, has_bulk: hello.knows_bulk };
+
         let control = Link::new(Lane::Control, self.bounds(), self.peers.counts(identity.store));
-        Session::new(identity, number, dialler, lanes.min(self.settings.lanes), control)
+        Session::new(identity, number, dialler, lanes, control)
     }
 
-    /// Maintains one data connection (lane) of a session that this node dialled, reconnecting as needed.
-    async fn keep_lane(self: Arc<Self>, session: Arc<Session>, lane: u8, address: String) {
-        let mut backoff = self.backoff(session.peer, u64::from(lane) + 1);
-        let about = format!("{} at {address}, lane {lane}", self.peers.name(session.peer));
+    /// Maintains a data or bulk connection of a session that this node dialled, reconnecting as needed.
+    async fn keep_lane(self: Arc<Self>, session: Arc<Session>, lane: Lane, address: String) {
+        let number = if let Lane::Data(number) = lane { number } else { session.lanes.data };
+        let mut backoff = self.backoff(session.peer, u64::from(number) + 1);
+        let about = format!("{} at {address}, {}", self.peers.name(session.peer), lane_name(lane));
+
         let keep = async {
             loop {
                 let request = DialRequest {
-                    purpose: Purpose::Data(lane),
+                    purpose: Purpose::of_lane(lane),
                     session: session.number,
                     expected: Some(session.peer),
                 };
@@ -281,24 +296,27 @@ impl Sessions {
         tracing::info!(event = "peer_lost", peer = name, "session with {name} ended: {}", end_guard.reason);
     }
 
-    /// Runs one data connection (lane) of a session with `peer` until it ends.
-    async fn run_lane(&self, peer: StoreId, session: u64, lane: u8, io: Box<dyn Io>) {
-        let link = Link::new(Lane::Data(lane), self.bounds(), self.peers.counts(peer));
+    /// Runs a data or bulk connection of a session with `peer` until it ends.
+    async fn run_lane(&self, peer: StoreId, session: u64, lane: Lane, io: Box<dyn Io>) {
+        let link = Link::new(lane, self.bounds(), self.peers.counts(peer));
         if let Err(reason) = self.peers.attach(peer, session, &link) {
-            return self.log_warning(&format!("{}, lane {lane}", self.peers.name(peer)), &reason);
+            return self.log_warning(&format!("{}, {}", self.peers.name(peer), lane_name(lane)), &reason);
         }
 
         let on_end = |reason: &str| self.peers.detach(peer, &link, reason);
         let mut end_guard = ConnectionEndGuard { on_end, reason: "closed by this node".to_owned() };
         let no_identity = Arc::new(|_: &[u8]| Err("received an identity on a data lane".to_owned()));
         let connection = Connection::new(peer, Arc::clone(&link), Arc::clone(&self.handler), no_identity);
-        end_guard.reason = connection.run(io, None).await;
+
+        let bulk_pings =
+            PingSettings { ping_every: BULK_PING_EVERY, silence_max: BULK_SILENCE_MAX, begun: self.begun };
+        end_guard.reason = connection.run(io, (lane == Lane::Bulk).then_some(bulk_pings)).await;
     }
 
     /// Stores the changed identity that a session's peer has sent. Fails if it is malformed, has another store id, or
     /// belongs to another cluster.
-    fn receive_identity(&self, session: &Session, body: &[u8]) -> Result<(), String> {
-        let identity = read_identity(body).ok_or("it sent a malformed identity")?;
+    fn receive_identity(&self, session: &Session, mut body: &[u8]) -> Result<(), String> {
+        let identity = read_identity(&mut body).ok_or("it sent a malformed identity")?;
 
         if identity.store != session.peer {
             return Err("it sent an identity with a different store id".into());
@@ -352,7 +370,7 @@ impl Sessions {
 
         let rules = self.rules();
         let (Greeting { purpose, .. }, _) = greeting;
-        if let Purpose::Data(lane) = purpose {
+        if let Some(lane) = purpose.joining_lane() {
             let stream = stream.into_std().map_err(|error| error.to_string())?;
             let sessions = Arc::clone(&self);
             let about = about.to_owned();
@@ -372,7 +390,7 @@ impl Sessions {
 
         let hello = &guest.hello;
         let dialler = hello.identity.store;
-        let session = self.session(hello.identity.clone(), hello.session, dialler, hello.lanes);
+        let session = self.session(hello, hello.session, dialler);
         if let Err(reason) = self.peers.begin(&session) {
             return Err(guest.refuse(reason).await);
         }
@@ -386,13 +404,13 @@ impl Sessions {
         Ok(())
     }
 
-    /// Completes the handshake of an incoming data connection on the thread of its lane, and runs it until it ends.
+    /// Completes the handshake of an incoming data or bulk connection on the thread of its lane, and runs it until it ends.
     /// Refuses it unless it belongs to the current session with its peer.
     async fn accept_lane(
         &self,
         stream: std::net::TcpStream,
         greeting: (Greeting, [u8; crate::handshake::GREETING_BYTES]),
-        lane: u8,
+        lane: Lane,
         permit: tokio::sync::OwnedSemaphorePermit,
     ) -> Result<(), String> {
         let stream = TcpStream::from_std(stream).map_err(|error| error.to_string())?;
@@ -415,5 +433,13 @@ impl Sessions {
         let TransportSettings { backoff_first, backoff_max, seed, .. } = self.settings;
         let first = backoff_first.max(Duration::from_millis(1));
         Backoff::new(first, backoff_max.max(first), seed ^ peer.0.rotate_left(17) ^ salt)
+    }
+}
+
+fn lane_name(lane: Lane) -> String {
+    match lane {
+        Lane::Control => "control connection".to_owned(),
+        Lane::Data(number) => format!("lane {number}"),
+        Lane::Bulk => "bulk connection".to_owned(),
     }
 }

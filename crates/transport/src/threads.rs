@@ -1,4 +1,4 @@
-//! The threads of a transport: one for the control lanes, and one or more for the data lanes.
+//! The threads of a transport: one for the control and bulk connections, and one or more for the data lanes.
 //!
 //! A server may serve its clients on the data lanes' threads. A forwarded command, or an item sent to the
 //! followers, then uses the lane of the current thread and the response arrives on the same thread, so no

@@ -10,6 +10,7 @@ use kvorum_replica::{Done, Send, wire};
 use kvorum_sync::{Lane, Message, StoreId, Token};
 use kvorum_transport::{Channel, gather, own_lane};
 use std::cell::RefCell;
+use std::mem::discriminant;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
@@ -208,16 +209,15 @@ impl Outbound {
             (Lane::Control, Message::Ping { .. } | Message::Pong { .. }) if self.with_data => {
                 with_data(shard)
             }
-            (Lane::Control, _) => Lane::Control,
-            (lane, _) => own_lane().unwrap_or(lane),
+            (Lane::Data(_), _) => own_lane().unwrap_or(send.lane),
+            (Lane::Control | Lane::Bulk, _) => send.lane,
         }
     }
 
     /// Returns the index of the frame for a node, creating it if needed. All data that a batch sends to one
     /// node uses the lane of the first message.
     fn frame(&mut self, to: StoreId, lane: Lane) -> usize {
-        let is_data = |lane: Lane| lane != Lane::Control;
-        let fits = |frame: &Frame| frame.to == to && is_data(frame.lane) == is_data(lane);
+        let fits = |frame: &Frame| frame.to == to && discriminant(&frame.lane) == discriminant(&lane);
         if let Some(index) = self.frames.iter().position(fits) {
             return index;
         }

@@ -4,7 +4,7 @@ use kvorum_testkit::until;
 #[test]
 fn messages_of_a_lane_keep_their_order() {
     let nodes = connected_nodes(&[1, 2, 3]);
-    let lanes = [Lane::Control, Lane::Data(0), Lane::Data(1)];
+    let lanes = [Lane::Control, Lane::Data(0), Lane::Data(1), Lane::Bulk];
     let numbers = 0..2000_u32;
     std::thread::scope(|scope| {
         for from in &nodes {

@@ -102,6 +102,24 @@ fn a_truncated_frame_is_never_delivered() {
 }
 
 #[test]
+fn a_peer_without_a_bulk_connection_gets_its_messages_on_the_control_connection() {
+    let node = Node::start(1);
+    run(async {
+        let mut control = shake(&node, Purpose::Control).await;
+        let _lanes = [shake(&node, Purpose::Data(0)).await, shake(&node, Purpose::Data(1)).await];
+        node.sees(&Event::Reachable(StoreId(9), true));
+        node.transport.send(StoreId(9), Lane::Bulk, Channel::Shard, "a piece".into()).unwrap();
+
+        let mut received = Vec::new();
+        let wanted = frame(b"a piece");
+        while !received.windows(wanted.len()).any(|bytes| bytes == wanted) {
+            let count = control.read_buf(&mut received).await.unwrap();
+            assert_ne!(count, 0, "the session has ended without the message");
+        }
+    });
+}
+
+#[test]
 fn a_silent_session_times_out() {
     let impatient = TransportSettings { silence_max: Duration::from_millis(100), ..settings() };
     let node = Node::with(identity(1), impatient, "127.0.0.1:0");

@@ -148,6 +148,7 @@ pub(crate) const FAULTS: &[Fault] = faults! {
     "damaged-leader" Finale [OUTAGE], repairs::damaged_leader, "Damages a table of the only node that is not drained.";
     "flips-everywhere" Finale [OUTAGE], repairs::flips_everywhere, "Damages a different shard on each node.";
     "interrupted-transfer" Finale [OUTAGE], transfers::interrupted, "Breaks the links of an emptied node more often than a transfer takes.";
+    "narrow-transfer" Finale [OUTAGE], transfers::narrow, "Empties a node behind a narrow link, whose heartbeats must still arrive.";
     "abandoned-backup" Exclusive [OUTAGE], backups::abandoned, "Loses the coordinator of a backup. The next backup must succeed soon.";
     "isolated-founder" Finale [OUTAGE, SECOND_CLUSTER], second_cluster::isolated_founder, "Lets an emptied node found a cluster and accept writes before the others reach it.";
     "clocks-ahead" Finale [OUTAGE], clocks::all_ahead, "Sets all clocks far ahead, and corrects them.";
