@@ -51,7 +51,8 @@ struct State {
 struct Queue {
     kind: WaitKind,
     waiting: BTreeMap<u64, Arc<Waiter>>,
-    /// Whether the latest attempt at the head of the queue has got a reply, so that the key may have more elements.
+    /// Whether the key may have elements: the latest attempt at the head of the queue has got a reply, or a client behind it
+    /// has seen some. The head is then awake, and clears this when it gets nothing.
     is_advancing: bool,
 }
 
@@ -161,8 +162,9 @@ impl WaitQueues {
         for awaited_key in &waiter.keys {
             // The caller goes on serving the queue of `key`. A write to another key may have been meant for this
             // client, so the next one there must try instead.
-            let wakes_next = is_signalled && awaited_key != key;
-            state.leave(kind, awaited_key, ticket, wakes_next);
+            let passes_signal_on = is_signalled && awaited_key != key;
+            let is_advancing = state.queue(kind, awaited_key).is_some_and(|queue| queue.is_advancing);
+            state.leave(kind, awaited_key, ticket, passes_signal_on || is_advancing);
         }
     }
 
@@ -331,6 +333,18 @@ impl QueueMembership {
         }
     }
 
+    /// Records that the key with this index has elements, for which the clients ahead of this one come first.
+    fn note_elements(&self, key_index: usize) {
+        let mut state = self.queues.state.lock();
+        if let Some(key) = self.waiter.keys.get(key_index)
+            && let Some(queue) = state.queue_mut(&self.kind, key)
+            && !queue.is_advancing
+        {
+            queue.is_advancing = true;
+            queue.wake();
+        }
+    }
+
     fn set_advancing(&self, turns: &[bool], is_advancing: bool) {
         let mut state = self.queues.state.lock();
         for (key, &is_turn) in self.waiter.keys.iter().zip(turns) {
@@ -341,8 +355,12 @@ impl QueueMembership {
     }
 
     /// Counts the client as blocked, after it has got nothing from the keys for which it had its [`turns`](Self::turns).
-    pub(crate) fn block(&mut self, turns: &[bool]) {
+    /// `filled_keys` are the indexes of the other keys in which it has seen elements.
+    pub(crate) fn block(&mut self, turns: &[bool], filled_keys: impl Iterator<Item = usize>) {
         self.set_advancing(turns, false);
+        for key_index in filled_keys {
+            self.note_elements(key_index);
+        }
 
         if !self.is_blocked {
             self.is_blocked = true;

@@ -108,6 +108,8 @@ pub(super) struct RetryState {
     is_unprompted: bool,
     /// Since when a pop has passed over its later keys, to wait for its turn at an earlier one that has elements.
     yields_since: Option<Instant>,
+    /// The indexes of the keys in which the latest attempt has seen elements, but did not have its turn.
+    filled_keys: Vec<usize>,
     /// The time until which a new blocking command ignores that its client has closed the connection (see
     /// [`HALF_CLOSE_GRACE`]); `None` once every key has been tried.
     grace_until: Option<Instant>,
@@ -241,6 +243,7 @@ impl Pipeline {
             refusal: None,
             is_unprompted: false,
             yields_since: None,
+            filled_keys: Vec::new(),
             grace_until,
         }
     }
@@ -329,7 +332,7 @@ impl Pipeline {
                 }
             }
 
-            membership.block(&turns);
+            membership.block(&turns, tries.filled_keys.drain(..));
             client.progress.activity.rest();
             let event = self.until_event(&membership, until, paused_until, &mut tries, wire).await;
             if matches!(event, Event::Gone) {
@@ -475,8 +478,13 @@ impl Pipeline {
             if is_first && is_wrong_type(&length) {
                 return Ok(Some(Outcome::Reply(length)));
             }
+
             // The clients that are ahead are served first, and may leave elements for this one.
-            if has_priority && matches!(length, Reply::Integer(1..)) && tries.may_yield(until) {
+            let has_elements = is_pop && matches!(length, Reply::Integer(1..));
+            if has_elements {
+                tries.filled_keys.push(key_index);
+            }
+            if has_elements && has_priority && tries.may_yield(until) {
                 tries.pause = Some(PAUSE);
                 return Ok(None);
             }
