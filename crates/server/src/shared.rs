@@ -446,8 +446,13 @@ impl Host for Shared {
 
         for kind in self.wait_queues.kinds(key) {
             while let Some((ticket, claim)) = self.wait_queues.claim(key, &kind, generation) {
-                if claim.execute(|| self.wait_queues.served(&kind, key, ticket)) == ClaimOutcome::No {
-                    break;
+                match claim.execute(|| self.wait_queues.served(&kind, key, ticket)) {
+                    ClaimOutcome::Yes | ClaimOutcome::Again => {}
+                    ClaimOutcome::Empty => {
+                        self.wait_queues.note_empty(&kind, key);
+                        break;
+                    }
+                    ClaimOutcome::No => break,
                 }
             }
         }

@@ -52,7 +52,7 @@ struct Queue {
     kind: WaitKind,
     waiting: BTreeMap<u64, Arc<Waiter>>,
     /// Whether the key may have elements: the latest attempt at the head of the queue has got a reply, or a client behind it
-    /// has seen some. The head is then awake, and clears this when it gets nothing.
+    /// has seen some. The head's command is then retried, and this is cleared when it gets nothing.
     is_advancing: bool,
 }
 
@@ -165,6 +165,13 @@ impl WaitQueues {
             let passes_signal_on = is_signalled && awaited_key != key;
             let is_advancing = state.queue(kind, awaited_key).is_some_and(|queue| queue.is_advancing);
             state.leave(kind, awaited_key, ticket, passes_signal_on || is_advancing);
+        }
+    }
+
+    /// Records that an attempt on behalf of the first client of a queue has got nothing, so that its clients can time out.
+    pub(crate) fn note_empty(&self, kind: &WaitKind, key: &Bytes) {
+        if let Some(queue) = self.state.lock().queue_mut(kind, key) {
+            queue.is_advancing = false;
         }
     }
 

@@ -205,7 +205,9 @@ pub(crate) struct Claim {
 pub(crate) enum ClaimOutcome {
     /// The client received elements.
     Yes,
-    /// The client received nothing.
+    /// The client received nothing, because its keys are empty.
+    Empty,
+    /// The client received nothing for another reason. It retries by itself, unless it has left.
     No,
     /// The client received nothing, but one of its keys was written in the meantime.
     Again,
@@ -245,7 +247,7 @@ impl Claim {
         if is_wanted {
             self.waiter.woken.notify_one();
         }
-        if is_signalled { ClaimOutcome::Again } else { ClaimOutcome::No }
+        if is_signalled { ClaimOutcome::Again } else { ClaimOutcome::Empty }
     }
 
     /// Leaves the reply for the client and wakes it, or puts the elements back if it is no longer blocked.
@@ -335,6 +337,21 @@ mod tests {
         assert_eq!(call(&shared, "LLEN k"), Reply::Integer(0), "the first client has it");
         drop(first);
         assert_eq!(taken(&second).await, popped("1"));
+    }
+
+    /// Regression test: the queue counted as advancing, which delays timeouts, until the next client's periodic retry.
+    #[tokio::test]
+    async fn a_queue_stops_advancing_when_the_pushing_connection_has_emptied_its_key() {
+        let folder = tempfile::tempdir().unwrap();
+        let shared = Arc::new(Shared::in_directory(folder.path()));
+        let first = wait(&shared, "BLPOP k 0");
+        let second = wait(&shared, "BLPOP k 0");
+        first.note_served();
+
+        call(&shared, "RPUSH k 1");
+        shared.wake_waiting(&Publication::written(b"k", "0"));
+        assert_eq!(taken(&first).await, popped("1"));
+        assert!(!second.is_advancing());
     }
 
     #[tokio::test]
