@@ -103,12 +103,18 @@ impl Control {
     /// Whether this node reaches a majority, and no node that it hears has announced a newer map.
     pub fn has_current_map(&self) -> bool {
         let map = self.map();
+        map.is_founded() && self.announced_map_version().is_some_and(|newest| newest <= map.version)
+    }
+
+    /// Returns the newest version of the map that the nodes which this one hears have announced, or `None` unless it
+    /// reaches a majority.
+    pub fn announced_map_version(&self) -> Option<u64> {
         let now = self.0.now();
         let newest = {
             let detector = self.0.detector.lock();
             detector.heard(now).into_iter().map(|store| detector.liveness(store, now).map_version).max()
         };
-        map.is_founded() && newest.is_none_or(|newest| newest <= map.version) && self.reaches_majority()
+        self.reaches_majority().then(|| newest.unwrap_or_default())
     }
 
     /// Returns the nodes whose heartbeats reach this node, or reach a node that it hears.

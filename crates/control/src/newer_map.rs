@@ -14,7 +14,10 @@ use tokio::sync::watch;
 /// How long this node waits for the Raft log to deliver a newer map, before it fetches the map from another
 /// node.
 const LOG_DELAY_MAX: Duration = Duration::from_millis(400);
-const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A large map takes long on a narrow link, and a second request would only queue another copy ahead of the heartbeats. The
+/// call fails sooner if the other node falls silent, because that ends the session.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Publishes a map unless a newer one is known.
 pub(crate) fn publish(maps: &watch::Sender<Arc<Map>>, map: &Map) {

@@ -51,6 +51,16 @@ impl Node {
         self.control().is_none_or(|control| control.has_current_map() && !control.is_diverged())
     }
 
+    /// Returns the version of the cluster map that has every change to users so far, or `None` if this node cannot know it.
+    pub fn announced_map_version(&self) -> Option<u64> {
+        self.control().filter(|control| !control.is_diverged())?.announced_map_version()
+    }
+
+    /// Returns whether this node has received this version of the cluster map, or a later one.
+    pub fn has_map_version(&self, version: u64) -> bool {
+        self.control().is_some_and(|control| control.map().version >= version)
+    }
+
     /// Returns whether changes to users reach this node: it has no cluster, or it reaches a majority.
     pub fn reaches_majority(&self) -> bool {
         self.control().is_none_or(|control| control.reaches_majority() && !control.is_diverged())

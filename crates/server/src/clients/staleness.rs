@@ -1,7 +1,7 @@
 //! Watches whether changes to users reach this node.
 //!
-//! A node that is cut off from its cluster cannot know whether a user has been deleted or has lost rights.
-//! After a while it stops serving all users but `default`, until it reaches a majority again.
+//! A node that is cut off from its cluster, or that the cluster map does not reach, cannot know whether a user has been
+//! deleted or has lost rights. After a while it stops serving all users but `default`, until it has caught up.
 
 use super::renewal::reload_users;
 use crate::acl::trust::POLL_EVERY;
@@ -10,7 +10,7 @@ use crate::shared::Shared;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// How long a node may be cut off from its cluster before it refuses all users but `default`.
 const ISOLATED_MAX: Duration = Duration::from_secs(10);
@@ -29,8 +29,14 @@ const CATCH_UP_WITHIN: Duration = Duration::from_secs(2);
 /// sent in the meantime.
 const BACKLOG_READ_WITHIN: Duration = Duration::from_millis(500);
 
-/// Periodically checks whether this node's copy of the users is current, until the server stops. A node that has been
-/// cut off from its cluster for `ISOLATED_MAX` is marked stale, and then refuses all users but `default`. Returns at
+/// A version of the cluster map that this node did not have yet when it was the newest one.
+struct AwaitedMap {
+    version: u64,
+    announced_at: Instant,
+}
+
+/// Periodically checks whether this node's copy of the users is current, until the server stops. A node whose copy may
+/// be older than `ISOLATED_MAX` is marked stale, and then refuses all users but `default`. Returns at
 /// once without a cluster.
 pub(crate) async fn watch(shared: Arc<Shared>) {
     let node = &shared.node;
@@ -46,6 +52,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
     }
 
     let mut current_at = time::now();
+    let mut awaited: Option<AwaitedMap> = None;
     loop {
         let has_lapsed = !trust.holds();
         if has_lapsed {
@@ -55,10 +62,16 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
             }
         }
 
-        // A node that was refusing users serves them again only once it has caught up with the changes to
-        // them.
-        if node.has_current_users() || (!has_lapsed && node.reaches_majority() && !is_stale(current_at)) {
+        // While the map keeps changing, a node may be slightly behind at every check. Its users are then as recent as the
+        // announcement of the last version that it has received.
+        if let Some(received) = awaited.take_if(|awaited| node.has_map_version(awaited.version)) {
+            current_at = current_at.max(received.announced_at);
+        }
+        if node.has_current_users() {
             current_at = time::now();
+        } else if awaited.is_none() && !has_lapsed {
+            let announced_at = time::now();
+            awaited = node.announced_map_version().map(|version| AwaitedMap { version, announced_at });
         }
 
         reload_users(&shared);
@@ -77,6 +90,6 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
     }
 }
 
-fn is_stale(current_at: tokio::time::Instant) -> bool {
+fn is_stale(current_at: Instant) -> bool {
     current_at.elapsed() >= ISOLATED_MAX
 }
