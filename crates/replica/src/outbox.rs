@@ -42,6 +42,11 @@ pub enum ReplicaInput {
         /// Whether this node now has a connection to the other node.
         reachable: bool,
     },
+    /// See [`kvorum_sync::Input::PieceArriving`].
+    PieceArriving {
+        /// The node that is sending the piece.
+        from: StoreId,
+    },
     /// A read is to be served by this follower, if possible.
     FollowerRead {
         /// The caller's token for the read.

@@ -125,6 +125,9 @@ impl ShardReplica {
                 self.large_items.forget(store);
                 self.feed(now, Input::Peer { store, reachable }, Attachment::Nothing, out);
             }
+            ReplicaInput::PieceArriving { from } => {
+                self.feed(now, Input::PieceArriving { from }, Attachment::Nothing, out);
+            }
             ReplicaInput::FollowerRead { token, what, labelled } => {
                 self.feed(now, Input::FollowerRead { token, what, labelled }, Attachment::Nothing, out);
             }

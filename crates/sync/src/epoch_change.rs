@@ -1,6 +1,7 @@
 //! Epoch changes (nominations, promises and adoption), and catch-up transfers within an epoch.
 
 use crate::adoption::{AdoptionProgress, adopted_message};
+use crate::core::Core;
 use crate::effect::{Ask, Effect, Effects};
 use crate::membership::Membership;
 use crate::message::{Adopt, Gather, Message, Piece, Want};
@@ -304,11 +305,24 @@ impl Replica {
         }
     }
 
-    pub(crate) fn preparing(&mut self, transfer: TransferId) {
+    /// Returns all transfers that this replica receives, and the state that they need.
+    fn incoming_transfers(&mut self) -> (impl Iterator<Item = &mut Incoming>, &Core) {
         let adopting = self.adopting.iter_mut().flat_map(|adopting| &mut adopting.incoming);
-        let mut transfers = adopting.chain(self.catch_up.iter_mut().map(|catch_up| &mut catch_up.incoming));
+        let catch_up = self.catch_up.iter_mut().map(|catch_up| &mut catch_up.incoming);
+        (adopting.chain(catch_up), &self.core)
+    }
+
+    pub(crate) fn preparing(&mut self, transfer: TransferId) {
+        let (mut transfers, core) = self.incoming_transfers();
         if let Some(incoming) = transfers.find(|incoming| incoming.id == transfer) {
-            incoming.preparing(&self.core);
+            incoming.preparing(core);
+        }
+    }
+
+    pub(crate) fn piece_arriving(&mut self, from: StoreId) {
+        let (transfers, _) = self.incoming_transfers();
+        for incoming in transfers {
+            incoming.piece_arriving(from);
         }
     }
 

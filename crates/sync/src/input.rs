@@ -99,6 +99,12 @@ pub enum Input {
         /// The id of the outgoing data transfer for which a piece could not be read.
         transfer: TransferId,
     },
+    /// A piece of some transfer, possibly of another group, is arriving from a node at this moment. The pieces that this
+    /// replica awaits from that node are then probably queued behind it, and not lost. This holds for the next tick only.
+    PieceArriving {
+        /// The node that is sending the piece.
+        from: StoreId,
+    },
     /// The piece of an incoming data transfer that [`crate::Effect::Ingest`] asked to store is durable or, if
     /// it was only to be buffered (staged), is in the staging buffer.
     Ingested {

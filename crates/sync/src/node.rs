@@ -128,6 +128,7 @@ impl Replica {
                 self.core.floor = self.core.floor.max(floor);
                 self.core.gc_floor = self.core.gc_floor.max(gc_floor);
             }
+            Input::PieceArriving { from } => self.piece_arriving(from),
             Input::Ingested { transfer, number } => self.ingested(now, transfer, number, out),
             Input::StepDown(why) => self.step_down(now, why, out),
             input @ (Input::PieceRead { .. } | Input::PieceFailed { .. }) => {

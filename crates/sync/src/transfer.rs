@@ -36,6 +36,10 @@ const PAUSE_BACKOFF_MAX: u32 = 2;
 /// The source of files waits ten times as long, which allows these further doublings.
 const SLOWNESS_MAX: u32 = 2;
 
+/// The number of pauses for which a receiver assumes that its piece is queued on a busy link. The piece may have been lost
+/// all the same, while other transfers keep the link busy. The number doubles each time that it is used up.
+const QUEUED_PAUSES: u32 = 100;
+
 /// Returns the further attempts that a transfer of files gets after `pieces` pieces, for up to half a minute. Another
 /// source has other files and would start from zero, so the more has arrived, the longer it pays to wait.
 fn earned_tries(transfer_kind: TransferKind, pieces: u64) -> u32 {
@@ -64,6 +68,7 @@ pub(crate) struct Incoming {
     /// The further doublings of the pause between requests. A piece of a file that arrives twice was only slow, and more
     /// repetitions would fill the link with duplicates.
     slowness: u32,
+    link: SourceLink,
     /// Whether every source replica was tried for this transfer without success. They may still be able to
     /// serve a transfer up to a later op id.
     pub(crate) exhausted: bool,
@@ -72,6 +77,32 @@ pub(crate) struct Incoming {
     pub(crate) items: Vec<OpId>,
     pub(crate) confirmed: Vec<OpId>,
     pub(crate) transfer_kind: TransferKind,
+}
+
+/// What a receiver knows about the link from its source. Asking again for pieces that are only queued on a narrow link
+/// would fill that link with duplicates, and delay the next pieces even more.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct SourceLink {
+    /// Whether a piece of any transfer is arriving at the current tick.
+    is_busy: bool,
+    /// Whether the source has yet to be asked for this transfer, so that nothing can be queued for it.
+    is_unasked: bool,
+    /// The number of pauses that have ended with a busy link since the last piece or request.
+    pauses: u32,
+    /// The number of doublings of [`QUEUED_PAUSES`].
+    backoff: u32,
+}
+
+impl SourceLink {
+    /// Counts a pause that has ended with a busy link, and returns whether the receiver should keep waiting.
+    fn may_hold_piece(&mut self) -> bool {
+        self.pauses += 1;
+        let is_overdue = self.pauses > QUEUED_PAUSES << self.backoff;
+        if is_overdue {
+            self.backoff = (self.backoff + 1).min(BACKOFF_MAX);
+        }
+        !is_overdue
+    }
 }
 
 impl Incoming {
@@ -91,7 +122,7 @@ impl Incoming {
             sources.push(core.promise.manager);
         }
 
-        let incoming = Incoming {
+        let mut incoming = Incoming {
             id,
             want,
             sources,
@@ -105,6 +136,7 @@ impl Incoming {
             tries: 0,
             preparing: 0,
             slowness: 0,
+            link: SourceLink::default(),
             exhausted: false,
             items: Vec::new(),
             confirmed: Vec::new(),
@@ -123,13 +155,30 @@ impl Incoming {
         }
     }
 
-    fn fetch(&self, core: &Core, out: &mut Effects) {
+    /// Asks the source for the pieces from the next one on.
+    fn fetch(&mut self, core: &Core, out: &mut Effects) {
+        self.link.is_unasked = false;
+        self.link.pauses = 0;
+        self.fetch_from(self.next, core, out);
+    }
+
+    /// Tells the source that the receiver is still there. The request names no piece that the source has already sent.
+    fn keep_alive(&self, core: &Core, out: &mut Effects) {
+        self.fetch_from(self.credit(core), core, out);
+    }
+
+    /// Returns the number of the first piece that the source may not send yet.
+    fn credit(&self, core: &Core) -> u64 {
+        self.ingested + core.config.piece_credit
+    }
+
+    fn fetch_from(&self, next: u64, core: &Core, out: &mut Effects) {
         let fetch = Fetch {
             transfer: self.id,
             epoch: core.promise.epoch,
             want: self.want.clone(),
-            next: self.next,
-            credit: self.ingested + core.config.piece_credit,
+            next,
+            credit: self.credit(core),
             cursor: self.cursor.clone(),
         };
         if let Some(to) = self.sources.get(self.source) {
@@ -210,8 +259,15 @@ impl Incoming {
         }
     }
 
+    /// Records for the next tick that a piece of some transfer is arriving from this node.
+    pub(crate) fn piece_arriving(&mut self, from: StoreId) {
+        self.link.is_busy |= self.sources.get(self.source) == Some(&from) && !self.link.is_unasked;
+    }
+
     /// Resends the request after a timeout, and switches to the next source if the current one stays silent.
     pub(crate) fn tick(&mut self, core: &mut Core, now: Moment, out: &mut Effects) {
+        let is_link_busy = std::mem::take(&mut self.link.is_busy);
+
         // Another source would send its files from the start, so a transfer of files that has made progress gets more
         // attempts, with longer pauses.
         let earned = earned_tries(self.transfer_kind, self.next);
@@ -223,6 +279,11 @@ impl Incoming {
         }
 
         self.last_heard = now;
+        if is_link_busy && self.link.may_hold_piece() {
+            self.keep_alive(core, out);
+            return;
+        }
+
         // While the receiver is waiting for its own disk, the repeated request is only a keep-alive for the
         // source and does not count as an attempt.
         self.tries += u32::from(self.ingested == self.next);
@@ -255,6 +316,7 @@ impl Incoming {
         } else {
             // All sources have been tried. Start again with the first one at the next timeout.
             self.source = 0;
+            self.link.is_unasked = true;
             self.exhausted = true;
             out.push(Effect::Alarm(Alarm::NoSource));
         }

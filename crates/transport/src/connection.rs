@@ -177,6 +177,7 @@ impl Connection {
                     Err(bad) => return bad.to_string(),
                 }
             };
+            self.link.note_partial_frame(!buffer.bytes().is_empty());
 
             if is_data && let Some(pause) = self.handler.pause() {
                 // Before pausing for backpressure, let the handler flush the messages already received, so

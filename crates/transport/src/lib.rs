@@ -208,6 +208,12 @@ impl Transport {
         self.sessions.peers.is_congested(store)
     }
 
+    /// Returns the peers from which a message is arriving on the bulk connection at this moment. Whatever else they have
+    /// sent on it is queued behind that message.
+    pub fn bulk_senders(&self) -> Vec<StoreId> {
+        self.sessions.peers.bulk_senders()
+    }
+
     /// Returns a peer's identity, if there is a session with it.
     #[cfg(test)]
     pub(crate) fn identity_of(&self, store: StoreId) -> Option<Identity> {

@@ -71,8 +71,11 @@ impl Session {
         self.data.lock().get(usize::from(position))?.clone()
     }
 
+    /// Returns whether the control connection and all data connections are up. The bulk connection does not count,
+    /// because a transfer repeats what it has lost, and nothing else depends on that connection.
     fn is_whole(&self) -> bool {
-        !self.control.is_closed() && self.data.lock().iter().all(Option::is_some)
+        let data_lanes = usize::from(self.lanes.data);
+        !self.control.is_closed() && self.data.lock().iter().take(data_lanes).all(Option::is_some)
     }
 
     fn queued_bytes(&self) -> usize {
@@ -112,7 +115,7 @@ struct Peer {
     /// The node's address, if this node should maintain a session with it.
     address: Option<String>,
     session: Option<Arc<Session>>,
-    /// The number of connection losses since startup.
+    /// The number of control and data connections that were lost since startup.
     losses: u64,
     counts: Arc<PeerCounters>,
     keeper: Option<AbortHandle>,
@@ -176,6 +179,13 @@ impl Peers {
     pub(super) fn is_congested(&self, store: StoreId) -> bool {
         let now = tokio::time::Instant::now();
         self.is_up(store) && self.counts(store).delays.lock().values().any(|meter| meter.is_congested(now))
+    }
+
+    /// Returns the peers of whose bulk connections only a part of the next frame has been read.
+    pub(super) fn bulk_senders(&self) -> Vec<StoreId> {
+        let peers = self.peers.read();
+        let senders = peers.iter().filter(|(_, peer)| peer.counts.is_bulk_frame_arriving.load(Relaxed));
+        senders.map(|(store, _)| *store).collect()
     }
 
     pub(super) fn is_up(&self, store: StoreId) -> bool {
@@ -271,7 +281,7 @@ impl Peers {
 
         if let Some(previous) = previous {
             previous.close("replaced by a newer connection");
-            self.count_loss(peer);
+            self.count_loss(peer, link.lane);
         }
         if current.control.is_closed() {
             link.close("the session ended");
@@ -299,6 +309,7 @@ impl Peers {
     /// Removes a data or bulk connection that has ended from its session with `peer`.
     pub(super) fn detach(&self, peer: StoreId, link: &Arc<Link>, reason: &str) {
         link.close(reason);
+        link.note_partial_frame(false);
         let Some(session) = self.session(peer) else { return };
 
         let mut data = session.data.lock();
@@ -307,7 +318,7 @@ impl Peers {
         drop(data);
 
         if was_attached {
-            self.count_loss(peer);
+            self.count_loss(peer, link.lane);
             self.changed.notify_one();
         }
     }
@@ -348,8 +359,11 @@ impl Peers {
         }
     }
 
-    fn count_loss(&self, of: StoreId) {
-        if let Some(peer) = self.peers.write().get_mut(&of) {
+    /// Counts a lost connection, unless it is one that [does not count](Session::is_whole).
+    fn count_loss(&self, of: StoreId, lane: Lane) {
+        if lane != Lane::Bulk
+            && let Some(peer) = self.peers.write().get_mut(&of)
+        {
             peer.losses += 1;
         }
     }

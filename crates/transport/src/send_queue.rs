@@ -13,6 +13,7 @@ use kvorum_sync::Lane;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -107,6 +108,13 @@ impl Link {
         self.wake.notify_one();
         add(&self.counts.calls, 1);
         Ok(Call { link: Arc::clone(self), number, answer })
+    }
+
+    /// Records whether the connection has delivered only a part of its next frame.
+    pub(super) fn note_partial_frame(&self, is_partial: bool) {
+        if self.lane == Lane::Bulk {
+            self.counts.is_bulk_frame_arriving.store(is_partial, Relaxed);
+        }
     }
 
     /// Queues the reply to a call as soon as there is capacity. The number of waiting replies is bounded by

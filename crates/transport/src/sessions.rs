@@ -31,9 +31,10 @@ const UNAUTHENTICATED_MAX: usize = 256;
 /// The maximum number of warnings remembered in order to log each only once.
 const WARNINGS_MAX: usize = 256;
 
-/// A bulk connection may be unused for months. Pings keep a firewall from dropping it, or reveal that one has.
-const BULK_PING_EVERY: Duration = Duration::from_secs(5);
-const BULK_SILENCE_MAX: Duration = Duration::from_secs(30);
+/// A bulk connection may be unused for months, until an election needs it. Pings keep a firewall from dropping it, or
+/// reveal that one has. Its times are these multiples of those of a control connection.
+const BULK_PING_FACTOR: u32 = 3;
+const BULK_SILENCE_FACTOR: u32 = 2;
 
 pub(super) struct Sessions {
     pub(super) settings: TransportSettings,
@@ -308,8 +309,11 @@ impl Sessions {
         let no_identity = Arc::new(|_: &[u8]| Err("received an identity on a data lane".to_owned()));
         let connection = Connection::new(peer, Arc::clone(&link), Arc::clone(&self.handler), no_identity);
 
-        let bulk_pings =
-            PingSettings { ping_every: BULK_PING_EVERY, silence_max: BULK_SILENCE_MAX, begun: self.begun };
+        let bulk_pings = PingSettings {
+            ping_every: self.settings.ping_every * BULK_PING_FACTOR,
+            silence_max: self.settings.silence_max * BULK_SILENCE_FACTOR,
+            begun: self.begun,
+        };
         end_guard.reason = connection.run(io, (lane == Lane::Bulk).then_some(bulk_pings)).await;
     }
 

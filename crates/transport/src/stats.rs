@@ -4,7 +4,7 @@ use crate::congestion::DelayMeter;
 use kvorum_sync::StoreId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// The counters for one peer. They persist across its sessions.
 #[derive(Debug, Default)]
@@ -20,6 +20,8 @@ pub(super) struct PeerCounters {
     pub(super) sessions: AtomicU64,
     /// The round-trip time of the last ping.
     pub(super) round_trip_micros: AtomicU64,
+    /// Whether the bulk connection has delivered a part of a frame, and the rest is still to come.
+    pub(super) is_bulk_frame_arriving: AtomicBool,
     /// The delay on each data lane.
     pub(super) delays: Mutex<BTreeMap<u8, DelayMeter>>,
 }

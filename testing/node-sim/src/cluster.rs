@@ -56,6 +56,8 @@ pub(crate) struct Cluster {
     pub(crate) is_preparing_removal: Cell<bool>,
     /// The number of groups that database 0 must reach, if that is known.
     pub(crate) wanted_groups: Cell<Option<usize>>,
+    /// Whether workloads have run, which leave an unknown amount of data.
+    pub(crate) has_workload_data: Cell<bool>,
 }
 
 impl Cluster {
@@ -117,6 +119,7 @@ impl Cluster {
             running_faults: RefCell::default(),
             is_preparing_removal: Cell::default(),
             wanted_groups: Cell::default(),
+            has_workload_data: Cell::default(),
             setup,
         })
     }

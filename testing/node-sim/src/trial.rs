@@ -87,6 +87,7 @@ async fn exercise(cluster: &Cluster, plan: &Plan) {
     };
     join3(workloads, probes, direct(cluster, plan, founder, &progress)).await;
     if let Some(finale) = &plan.finale {
+        cluster.has_workload_data.set(!plan.workloads.is_empty());
         inject(cluster, finale).await;
     }
 }

@@ -15,6 +15,8 @@ use std::time::Duration;
 const RETRANSMISSION_MAX: Duration = Duration::from_secs(2);
 /// Linux's shortest retransmission timeout.
 const LOSS_DELAY: Duration = Duration::from_millis(200);
+/// The most data that arrives at once over a narrow link. Real segments are smaller, but would slow the simulation down.
+const SEGMENT_BYTES: usize = 16 << 10;
 
 /// The properties of the network without faults.
 #[derive(Debug, Clone, Copy)]
@@ -106,6 +108,7 @@ impl Network {
         Direction { connection, receiver: usize::from(connection.process == process) }
     }
 
+    /// Sends a packet. Over a narrow link, long data arrives in segments, so that the receiver sees it make progress.
     pub(crate) fn send(
         &mut self,
         direction: Direction,
@@ -113,6 +116,20 @@ impl Network {
         at: Duration,
         timeline: &mut Timeline,
     ) {
+        let mut ends = self.connections.get(&direction.connection).into_iter().flatten();
+        let is_narrow = ends.any(|end| self.bandwidths.contains_key(&end.address));
+
+        match packet {
+            Packet::Data(data) if is_narrow && data.len() > SEGMENT_BYTES => {
+                for segment in data.chunks(SEGMENT_BYTES) {
+                    self.send_whole(direction, Packet::Data(segment.to_vec()), at, timeline);
+                }
+            }
+            packet => self.send_whole(direction, packet, at, timeline),
+        }
+    }
+
+    fn send_whole(&mut self, direction: Direction, packet: Packet, at: Duration, timeline: &mut Timeline) {
         let Some(ends) = self.connections.get_mut(&direction.connection) else { return };
         let delay: Duration = ends.iter().filter_map(|end| self.delays.get(&end.address)).sum();
         let delay =

@@ -30,11 +30,13 @@ impl Cluster {
 
     /// Ticks the given groups and removes those that have become idle from the list.
     pub(super) fn tick_all(self: &Arc<Self>, shards: &mut Vec<ShardId>) {
-        self.with_outbound(|| shards.retain(|shard| self.tick(*shard)));
+        let bulk_senders = self.transport.bulk_senders();
+        self.with_outbound(|| shards.retain(|shard| self.tick(*shard, &bulk_senders)));
     }
 
-    /// Ticks one group, and returns whether it is still busy.
-    fn tick(self: &Arc<Self>, shard: ShardId) -> bool {
+    /// Ticks one group, and returns whether it is still busy. `bulk_senders` are the nodes from which a piece of some
+    /// transfer is arriving.
+    fn tick(self: &Arc<Self>, shard: ShardId, bulk_senders: &[StoreId]) -> bool {
         let Some(local_shard) = self.table.shard(shard) else { return false };
 
         let version = self.control.map().cluster_version();
@@ -49,6 +51,9 @@ impl Cluster {
             let mut writer = local_shard.latch();
             let is_busy = writer.replica.as_deref_mut().is_some_and(|replica| {
                 let ticked = replica.contain(&mut out, |replica, out| {
+                    for &from in bulk_senders {
+                        replica.step(super::now(), ReplicaInput::PieceArriving { from }, out);
+                    }
                     replica.step(super::now(), ReplicaInput::Tick, out);
                     // This fails only if the namespace is being dropped.
                     let _ = replica.trim_history(super::now(), history_micros, out);

@@ -85,6 +85,7 @@ fn run(seed: u64, config: &Config, steps: usize) -> Result<(), String> {
             10..=15 => propose(&mut group, &mut dice),
             16..=19 => {
                 group.now = group.now.after_micros(10);
+                group.input(number, Input::PieceArriving { from: kvorum_sync::StoreId(dice.member()) });
                 group.input(number, Input::Tick);
             }
             20 => {

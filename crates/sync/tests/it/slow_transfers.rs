@@ -115,6 +115,47 @@ fn a_receiver_whose_own_disk_is_slow_keeps_the_transfer_alive() {
     }
 }
 
+/// Runs a transfer for `periods` resend periods, in which no piece reaches the receiver. Returns the periods in which the
+/// source read its first piece again.
+fn repetitions(periods: u32, arriving_from: u64) -> Vec<u32> {
+    let mut receiver = Follower::receiving();
+    let mut source = Follower::applied_up_to(6);
+    let mut repetitions = Vec::new();
+
+    // The first repeated request stands for the original one.
+    for period in 0..periods {
+        if period > 0 {
+            receiver.step(Input::PieceArriving { from: store(arriving_from) });
+        }
+        receiver.now += RESEND_MICROS;
+        source.now += RESEND_MICROS;
+
+        let mut served = source.step(Input::Tick);
+        for effect in receiver.step(Input::Tick) {
+            if let Effect::Send { message: message @ Message::Fetch(_), .. } = effect {
+                served.extend(source.hears(message));
+            }
+        }
+
+        for effect in served {
+            match effect {
+                Effect::ReadPiece { number: 0, .. } if period > 0 => repetitions.push(period),
+                Effect::Send { message, .. } => drop(receiver.hears(message)),
+                Effect::EndServing { .. } => panic!("the source has ended the transfer in period {period}"),
+                _ => {}
+            }
+        }
+    }
+    repetitions
+}
+
+/// Regression test: the receiver asked again after each pause, and the duplicates delayed the next pieces even more.
+#[test]
+fn pieces_that_may_be_queued_on_a_busy_link_are_rarely_sent_again() {
+    assert_eq!(repetitions(250, 2), [101]);
+    assert_eq!(repetitions(4, 3), [1, 2, 3], "only the link from the source counts");
+}
+
 #[test]
 fn a_receiver_waits_longer_after_it_has_given_up_a_source() {
     let mut receiver = Follower::receiving();

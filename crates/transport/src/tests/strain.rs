@@ -119,6 +119,58 @@ fn a_peer_without_a_bulk_connection_gets_its_messages_on_the_control_connection(
     });
 }
 
+/// Opens all connections of a session as a fake peer that has a bulk connection, and returns that one apart from the
+/// others.
+async fn shake_with_bulk(with: &Node) -> (Vec<Box<dyn Io>>, Box<dyn Io>) {
+    let rules = SessionRules { knows_bulk: true, ..rules(9) };
+    let mut connections = Vec::new();
+    for purpose in [Purpose::Control, Purpose::Data(0), Purpose::Data(1), Purpose::Bulk] {
+        connections.push(dial(&rules, &with.address, request(purpose)).await.unwrap().io);
+    }
+
+    let bulk = connections.pop().unwrap();
+    (connections, bulk)
+}
+
+/// Regression test: the peer counted as down, and its subscribers lost messages.
+#[test]
+fn a_lost_bulk_connection_leaves_the_peer_reachable() {
+    let node = Node::start(1);
+    run(async {
+        let (_others, mut bulk) = shake_with_bulk(&node).await;
+        node.sees(&Event::Reachable(StoreId(9), true));
+
+        bulk.shutdown().await.unwrap();
+        drain(&mut *bulk).await;
+        let send = || node.transport.send(StoreId(9), Lane::Bulk, Channel::Shard, "a piece".into());
+        kvorum_testkit::until("the connection is removed", || send().is_err());
+
+        let reach = node.transport.sessions.peers.reach();
+        assert_eq!(reach, [(StoreId(9), crate::peers::Reachability { up: true, losses: 0 })]);
+    });
+}
+
+#[test]
+fn a_peer_is_a_bulk_sender_while_its_frame_is_incomplete() {
+    let node = Node::start(1);
+    let senders = || node.transport.bulk_senders();
+    run(async {
+        let (_others, mut bulk) = shake_with_bulk(&node).await;
+        let bytes = frame(b"a piece");
+        let (start, rest) = bytes.split_at(HEADER_BYTES + 1);
+
+        bulk.write_all(start).await.unwrap();
+        kvorum_testkit::until("the start has arrived", || senders() == [StoreId(9)]);
+        bulk.write_all(rest).await.unwrap();
+        kvorum_testkit::until("the rest has arrived", || senders().is_empty());
+
+        bulk.write_all(start).await.unwrap();
+        kvorum_testkit::until("the next start has arrived", || senders() == [StoreId(9)]);
+        drop(bulk);
+        kvorum_testkit::until("the connection has ended", || senders().is_empty());
+    });
+}
+
 #[test]
 fn a_silent_session_times_out() {
     let impatient = TransportSettings { silence_max: Duration::from_millis(100), ..settings() };

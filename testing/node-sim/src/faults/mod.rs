@@ -149,6 +149,7 @@ pub(crate) const FAULTS: &[Fault] = faults! {
     "flips-everywhere" Finale [OUTAGE], repairs::flips_everywhere, "Damages a different shard on each node.";
     "interrupted-transfer" Finale [OUTAGE], transfers::interrupted, "Breaks the links of an emptied node more often than a transfer takes.";
     "narrow-transfer" Finale [OUTAGE], transfers::narrow, "Empties a node behind a narrow link, whose heartbeats must still arrive.";
+    "large-map" Finale [OUTAGE], transfers::large_map, "Deletes a user while a node needs seconds to fetch the cluster map.";
     "abandoned-backup" Exclusive [OUTAGE], backups::abandoned, "Loses the coordinator of a backup. The next backup must succeed soon.";
     "isolated-founder" Finale [OUTAGE, SECOND_CLUSTER], second_cluster::isolated_founder, "Lets an emptied node found a cluster and accept writes before the others reach it.";
     "clocks-ahead" Finale [OUTAGE], clocks::all_ahead, "Sets all clocks far ahead, and corrects them.";

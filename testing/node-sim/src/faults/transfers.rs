@@ -5,8 +5,10 @@ use super::damage::replace_disk;
 use super::network::Cut;
 use super::network::all_but;
 use crate::checks::health::{await_clean, await_whole, rows};
+use crate::clients::words;
 use crate::cluster::{BOUND, Cluster};
 use crate::dice::Dice;
+use crate::workloads::sessions::{PASSWORD, REVOCATION_MAX, is_served};
 use fastrand::Rng;
 use futures::future::select;
 use std::pin::pin;
@@ -21,6 +23,13 @@ const INTACT_TIME: Duration = Duration::from_secs(6);
 const NARROW_BYTES_PER_SECOND: u32 = 50_000;
 const NARROW_BYTES: usize = 4 << 20;
 const NARROW_TIME: Duration = Duration::from_secs(15);
+/// The time that remains for the transfer after [`NARROW_TIME`], if a third of the link's capacity is wasted.
+const NARROW_REST: Duration = Duration::from_secs(110);
+
+/// The size of a function library, and so of the cluster map, that takes several seconds over a link of
+/// [`MAP_BYTES_PER_SECOND`].
+const LIBRARY_BYTES: usize = 800_000;
+const MAP_BYTES_PER_SECOND: u32 = 250_000;
 
 pub(super) async fn interrupted(cluster: &Cluster, mut rng: Rng) {
     ballast::write(&mut client_of(cluster, "transfer"), BYTES, &[]).await;
@@ -46,7 +55,7 @@ pub(super) async fn interrupted(cluster: &Cluster, mut rng: Rng) {
 }
 
 /// Heartbeats must not wait behind the pieces of a transfer. Otherwise the receiver counts as unreachable, and takes its
-/// old map and users for the current ones.
+/// old map and users for the current ones. Nor may repeated requests fill the link with duplicates of slow pieces.
 pub(super) async fn narrow(cluster: &Cluster, mut rng: Rng) {
     ballast::write(&mut client_of(cluster, "transfer"), NARROW_BYTES, &[]).await;
     let node = rng.pick(&cluster.members());
@@ -65,7 +74,44 @@ pub(super) async fn narrow(cluster: &Cluster, mut rng: Rng) {
         cluster.world.sleep(Duration::from_millis(500)).await;
     }
 
+    if !cluster.has_workload_data.get() {
+        let is_ready = async || node.check_ready().await;
+        cluster.report.until("the slow transfer ends", NARROW_REST, Duration::from_secs(1), is_ready).await;
+    }
+
     node.set_bandwidth(None);
     await_whole(cluster).await;
     await_clean(cluster).await;
+}
+
+/// A node that hears heartbeats, but gets the cluster map only slowly, must not keep serving a deleted user.
+pub(super) async fn large_map(cluster: &Cluster, mut rng: Rng) {
+    let mut client = client_of(cluster, "large-map");
+    let comment = ballast::random_text(&mut rng, LIBRARY_BYTES);
+    let code = format!("#!lua name=large\nredis.register_function('large', function() end) -- {comment}");
+    client.retry(&[words!["FUNCTION", "LOAD", "REPLACE", code]]).await;
+
+    let user = client.unique();
+    client.retry(&[words!["ACL", "SETUSER", user, "on", format!(">{PASSWORD}"), "~*", "+@all"]]).await;
+
+    let node = rng.pick(&cluster.members());
+    let serves_user = async || is_served(&client, node, &user).await.then_some(()).ok_or(String::new());
+    cluster.report.until("the new user is served", BOUND, Duration::from_millis(100), serves_user).await;
+
+    // The node misses the log entries, so it has to fetch the whole map.
+    let _impaired = cluster.expectations.impair(&[node]);
+    let others = all_but(cluster, &[node]);
+    let _cut = Cut::between(&[node], &others[1..]);
+    node.set_bandwidth(Some(MAP_BYTES_PER_SECOND));
+
+    let deletion = [words!["ACL", "DELUSER", user]];
+    let delete = async || match client.attempt_at(others[0], &deletion).await {
+        Some(replies) if replies[0].number().is_some() => Ok(()),
+        outcome => Err(format!("{outcome:?}")),
+    };
+    cluster.report.until("the user is deleted", BOUND, Duration::from_millis(100), delete).await;
+    cluster.world.sleep(REVOCATION_MAX).await;
+
+    let is_served = is_served(&client, node, &user).await;
+    client.require(!is_served, || format!("{} still serves the deleted user", node.name));
 }

@@ -16,7 +16,7 @@ mod past;
 mod pipelines;
 mod queues;
 mod search;
-mod sessions;
+pub(crate) mod sessions;
 mod strings;
 mod workload;
 

@@ -14,9 +14,9 @@ const INVALIDATION_MAX: Duration = Duration::from_secs(60);
 /// The time within which all nodes of a whole cluster have a change of the users.
 const PROPAGATION_MAX: Duration = Duration::from_secs(1);
 /// The time after which a node that is cut off refuses the users that it may no longer know.
-const REVOCATION_MAX: Duration = Duration::from_secs(20);
+pub(crate) const REVOCATION_MAX: Duration = Duration::from_secs(20);
 
-const PASSWORD: &str = "a password that is long enough to cause no warning";
+pub(crate) const PASSWORD: &str = "a password that is long enough to cause no warning";
 
 /// Opens a connection and sends a pipeline. Returns the connection unless anything fails.
 pub(super) async fn open_with(client: &Client<'_>, node: &Node, commands: &[Command]) -> Option<Connection> {
@@ -125,7 +125,7 @@ impl Users {
     }
 }
 
-async fn is_served(client: &Client<'_>, node: &Node, user: &str) -> bool {
+pub(crate) async fn is_served(client: &Client<'_>, node: &Node, user: &str) -> bool {
     open_with(client, node, &[words!["AUTH", user, PASSWORD], words!["GET", "users:probe"]]).await.is_some()
 }
 
