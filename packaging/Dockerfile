@@ -1,6 +1,6 @@
 # docker build -f packaging/Dockerfile -t kvorum .
 # docker build -f packaging/Dockerfile -t kvorum-redis --target redis .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN rustup component add llvm-tools && apt-get update && apt-get install -y busybox tzdata
 WORKDIR /kvorum
 COPY . .

@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: 20
     steps:
       - uses: actions/setup-node@v4
-        with: { node-version: 22, registry-url: "https://registry.npmjs.org" }
+        with: { node-version: 26, registry-url: "https://registry.npmjs.org" }
       - run: gh release download "$GITHUB_REF_NAME" --pattern '*.tgz'
       - name: Publish the programs, and then the launcher that depends on them
         env: { NODE_AUTH_TOKEN: "${{ secrets.NPM_TOKEN }}" }

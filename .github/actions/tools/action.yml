@@ -11,6 +11,6 @@ runs:
         git config --global --add safe.directory "$PWD"
         apt-get update -qq && apt-get install -y -qq python3-venv python3-dev
     - uses: actions/setup-node@v4
-      with: { node-version: 22 }
+      with: { node-version: 26 }
     - uses: mamba-org/setup-micromamba@v2
       with: { init-shell: none }

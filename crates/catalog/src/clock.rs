@@ -151,7 +151,7 @@ impl Time {
     pub fn note(&self, time: u64, sequence: u64) {
         self.recorded_at_sequence.fetch_max(sequence, AcqRel);
         let next = |noted| Some(if self.is_within_skew(noted, time) { time.max(noted) } else { time });
-        let _ = self.noted.fetch_update(AcqRel, Relaxed, next);
+        let _ = self.noted.try_update(AcqRel, Relaxed, next);
     }
 
     /// Returns a time that has certainly passed, which is zero if none is known yet. Data that expired by then
@@ -255,7 +255,7 @@ impl HybridClock {
         let wall = unix_ms.saturating_sub(BASE_UNIX_MS).min(MS_MAX) << COUNTER_BITS;
 
         let next = |last: u64| wall.max(last + 1);
-        let last = self.last.fetch_update(AcqRel, Relaxed, |last| Some(next(last))).unwrap_or_default();
+        let last = self.last.try_update(AcqRel, Relaxed, |last| Some(next(last))).unwrap_or_default();
         (next(last) << NODE_BITS) | self.node_slot.load(Relaxed)
     }
 

@@ -64,7 +64,7 @@ impl Control {
     pub(super) async fn claim_absent_nodes(self) {
         let inner: &Arc<Inner> = &self.0;
         // Nodes begin at different places, so that together they soon cover many absent nodes.
-        for round in inner.boot >> 1.. {
+        for round in inner.boot >> 1..u64::MAX {
             tokio::time::sleep(CLAIM_EVERY).await;
 
             let map = self.map();

@@ -186,7 +186,7 @@ impl LogTree {
         let took = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
         // A slow sync raises the estimate at once, while fast ones lower it gradually.
         let updated = |before: u64| Some(took.max(lowered(before)));
-        let _ = self.sync_micros.fetch_update(Relaxed, Relaxed, updated);
+        let _ = self.sync_micros.try_update(Relaxed, Relaxed, updated);
 
         if took > QUICK_MICROS {
             self.slow_sync.notify_one();

@@ -102,6 +102,7 @@ type CallError<E> = RPCError<u64, NodeInfo, RaftError<u64, E>>;
 impl Connection {
     /// Sends a Raft call and decodes the reply, with `deadline` extended for slow disks and links. Every failure is
     /// reported as an unreachable node, so that openraft backs off and retries.
+    #[expect(clippy::result_large_err, reason = "openraft defines the error")]
     async fn call<T: DeserializeOwned, E: std::error::Error>(
         &self,
         mut call: Call,

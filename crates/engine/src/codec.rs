@@ -135,7 +135,9 @@ pub(crate) fn unzigzag(value: u64) -> u64 {
 /// Length of the longest common prefix.
 #[inline]
 pub(crate) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
-    let whole = a.chunks_exact(8).zip(b.chunks_exact(8)).take_while(|(x, y)| x == y).count() * 8;
+    let word_pairs = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);
+    let whole = word_pairs.take_while(|(x, y)| x == y).count() * 8;
+
     let rest = |s: &'_ [u8]| s.len().saturating_sub(whole);
     let tail = rest(a).min(rest(b));
     let same = a.iter().skip(whole).zip(b.iter().skip(whole)).take(tail).take_while(|(x, y)| x == y).count();

@@ -67,7 +67,7 @@ impl Commit {
 pub struct ChangedKeys {
     is_flushed: bool,
     /// The encoded keys. A commit usually has one or two in a shard.
-    keys: SmallVec<[u8; 64]>,
+    keys: SmallVec<u8, 64>,
     elements: ChangedElements,
     written_bytes: u64,
     has_deletion: bool,
@@ -77,8 +77,8 @@ impl ChangedKeys {
     /// Adds a user key, which must not have been added since the last flush.
     pub fn add(&mut self, key: &[u8]) {
         debug_assert!(u16::try_from(key.len()).is_ok(), "the engine limits the length of keys");
-        self.keys.extend_from_slice(&(key.len() as u16).to_be_bytes());
-        self.keys.extend_from_slice(key);
+        self.keys.extend_from_slice_copy(&(key.len() as u16).to_be_bytes());
+        self.keys.extend_from_slice_copy(key);
     }
 
     /// Returns whether a user key has been added. This reads all keys.
@@ -192,7 +192,7 @@ fn part_key(commit: &Commit, number: u32) -> [u8; 22] {
 
 /// Encodes one part of a change record: the flags, the version before the commit, the commit's bounds `low` and `high`
 /// unless both equal its stamp, and then the already encoded `keys`.
-fn part_value(commit: &Commit, is_flushed: bool, keys: &[u8]) -> SmallVec<[u8; 96]> {
+fn part_value(commit: &Commit, is_flushed: bool, keys: &[u8]) -> SmallVec<u8, 96> {
     let has_bounds = commit.low != commit.stamp || commit.high != commit.stamp;
     let mut header = [0; 25];
     header[0] = (u8::from(is_flushed) * FLUSHED) | (u8::from(has_bounds) * HAS_BOUNDS);
@@ -200,8 +200,8 @@ fn part_value(commit: &Commit, is_flushed: bool, keys: &[u8]) -> SmallVec<[u8; 9
     header[9..17].copy_from_slice(&commit.low.0.to_be_bytes());
     header[17..].copy_from_slice(&commit.high.0.to_be_bytes());
 
-    let mut value = SmallVec::from_slice(if has_bounds { &header } else { &header[..9] });
-    value.extend_from_slice(keys);
+    let mut value = SmallVec::from(if has_bounds { &header } else { &header[..9] });
+    value.extend_from_slice_copy(keys);
     value
 }
 

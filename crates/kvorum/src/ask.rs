@@ -3,11 +3,11 @@
 use crate::address::split;
 use crate::reach::{ClientCertificates, authorization, is_secured};
 use crate::settings::Settings;
+use kvorum_node::certificates::crypto_provider;
 use kvorum_node::certificates::with_advice;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio_rustls::rustls::crypto::ring::default_provider;
 use ureq::config::Config;
 use ureq::http::{Response, Uri};
 use ureq::tls::TlsConfig;
@@ -120,7 +120,7 @@ impl NodeClient<'_> {
         let address = http_address(settings, "this command")?;
         let (_, without_scheme) = split(address);
         let tls = is_secured(address, settings).then(|| {
-            let provider = Arc::new(default_provider());
+            let provider = Arc::new(crypto_provider());
             TlsConfig::builder()
                 .disable_verification(true)
                 .unversioned_rustls_crypto_provider(provider)

@@ -11,8 +11,6 @@ mod cli;
 mod cluster;
 mod diagnose;
 mod help;
-#[cfg(target_os = "linux")]
-mod huge_pages;
 mod locate;
 mod log;
 mod maintenance;
@@ -50,8 +48,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 fn main() -> ExitCode {
-    #[cfg(target_os = "linux")]
-    huge_pages::restrict();
     let command = cli::parse();
     exit_on_closed_pipe(&command);
 

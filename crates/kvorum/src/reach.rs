@@ -6,10 +6,10 @@ use crate::settings::client::Verification;
 use crate::unverified::AnyServer;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kvorum_node::certificates::crypto_provider;
 use kvorum_node::certificates::{pair_with_key, read_certificates, read_key, read_pem, with_advice};
 use kvorum_server::{Credentials, Login};
 use std::sync::Arc;
-use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
@@ -137,7 +137,7 @@ impl ClientCertificates {
         let authorities = self.authorities.iter().map(|der| Certificate::from_der(der).to_owned());
         let identity = self.identity.as_ref().map(|ClientIdentity { chain, key, key_pem }| {
             // The HTTP client panics if rustls rejects the pair.
-            CertifiedKey::from_der(chain.clone(), key.clone_key(), &default_provider())
+            CertifiedKey::from_der(chain.clone(), key.clone_key(), &crypto_provider())
                 .map_err(|error| unusable(&error))?;
             let chain: Vec<_> = chain.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
             let key = PrivateKey::from_pem(key_pem).map_err(|error| error.to_string())?;
@@ -148,7 +148,7 @@ impl ClientCertificates {
             .root_certs(RootCerts::from(authorities))
             .disable_verification(self.accepts_any_server)
             .client_cert(identity.transpose()?)
-            .unversioned_rustls_crypto_provider(Arc::new(default_provider()))
+            .unversioned_rustls_crypto_provider(Arc::new(crypto_provider()))
             .build())
     }
 
@@ -157,7 +157,7 @@ impl ClientCertificates {
         let mut roots = RootCertStore::empty();
         let (_, _) = roots.add_parsable_certificates(self.authorities.iter().cloned());
 
-        let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        let config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
             .with_root_certificates(roots);

@@ -34,7 +34,7 @@ pub struct Context<'a, 'r> {
     /// Whether the effects remain if the command ends with an error.
     keeps_effects: bool,
     /// The collections that the command has read and that are stored with one entry per element.
-    seen: RefCell<SmallVec<[ReadCollection; 1]>>,
+    seen: RefCell<SmallVec<ReadCollection, 1>>,
     pub(crate) pace: Pace<'a>,
     /// The number of elements that the command has read, with large ones counted several times.
     pub(crate) work: Cell<usize>,
@@ -44,7 +44,7 @@ pub struct Context<'a, 'r> {
 /// A collection that the command has read and that is stored with one entry per element. Those entries become
 /// garbage once its key is overwritten or deleted.
 struct ReadCollection {
-    key: SmallVec<[u8; 32]>,
+    key: SmallVec<u8, 32>,
     value_type: ValueType,
     all: Expanded,
     /// The subset of the elements that the command works on, if it has not read the whole collection.
@@ -184,7 +184,7 @@ impl<'r> Context<'_, 'r> {
             let mut seen = self.seen.borrow_mut();
             if !seen.iter().any(|seen| *seen.key == *key) {
                 seen.push(ReadCollection {
-                    key: SmallVec::from_slice(key),
+                    key: SmallVec::from(key),
                     value_type: record.value_type,
                     all,
                     part: None,

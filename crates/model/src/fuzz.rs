@@ -104,7 +104,7 @@ mod tests {
             let (path, name) = file.map(|file| (file.path(), file.file_name())).expect("a name");
             let bytes = std::fs::read(path).expect("a file");
             assert_eq!(
-                load_value(&seal(bytes.clone()), STRING_BYTES_MAX, WriteLimits::NONE).is_ok(),
+                load_value(&seal(bytes), STRING_BYTES_MAX, WriteLimits::NONE).is_ok(),
                 name != "libraries",
                 "{name:?}"
             );

@@ -20,7 +20,7 @@ pub mod certificates {
     };
     pub use kvorum_transport::tls_advice::{advice, with_advice};
     pub use kvorum_transport::{
-        CertificateStatus, Certificates, FromFiles, NameField, ValidatedCertificates, names,
+        CertificateStatus, Certificates, FromFiles, NameField, ValidatedCertificates, crypto_provider, names,
     };
 }
 mod eviction;

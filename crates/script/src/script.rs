@@ -16,7 +16,7 @@ impl Digest {
     pub fn of(text: &[u8]) -> Digest {
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
         let mut hex = [0; DIGEST_BYTES];
-        for (byte, pair) in Sha1::digest(text).iter().zip(hex.chunks_exact_mut(2)) {
+        for (byte, pair) in Sha1::digest(text).iter().zip(hex.as_chunks_mut::<2>().0) {
             for (shift, digit) in [4, 0].into_iter().zip(pair) {
                 *digit = DIGITS.get(usize::from(byte >> shift & 0xf)).copied().unwrap_or_default();
             }

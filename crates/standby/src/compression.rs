@@ -16,7 +16,7 @@ const RATIO_MAX: usize = 256;
 const BLOCKING_BYTES_MIN: usize = 64 << 10;
 
 fn compress_now(bytes: &[u8]) -> Bytes {
-    let compressed = lz4_flex::compress_prepend_size(bytes);
+    let compressed = lz4_flex::block::compress_prepend_size(bytes);
     let parts: [&[u8]; 2] =
         if compressed.len() < bytes.len() { [&[LZ4], &compressed] } else { [&[PLAIN], bytes] };
     parts.concat().into()
@@ -33,7 +33,9 @@ fn decompress_now(reply: &Bytes) -> Option<Bytes> {
             if length > REPLY_BYTES_MAX.min(block.len().saturating_mul(RATIO_MAX)) {
                 return None;
             }
-            lz4_flex::decompress(block, length).ok().filter(|bytes| bytes.len() == length).map(Bytes::from)
+
+            let bytes = lz4_flex::block::decompress(block, length).ok()?;
+            (bytes.len() == length).then(|| bytes.into())
         }
         _ => None,
     }

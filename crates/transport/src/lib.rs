@@ -34,6 +34,7 @@ pub use certificates::{CertificateStatus, Certificates, FromFiles, ValidatedCert
 pub use gather::gather;
 pub use stats::{PeerStats, TransportStats};
 pub use threads::own_lane;
+pub use tls::crypto_provider;
 pub use types::{
     CallError, Channel, FRAME_BYTES_MAX, Handler, Identity, NotSent, Pending, Secret, TlsSettings,
     TransportSettings,

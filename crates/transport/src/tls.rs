@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio_rustls::rustls::crypto::ring::default_provider;
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{ClientConfig, ServerConfig};
@@ -18,6 +18,12 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// How long a rejected node is given to read the reason.
 const REJECTION_LINGER_MAX: Duration = Duration::from_secs(1);
+
+/// Returns the cryptographic algorithms of all TLS connections. They include no post-quantum key exchange.
+#[expect(deprecated, reason = "ring is small, and builds with only a C compiler")]
+pub fn crypto_provider() -> CryptoProvider {
+    ring::default_provider()
+}
 
 /// A loaded TLS configuration.
 #[derive(Clone)]
@@ -48,7 +54,7 @@ impl FromFiles for Tls {
         let ends_unix_seconds = earliest_expiry.unwrap_or(i64::MAX);
 
         let roots = Arc::new(roots);
-        let provider = Arc::new(default_provider());
+        let provider = Arc::new(crypto_provider());
         let unusable = |error: &dyn std::fmt::Display| {
             format!("{} and its key cannot be used: {error}", settings.certificate_file.display())
         };

@@ -53,8 +53,13 @@ class Release:
         name = f"kvorum-linux-{architecture}"
         launcher = Path(ROOT, "packaging/npm/launcher.mjs")
         programs = {f"kvorum-linux-{each}": self.version for each in NPM_ARCHITECTURES.values()}
+        launcher_fields: dict[str, object] = {
+            "bin": {"kvorum": launcher.name},
+            "engines": {"node": ">=26"},
+            "optionalDependencies": programs,
+        }
         return [
-            self._pack(work / "kvorum", launcher, {"bin": {"kvorum": launcher.name}, "optionalDependencies": programs}),
+            self._pack(work / "kvorum", launcher, launcher_fields),
             self._pack(work / name, self.program, {"os": ["linux"], "cpu": [architecture], "libc": ["glibc"]}),
         ]
 

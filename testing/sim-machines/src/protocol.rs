@@ -233,7 +233,7 @@ pub enum Synced {
 pub fn send(mut channel: impl Write, message: &impl Serialize) -> io::Result<()> {
     let mut frame = Vec::with_capacity(TYPICAL_FRAME_BYTES);
     frame.extend([0; 4]);
-    let mut frame = postcard::to_extend(message, frame).map_err(io::Error::other)?;
+    postcard::to_extend(message, &mut frame).map_err(io::Error::other)?;
     let length = u32::try_from(frame.len() - 4).map_err(io::Error::other)?;
     frame[..4].copy_from_slice(&length.to_le_bytes());
     channel.write_all(&frame)

@@ -49,15 +49,14 @@ impl Filter {
             return None;
         }
 
-        let word = |chunk: &[u8]| u64::from_le_bytes(chunk.try_into().unwrap_or_default());
-        let line = |bytes: &[u8]| {
+        let line = |bytes: &[u8; LINE_BYTES]| {
             let mut line = Line([0; 8]);
-            for (to, from) in line.0.iter_mut().zip(bytes.chunks_exact(8)) {
-                *to = word(from);
+            for (to, from) in line.0.iter_mut().zip(bytes.as_chunks().0) {
+                *to = u64::from_le_bytes(*from);
             }
             line
         };
-        Some(Filter { lines: bytes.chunks_exact(LINE_BYTES).map(line).collect(), probes })
+        Some(Filter { lines: bytes.as_chunks().0.iter().map(line).collect(), probes })
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

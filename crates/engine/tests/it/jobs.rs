@@ -37,7 +37,7 @@ fn random_writes(dice: &mut Dice) -> Vec<Write> {
     for _ in 0..30 {
         let place = (dice.index(NAMES.len()), dice.below(KEYS).to_be_bytes().to_vec());
         let value = (0..dice.below(45)).flat_map(|_| dice.next_u64().to_le_bytes()).collect();
-        writes.insert(place, Some(value).filter(|_| !dice.one_in(5)));
+        writes.insert(place, (!dice.one_in(5)).then_some(value));
     }
     writes.into_iter().map(|((tree, key), value)| (tree, key, value)).collect()
 }

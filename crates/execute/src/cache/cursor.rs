@@ -215,7 +215,7 @@ mod tests {
             (0..500).map(move |number| {
                 let key = Bytes::from(number.to_string());
                 let shard = namespace.index_of(&key);
-                (namespace, ScanPosition { shard, after: Some(key).filter(|_| number % 5 > 0) })
+                (namespace, ScanPosition { shard, after: (number % 5 > 0).then_some(key) })
             })
         })
     }

@@ -63,7 +63,7 @@ impl EvictionState {
     /// Records whether the evictor can make room, because it has a key to evict or the namespace is not nearly full.
     pub fn note_progress(&self, is_possible: bool) {
         let next = |count: u8| if is_possible { (count > 0).then_some(0) } else { count.checked_add(1) };
-        _ = self.empty_measurements.fetch_update(Relaxed, Relaxed, next);
+        _ = self.empty_measurements.try_update(Relaxed, Relaxed, next);
     }
 
     /// Sets the balance below which a write wakes the evictor.

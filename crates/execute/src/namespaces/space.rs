@@ -235,7 +235,7 @@ impl Namespace {
     /// Adds `bytes` to the space left under the namespace's `max-size`, unless that limit has been lifted.
     fn adjust_space(&self, bytes: i64) {
         let add = |left: i64| (left != UNLIMITED).then(|| left.saturating_add(bytes).min(UNLIMITED - 1));
-        let _ = self.space.left.fetch_update(Relaxed, Relaxed, add);
+        let _ = self.space.left.try_update(Relaxed, Relaxed, add);
     }
 
     /// Charges a write of `bytes` that another node has replicated to this one. With eviction, that node

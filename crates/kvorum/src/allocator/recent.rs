@@ -126,14 +126,8 @@ fn begin_keeping() {
 /// As [`GlobalAlloc::alloc`].
 #[inline(never)]
 unsafe fn allocate_new(layout: Layout) -> *mut u8 {
-    let layout = rounded(layout);
-    if layout.align() <= STEP_BYTES {
-        // When it is asked for an alignment, mimalloc adds it to the size, and the block may fall into the next larger class.
-        // SAFETY: like `malloc`, this aligns a block of at least `STEP_BYTES` to that size.
-        return unsafe { libmimalloc_sys::mi_malloc(layout.size()).cast() };
-    }
     // SAFETY: rounding never makes a size zero.
-    unsafe { MiMalloc.alloc(layout) }
+    unsafe { MiMalloc.alloc(rounded(layout)) }
 }
 
 /// # Safety
@@ -222,7 +216,7 @@ mod tests {
                 assert!(block.addr().is_multiple_of(STEP_BYTES));
                 // SAFETY: mimalloc has allocated the block with this layout, and it is freed once.
                 unsafe {
-                    assert_eq!(libmimalloc_sys::mi_usable_size(block.cast()), size);
+                    assert_eq!(MiMalloc.usable_size(block), size);
                     free(block, layout);
                 }
             }

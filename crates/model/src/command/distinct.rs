@@ -11,7 +11,7 @@ const COMPARED_WORDS_MAX: usize = 16;
 /// in a collection.
 #[derive(Debug, Default)]
 pub(super) struct Distinct<'w> {
-    words: SmallVec<[(&'w [u8], bool); 4]>,
+    words: SmallVec<(&'w [u8], bool), 4>,
     /// Maps each word to its index in `words`. Empty while there are few words.
     places: HashMap<&'w [u8], usize>,
     left: usize,

@@ -75,10 +75,7 @@ fn pairs<'r>(args: Args<'r>, name: &str) -> Result<impl Iterator<Item = (&'r [u8
         return Err(ErrorReply::wrong_arity(name));
     }
 
-    Ok(args.from(1).chunks_exact(2).filter_map(|pair| match pair {
-        [key, value] => Some((*key, *value)),
-        _ => None,
-    }))
+    Ok(args.from(1).as_chunks().0.iter().map(|[key, value]| (*key, *value)))
 }
 
 fn mset<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {

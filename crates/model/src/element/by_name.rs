@@ -27,7 +27,7 @@ pub(crate) struct ExpandedMembers<'k> {
 }
 
 /// One result for each name of a command, most of which have few.
-pub(crate) type PerName<T> = SmallVec<[Option<T>; 2]>;
+pub(crate) type PerName<T> = SmallVec<Option<T>, 2>;
 
 impl Context<'_, '_> {
     /// Opens the collection under `key`. The command may only access the elements in `names`.

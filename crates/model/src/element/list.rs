@@ -143,7 +143,7 @@ impl<'k> LongList<'k> {
         &self,
         context: &Context<'_, '_>,
         ranks: &Range<usize>,
-    ) -> Result<SmallVec<[ElementRange<'k>; 1]>, Stop> {
+    ) -> Result<SmallVec<ElementRange<'k>, 1>, Stop> {
         let entries = self.entries();
         Ok(match &self.layout {
             Layout::Dense(first) => {

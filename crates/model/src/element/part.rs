@@ -286,7 +286,7 @@ impl<'r> Context<'_, 'r> {
         let mut found = Vec::new();
         let mut is_cold = false;
         // An element that is named twice must appear only once.
-        let mut names = SmallVec::<[&[u8]; 4]>::from_slice(names);
+        let mut names = SmallVec::<&[u8], 4>::from(names);
         names.sort_unstable();
         names.dedup();
 
@@ -462,7 +462,7 @@ impl<'r> Context<'_, 'r> {
         new: &Packed,
     ) -> Result<(), Stop> {
         let members = Members { key, shape, incarnation };
-        let mut former: SmallVec<[_; 16]> =
+        let mut former: SmallVec<_, 16> =
             shape.unpack(old).map(|(name, value)| (name, Some(value))).collect();
         former.sort_unstable_by_key(|(name, _)| *name);
 

@@ -8,7 +8,7 @@ use std::ops::{Deref, DerefMut};
 ///
 /// This is not a plain `SmallVec`, because cloning one or converting a slice to one copies byte by byte.
 #[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct TreeKey(SmallVec<[u8; TreeKey::INLINE_BYTES]>);
+pub struct TreeKey(SmallVec<u8, { TreeKey::INLINE_BYTES }>);
 
 impl TreeKey {
     const INLINE_BYTES: usize = 64;
@@ -16,13 +16,15 @@ impl TreeKey {
     /// Copies a key.
     #[inline]
     pub fn from_slice(key: &[u8]) -> TreeKey {
-        TreeKey(SmallVec::from_slice(key))
+        let mut bytes = SmallVec::with_capacity(key.len());
+        bytes.extend_from_slice_copy(key);
+        TreeKey(bytes)
     }
 
     /// Creates a key from the first `length` bytes of a buffer.
     #[inline]
     fn from_start(buffer: [u8; TreeKey::INLINE_BYTES], length: usize) -> TreeKey {
-        TreeKey(SmallVec::from_buf_and_len(buffer, length))
+        TreeKey(SmallVec::inline_with_length(buffer, length))
     }
 
     /// Concatenates `start` and the parts of `rest`, with at most one allocation.
@@ -74,7 +76,7 @@ impl TreeKey {
     /// Appends bytes.
     #[inline]
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
-        self.0.extend_from_slice(bytes);
+        self.0.extend_from_slice_copy(bytes);
     }
 }
 

@@ -63,6 +63,19 @@ fn unsupported(name: &str) -> Unreadable {
     Unreadable::Refused(ErrorReply::unsupported(format!("ERR the payload has an unsupported type: {name}")))
 }
 
+/// Decodes a stream that must fill the rest of the payload.
+fn stream_value(kind: u8, mut reader: Reader<'_>) -> Read<Loaded> {
+    let stream = stream(kind, &mut reader)?;
+    if !reader.is_at_end() {
+        return Err(Unreadable::Damaged);
+    }
+
+    if let Some(feature) = stream.unsupported {
+        return Err(unsupported(&format!("stream with {feature}")));
+    }
+    Ok(Loaded { stream: Some(stream), ..Loaded::new(Bytes::new(), ValueType::Stream) })
+}
+
 /// Decodes and validates the body of a `DUMP` payload: a type byte and one value, with nothing after it. Hashes, lists,
 /// sets and sorted sets are returned in the packed encoding.
 fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits) -> Read<Loaded> {
@@ -83,12 +96,7 @@ fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits)
 
     let mut reader = Reader::new(rest, COLLECTION_BYTES_MAX.max(string_bytes_max));
     if is_stream(*kind, version) {
-        let stream = Some(stream(*kind, &mut reader)?).filter(|_| reader.is_at_end());
-        let stream = stream.ok_or(Unreadable::Damaged)?;
-        if let Some(feature) = stream.unsupported {
-            return Err(unsupported(&format!("stream with {feature}")));
-        }
-        return Ok(Loaded { stream: Some(stream), ..Loaded::new(Bytes::new(), ValueType::Stream) });
+        return stream_value(*kind, reader);
     }
 
     let mut all = Packer::new(rest.len());
@@ -121,7 +129,11 @@ fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits)
 
     // An empty collection is not valid.
     let all = all.into_packed(None).map_err(Unreadable::Refused)?;
-    let value = Some(all.value()).filter(|_| !all.is_empty()).ok_or(Unreadable::Damaged)?;
+    if all.is_empty() {
+        return Err(Unreadable::Damaged);
+    }
+
+    let value = all.value();
     limits.check_batch(expanded_bytes_min(value_type, &all)).map_err(Unreadable::Refused)?;
 
     let is_valid = match value_type {

@@ -57,7 +57,7 @@ struct Owner<A> {
 }
 
 struct State<A> {
-    answers: SmallVec<[Option<A>; 2]>,
+    answers: SmallVec<Option<A>, 2>,
     missing: usize,
     waker: Option<Waker>,
 }
@@ -68,7 +68,7 @@ pub(crate) struct Completion<A> {
     shared: Arc<Shared<A>>,
     owner: Arc<Owner<A>>,
     stripe: usize,
-    tokens: SmallVec<[Token; 2]>,
+    tokens: SmallVec<Token, 2>,
 }
 
 impl<A> Clone for Completions<A> {

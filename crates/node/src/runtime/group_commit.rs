@@ -182,7 +182,7 @@ impl GroupCommit {
         }
 
         let decayed = |before: u64| before / 4 * 3;
-        self.sync_micros.fetch_update(Relaxed, Relaxed, |before| Some(decayed(before))).unwrap_or_default()
+        self.sync_micros.try_update(Relaxed, Relaxed, |before| Some(decayed(before))).unwrap_or_default()
     }
 
     /// Records the latency of a group commit. Only the thread that synced the log calls this.
@@ -191,8 +191,8 @@ impl GroupCommit {
         let recent = |before: u64| if micros > before { micros } else { mean(before) };
 
         // The updates cannot fail, because the closures never return `None`.
-        let _ = self.sync_micros.fetch_update(Relaxed, Relaxed, |before| Some(recent(before)));
-        let _ = self.mean_micros.fetch_update(Relaxed, Relaxed, |before| Some(mean(before)));
+        let _ = self.sync_micros.try_update(Relaxed, Relaxed, |before| Some(recent(before)));
+        let _ = self.mean_micros.try_update(Relaxed, Relaxed, |before| Some(mean(before)));
     }
 
     /// Waits until the log thread has to sync, and returns the log sequence that must become durable, or

@@ -67,8 +67,8 @@ fn with_words<'s, T>(
     }
 
     // A number gets an empty word at first, because its text can be borrowed only once `numbers` is complete.
-    let mut numbers = SmallVec::<[(usize, String); USUAL_NUMBERS]>::new();
-    let mut words = SmallVec::<[&[u8]; USUAL_WORDS]>::with_capacity(arguments.len());
+    let mut numbers = SmallVec::<(usize, String), USUAL_NUMBERS>::new();
+    let mut words = SmallVec::<&[u8], USUAL_WORDS>::with_capacity(arguments.len());
     for argument in arguments {
         words.push(match argument {
             Item::String(text) => text,

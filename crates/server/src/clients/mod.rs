@@ -306,7 +306,7 @@ pub(crate) struct Clients {
 impl Clients {
     /// Counts a new connection of any protocol, unless there are `max` already.
     pub(crate) fn try_acquire_slot(&self, max: usize) -> bool {
-        self.connections.fetch_update(Relaxed, Relaxed, |count| (count < max).then_some(count + 1)).is_ok()
+        self.connections.try_update(Relaxed, Relaxed, |count| (count < max).then_some(count + 1)).is_ok()
     }
 
     /// Counts a closed connection; the counterpart of [`try_acquire_slot`](Clients::try_acquire_slot).

@@ -325,10 +325,7 @@ impl Pipeline {
                     tries.pause = reader_pause(&call, self.first_expiry(request, call.keys, wire).await?);
                 }
                 if tries.can_be_parked() {
-                    let session = std::mem::take(&mut self.session.node);
-                    let command = Arc::clone(&command);
-                    let host = Arc::clone(&shared);
-                    membership.waiter.park(ParkedSession { command, session, host, generation });
+                    self.park(&membership, &command, generation);
                 }
             }
 
@@ -353,6 +350,15 @@ impl Pipeline {
         // Sending a long reply waits for the client to read it, which must not hold up the clients behind it.
         drop(membership);
         self.end_wait(request, outcome, &tries, wire).await
+    }
+
+    /// Gives up the session, so that a connection that writes one of the keys can execute the command in it. `generation`
+    /// is the one under which the client's permissions were checked.
+    fn park(&mut self, membership: &QueueMembership, command: &Arc<BlockedCommand>, generation: u64) {
+        let session = std::mem::take(&mut self.session.node);
+        let command = Arc::clone(command);
+        let host = Arc::clone(&self.session.shared);
+        membership.waiter.park(ParkedSession { command, session, host, generation });
     }
 
     /// Sends the reply of a command that has been blocked.

@@ -91,10 +91,8 @@ fn within_limits(name: &str, value: &str) -> String {
 /// Removes the soft limit of the class `normal` from a list of classes, each with its three limits.
 fn without_normal_soft_limit(limits: &str) -> String {
     let mut words: Vec<&str> = limits.split_whitespace().collect();
-    for limits in words.chunks_exact_mut(4) {
-        if let [class, _hard, soft_and_seconds @ ..] = limits
-            && class.eq_ignore_ascii_case("normal")
-        {
+    for [class, _hard, soft_and_seconds @ ..] in words.as_chunks_mut::<4>().0 {
+        if class.eq_ignore_ascii_case("normal") {
             soft_and_seconds.fill("0");
         }
     }

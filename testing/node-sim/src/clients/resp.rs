@@ -117,8 +117,8 @@ impl Reply {
 
     /// Returns the value of a field in a map, or nil.
     pub(crate) fn field(&self, name: &str) -> &Reply {
-        let found = self.items().chunks_exact(2).find(|pair| pair[0].text() == Some(name));
-        found.map_or(&Reply::Nil, |pair| &pair[1])
+        let found = self.items().as_chunks().0.iter().find(|[field, _]| field.text() == Some(name));
+        found.map_or(&Reply::Nil, |[_, value]| value)
     }
 
     /// Returns the errors in a reply, at any depth.

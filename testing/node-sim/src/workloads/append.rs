@@ -119,7 +119,9 @@ impl History {
             let result = replies.as_ref().map(|replies| &replies[index..=index]);
             let transaction = Transaction { follows, ..blank(start, client.now(), Fate::of(result)) };
             let recorded = self.record(transaction, &operations[index..=index], result.unwrap_or_default());
-            follows = Some(recorded).filter(|_| Fate::of(result) == Fate::Committed).or(follows);
+            if Fate::of(result) == Fate::Committed {
+                follows = Some(recorded);
+            }
         }
     }
 

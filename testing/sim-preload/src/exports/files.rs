@@ -124,9 +124,18 @@ fn canonical(path: &Path) -> *mut c_char {
     unsafe { libc::strdup(path.as_ptr()) }
 }
 
-replace! {
-    fn open(name: *const c_char, flags: c_int, mode: mode_t) -> c_int => |_real| descriptor(open_file(AT_FDCWD, name, flags, mode));
+/// The standard library also calls this function, so the compiler requires its exact signature.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn open(name: *const c_char, flags: c_int, mut rest: ...) -> c_int {
+    let creates_file = flags & libc::O_CREAT != 0 || flags & libc::O_TMPFILE == libc::O_TMPFILE;
+    // SAFETY: a caller that may create a file passes its mode.
+    let mode: mode_t = if creates_file { unsafe { rest.next_arg() } } else { 0 };
 
+    // SAFETY: on 64-bit systems, both functions have the same contract.
+    unsafe { open64(name, flags, mode) }
+}
+
+replace! {
     fn open64(name: *const c_char, flags: c_int, mode: mode_t) -> c_int => |_real| descriptor(open_file(AT_FDCWD, name, flags, mode));
 
     fn openat64(directory: c_int, name: *const c_char, flags: c_int, mode: mode_t) -> c_int => |_real| {

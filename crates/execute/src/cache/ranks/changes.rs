@@ -25,7 +25,7 @@ struct SetChange {
     before: Version,
     after: Version,
     /// The tree keys of the changed members in the score index, and whether each was added.
-    members: SmallVec<[(TreeKey, bool); 2]>,
+    members: SmallVec<(TreeKey, bool), 2>,
 }
 
 /// Returns the version of a key in a tree, if the entry is in memory and is not a tombstone. `is_write` means that the
@@ -102,7 +102,7 @@ impl RankChanges {
         }
         self.0.retain(|change| ranks.knows(change.id));
 
-        let mut latest: SmallVec<[(SetId, Version); 2]> = SmallVec::new();
+        let mut latest: SmallVec<(SetId, Version), 2> = SmallVec::new();
         for SetChange { id, tree, owner, before, after, .. } in &mut self.0 {
             match latest.iter_mut().find(|(other, _)| other == id) {
                 Some((_, version)) => *before = std::mem::replace(version, *after),

@@ -19,7 +19,7 @@ pub(super) const SLOT_BYTES: usize = size_of::<Member>() + size_of::<u64>() + si
 /// The number of scores in a cache line.
 const LINE_SCORES: usize = 8;
 
-type Member = SmallVec<[u8; INLINE_BYTES]>;
+type Member = SmallVec<u8, INLINE_BYTES>;
 
 /// Up to 256 members, which are addressed by their index in ascending order.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -116,7 +116,7 @@ impl Chunk {
     }
 
     pub(super) fn insert(&mut self, index: usize, member: &[u8]) {
-        self.insert_owned(index, Member::from_slice(member));
+        self.insert_owned(index, Member::from(member));
     }
 
     fn insert_owned(&mut self, index: usize, member: Member) {

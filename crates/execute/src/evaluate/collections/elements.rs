@@ -38,7 +38,7 @@ pub(crate) struct VisitSummary {
     /// The approximate number of tombstones skipped.
     pub(crate) crossed: u64,
     /// The ranges that contain many tombstones and no elements.
-    pub(crate) empty_ranges: SmallVec<[EmptyRange; 1]>,
+    pub(crate) empty_ranges: SmallVec<EmptyRange, 1>,
     /// Whether the visit ended because the visitor stopped or the requested number of elements was reached.
     pub is_enough: bool,
     /// Why the visit stopped before the end of the range.

@@ -30,7 +30,7 @@ pub(crate) struct ReadAhead {
     /// The version of the metadata entry, which every write to the collection changes.
     version: Version,
     /// The key suffixes and values of the elements.
-    elements: Vec<(SmallVec<[u8; 32]>, Bytes)>,
+    elements: Vec<(SmallVec<u8, 32>, Bytes)>,
     /// Whether the range has no further elements.
     is_whole: bool,
 }
@@ -85,7 +85,7 @@ impl ReadAhead {
     }
 
     fn keep(&mut self, rest: &[u8], value: &ElementValue<'_>) {
-        self.elements.push((SmallVec::from_slice(rest), value.to_bytes()));
+        self.elements.push((SmallVec::from(rest), value.to_bytes()));
     }
 
     /// Returns the part of `range` after the cached elements.

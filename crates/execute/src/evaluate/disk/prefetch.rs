@@ -132,7 +132,7 @@ impl Prefetch {
         let local = &*self.local;
         let begun = local.clock.monotonic();
         // The read of a single key was started by the evaluation that missed it.
-        let missing: SmallVec<[&WantedKey; 1]> =
+        let missing: SmallVec<&WantedKey, 1> =
             keys.iter().filter(|key| keys.len() == 1 || !key.is_cached(local)).collect();
         tokio::task::yield_now().await;
         if !missing.iter().all(|key| key.is_cached(local)) {

@@ -148,7 +148,7 @@ pub struct EvalContext<'g> {
 }
 
 /// A list of distinct op ids.
-pub type Ops = SmallVec<[OpId; 4]>;
+pub type Ops = SmallVec<OpId, 4>;
 
 /// A set of changes that is stored atomically.
 #[derive(Debug, Default)]

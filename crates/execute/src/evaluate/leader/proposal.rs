@@ -39,7 +39,7 @@ impl Item<'_> {
         }
 
         // Each replica finds a tree and its memtable once for consecutive writes to it.
-        let mut effects: SmallVec<[_; 32]> =
+        let mut effects: SmallVec<_, 32> =
             self.effects.iter().map(|effect| (offset_of(effect.key()), effect)).collect();
         effects.sort_unstable_by_key(|(offset, _)| *offset);
         if is_mutated!("write-omits-a-key") && effects.len() > 1 {

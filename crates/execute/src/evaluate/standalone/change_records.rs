@@ -14,7 +14,7 @@ const SHARDS: usize = SHARDS_DEFAULT as usize;
 #[derive(Default)]
 pub(super) struct ChangeRecords {
     /// The shards in order, each with its position in `keys`. This list is sorted instead of `keys`, whose items are large.
-    shards: SmallVec<[(ShardId, u32); SHARDS]>,
+    shards: SmallVec<(ShardId, u32), SHARDS>,
     keys: Vec<ChangedKeys>,
 }
 

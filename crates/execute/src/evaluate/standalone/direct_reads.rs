@@ -78,7 +78,7 @@ pub(super) fn durability(
 /// The result of [`read_into_buffer`].
 pub struct BufferedStrings {
     /// The size of the value of each request that was served.
-    pub lengths: SmallVec<[u64; 16]>,
+    pub lengths: SmallVec<u64, 16>,
     /// The number of those whose key exists.
     pub found: usize,
     /// Whether the reads ended because the replies are large enough to be sent.
@@ -113,11 +113,11 @@ fn read<'t>(
     strings: &mut impl StringSink,
     capacity: &mut u64,
     mut depend_on: impl FnMut(FoundVersion),
-) -> SmallVec<[u64; 16]> {
+) -> SmallVec<u64, 16> {
     let keys = requests.iter().map(|request| request.args.at(1));
 
     // Finding a tree costs as much as a lookup, so the trees of the prefetched keys are kept.
-    let mut trees = SmallVec::<[Option<&Tree>; 32]>::new();
+    let mut trees = SmallVec::<Option<&Tree>, 32>::new();
     if requests.len() > 1 {
         trees.extend(keys.clone().take(early_loads::KEYS_MAX).map(&tree_of));
         let keys_with_trees = trees.iter().zip(keys.clone()).filter_map(|(tree, key)| Some(((*tree)?, key)));

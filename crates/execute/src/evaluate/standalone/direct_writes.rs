@@ -51,7 +51,7 @@ pub(crate) fn write(
     let is_alike =
         |request: &&Request<'_>| request.spec.writes_string.is_some() && request.namespace == namespace;
     let writes = || requests.iter().take_while(is_alike).take(WRITES_MAX);
-    let slots: SmallVec<[u16; 64]> = writes().map(|request| slot(request.args.at(1))).collect();
+    let slots: SmallVec<u16, 64> = writes().map(|request| slot(request.args.at(1))).collect();
     if slots.len() < WRITES_MIN.min(requests.len()) {
         return nothing_written;
     }

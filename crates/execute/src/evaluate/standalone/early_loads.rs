@@ -18,7 +18,7 @@ pub(super) const KEYS_MAX: usize = 256;
 
 /// The keys to prefetch, each as its tree and its hash.
 #[derive(Default)]
-struct HashedKeys<'t>(SmallVec<[(&'t Tree, u64); 32]>);
+struct HashedKeys<'t>(SmallVec<(&'t Tree, u64), 32>);
 
 impl<'t> HashedKeys<'t> {
     /// Adds a key, unless it repeats the previous one.

@@ -26,7 +26,7 @@ pub(crate) struct Plan {
     /// Whether the requests run in standalone mode, without any replica.
     pub(crate) standalone: bool,
     /// The shard of each ready request's first key, if it was computed for the latches.
-    pub(crate) shards: SmallVec<[Option<ShardId>; 16]>,
+    pub(crate) shards: SmallVec<Option<ShardId>, 16>,
     /// The strictest durability class among the namespaces that are touched.
     pub(crate) durability: Durability,
     /// Whether one of those namespaces is set to keep a history, which may not have begun yet.

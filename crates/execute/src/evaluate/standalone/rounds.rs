@@ -62,7 +62,7 @@ fn around_script<'q, 'r>(requests: &'q [Request<'r>]) -> &'q [Request<'r>] {
         return requests;
     };
 
-    let mut script_shards: SmallVec<[ShardId; 4]> = shards_of(&requests[script]).collect();
+    let mut script_shards: SmallVec<ShardId, 4> = shards_of(&requests[script]).collect();
     script_shards.sort_unstable();
     let needs_others =
         |request: &Request<'_>| shards_of(request).any(|shard| script_shards.binary_search(&shard).is_err());

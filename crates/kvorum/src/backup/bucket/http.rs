@@ -3,13 +3,13 @@
 use super::dialect::Dialect;
 use async_trait::async_trait;
 use http_body_util::BodyExt as _;
+use kvorum_node::certificates::crypto_provider;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio_rustls::rustls::crypto::ring::default_provider;
 use ureq::http::{HeaderMap, Method, Request};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, Proxy};
@@ -128,7 +128,7 @@ impl Connector {
         let roots = RootCerts::from(authorities.iter().map(|der| Certificate::from_der(der).to_owned()));
         let tls = TlsConfig::builder()
             .root_certs(roots)
-            .unversioned_rustls_crypto_provider(Arc::new(default_provider()))
+            .unversioned_rustls_crypto_provider(Arc::new(crypto_provider()))
             .build();
         let agent = |proxy| {
             let configuration =

@@ -120,7 +120,7 @@ fn add_one(context: &Context<'_, '_>, stored: &mut StoredFilter<'_>, hash: ItemH
 fn bits_by_layer(
     stored: &StoredFilter<'_>,
     hash: ItemHash,
-) -> SmallVec<[impl Iterator<Item = u64> + use<>; 4]> {
+) -> SmallVec<impl Iterator<Item = u64> + use<>, 4> {
     stored.filter.newest_first().map(|(layer, bytes)| layer.bits_of(hash, bytes.start)).collect()
 }
 

@@ -40,9 +40,8 @@ pub(super) fn set<'r>(
     }
 
     let mut fields = Distinct::default();
-    let mut values = SmallVec::<[&[u8]; 4]>::new();
-    for pair in pairs.chunks_exact(2) {
-        let [field, value] = pair else { continue };
+    let mut values = SmallVec::<&[u8], 4>::new();
+    for [field, value] in pairs.as_chunks().0 {
         match values.get_mut(fields.insert(field)) {
             Some(former) => *former = *value,
             None => values.push(*value),

@@ -152,11 +152,8 @@ fn add_words<'r>(
     }
     options.check(pairs.len() / 2)?;
 
-    let entry = |pair: &[&'r [u8]]| match pair {
-        [score, member] => Ok(Entry { score: float::number(score)?, member }),
-        _ => Err(ErrorReply::syntax()),
-    };
-    let given = pairs.chunks_exact(2).map(entry).collect::<Result<SmallVec<[_; 2]>, _>>()?;
+    let entry = |&[score, member]: &[&'r [u8]; 2]| float::number(score).map(|score| Entry { score, member });
+    let given = pairs.as_chunks().0.iter().map(entry).collect::<Result<SmallVec<_, 2>, _>>()?;
     add(context, args.at(1), options, &given)
 }
 

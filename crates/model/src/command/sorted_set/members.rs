@@ -6,7 +6,7 @@ use super::{READ_FAST, spec};
 use crate::args::Args;
 use crate::command::access::{RO, RO_ACCESS, RW_DELETE};
 use crate::context::Context;
-use crate::element::{ByName, PerName};
+use crate::element::ByName;
 use crate::error::{ErrorReply, Stop};
 use crate::packed::is_same;
 use crate::reply::Reply;
@@ -55,7 +55,7 @@ fn zrem<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
     let scores = named.scores();
     let removed = scores.iter().flatten().count();
 
-    named.store(context, PerName::from_elem(None, scores.len()))?;
+    named.store(context, smallvec::from_elem(None, scores.len()))?;
     Ok(Reply::count(removed))
 }
 

@@ -36,7 +36,7 @@ impl<'r> Named<'r> {
 
     /// Returns the score of each distinct member, by its [index](Named::place).
     pub(crate) fn scores(&self) -> PerName<f64> {
-        PerName::from_slice(&self.scores)
+        self.scores.clone()
     }
 
     /// Gives the members new scores, or removes those whose score is `None`. Writes nothing if no score changes.
@@ -85,7 +85,7 @@ impl<'r> Named<'r> {
 
 /// Returns the scores of `members`, in a single pass over a packed sorted set.
 fn find(set: &Packed, members: &mut Distinct<'_>) -> PerName<f64> {
-    let mut scores = PerName::from_elem(None, members.len());
+    let mut scores = smallvec::from_elem(None, members.len());
     for entry in entries(set) {
         if members.left() == 0 {
             break;

@@ -5,7 +5,7 @@ use super::{Place, Segment};
 use crate::error::{ErrorReply, Stop};
 use crate::json::{Budget, Json};
 use regex_lite::{Regex, RegexBuilder};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::cmp::Ordering;
 
 /// The limit for the size of a compiled regular expression, in bytes.
@@ -119,9 +119,9 @@ impl Term<'_> {
         &'d self,
         current: &'d Json<'d>,
         selection: Selection<'d, '_>,
-    ) -> Result<SmallVec<[&'d Json<'d>; 2]>, Stop> {
+    ) -> Result<SmallVec<&'d Json<'d>, 2>, Stop> {
         let (segments, start) = match self {
-            Term::Literal(value) => return Ok(smallvec![value]),
+            Term::Literal(value) => return Ok(SmallVec::from([value])),
             Term::Current(segments) => (segments, current),
             Term::Root(segments) => (segments, selection.root),
         };

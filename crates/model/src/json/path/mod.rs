@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 use std::borrow::Cow;
 
 /// The indexes of the elements and members that lead from the root to a value.
-pub(crate) type Place = SmallVec<[usize; 4]>;
+pub(crate) type Place = SmallVec<usize, 4>;
 
 pub(crate) struct Path<'p> {
     /// The text as the client has sent it.
@@ -28,7 +28,7 @@ enum Segment<'p> {
     /// `.a` or `['a','b']`.
     Names(Vec<Cow<'p, str>>),
     /// `[0,-1]`.
-    Indexes(SmallVec<[i64; 1]>),
+    Indexes(SmallVec<i64, 1>),
     /// `[start:end:step]`.
     Slice { start: i64, end: i64, step: usize },
     /// `.*` or `[*]`.
@@ -100,7 +100,7 @@ fn places(segments: &[Segment<'_>], root: &Json<'_>, budget: &Budget) -> Result<
     Selection { root, budget }.visit(segments, root, &mut Place::new(), &mut |_, place| {
         budget.allocate(2 * size_of::<Place>() + size_of_val(place))?;
         budget.step(place.len())?;
-        places.push(Place::from_slice(place));
+        places.push(Place::from(place));
         Ok(())
     })?;
     Ok(places)

@@ -15,7 +15,7 @@ use super::filter::{Filter, IsWanted, Pattern, Relation, Term};
 use super::{Path, Segment};
 use crate::error::{ErrorReply, Stop};
 use crate::json::{Budget, Json, Number};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
@@ -163,7 +163,7 @@ impl<'p> Parser<'p, '_> {
         }
 
         let first = first.ok_or_else(|| self.expected("an index, a slice, a quoted name, `*` or `?`"))?;
-        let mut indexes: SmallVec<_> = smallvec![first];
+        let mut indexes = SmallVec::from([first]);
         while self.accept(",") {
             indexes.push(self.integer().ok_or_else(|| self.expected("an index"))?);
         }

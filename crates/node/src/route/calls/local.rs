@@ -48,7 +48,7 @@ impl LocalRecords {
     pub(super) fn try_keep(&self, first: u32, entries: &[u8]) -> bool {
         let with_entries =
             |total: usize| Some(total + entries.len()).filter(|total| *total <= KEPT_BYTES_MAX);
-        if self.0.total.0.fetch_update(Relaxed, Relaxed, with_entries).is_err() {
+        if self.0.total.0.try_update(Relaxed, Relaxed, with_entries).is_err() {
             return false;
         }
 

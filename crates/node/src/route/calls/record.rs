@@ -62,7 +62,7 @@ pub(crate) struct CallRecorder {
     first: u32,
     entries: BytesMut,
     /// The same entries without their replies.
-    bare_entries: SmallVec<[u8; 32]>,
+    bare_entries: SmallVec<u8, 32>,
     /// The size of the replies to reads in `entries`.
     read_bytes: u64,
 }

@@ -87,7 +87,7 @@ pub(crate) enum ShardResponse {
 
 /// The outcomes of the commands that were routed to one replica group, and the highest log position that they
 /// wrote in each group. There are several groups if that group was split meanwhile.
-pub(crate) type PartResult = (Vec<CommandOutcome>, SmallVec<[(ShardId, u64); 1]>);
+pub(crate) type PartResult = (Vec<CommandOutcome>, SmallVec<(ShardId, u64), 1>);
 
 /// The outcome of sending all requests to their one group, and the layout by which they were routed.
 pub(crate) type FirstAttempt = (Layout, Result<ForwardReply, RetryReason>);
@@ -195,7 +195,7 @@ impl Router<'_> {
             match first.next().flatten() {
                 Some(Ok(ForwardReply::CommandOutcome { all, last })) if is_whole(part, &all) => {
                     options.replied.fetch_add(outcome_bytes(&all), Relaxed);
-                    outcomes.push((all, smallvec::smallvec![(part.shard, last)]));
+                    outcomes.push((all, SmallVec::from([(part.shard, last)])));
                 }
                 first => {
                     outcomes.push(PartResult::default());
@@ -303,7 +303,7 @@ impl Router<'_> {
             }
         }
 
-        (outcomes, smallvec::smallvec![(part.shard, last_op)])
+        (outcomes, SmallVec::from([(part.shard, last_op)]))
     }
 
     fn executor(&self, namespace: NamespaceId, shard: ShardId, until: Moment) -> LeaderExecutor<'_> {

@@ -17,10 +17,10 @@ pub(crate) struct Piece<'r> {
     /// The index of the client request that this command, or portion of a command, comes from.
     pub(crate) at: usize,
     pub(crate) spec: &'static CommandSpec,
-    pub(crate) words: SmallVec<[&'r [u8]; 4]>,
+    pub(crate) words: SmallVec<&'r [u8], 4>,
     /// The indexes of this portion's keys among the keys of the client's request. Empty if the request was
     /// not split.
-    keys: SmallVec<[usize; 4]>,
+    keys: SmallVec<usize, 4>,
 }
 
 impl Piece<'_> {
@@ -36,7 +36,7 @@ pub(crate) struct ShardPart<'r> {
     pub(crate) shard: ShardId,
     /// The number of shards in the group.
     pub(crate) shards: u16,
-    pub(crate) pieces: SmallVec<[Piece<'r>; 2]>,
+    pub(crate) pieces: SmallVec<Piece<'r>, 2>,
 }
 
 /// The commands of a pipeline, split by replica group.
@@ -147,7 +147,7 @@ impl<'r> SplitRequests<'r> {
             return Slot::Whole(Some(answer(request.args).unwrap_or_else(Reply::Error)));
         }
 
-        let mut shards: SmallVec<[ShardRange; 4]> = SmallVec::new();
+        let mut shards: SmallVec<ShardRange, 4> = SmallVec::new();
         for key in request.spec.keys_of(request.args) {
             shards.push(layout.group(shard_of(request.namespace, key)));
         }
@@ -160,7 +160,7 @@ impl<'r> SplitRequests<'r> {
 
         let is_long = shards.len() > keys_max && is_divisible(request.spec);
         if !is_long && shards.iter().all(|shard| *shard == first) {
-            let words = SmallVec::from_slice(request.args.words());
+            let words = SmallVec::from(request.args.words());
             self.push(first, Piece { at, spec: request.spec, words, keys: SmallVec::new() });
             return Slot::Whole(None);
         }
@@ -203,15 +203,15 @@ impl<'r> SplitRequests<'r> {
             return false;
         }
 
-        let words = SmallVec::from_slice(&[request.args.name(), key]);
-        self.push(shard, Piece { at, spec: request.spec, words, keys: SmallVec::from_slice(&[number]) });
+        let words = SmallVec::from([request.args.name(), key]);
+        self.push(shard, Piece { at, spec: request.spec, words, keys: SmallVec::from([number]) });
         true
     }
 
     fn push(&mut self, ShardRange { first: shard, count }: ShardRange, piece: Piece<'r>) {
         match self.parts.iter_mut().find(|part| part.shard == shard) {
             Some(part) => part.pieces.push(piece),
-            None => self.parts.push(ShardPart { shard, shards: count, pieces: smallvec::smallvec![piece] }),
+            None => self.parts.push(ShardPart { shard, shards: count, pieces: SmallVec::from([piece]) }),
         }
     }
 }

@@ -41,7 +41,7 @@ pub(crate) fn is_batch(body: &[u8]) -> bool {
 
 /// The command names and arguments of a forwarded batch. Here and in [`ForwardBatch`], one short command
 /// needs no heap allocation.
-pub(crate) type Words<'b> = SmallVec<[&'b [u8]; 3]>;
+pub(crate) type Words<'b> = SmallVec<&'b [u8], 3>;
 
 /// The approximate overhead per command, in bytes.
 const COMMAND_BYTES: usize = 28;
@@ -55,15 +55,15 @@ pub(crate) struct ForwardBatch {
     body: Bytes,
     /// How long the caller will wait, in milliseconds.
     pub(crate) timeout_ms: u32,
-    pub(crate) parts: SmallVec<[BatchPart; 1]>,
+    pub(crate) parts: SmallVec<BatchPart, 1>,
     /// Where the call keeps its long records, if the batch was built on this node and has one part.
     pub(crate) local_records: Option<LocalRecords>,
     /// The exclusive end index in `words` of each command.
-    ends: SmallVec<[usize; 2]>,
+    ends: SmallVec<usize, 2>,
     /// The byte range of each word in the body.
-    words: SmallVec<[Range<usize>; 3]>,
+    words: SmallVec<Range<usize>, 3>,
     /// The command table entry of each command, if this node has already resolved them. Otherwise empty.
-    specs: SmallVec<[&'static CommandSpec; 2]>,
+    specs: SmallVec<&'static CommandSpec, 2>,
     /// The commands that name a script by its digest: the index of their first word, the command that takes the
     /// script's text instead, and that text.
     scripts: Vec<(usize, &'static str, Bytes)>,
@@ -118,7 +118,7 @@ pub(crate) fn for_own_group<'c>(
         specs.push(spec);
     }
 
-    let parts = SmallVec::from_buf([part]);
+    let parts = SmallVec::inline([part]);
     ForwardBatch {
         body: body.into(),
         timeout_ms,
@@ -306,7 +306,7 @@ impl ForwardBatch {
         &self,
         part: &BatchPart,
         words: &'w [&'w [u8]],
-    ) -> Result<SmallVec<[Command<'w>; 4]>, ErrorReply> {
+    ) -> Result<SmallVec<Command<'w>, 4>, ErrorReply> {
         let known = self.specs.get(part.commands.clone()).unwrap_or_default();
         let mut known = known.iter().copied();
         let resolved = |words: &'w [&'w [u8]]| {

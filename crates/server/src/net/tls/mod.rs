@@ -10,6 +10,7 @@ pub(crate) use accept::open;
 pub(crate) use accept::secured;
 
 use crate::net::stream::Stream;
+use kvorum_node::certificates::crypto_provider;
 use kvorum_node::certificates::{
     FromFiles, NameField, ends, names, pair_with_key, read_authorities, read_certificates, read_key,
 };
@@ -17,7 +18,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
-use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 
@@ -90,7 +90,7 @@ impl FromFiles for ClientTls {
         let unusable = |error: &dyn std::fmt::Display| {
             format!("cannot use {} and its key: {error}", settings.certificate_file.display())
         };
-        let provider = Arc::new(default_provider());
+        let provider = Arc::new(crypto_provider());
         let verifier = |is_needed: bool| -> Result<Arc<dyn ClientCertVerifier>, String> {
             let Some((roots, _)) = &authorities else { return Ok(WebPkiClientVerifier::no_client_auth()) };
             let roots = Arc::new(roots.clone());

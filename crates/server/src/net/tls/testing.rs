@@ -2,12 +2,12 @@
 
 use super::{ClientTls, TlsSettings};
 use kvorum_node::certificates::FromFiles as _;
+use kvorum_node::certificates::crypto_provider;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
@@ -35,7 +35,7 @@ pub(crate) fn pair() -> (ClientTls, TlsConnector) {
     for root in kvorum_node::certificates::read_certificates(&settings.certificate_file).unwrap() {
         roots.add(root).unwrap();
     }
-    let client = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+    let client = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots)
