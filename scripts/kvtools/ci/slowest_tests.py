@@ -87,7 +87,7 @@ def run_test(program: str, name: str) -> Result:
 def run_program(program: str, filters: list[str]) -> int:
     """Runs the tests of one program, and reports their number as the program itself would."""
     has_options = any(word.startswith("-") and not word.startswith("--skip=") for word in filters)
-    if Path(program).parent.name != "deps" or has_options:
+    if Path(program).parent.name != "out" or has_options:
         os.execv(program, [program, *filters])
 
     ignored = list_tests(program, ["--ignored", *filters])
