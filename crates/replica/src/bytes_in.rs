@@ -105,6 +105,8 @@ impl<'b> Reader<'b> {
         }
     }
 
+    /// Reads a varint of any length: seven bits in each byte, least significant first, with the top bit set in all bytes
+    /// but the last. Fails if it exceeds 64 bits.
     fn long_varint(&mut self, expected: Expected) -> Result<u64, Expected> {
         let mut value = 0_u64;
         for shift in (0..64).step_by(7) {

@@ -2,7 +2,7 @@
 //! to ignore lower epochs, is kept.
 
 use crate::group::Trees;
-use crate::recovery::{ReplicaParts, own_trees};
+use crate::recovery::{ReplicaParts, open_trees_and_drop_others};
 use crate::replica::ShardReplica;
 use crate::transfer::clean_up;
 use kvorum_catalog::Result;
@@ -29,11 +29,12 @@ impl ShardReplica {
         }
 
         let shards = parts.group.shards;
+        // Remove the files of unfinished transfers.
         clean_up(&*parts.fs, parts.store.path(), shards)?;
 
         // Looking up the replica's trees also drops obsolete ones, which completes an interrupted removal.
         // Ignore an error: a missing tree is no obstacle to removing the others.
-        let trees = own_trees(parts, Some(&row)).ok();
+        let trees = open_trees_and_drop_others(parts, Some(&row)).ok();
         let is_already_discarded = row.replica_state == ReplicaState::Rebuilding { until: OpId::MAX };
         if is_already_discarded
             && trees.is_some_and(|trees| trees.iter().all(|(_, tree)| tree.stats().entries == 0))
@@ -50,7 +51,7 @@ impl ShardReplica {
         // Once the replica's state durably refers to the empty trees, its old trees are unused and can be
         // dropped.
         parts.store.write_reserved(&batch, Durability::Synced)?.wait()?;
-        own_trees(parts, Some(&row))?;
+        open_trees_and_drop_others(parts, Some(&row))?;
         Ok(true)
     }
 }

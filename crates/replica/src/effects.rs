@@ -11,7 +11,7 @@ use kvorum_sync::{After, Effect, Epoch, Input, Lane, Message, Moment, OpId, Outc
 impl ShardReplica {
     /// Carries out one effect of the replication state machine, or adds it to `out` for the caller. `attached` has
     /// the values that came with the input that caused the effect.
-    pub(super) fn execute_effects(
+    pub(super) fn execute_effect(
         &mut self,
         now: Moment,
         effect: Effect,
@@ -25,12 +25,13 @@ impl ShardReplica {
             Effect::Send { to, lane, message, after } => {
                 self.send(now, (to, lane, message, after), attached, out);
             }
-            Effect::Accepted { token, op } => self.accepted(token, op, attached),
+            Effect::Accepted { token, op } => self.track_accepted(token, op, attached),
+            // `propose` is still running, and returns this refusal to its caller directly.
             Effect::Refused { token, why } if self.proposing == Some(token) => self.refused = Some(why),
             Effect::Refused { token, why } => out.done.push((token, Done::Refused(why))),
             Effect::Capacity => out.capacity = true,
-            Effect::Committed { first, last } => self.committed(first, last, out),
-            Effect::Settled { op, outcome } => self.settled(op, outcome, out),
+            Effect::Committed { first, last } => self.report_committed(first, last, out),
+            Effect::Settled { op, outcome } => self.report_settled(op, outcome, out),
             Effect::Deposed => self.stop_leading(out),
             Effect::Visible { applied } => self.publish_applied(applied.op, out),
             Effect::ReadReady { token } => out.done.push((token, Done::ReadReady)),
@@ -57,6 +58,8 @@ impl ShardReplica {
         }
     }
 
+    /// Sets up the state that only a leader has, and reports the leadership of `epoch`. Learners that the control plane
+    /// named during the election are passed to the replication state machine again.
     fn begin_leading(&mut self, now: Moment, epoch: Epoch, out: &mut Outbox) {
         self.reset_history();
         self.reset_transactions(epoch, now);
@@ -76,6 +79,7 @@ impl ShardReplica {
         self.history = None;
         out.deposed = true;
 
+        // A deliberate bug, which only tests switch on.
         if is_mutated!("deposed-leader-answers-early") {
             let waiting = std::mem::take(&mut self.clients);
             out.done.extend(waiting.into_values().map(|token| (token, Done::Cancelled)));
@@ -83,13 +87,14 @@ impl ShardReplica {
     }
 
     /// Registers the caller that waits for the new item `op`, and caches the item's values for resending.
-    fn accepted(&mut self, token: Token, op: OpId, attached: &Attachment) {
+    fn track_accepted(&mut self, token: Token, op: OpId, attached: &Attachment) {
         if token != NO_TOKEN {
             let earlier = self.clients.insert(op, token);
             assert!(earlier.is_none(), "an op id belongs to one request");
         }
 
         if let Some(payload) = attached.writes() {
+            // Until it is committed, a read that misses a key depends on an item that clears a shard.
             if payload.clears() {
                 self.clears.insert(op);
             }
@@ -97,7 +102,9 @@ impl ShardReplica {
         }
     }
 
-    fn committed(&mut self, first: OpId, last: OpId, out: &mut Outbox) {
+    /// Tells the callers that wait for the items from `first` to `last` that these are committed, and releases the locks
+    /// whose last item is among them.
+    fn report_committed(&mut self, first: OpId, last: OpId, out: &mut Outbox) {
         while let Some((&op, &token)) = self.clients.range(first..=last).next() {
             self.clients.remove(&op);
             out.done.push((token, Done::Committed));
@@ -109,7 +116,7 @@ impl ShardReplica {
 
     /// Reports the outcome of an item that was pending when this leader was deposed to the caller that waits for
     /// it, if any.
-    fn settled(&mut self, op: OpId, outcome: Outcome, out: &mut Outbox) {
+    fn report_settled(&mut self, op: OpId, outcome: Outcome, out: &mut Outbox) {
         self.clears.remove(&op);
         let Some(token) = self.clients.remove(&op) else { return };
 

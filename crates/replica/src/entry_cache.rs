@@ -42,7 +42,7 @@ impl EntryCache {
 
     /// Records the commit index, and evicts the oldest committed items until the cache is within the limits.
     /// `bytes_max` is for all caches together. Items in flight are never evicted.
-    pub(super) fn committed(&mut self, commit_index: OpId, items_max: usize, bytes_max: usize) {
+    pub(super) fn commit_and_evict(&mut self, commit_index: OpId, items_max: usize, bytes_max: usize) {
         if commit_index > self.commit_index {
             use std::ops::Bound::{Excluded, Included};
             let newly_committed = self.payloads.range((Excluded(self.commit_index), Included(commit_index)));
@@ -104,7 +104,7 @@ mod tests {
         let mut caches: Vec<_> = (0..10).map(|_| EntryCache::new(total.clone())).collect();
         for cache in &mut caches {
             cache.add(op, payload());
-            cache.committed(op, 100, 3 * payload().len());
+            cache.commit_and_evict(op, 100, 3 * payload().len());
         }
         assert_eq!(caches.iter().filter(|cache| cache.get(op).is_some()).count(), 3);
 
@@ -121,13 +121,13 @@ mod tests {
         for version in 1..=4 {
             recent.add(OpId::from_version(version), payload());
         }
-        recent.committed(OpId::ZERO, 0, 0);
+        recent.commit_and_evict(OpId::ZERO, 0, 0);
         assert_eq!(recent.flight_bytes(), 4 * each, "nothing is committed");
-        recent.committed(OpId::from_version(3), 4, 2 * each);
+        recent.commit_and_evict(OpId::from_version(3), 4, 2 * each);
         assert_eq!(recent.flight_bytes(), each);
         let held: Vec<bool> = (1..=4).map(|v| recent.get(OpId::from_version(v)).is_some()).collect();
         assert_eq!(held, [false, false, true, true]);
-        recent.committed(OpId::from_version(3), 1, usize::MAX);
+        recent.commit_and_evict(OpId::from_version(3), 1, usize::MAX);
         assert!(recent.get(OpId::from_version(3)).is_none() && recent.get(OpId::from_version(4)).is_some());
     }
 }

@@ -59,6 +59,7 @@ impl GcWatermarks {
     /// Records the durable applied index, and drops the samples that no retention period of up to
     /// `longest_micros` needs.
     pub(super) fn sample(&mut self, now: Moment, longest_micros: u64) {
+        // The oldest sample is needed only until the next one is old enough for the longest period.
         while self.samples.get(1).is_some_and(|(taken_at, _)| now.micros_since(*taken_at) >= longest_micros) {
             self.samples.pop_front();
         }

@@ -39,6 +39,8 @@ pub(super) struct HardState {
 }
 
 impl HardState {
+    /// Encodes the replica's durable state. A group with one shard that came from no split or merge uses the plain
+    /// format. Any other appends its origin (the epoch of that split or merge) and the ids of its further trees.
     pub(super) fn encode(&self) -> Vec<u8> {
         let (first, others) = self.trees.split_first().unwrap_or((&0, &[]));
         let is_plain = others.is_empty() && self.origin == Epoch::ZERO;
@@ -76,6 +78,8 @@ impl HardState {
         out
     }
 
+    /// Decodes a replica's durable state. The format for groups appends the origin (the epoch in which a split or merge
+    /// created the group) and the ids of further trees. The error names what was expected.
     pub(super) fn decode(bytes: &Bytes) -> std::result::Result<HardState, Expected> {
         let mut reader = Reader::new(bytes);
         let format = reader.u8("the format of a shard's state")?;
@@ -154,6 +158,7 @@ impl HardState {
                 self.applied = adoption.applied;
             }
             Record::Applied(applied) => self.applied = *applied,
+            // The replica discards its data, but must still keep its promise.
             Record::Rebuild => {
                 *self = HardState {
                     promise: self.promise,

@@ -79,13 +79,14 @@ impl ShardReplica {
         self.floors.retention = retention;
     }
 
-    /// Returns the limits for compaction that the history sets.
+    /// Returns the limits for compaction that the history sets. Trees without a history have none.
     pub(super) fn retention(&self) -> Retention {
         if !self.trees.as_slice().iter().any(may_have_history) {
             return Retention::UNLIMITED;
         }
 
         let retention = self.floors.retention;
+        // A rule holds unless a test has disabled it.
         if self.config.holds(ReplicaRule::ExpiryLagsHistory) {
             retention
         } else {
@@ -100,7 +101,8 @@ impl ShardReplica {
         self.history = if must_be_read { None } else { Some(Recorder::new(vec![None; trees.len()], 0)) };
     }
 
-    /// Supplies what was read from the trees. The leader's locks must have been recovered.
+    /// Starts a new leader's recording of changes from what was read from the trees. The leader's locks must have been
+    /// recovered, because they keep the stamps open at which prepared transactions may still commit.
     pub(super) fn recover_history(&mut self, found: RecoveredHistory) {
         let time_ms =
             if self.config.holds(ReplicaRule::StampsFollowItems) { self.replica.shard_time() } else { 0 };
@@ -112,12 +114,12 @@ impl ShardReplica {
     }
 
     /// Adds the history's entries, such as change records, to the writes of `draft`, which will become the item
-    /// `op`. Returns the plan that [`ShardReplica::recorded`] needs once the item has been accepted, or `None` if
-    /// no history is kept or being changed.
+    /// `op`. Returns the plan that [`ShardReplica::apply_history_plan`] needs once the item has been accepted, or
+    /// `None` if no history is kept or being changed.
     ///
     /// Also sets the draft's time to that of the plan. Even if it returns `None`, it makes the draft depend on an
     /// uncommitted item that changes the windows (the extent of the history that the shards keep).
-    pub(super) fn record(&mut self, draft: &mut Draft, op: OpId) -> Option<Plan> {
+    pub(super) fn add_history_records(&mut self, draft: &mut Draft, op: OpId) -> Option<Plan> {
         let history = self.history.as_ref()?;
 
         // If the change of the windows were cancelled, this item would have the wrong records, or none.
@@ -146,8 +148,8 @@ impl ShardReplica {
         Some(plan)
     }
 
-    /// Updates the history after the item that [`ShardReplica::record`] planned has been accepted.
-    pub(super) fn recorded(&mut self, plan: Plan, window: Option<WindowChange>) {
+    /// Updates the history after the item that [`ShardReplica::add_history_records`] planned has been accepted.
+    pub(super) fn apply_history_plan(&mut self, plan: Plan, window: Option<WindowChange>) {
         if let Some(history) = &mut self.history {
             history.proposed(plan);
         }

@@ -17,7 +17,8 @@ impl ShardReplica {
         RunningJobs::of(&self.issuer)
     }
 
-    /// Issues jobs for the pending disk work.
+    /// Issues jobs for the pending disk work: for outgoing and incoming transfers, and to read back the values of writes
+    /// that must be resent (`repeats`).
     pub(super) fn start_jobs(&mut self, out: &mut Outbox) {
         if self.halted.is_some() {
             return;
@@ -48,9 +49,9 @@ impl ShardReplica {
             JobResult::Ended => {}
             JobResult::Repeat(writes) => {
                 self.repeating = false;
-                self.repeat(writes, out);
+                self.resend(writes, out);
             }
-            JobResult::Receive(received) => self.received(now, received, out),
+            JobResult::Receive(received) => self.receive_job_done(now, received, out),
         }
 
         self.feed_queued(now, out);
@@ -65,7 +66,7 @@ impl ShardReplica {
     }
 
     /// Resends the writes whose values a job has read, if this replica still leads their epoch.
-    fn repeat(&self, writes: Vec<(Repeat, Payload)>, out: &mut Outbox) {
+    fn resend(&self, writes: Vec<(Repeat, Payload)>, out: &mut Outbox) {
         let epoch = self.replica.epoch();
         for ((to, lane, message), payload) in writes {
             let is_current =

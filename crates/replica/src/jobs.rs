@@ -115,7 +115,9 @@ impl Job {
         JobDone { result, _running: self.running }
     }
 
-    /// Returns the result for a job that cannot be run now.
+    /// Returns the result for a job that cannot be run now. A read for a transfer fails, the removal of a transfer's
+    /// files and the reading of writes for resending are skipped, and a job that stores received data is returned for a
+    /// retry.
     pub fn refuse(self) -> JobDone {
         let result = match self.kind {
             Kind::Read { transfer, source, .. } => {
@@ -162,6 +164,7 @@ fn read_again(store: &Store, trees: &Trees, writes: Vec<Repeat>) -> Vec<(Repeat,
     };
 
     let ops: Vec<OpId> = writes.iter().filter_map(|(_, _, message)| op_of(message)).collect();
+    // A note is the stored log entry of an item. It lists the item's keys, whose values are then read from the trees.
     let notes = log_entry::of_items(trees.log(), &ops).unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read items for resending");
         Default::default()

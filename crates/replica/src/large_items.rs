@@ -35,7 +35,8 @@ struct InTransit {
 
 impl LargeItems {
     /// Returns whether an item with `bytes` bytes of values should be sent now, which is the case unless it
-    /// is large and may still be in flight.
+    /// is large and may still be in flight. If a large item is due, records it as sent. The wait before the next resend
+    /// grows with its size, and doubles each time up to a limit.
     pub(super) fn is_due(&mut self, now: Moment, to: StoreId, op: OpId, bytes: usize) -> bool {
         if bytes <= SMALL_BYTES_MAX {
             return true;

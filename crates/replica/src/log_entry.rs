@@ -47,6 +47,7 @@ pub(super) struct LogEntry {
 /// Encodes the log entry for `item`, whose writes are `payload`.
 pub(super) fn encode(item: &Item, origin: Origin, payload: &Payload) -> Bytes {
     let mut out = Vec::with_capacity(NOTE_BYTES + payload.key_bytes + 3 * payload.count);
+    // The shorter format names no shards, and serves items that touch only the first shard of their group.
     let has_shards = !payload.fits(1);
     let format = if has_shards { FORMAT_WITH_SHARDS } else { FORMAT };
     out.extend_from_slice(&[format, origin as u8]);
@@ -84,7 +85,8 @@ pub(super) fn with_origin(note: &Bytes, origin: Origin) -> Bytes {
     out.into()
 }
 
-/// Decodes the log entry stored under the op id `op`.
+/// Decodes the log entry stored under the op id `op`, which the engine calls a note. In the format without shards, all
+/// keys and a clear belong to the first shard of the group.
 pub(super) fn decode(op: OpId, bytes: &Bytes) -> Result<LogEntry, Expected> {
     let mut reader = Reader::new(bytes);
     let has_shards = match reader.u8("a note's format")? {
@@ -156,6 +158,7 @@ impl LogEntry {
         let view = View::at(version).of(snapshot);
 
         let mut writes = WriteSet::new();
+        // A replica that receives writes with this mark keeps the item's digest instead of computing it from them.
         writes.mark_read_back();
         for shard in &self.cleared {
             writes.in_shard(*shard).clear();

@@ -179,7 +179,8 @@ pub struct Outbox {
 }
 
 impl Outbox {
-    /// Returns whether the outbox contains no work for the caller.
+    /// Returns whether the outbox contains no work for the caller. This ignores the reports of a changed state:
+    /// `capacity`, `visible`, `led`, `deposed` and `trees`.
     pub fn is_empty(&self) -> bool {
         self.sends.is_empty()
             && self.done.is_empty()

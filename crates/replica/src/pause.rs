@@ -44,7 +44,7 @@ impl ShardReplica {
     }
 
     /// Ends a pause whose deadline has passed.
-    pub(super) fn resume_in_time(&mut self, now: Moment, out: &mut Outbox) {
+    pub(super) fn resume_if_expired(&mut self, now: Moment, out: &mut Outbox) {
         if self.pause.until.is_some_and(|until| now >= until) {
             self.resume(now, out);
         }

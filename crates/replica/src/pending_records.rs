@@ -84,7 +84,7 @@ impl Records {
     }
 
     /// Moves the messages whose records have become durable to `out`.
-    pub(super) fn released(&mut self, out: &mut Vec<Send>) {
+    pub(super) fn release_held(&mut self, out: &mut Vec<Send>) {
         let durable = self.durable;
         let held = std::mem::take(&mut self.held);
         for (awaited, send) in held {
@@ -119,10 +119,10 @@ mod tests {
         assert_eq!(records.advance(9), None);
         assert_eq!(records.advance(11), Some((RecordId(1), None)));
         let mut out = Vec::new();
-        records.released(&mut out);
+        records.release_held(&mut out);
         assert_eq!(out, [send(1)]);
         assert_eq!(records.advance(99), Some((RecordId(2), Some(OpId::from_version(5)))));
-        records.released(&mut out);
+        records.release_held(&mut out);
         assert_eq!(out, [send(1), send(2)]);
         assert!(records.is_open() && records.advance(99).is_none(), "its batch is not written yet");
         records.stored(100);

@@ -29,6 +29,7 @@ impl ShardReplica {
             assert!(attached.writes().is_some(), "an item is stored together with its writes");
         }
 
+        // Only an item has writes. Any other record gets an empty set.
         let payload = attached.writes().cloned().unwrap_or_else(|| WriteSet::new().finish());
         if record == Record::Rebuild {
             self.begin_rebuild();
@@ -48,6 +49,7 @@ impl ShardReplica {
         {
             self.add_item(&mut batch, item, &payload);
             self.draft = Some(batch);
+            // The record gets its position in the write-ahead log when that batch is stored.
             self.records.add(id, None, None);
             return;
         }
@@ -78,19 +80,21 @@ impl ShardReplica {
         match record {
             Record::Item(item) => self.add_item(&mut batch, item, payload),
             Record::Adopt(adoption) => {
-                replaced_trees = self.install(adoption.applied.op, out);
+                replaced_trees = self.install_built_trees(adoption.applied.op, out);
                 if let Err(error) = self.add_adoption(&mut batch, adoption) {
                     self.halt(error, out);
                     return;
                 }
             }
-            Record::Applied(applied) => replaced_trees = self.install(applied.op, out),
+            Record::Applied(applied) => replaced_trees = self.install_built_trees(applied.op, out),
             // Promising a higher epoch makes all data that was being fetched for the previous epoch obsolete.
             Record::Promise(_) => self.receiver.forget(),
             Record::Rebuild | Record::ReplicaState(_) => {}
         }
 
         let mut applied = None;
+        // Every other record changes the replica's stored state (`row`), which is written whole, together with the
+        // current trees and the versions up to which they may have purged history and tombstones.
         if !matches!(record, Record::Item(_)) {
             self.row.apply(record);
             self.row.trees = self.trees.ids();
@@ -136,7 +140,9 @@ impl ShardReplica {
     }
 
     /// Adds the switch to a new epoch to `batch`: first the removal of the cancelled items, then the items
-    /// that the epoch starts with.
+    /// that the epoch starts with, whose values were fetched and buffered (staged) before. Fails if those are missing.
+    /// Afterwards discards all transferred data that is not installed. `is_mutated!` is true only in tests that plant a
+    /// bug.
     fn add_adoption(&mut self, batch: &mut Batch, adoption: &Adoption) -> kvorum_engine::Result<()> {
         for op in &adoption.retract {
             // A tree installed from transferred files contains only committed data up to the transfer's
@@ -172,7 +178,7 @@ impl ShardReplica {
 
     /// Replaces the tree with one built from transferred files, if `applied` has reached the target op id of
     /// that transfer (its ceiling). Returns the replaced tree.
-    fn install(&mut self, applied: OpId, out: &mut Outbox) -> Option<Trees> {
+    fn install_built_trees(&mut self, applied: OpId, out: &mut Outbox) -> Option<Trees> {
         let (trees, ceiling) = self.receiver.take_built(applied)?;
 
         self.row.floor = self.row.floor.max(ceiling);
@@ -199,6 +205,7 @@ impl ShardReplica {
     /// Switches to the new empty tree of a rebuilding replica, and stores the records that were queued for
     /// it.
     pub(super) fn switch_to_empty_trees(&mut self, trees: &Trees, out: &mut Outbox) {
+        let is_lazy = false;
         let queued = std::mem::take(&mut self.queued_records);
         for (id, record, payload) in queued {
             if self.halted.is_some() {
@@ -207,12 +214,13 @@ impl ShardReplica {
 
             if record == Record::Rebuild {
                 let old = self.replace_trees(trees.clone(), out);
-                self.store_record(id, &record, &payload, false, out);
+                self.store_record(id, &record, &payload, is_lazy, out);
+                // The old trees may be dropped only once the record that names the new ones is durable.
                 if let Some(sequence) = self.records.last() {
                     self.receiver.retire(sequence, old, trees.clone());
                 }
             } else {
-                self.store_record(id, &record, &payload, false, out);
+                self.store_record(id, &record, &payload, is_lazy, out);
             }
         }
     }

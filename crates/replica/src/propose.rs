@@ -41,7 +41,9 @@ impl ShardReplica {
         self.capacity_for(|| usize::MAX)
     }
 
-    /// Like [`ShardReplica::capacity`], for a write of `bytes`. A small write does not wait behind large ones.
+    /// Checks whether a proposal of `bytes` would be accepted now, like [`ShardReplica::capacity`]. While the limit on
+    /// uncommitted bytes (the window) is reached, a small write may use a reserve, so that it does not wait behind large
+    /// ones.
     ///
     /// # Errors
     /// As [`ShardReplica::capacity`].
@@ -60,6 +62,7 @@ impl ShardReplica {
         }
 
         if self.is_window_full() && !self.fits_reserve(bytes()) {
+            // The replica then announces when the window has room again.
             self.wants_bytes = true;
             return Err(Refusal::Busy);
         }
@@ -97,7 +100,7 @@ impl ShardReplica {
 
         let op = self.replica.next_op().ok_or(Refusal::SerialsExhausted)?;
         let token = draft.token.unwrap_or(NO_TOKEN);
-        let plan = self.record(&mut draft, op);
+        let plan = self.add_history_records(&mut draft, op);
         let payload = draft.writes.finish();
         // The draft writes to a shard that is not in this group.
         if !payload.fits(self.group.shards.count) {
@@ -123,7 +126,7 @@ impl ShardReplica {
         }
 
         if let Some(plan) = plan {
-            self.recorded(plan, draft.window);
+            self.apply_history_plan(plan, draft.window);
         }
         Ok(op)
     }

@@ -15,6 +15,7 @@ impl ShardReplica {
             out.done.push((token, Done::Again));
             return;
         }
+        // A deliberate bug, which only tests switch on.
         if is_mutated!("read-not-confirmed") && depends_on.is_empty() {
             out.done.push((token, Done::ReadReady));
             return;
@@ -54,7 +55,7 @@ impl ShardReplica {
         let mut effects = std::mem::take(&mut self.effects);
         self.replica.refresh_age(now, &mut effects);
         for effect in effects.drain() {
-            self.execute_effects(now, effect, &Attachment::Nothing, out);
+            self.execute_effect(now, effect, &Attachment::Nothing, out);
         }
         self.effects = effects;
     }

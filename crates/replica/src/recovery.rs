@@ -65,12 +65,13 @@ impl ShardReplica {
     /// Fails if the stored state cannot be read or the store rejects an operation.
     pub fn open(parts: ReplicaParts, now: Moment, out: &mut Outbox) -> Result<ShardReplica> {
         let found = parts.stored_state()?;
-        let trees = own_trees(&parts, found.as_ref())?;
+        let trees = open_trees_and_drop_others(&parts, found.as_ref())?;
+        // Remove the files that earlier transfers have left.
         clean_up(&*parts.fs, parts.store.path(), parts.group.shards)?;
 
         let origin = parts.group.origin;
         let row = found.unwrap_or_else(|| HardState { trees: trees.ids(), origin, ..HardState::default() });
-        let (durable, tail) = recovered(trees.log(), &row)?;
+        let (durable, tail) = recover_log(trees.log(), &row)?;
 
         let mut effects = Effects::new();
         let ReplicaParts { store, fs, rows, group, me, nonce, config } = parts;
@@ -130,7 +131,7 @@ impl ShardReplica {
         };
 
         for effect in effects.drain() {
-            shard_replica.execute_effects(now, effect, &Attachment::Nothing, out);
+            shard_replica.execute_effect(now, effect, &Attachment::Nothing, out);
         }
         shard_replica.feed(now, Input::GcWatermarks { floor, gc_floor }, Attachment::Nothing, out);
         shard_replica.start_jobs(out);
@@ -174,8 +175,9 @@ impl ShardReplica {
 }
 
 /// Returns the trees that hold the replica's data, after making sure that each has the name of its shard. The
-/// shards' other trees are incomplete or obsolete and are dropped.
-pub(super) fn own_trees(parts: &ReplicaParts, row: Option<&HardState>) -> Result<Trees> {
+/// shards' other trees, whose names have a suffix, are incomplete or obsolete and are dropped. `row` is the replica's
+/// stored state, which names its trees by id. Without it, the trees with the shards' names are used or created.
+pub(super) fn open_trees_and_drop_others(parts: &ReplicaParts, row: Option<&HardState>) -> Result<Trees> {
     let (store, shards) = (&parts.store, parts.group.shards);
     let names: Vec<String> = shards.iter().map(tree_name).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -204,6 +206,7 @@ fn name_tree(store: &Store, shard: ShardId, tree_id: TreeId, others: &[Arc<str>]
 
     let missing = || Error::Storage(format!("the tree {tree_id} of {base} is missing: restore the store"));
     let name = others.iter().find(|name| has_id(name)).ok_or_else(missing)?;
+    // The swap needs a tree under each name, so create the one with the shard's name if it is missing.
     store.tree(&base, TreeSettings::with_history())?;
     store.swap_trees(&base, name)?;
     Ok(())
@@ -214,9 +217,10 @@ type Tail = BTreeMap<OpId, Bytes>;
 /// Returns the durable state of the replication state machine, and the encoded log entries of the items above the
 /// applied index. The entries are stored as notes of `tree`. Those that came with a catch-up transfer are not part
 /// of the replica's own log, and are left out.
-fn recovered(tree: &Tree, row: &HardState) -> Result<(Durable, Tail)> {
+fn recover_log(tree: &Tree, row: &HardState) -> Result<(Durable, Tail)> {
     let mut durable = row.durable();
     let mut tail = Tail::new();
+    // A deliberate bug, which only tests switch on.
     if is_mutated!("tail-forgotten-at-open") {
         return Ok((durable, tail));
     }

@@ -39,9 +39,9 @@ impl HardStates {
             if former.iter().any(|(old, _)| old.origin > group.origin) {
                 outdated.push(group);
             } else if former.iter().any(|(old, _)| old.origin < group.origin) {
-                let row = match continued(group, sealed_in, &former) {
+                let row = match state_with_former_data(group, sealed_in, &former) {
                     Some(row) => row,
-                    None => emptied(store, group, &former)?,
+                    None => state_with_empty_trees(store, group, &former)?,
                 };
                 successors.push((group.shards.first, row));
                 replaced.extend(former.iter().map(|(old, _)| old.shards.first));
@@ -56,6 +56,7 @@ impl HardStates {
         // ones.
         let mut batch = Batch::new();
         replaced.dedup();
+        // A state is stored under its first shard, so one that a successor overwrites needs no deletion.
         replaced.retain(|shard| successors.iter().all(|(first, _)| first != shard));
         for shard in replaced {
             self.delete(&mut batch, shard);
@@ -74,9 +75,14 @@ impl HardStates {
 ///
 /// `former` are the stored replicas that a split or merge replaces, and `sealed_in` is the epoch in which their groups
 /// stopped accepting writes.
-fn continued(group: Group, sealed_in: Epoch, former: &[&(Group, HardState)]) -> Option<HardState> {
+fn state_with_former_data(
+    group: Group,
+    sealed_in: Epoch,
+    former: &[&(Group, HardState)],
+) -> Option<HardState> {
     reach!("regroup/replica-continued");
 
+    // `basis_end` is the last item that the replica's epoch has inherited, and a sealed epoch adds none.
     let is_final = |row: &HardState| {
         row.replica_state == ReplicaState::Complete
             && row.epoch >= sealed_in
@@ -97,9 +103,10 @@ fn continued(group: Group, sealed_in: Epoch, former: &[&(Group, HardState)]) -> 
 
 /// Returns the state of a replica of `group` that has empty trees, and counts in no majority until it has
 /// received the data. The trees of the `former` replicas are dropped when the new one is opened or removed.
-fn emptied(store: &Store, group: Group, former: &[&(Group, HardState)]) -> Result<HardState> {
+fn state_with_empty_trees(store: &Store, group: Group, former: &[&(Group, HardState)]) -> Result<HardState> {
     reach!("regroup/replica-emptied");
 
+    // Keep the highest promise (like a Raft vote), so that the replica still ignores lower epochs.
     let promise = former.iter().map(|(_, row)| row.promise).max_by_key(|promise| promise.epoch);
     let mut row =
         HardState { promise: promise.unwrap_or_default(), origin: group.origin, ..HardState::default() };

@@ -109,10 +109,10 @@ impl ShardReplica {
             ReplicaInput::Message { from, message } => self.receive_message(now, from, message, out),
             ReplicaInput::Tick => {
                 self.feed(now, Input::Tick, Attachment::Nothing, out);
-                self.sync_records(now, out);
-                self.resume_in_time(now, out);
+                self.sync_overdue_records(now, out);
+                self.resume_if_expired(now, out);
             }
-            ReplicaInput::Durable(sequence) => self.durable(now, sequence, out),
+            ReplicaInput::Durable(sequence) => self.handle_durable(now, sequence, out),
             ReplicaInput::Nominate { epoch, membership } => {
                 self.feed(now, Input::Nominate { epoch, membership }, Attachment::Nothing, out);
             }
@@ -122,6 +122,7 @@ impl ShardReplica {
                 self.feed(now, Input::Learners(learners), Attachment::Nothing, out);
             }
             ReplicaInput::Peer { store, reachable } => {
+                // What was in flight to that node will not arrive, so large items may be resent without backoff.
                 self.large_items.forget(store);
                 self.feed(now, Input::Peer { store, reachable }, Attachment::Nothing, out);
             }
@@ -207,7 +208,7 @@ impl ShardReplica {
             for effect in effects.drain() {
                 assert!(!should_panic!("replica"), "the simulation has injected this failure");
                 if self.halted.is_none() {
-                    self.execute_effects(now, effect, &attached, out);
+                    self.execute_effect(now, effect, &attached, out);
                 }
             }
             self.effects = effects;
@@ -219,8 +220,9 @@ impl ShardReplica {
     /// Updates the entry cache, and notifies those who wait for the progress that the inputs may have made.
     fn after_feeding(&mut self, now: Moment, out: &mut Outbox) {
         let commit_index = self.replica.commit_index();
-        self.recent.committed(commit_index, self.replica.items_in_memory(), self.config.recent_bytes);
+        self.recent.commit_and_evict(commit_index, self.replica.items_in_memory(), self.config.recent_bytes);
 
+        // A proposal was refused because too many bytes were uncommitted, and may now be retried.
         if self.wants_bytes && !self.is_window_full() {
             self.wants_bytes = false;
             out.capacity = true;
@@ -230,8 +232,10 @@ impl ShardReplica {
         self.report_seal(out);
     }
 
-    /// Handles the store's report that everything up to `sequence` is durable.
-    fn durable(&mut self, now: Moment, sequence: u64, out: &mut Outbox) {
+    /// Handles the store's report that its write-ahead log is durable up to `sequence`. If that covers changes of this
+    /// replica's state (records), sends the messages that have waited for them, lets replaced trees be dropped, and
+    /// tells the replication state machine.
+    fn handle_durable(&mut self, now: Moment, sequence: u64, out: &mut Outbox) {
         let Some((upto, applied)) = self.records.advance(sequence) else { return };
 
         if let Some(applied) = applied {
@@ -239,7 +243,7 @@ impl ShardReplica {
         }
         self.receiver.durable(sequence);
 
-        self.records.released(&mut out.sends);
+        self.records.release_held(&mut out.sends);
         if self.records.is_empty() {
             self.lazy_since = None;
         }
@@ -249,7 +253,7 @@ impl ShardReplica {
 
     /// Requests a sync if a record that needs no sync of its own (an applied index) has waited for
     /// `lazy_micros`.
-    fn sync_records(&mut self, now: Moment, out: &mut Outbox) {
+    fn sync_overdue_records(&mut self, now: Moment, out: &mut Outbox) {
         if let (Some(since), Some(last)) = (self.lazy_since, self.records.last())
             && now.micros_since(since) >= self.config.lazy_micros
         {

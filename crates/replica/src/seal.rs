@@ -31,6 +31,7 @@ impl ShardReplica {
         self.seal = Seal { is_on: is_sealed, reported: Epoch::ZERO };
         out.capacity |= !is_sealed;
 
+        // Clients of a sealed group wait until its final state is durable, so no record may wait for a lazy sync.
         if let Some(last) = self.records.last() {
             out.must_be_durable(last);
         }
@@ -50,6 +51,7 @@ impl ShardReplica {
             return;
         }
 
+        // `basis_end` is the last item that the epoch has inherited, and `tail` has the items that are not applied.
         let is_applied = self.row.applied.op >= self.row.basis_end && self.tail.is_empty();
         let is_durable = self.records.is_empty() && self.queued_records.is_empty();
         if is_applied && is_durable && self.is_readable() && !self.receiver.is_busy() {

@@ -45,7 +45,9 @@ impl<K: Copy + PartialEq + Send + 'static, I: Send + 'static, O: Send + 'static>
         })
     }
 
-    /// Like [`Gatherer::join`], but `run` sends each output as soon as it has it.
+    /// Adds `input` to this thread's newest operation for `key`, and returns the receiver of its output. If that
+    /// operation is full or has begun, spawns a new one, and only then are `context` and `run` used. Unlike in
+    /// [`Gatherer::join`], `run` gets a sender for each input, so that it can send each output as soon as it has it.
     pub(crate) fn join_with_senders<C: Clone + Send + 'static, F: Future<Output = ()> + Send + 'static>(
         &self,
         context: &C,
@@ -76,6 +78,7 @@ impl<K: Copy + PartialEq + Send + 'static, I: Send + 'static, O: Send + 'static>
         drop(open);
 
         tokio::spawn(async move {
+            // Yield to the other tasks of this thread while they add further members.
             gather(|| members.lock().len()).await;
             let (inputs, senders): (Vec<_>, Vec<_>) = members.lock().drain(..).unzip();
             drop(members);

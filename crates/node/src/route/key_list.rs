@@ -59,6 +59,8 @@ impl KeyList {
             ControlFlow::Continue(())
         })?;
 
+        // A key that the list omits as expired must stay expired after a restart. So the time is recorded in the store,
+        // and the reply waits for that write.
         if let Some(expires_at) = expired_in_first.max(expired_in_rest) {
             let sequence =
                 self.node.inner.note_expiry(expires_at, self.reading.now_ms(), self.node.durability())?;
@@ -110,6 +112,7 @@ impl KeyList {
             if let Some(tree) = inner.tree(ShardId::of(self.reading.namespace, position.shard)) {
                 for entry in range(tree, &prefix, after.as_deref(), &self.snapshot)? {
                     let (key, found) = entry?;
+                    // The first byte of a key in the tree is its kind, which is not part of the user's key.
                     let key = key.get(1..).expect_or_default();
                     let is_listed = walk.exists(key, &found) && pattern_matches(&self.pattern, key);
                     if is_listed && visit(key).is_break() {

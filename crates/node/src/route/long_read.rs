@@ -64,6 +64,8 @@ impl Node {
                 return Ok(None);
             };
 
+            // A standalone namespace is read from a local snapshot, which is taken under the guard. Otherwise the
+            // group's leader holds the snapshot.
             let guard = self.inner.standalone().filter(|guard| guard.covers(namespace_entry));
             let Some((snapshot, now_ms)) =
                 guard.map(|_guard| self.inner.snapshot_for_scan(request.namespace))
@@ -87,7 +89,8 @@ impl Node {
 }
 
 impl LongRead {
-    /// Starts a reply on a standalone node. Blocks.
+    /// Starts a paged reply from `snapshot` on a standalone node. Returns `None` if the request must be executed
+    /// normally. Blocks.
     fn begin(
         local: &Arc<LocalStore>,
         snapshot: Snapshot,
@@ -100,6 +103,8 @@ impl LongRead {
         let Some(pages) = Pages::begin(state, request) else { return Ok(None) };
 
         let mut sequence = pages.sequence;
+        // What the reply treats as expired must stay so after a restart. So the time is recorded in the store, and the
+        // reply waits for that write.
         if let Some(expired) = pages.expired {
             sequence = sequence.max(local.note_expiry(expired, now_ms, durability)?);
         }
@@ -159,6 +164,7 @@ impl LongRead {
                 Source::Keys(mut list) => {
                     let (keys, list) = blocking(move || (list.next_page(), list)).await?;
                     let keys = keys?;
+                    // The total has been announced, so the keys must neither exceed it nor end before it.
                     let left = self.left.checked_sub(keys.len()).filter(|_| !keys.is_empty());
                     let left =
                         left.ok_or_else(|| Error::Storage("the keys differ from those counted".into()))?;

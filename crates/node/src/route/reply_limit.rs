@@ -52,10 +52,11 @@ impl ReplyLimit {
             return requests;
         }
 
-        // In a cluster without calls, the server may assign a key when it forwards the requests.
-        let may_have_key = session.request_id.is_some() || !node.has_calls();
+        // In a cluster without calls (forwarded writes whose replies the leader stores), the server may assign an
+        // idempotency key when it forwards the requests.
+        let may_have_idempotency_key = session.request_id.is_some() || !node.has_calls();
         let is_available = requests.first().is_some_and(|first| first.namespace.mode() == Mode::Available);
-        if !may_have_key && !is_available {
+        if !may_have_idempotency_key && !is_available {
             return requests;
         }
 

@@ -25,7 +25,8 @@ impl ScanOrder {
 }
 
 impl Node {
-    /// Returns the order in which `SCAN` returns the keys of a namespace.
+    /// Returns the order in which `SCAN` returns the keys of a namespace. Only an available namespace that is served by
+    /// the members of a cluster merges the keys of all shards. Any other is scanned shard by shard.
     pub fn scan_order(&self, namespace: NamespaceId) -> Boxed<'_, Result<ScanOrder, ErrorReply>> {
         Box::pin(async move {
             let Some(cluster) = self.inner.cluster.get().filter(|_| namespace.mode() == Mode::Available)

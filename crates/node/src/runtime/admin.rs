@@ -72,6 +72,7 @@ impl Nodes {
         let cluster = self.current_cluster().await?;
         let map = cluster.control.map();
         let Ok(store) = store_named(&map, name) else {
+            // Only a node that has already left can still have this name. Its removal is reported as complete.
             let former = map.nodes.iter().find(|(_, row)| row.info.name == name);
             let (store, _) = former.ok_or_else(|| no_node(&map, name))?;
             return Ok(Removal { node: cluster.node_status(*store, name)?, notes: Vec::new() });
@@ -99,6 +100,7 @@ impl Nodes {
 
         // A node that has never seen its removal would not know that it has missed writes to available namespaces.
         let store = store_named(&cluster.control.map(), name)?;
+        // `slots` is `None` until its first report.
         let is_unreported = || {
             let leaving = cluster.status_of(store).and_then(|node| node.leaving);
             leaving.is_some_and(|leaving| leaving.slots.is_none())
@@ -151,18 +153,20 @@ impl Nodes {
         let store = store_named(&control.map(), name)?;
         let mut obstacles = control.obstacles_to_stopping(store).await;
 
+        // Another store may have taken over the name during the wait.
         if control.map().named(name) != Some(store) {
             obstacles.push("it has just been replaced".to_owned());
         }
         if obstacles.is_empty() { Ok(()) } else { Err(refusal_to_stop(name, &obstacles)) }
     }
 
-    /// Like [`Nodes::may_stop`], but also keeps the other nodes from getting the same answer. Returns `false` if the
-    /// cluster version does not allow for that yet.
+    /// Succeeds if the node may stop, like [`Nodes::may_stop`], and also reserves that permission, so that other nodes do
+    /// not get it at the same time. Returns whether it is reserved, which an old cluster version does not support.
     pub(crate) async fn reserve_stop(&self, name: &str) -> Result<bool> {
         let control = &self.cluster()?.control;
         let store = store_named(&control.map(), name)?;
         let decision = control.request_stop(store).await.map_err(control_error)?;
+        // Another store may have taken over the name during the wait.
         if control.map().named(name) != Some(store) {
             return Err(refusal_to_stop(name, &["it has just been replaced".to_owned()]));
         }
@@ -252,7 +256,8 @@ impl Cluster {
     }
 
     /// Changes a node's state to `to` if its current state satisfies `from`, and otherwise leaves it
-    /// unchanged.
+    /// unchanged. Returns the node's status in both cases, but fails if `from` rejects a node that is being removed.
+    /// Tries again if the state changes concurrently.
     async fn set_state(
         &self,
         name: &str,

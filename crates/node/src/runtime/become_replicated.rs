@@ -14,7 +14,8 @@ use std::sync::Arc;
 
 impl Cluster {
     /// Applies the map on a standalone node. Returns `false`, and does nothing, if the map now has another
-    /// node.
+    /// node. Otherwise marks the active strong namespaces as in use, wakes the requests that wait for that, and reports
+    /// that this node leads its groups.
     pub(super) fn run_standalone(&self, map: &Map) -> bool {
         if self.has_other_nodes(map) {
             return false;
@@ -76,6 +77,7 @@ impl Cluster {
     /// Converts all data written in standalone mode to replicated shards, atomically and durably, before any
     /// replica starts.
     fn replicate_shards(&self, local: &LocalStore, map: &Map) -> Result<()> {
+        // This is set at the end of the conversion, which runs once in each process.
         if self.replicas.standalone_ends.get().is_some() {
             return Ok(());
         }
@@ -92,6 +94,7 @@ impl Cluster {
             .ok_or_else(|| Error::Storage(format!("epoch {epoch} is too high for replication")))?;
 
         for (shard, row) in &map.groups {
+            // Only the sole member of a group may convert it, because the new replica knows nothing of other stores.
             if row.members().as_slice() != [self.me] {
                 continue;
             }

@@ -123,6 +123,7 @@ impl<A> Completion<A> {
         let entry = (Arc::clone(&self.owner), number);
         let added = self.shared.stripes.get(self.stripe).and_then(|stripe| stripe.lock().add(entry));
         let Some((index, generation)) = added else {
+            // The table has no free slot, so stop expecting this result.
             let mut state = self.owner.state.lock();
             state.answers.pop();
             state.missing -= 1;
@@ -186,6 +187,7 @@ impl<A> Future for Completion<A> {
 }
 
 impl<A> Drop for Completion<A> {
+    /// Frees the slots of the results that are still outstanding, so that these are discarded when they arrive.
     fn drop(&mut self) {
         if self.owner.state.lock().missing == 0 {
             return;
@@ -202,6 +204,7 @@ impl<A> Drop for Completion<A> {
 }
 
 impl<A> Owner<A> {
+    /// Stores the result with index `number`, unless it has arrived already. The last one wakes the waiting request.
     fn answer(&self, number: usize, answer: A) {
         let mut state = self.state.lock();
         if let Some(empty @ None) = state.answers.get_mut(number) {
@@ -219,7 +222,8 @@ impl<A> Owner<A> {
 }
 
 impl<A> Stripe<A> {
-    /// Allocates a slot and returns its index and generation.
+    /// Allocates a slot for `entry`, a waiting completion and the index of one of its results. Returns the slot's index
+    /// and generation, or `None` if the table is full.
     fn add(&mut self, entry: (Arc<Owner<A>>, usize)) -> Option<(u32, u32)> {
         if let Some(free) = self.free.pop() {
             let slot = self.slots.get_mut(free as usize)?;

@@ -81,6 +81,7 @@ impl Cluster {
             }
         });
 
+        // All marks are proposed, so transactions across groups may begin again.
         self.locks_refused_until.store(0, Relaxed);
         let until = tokio::time::Instant::now() + MARKED_WITHIN;
         let mut answers = Vec::with_capacity(marked.len());
@@ -100,8 +101,8 @@ impl Cluster {
     }
 
     /// Resumes a replica and proposes an empty log entry that marks the backup's position. Returns its op id, or `None`
-    /// if the pause had expired, a transaction across groups is unresolved, or the entry cannot be written. The replica
-    /// then keeps its data as of that entry for the backup.
+    /// if the pause had expired, a transaction across groups is unresolved, or the entry cannot be written. On success,
+    /// the replica keeps its data as of that entry for the backup. A full disk is no obstacle.
     fn mark(
         &self,
         replica: &mut ShardReplica,

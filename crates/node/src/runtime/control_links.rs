@@ -73,6 +73,7 @@ impl Links for ControlLinks {
         self.transport.set_left(stores);
     }
 
+    /// Updates the identity that this node presents to its peers, once it has a map of its cluster.
     fn set_cluster(&self, cluster: ClusterId, map_version: u64) {
         let mut identity = self.identity.lock();
         let updated = Identity { cluster: Some(cluster.0), empty: false, map_version, ..identity.clone() };

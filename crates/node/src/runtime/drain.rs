@@ -54,7 +54,7 @@ impl Cluster {
 
     /// If the map marks this node as draining or leaving, transfers the leadership of every group that
     /// another reachable, staying node could lead. Writes in flight are completed first.
-    pub(super) fn retire(self: &Arc<Self>, map: &Map) {
+    pub(super) fn step_down_if_draining(self: &Arc<Self>, map: &Map) {
         let state = map.state(self.me);
         if !matches!(state, NodeState::Draining | NodeState::Leaving) {
             return;
@@ -69,7 +69,7 @@ impl Cluster {
         let has_successor = |shard: &ShardId| {
             let Some(row) = map.groups.get(shard).filter(|row| row.is_led()) else { return false };
             // Only a node that is in both the acting replica set and the group's member list can be
-            // nominated as leader.
+            // nominated as leader. An unfit one will do only if this node is unfit too.
             row.acting().as_slice().iter().any(|store| {
                 stays(store)
                     && row.members().contains(*store)
@@ -78,8 +78,8 @@ impl Cluster {
         };
 
         for shard in self.open_shards() {
-            // This node keeps running, so it counts in the majority that its successor needs.
-            let has_majority = self.lacks_for_majority(map, shard) <= 1;
+            // This node keeps running, so it can be the one member that the others lack for the successor's majority.
+            let has_majority = self.members_short_of_majority(map, shard) <= 1;
             if has_successor(&shard) && has_majority && self.leads(shard) {
                 self.step(shard, ReplicaInput::StepDown(StepDown::Drain));
             }
@@ -96,11 +96,11 @@ impl Cluster {
 
     /// Returns whether the other reachable members of the group form a majority.
     pub(super) fn has_transfer_target(&self, map: &Map, shard: ShardId) -> bool {
-        self.lacks_for_majority(map, shard) == 0
+        self.members_short_of_majority(map, shard) == 0
     }
 
     /// Returns how many members the other reachable members are short of a majority.
-    fn lacks_for_majority(&self, map: &Map, shard: ShardId) -> usize {
+    fn members_short_of_majority(&self, map: &Map, shard: ShardId) -> usize {
         let Some(row) = map.groups.get(&shard) else { return usize::MAX };
         let members = row.acting();
         let others =

@@ -91,21 +91,23 @@ async fn follow_map(cluster: &Arc<Cluster>) {
 
     while map.changed().await.is_ok() {
         map.mark_unchanged();
-        if cluster.follow() {
+        let has_blocking_work = cluster.follow_map();
+        if has_blocking_work {
             cluster.signals.reconcile.notify_one();
         }
     }
 }
 
-/// Tells the replicas which peers have disconnected or connected.
+/// Tells the replicas which peers have disconnected or connected. A peer that has done both since the last report is
+/// first reported as unreachable, because messages to it may have been lost.
 async fn report_peer_events(cluster: &Arc<Cluster>) {
     loop {
         for (store, PeerEvent { lost, up }) in cluster.reached.next().await {
             if lost {
-                cluster.notify_peers(store, false);
+                cluster.notify_replicas_of_peer(store, false);
             }
             if up {
-                cluster.notify_peers(store, true);
+                cluster.notify_replicas_of_peer(store, true);
             }
         }
     }
@@ -136,7 +138,9 @@ async fn reconcile(cluster: &Arc<Cluster>, local: &Weak<LocalStore>) {
     }
 }
 
-/// Sends the subscriptions of this node's clients to the other nodes.
+/// Sends the subscriptions of this node's clients to the other nodes, in parts and whenever they change, and handles the
+/// confirmations. Periodically repeats refused parts, and tells the nodes that have missed an invalidation of
+/// client-side caches to invalidate all keys. Never returns.
 async fn propagate_subscriptions(cluster: &Arc<Cluster>) {
     let pubsub = &cluster.pubsub;
     let transport = &cluster.transport;
@@ -157,9 +161,9 @@ async fn propagate_subscriptions(cluster: &Arc<Cluster>) {
             _ = resend.tick() => {
                 pubsub.retry_refused();
 
-                let (missed, everything) = pubsub.take_missed();
+                let (missed, invalidate_all) = pubsub.take_missed();
                 for store in missed {
-                    let sent = transport.send(store, Lane::Data(0), Channel::Forward, everything.clone());
+                    let sent = transport.send(store, Lane::Data(0), Channel::Forward, invalidate_all.clone());
                     // Retry a failed send later, unless the node is unreachable: such a node invalidates its
                     // clients' caches by itself.
                     if matches!(sent, Err(reason) if reason != NotSent::Down) {

@@ -15,7 +15,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 const REMEMBERED_FOR: Duration = Duration::from_secs(3_600);
 
 impl Cluster {
-    /// Records that the replica of the group which begins with `first` has failed an assertion.
+    /// Records that the replica of the group which begins with `first` has failed an assertion. It is not reopened
+    /// before a pause, which doubles with each failure. `last_write` is its last batch in the write-ahead log, which
+    /// must be synced before that.
     pub(super) fn note_failure(&self, first: ShardId, last_write: Sequence) {
         let mut failed = self.replicas.failed.lock();
         let failure = failed.entry(first).or_default();
@@ -54,6 +56,7 @@ impl Cluster {
         for shard in self.paused_replicas() {
             self.close_replica(shard);
 
+            // If this node is the nominated leader (manager), ask for a nomination in a later epoch than its own.
             if let Some((above, manager)) = self.control.map().groups.get(&shard).and_then(GroupRow::manager)
                 && manager == self.me
             {

@@ -80,7 +80,10 @@ impl GroupCommit {
 
     /// Like [`GroupCommit::wrote`], for a thread that can sync the log itself. The caller becomes the commit
     /// leader if syncs are fast and there is no leader yet.
-    pub(crate) fn wrote_here(self: &Arc<Self>, records: &[(ShardId, Sequence)]) -> Option<CommitLeader> {
+    pub(crate) fn wrote_and_may_sync(
+        self: &Arc<Self>,
+        records: &[(ShardId, Sequence)],
+    ) -> Option<CommitLeader> {
         if self.is_quick() {
             let is_appointed = self.add(records, Leader::Promised);
             return is_appointed.then(|| CommitLeader { group_commit: Arc::clone(self), done: false });
@@ -144,7 +147,7 @@ impl GroupCommit {
         // A deliberate bug, which only tests switch on.
         if is_mutated!("sync-skipped") && store.commit_at(target, Durability::Written).wait().is_ok() {
             shards.clear();
-            self.take(target, shards);
+            self.collect_in_flight(target, shards);
             return notify(Committed::Durable(shards, target));
         }
 
@@ -155,11 +158,12 @@ impl GroupCommit {
         match outcome {
             Ok(()) => {
                 let synced = store.synced();
-                self.take(synced, shards);
+                self.collect_in_flight(synced, shards);
                 notify(Committed::Durable(shards, synced));
             }
             Err(error) => {
-                self.take(Sequence::MAX, shards);
+                // Nothing more becomes durable, so stop tracking all records.
+                self.collect_in_flight(Sequence::MAX, shards);
                 notify(Committed::Failed(error));
             }
         }
@@ -225,7 +229,7 @@ impl GroupCommit {
 
     /// Adds all replicas with records in flight to `shards`, and keeps tracking those with records after
     /// `synced`.
-    fn take(&self, synced: Sequence, shards: &mut Vec<ShardId>) {
+    fn collect_in_flight(&self, synced: Sequence, shards: &mut Vec<ShardId>) {
         let mut state = self.state.lock();
         state.in_flight.retain(|shard, last| {
             shards.push(*shard);
@@ -236,7 +240,8 @@ impl GroupCommit {
 
 impl CommitLeader {
     /// Writes and syncs the log for all records in flight on this thread, and notifies their replicas. The
-    /// caller remains the commit leader if more records have arrived and syncs are still fast.
+    /// caller remains the commit leader, and gets this guard back, if more records have arrived and syncs are still
+    /// fast. If they are slow, the guard is dropped here, which passes those records to the log thread.
     pub(crate) fn lead(
         mut self,
         store: &Store,
@@ -316,15 +321,18 @@ mod tests {
         let (store, tree) = open(&SimFs::new(4));
         let group_commit = Arc::new(GroupCommit::default());
         let (first, second) = (shard_id(1), shard_id(2));
-        let commit_leader = group_commit.wrote_here(&[(first, write(&store, &tree, 1))]).unwrap();
-        assert!(group_commit.wrote_here(&[(second, write(&store, &tree, 2))]).is_none(), "one is enough");
+        let commit_leader = group_commit.wrote_and_may_sync(&[(first, write(&store, &tree, 1))]).unwrap();
+        assert!(
+            group_commit.wrote_and_may_sync(&[(second, write(&store, &tree, 2))]).is_none(),
+            "one is enough"
+        );
         group_commit.wrote(&[(second, write(&store, &tree, 3))]);
         let mut reported = Vec::new();
         let commit_leader = commit_leader.lead(&store, &mut |committed| {
             let Committed::Durable(shards, synced) = committed else { panic!("the log failed") };
             reported.push((shards.to_vec(), synced));
             assert!(
-                group_commit.wrote_here(&[(first, write(&store, &tree, 4))]).is_none(),
+                group_commit.wrote_and_may_sync(&[(first, write(&store, &tree, 4))]).is_none(),
                 "this thread syncs already"
             );
         });
@@ -339,7 +347,7 @@ mod tests {
         );
         assert_eq!(reported[1].1, store.synced());
         assert!(
-            group_commit.wrote_here(&[(first, write(&store, &tree, 5))]).is_some(),
+            group_commit.wrote_and_may_sync(&[(first, write(&store, &tree, 5))]).is_some(),
             "and the next one begins anew"
         );
     }
@@ -348,7 +356,7 @@ mod tests {
     fn a_dropped_commit_leader_and_a_slow_disk_are_left_to_the_log_thread() {
         let (store, tree) = open(&SimFs::new(5));
         let group_commit = Arc::new(GroupCommit::default());
-        drop(group_commit.wrote_here(&[(shard_id(1), write(&store, &tree, 1))]));
+        drop(group_commit.wrote_and_may_sync(&[(shard_id(1), write(&store, &tree, 1))]));
         let mut reported = 0;
         group_commit.run(&store, &mut |_| {
             reported += 1;
@@ -356,12 +364,12 @@ mod tests {
                 return group_commit.stop();
             }
             group_commit.record_latency(SLOW_MICROS);
-            assert!(group_commit.wrote_here(&[(shard_id(1), write(&store, &tree, 2))]).is_none());
+            assert!(group_commit.wrote_and_may_sync(&[(shard_id(1), write(&store, &tree, 2))]).is_none());
         });
         assert_eq!(reported, 2, "it continues with what came while it synced");
         let slow = Arc::new(GroupCommit::default());
         slow.record_latency(SLOW_MICROS);
-        assert!(slow.wrote_here(&[(shard_id(1), write(&store, &tree, 3))]).is_none());
+        assert!(slow.wrote_and_may_sync(&[(shard_id(1), write(&store, &tree, 3))]).is_none());
         slow.run(&store, &mut |_| slow.stop());
         assert!(store.synced() >= 3);
     }
@@ -374,13 +382,13 @@ mod tests {
         store.commit_at(done, Durability::Synced).wait().unwrap();
         group_commit.wrote(&[(shard_id(1), done + 5)]);
         let mut shards = Vec::new();
-        group_commit.take(done, &mut shards);
+        group_commit.collect_in_flight(done, &mut shards);
         assert_eq!(shards, [shard_id(1)]);
         shards.clear();
-        group_commit.take(done + 5, &mut shards);
+        group_commit.collect_in_flight(done + 5, &mut shards);
         assert_eq!(shards, [shard_id(1)], "it stayed for its last record");
         shards.clear();
-        group_commit.take(done + 5, &mut shards);
+        group_commit.collect_in_flight(done + 5, &mut shards);
         assert_eq!(shards, []);
     }
 

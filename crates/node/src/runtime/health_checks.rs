@@ -20,7 +20,7 @@ impl Cluster {
     }
 
     /// Notifies all replicas that a node has become reachable or unreachable.
-    pub(super) fn notify_peers(self: &Arc<Self>, store: StoreId, reachable: bool) {
+    pub(super) fn notify_replicas_of_peer(self: &Arc<Self>, store: StoreId, reachable: bool) {
         self.with_outbound(|| {
             for shard in self.open_shards() {
                 self.step(shard, ReplicaInput::Peer { store, reachable });
@@ -35,7 +35,8 @@ impl Cluster {
     }
 
     /// Ticks one group, and returns whether it is still busy. `bulk_senders` are the nodes from which a piece of some
-    /// transfer is arriving.
+    /// transfer is arriving. The replica is told of them, so that it does not take the pieces queued behind for lost.
+    /// Also lets the group discard old versions that it no longer needs.
     fn tick(self: &Arc<Self>, shard: ShardId, bulk_senders: &[StoreId]) -> bool {
         let Some(local_shard) = self.table.shard(shard) else { return false };
 
@@ -66,7 +67,7 @@ impl Cluster {
             is_busy
         };
 
-        self.execute_outputs(shard, out);
+        self.execute_effects_without_scheduling(shard, out);
         is_busy
     }
 
@@ -75,24 +76,25 @@ impl Cluster {
     /// still apply.
     pub(super) fn check_health(self: &Arc<Self>) {
         self.check_store();
-        self.retry_copies();
+        self.retry_refused_copies();
         self.note_full_groups();
         self.check_failed_replicas();
-        self.notify_refused();
+        self.report_refused_jobs();
         self.check_closed_jobs();
         self.log_led_shards();
-        if self.holds_nominations() {
-            self.follow();
+        if self.has_delayed_nominations() {
+            self.follow_map();
         }
 
         self.report_store_state();
 
+        // A node with writes that the others have lost must close its replicas, which `reconcile` does.
         if self.control.is_diverged() && !self.replicas.open.lock().is_empty() {
             self.signals.reconcile.notify_one();
         }
 
         let map = self.control.map();
-        self.retire(&map);
+        self.step_down_if_draining(&map);
         self.choose_relays(&map);
 
         let remaining = if map.is_leaving(self.me) { self.available.remaining() } else { None };
@@ -118,6 +120,7 @@ impl Cluster {
         let halted = self.halt.lock().is_some();
 
         // Under a heavy load, writes often wait a moment for a flush.
+        // So only a wait of a second or more counts.
         let blocked = Some(self.store.blocked_for())
             .filter(|time| time.as_secs() >= 1 && !is_mutated!("blocked-store-leads"))
             .unwrap_or_default();
@@ -152,8 +155,9 @@ impl Cluster {
         }
     }
 
-    /// Handles a replica that has halted because the store refused its record.
-    pub(super) fn halted(self: &Arc<Self>, shard: ShardId, error: &kvorum_engine::Error) {
+    /// Logs and records that a replica has halted because the store refused its record, so that a health check reopens
+    /// it. If the disk is full or the store has failed, the node also begins to give up its leadership.
+    pub(super) fn handle_halted_replica(self: &Arc<Self>, shard: ShardId, error: &kvorum_engine::Error) {
         let name = self.name_of_shard(shard);
         tracing::warn!(
             event = "replica_halted",
@@ -177,7 +181,8 @@ impl Cluster {
         let halt = Halt::of(&self.store);
         let reopens = self.replicas.reopening.lock().is_due(halt.as_ref(), self.clock.monotonic());
         self.set_halt(halt);
-        self.step_down();
+        // `set_halt` acts only on a change. This covers the groups that could not step down before.
+        self.step_down_if_halted();
 
         let halted_shards: Vec<ShardId> = self.replicas.halted.lock().iter().copied().collect();
         if halted_shards.is_empty() {
@@ -193,7 +198,8 @@ impl Cluster {
             return;
         }
 
-        // Halted replicas cannot ask to step down, so ask on their behalf.
+        // Halted replicas cannot ask to step down, so ask on their behalf where this node is the nominated leader
+        // (manager).
         let map = self.control.map();
         let why = self.halt.lock().as_ref().map_or(StepDown::Poisoned, Halt::step_down);
         for shard in halted_shards {
@@ -209,6 +215,7 @@ impl Cluster {
     fn note_full_groups(&self) {
         let full_groups = self.control.full_groups();
         let had_any = self.checks.has_full_groups.swap(!full_groups.is_empty(), Relaxed);
+        // After the last group has ceased to be full, the loop must run once more to clear the replicas' flags.
         if full_groups.is_empty() && !had_any {
             return;
         }
@@ -226,6 +233,7 @@ impl Cluster {
         let halts = found.is_some();
         {
             let mut halt = self.halt.lock();
+            // Only the kind of halt counts as a change, not its text.
             if halt.as_ref().map(std::mem::discriminant) == found.as_ref().map(std::mem::discriminant) {
                 return;
             }
@@ -233,13 +241,13 @@ impl Cluster {
         }
 
         if halts {
-            self.step_down();
+            self.step_down_if_halted();
         }
     }
 
     /// Asks for other leaders while the store refuses writes. Groups that have no transfer target, or do not
     /// lead yet, are retried by the next health check.
-    fn step_down(self: &Arc<Self>) {
+    fn step_down_if_halted(self: &Arc<Self>) {
         let Some(why) = self.halt.lock().as_ref().map(Halt::step_down) else { return };
 
         let map = self.control.map();

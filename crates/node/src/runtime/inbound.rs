@@ -45,6 +45,8 @@ impl<A> Inbound<A> {
 }
 
 impl<A: NodeHandler> Handler for Inbound<A> {
+    /// Passes a one-way message from another node to the part of this node that serves its channel. Drops it while the
+    /// node is starting or has stopped.
     fn message(&self, from: StoreId, lane: Lane, channel: Channel, body: Bytes) {
         let Some(cluster) = self.cluster() else { return };
 
@@ -52,6 +54,7 @@ impl<A: NodeHandler> Handler for Inbound<A> {
             Channel::Shard => cluster.deliver(from, lane, &body),
             Channel::Control => cluster.control.handle_message(from, &body),
             Channel::Entity => cluster.available.receive(from, lane, body),
+            // Forwarded commands arrive as calls, so the only messages on this channel are those of pub/sub.
             Channel::Forward => {
                 if let Err(reason) = cluster.pubsub.receive_message(&body) {
                     let from = cluster.control.name(from);
@@ -82,6 +85,7 @@ impl<A: NodeHandler> Handler for Inbound<A> {
                 Some(relayed) => Box::pin(cluster.relay(&relayed, body)),
             },
             Channel::Entity => Box::pin(Arc::clone(&cluster.available).answer(from, body)),
+            // Replicas send only one-way messages, so the calls on their channel are those of backups.
             Channel::Shard => self.answering.backup(from, body),
         }
     }
@@ -97,6 +101,8 @@ impl<A: NodeHandler> Handler for Inbound<A> {
         match channel {
             Channel::Control => Box::pin(async move {
                 let answer = cluster.control.handle_question(&body).await;
+                // The question may have shown that another cluster has a node at this one's name and address. The
+                // replicas must then be closed, which `reconcile` does.
                 if cluster.control.is_displaced() {
                     cluster.signals.reconcile.notify_one();
                 }

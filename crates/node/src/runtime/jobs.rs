@@ -67,7 +67,7 @@ impl Jobs {
         }
     }
 
-    /// Stops the threads and joins all of them except the calling thread.
+    /// Discards the queued jobs, stops the threads and joins all of them except the calling thread.
     pub(crate) fn stop(&self) {
         {
             let mut state = self.queue.state.lock();
@@ -96,6 +96,7 @@ impl Queue {
         }
     }
 
+    /// Blocks until there is a job, and takes it. Returns `None` once the pool has stopped.
     fn next(&self) -> Option<Work> {
         let mut state = self.state.lock();
         loop {

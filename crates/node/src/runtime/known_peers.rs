@@ -33,7 +33,8 @@ pub(crate) fn read(fs: &dyn Fs, dir: &Path, settings: &ClusterSettings) -> Vec<S
 /// Returns the addresses in a file that [`write_to`] has written, or `None` if it cannot be opened.
 pub(crate) fn read_from(fs: &dyn Fs, path: &Path) -> Option<BTreeSet<String>> {
     let mut bytes = vec![0; BYTES_MAX];
-    let length = fs.open(path, false).ok()?.read_at(&mut bytes, 0).unwrap_or(0);
+    let writable = false;
+    let length = fs.open(path, writable).ok()?.read_at(&mut bytes, 0).unwrap_or(0);
     bytes.truncate(length);
     Some(String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect())
 }

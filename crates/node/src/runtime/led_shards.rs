@@ -27,7 +27,7 @@ impl LedShards {
 
     /// Takes the newly led replica groups for logging. Returns none if more were added since the last check,
     /// so that they end up in one line.
-    fn take(&self) -> BTreeSet<ShardId> {
+    fn take_if_unchanged(&self) -> BTreeSet<ShardId> {
         let mut led = self.0.lock();
         if led.seen != led.new.len() {
             led.seen = led.new.len();
@@ -45,7 +45,7 @@ impl Cluster {
         let map = self.control.map();
         // Some of the groups may have been merged since.
         let led: BTreeSet<ShardId> =
-            self.led.take().into_iter().filter(|shard| map.groups.contains_key(shard)).collect();
+            self.led.take_if_unchanged().into_iter().filter(|shard| map.groups.contains_key(shard)).collect();
         let names: Vec<_> = led.iter().take(NAMED_MAX).map(|shard| self.name_of_shard(*shard)).collect();
         let named = names.join(", ");
 
@@ -72,12 +72,12 @@ mod tests {
     fn shards_added_in_quick_succession_are_reported_together() {
         let led = LedShards::default();
         let shard = |index| ShardId { namespace: 0, index };
-        assert!(led.take().is_empty());
+        assert!(led.take_if_unchanged().is_empty());
         led.add(shard(1));
-        assert!(led.take().is_empty(), "more may come");
+        assert!(led.take_if_unchanged().is_empty(), "more may come");
         led.add(shard(2));
-        assert!(led.take().is_empty(), "more came");
-        assert_eq!(led.take(), BTreeSet::from([shard(1), shard(2)]));
-        assert!(led.take().is_empty());
+        assert!(led.take_if_unchanged().is_empty(), "more came");
+        assert_eq!(led.take_if_unchanged(), BTreeSet::from([shard(1), shard(2)]));
+        assert!(led.take_if_unchanged().is_empty());
     }
 }

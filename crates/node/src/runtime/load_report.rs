@@ -22,6 +22,7 @@ impl Cluster {
         *meter = LoadMeter { measured: now, busy_micros, busy_permille };
         drop(meter);
 
+        // Taking the totals resets them. They are reported per second, and the time under each latch in thousandths.
         let totals = self.traffic.take();
         let shard_mib = self.checks.shard_sizes.lock().each_mib();
         self.control.report_load(LoadReport {

@@ -61,7 +61,7 @@ pub(crate) use halt::Halt;
 pub(crate) use inbound::{NodeHandler, refuse};
 pub(crate) use inquirer::Inquirer;
 pub(crate) use kvorum_catalog::boot_time::now;
-pub(crate) use outbound::with_data;
+pub(crate) use outbound::data_lane;
 pub use planner_status::{DecisionCount, DecisionStatus, OverloadedGroup, PlannerStatus};
 pub(crate) use start::store_id;
 pub use status::{ClusterStatus, LeavingStatus, NodeStatus, ReplicaStatus, ShardStatus, TransferStatus};

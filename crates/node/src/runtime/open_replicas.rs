@@ -30,6 +30,7 @@ impl Cluster {
             }
         }
 
+        // A group needs no work if its replica is open, or if it is placed elsewhere and its local data has been removed.
         let is_done = |(first, row): &(&ShardId, &GroupRow)| {
             let group = group_of(**first, row);
             if is_wanted(row) {
@@ -79,6 +80,7 @@ impl Cluster {
         for (group, row) in groups().filter(|(group, _)| !outdated.contains(group) && !is_busy(*group)) {
             let done = match (row.has_replica_on(self.me), self.has_replica(group)) {
                 (true, true) => Ok(()),
+                // A replica that has failed an assertion is reopened only after a pause.
                 (true, false) if self.paused_replicas().contains(&group.shards.first) => Ok(()),
                 // Ignore the error if the replica is too damaged to be opened: it is then reported and
                 // replaced like any other damaged replica.
@@ -86,7 +88,7 @@ impl Cluster {
                     Err(_) if self.is_damaged(group.shards) => Ok(()),
                     opened => opened,
                 },
-                (false, _) => self.leave(group, row),
+                (false, _) => self.remove_local_data(group, row),
             };
             outcome = outcome.and(done);
         }
@@ -113,8 +115,9 @@ impl Cluster {
         }
     }
 
-    /// Removes the local data of a group that is placed on other nodes. Each group is checked once per process.
-    fn leave(&self, group: Group, row: &GroupRow) -> Result<()> {
+    /// Removes the local data of a group that is placed on other nodes. Each group is checked once per process, which
+    /// `departed` records. After an error that record is removed, so that the next call tries again.
+    fn remove_local_data(&self, group: Group, row: &GroupRow) -> Result<()> {
         let first = group.shards.first;
         let was_checked = self.replicas.departed.lock().insert(first, group) == Some(group);
         if was_checked || self.table.shard(first).is_none() {
@@ -123,6 +126,7 @@ impl Cluster {
 
         let is_damaged = self.is_damaged(group.shards);
         let destroyed = ShardReplica::destroy(&self.parts(group), row.register.epoch());
+        // `Ok(true)` means that there was data to remove.
         match &destroyed {
             // The repair can be so quick that the damage was never reported as a problem.
             Ok(true) if is_damaged => {
@@ -186,6 +190,7 @@ impl Cluster {
         };
         let mut replica = opened?;
 
+        // Without what its predecessor knew of tombstones, it would abort each transaction that watches an absent key.
         if let Some(after) = self.take_tombstones_known_after(group.shards) {
             replica.know_tombstones_after(after);
         }
@@ -245,9 +250,10 @@ impl Cluster {
     }
 
     /// Closes the replica of the group that begins with `first`, either because the map has moved or replaced
-    /// the group or in order to reopen it.
+    /// the group or in order to reopen it. Ends the requests that wait for it, and records what its successor needs to
+    /// know: which tombstones the trees have, and which disk jobs are still running.
     pub(super) fn close_replica(&self, first: ShardId) {
-        // Hold the lock of `follow`, which applies the cluster map, so that it cannot deliver to this replica
+        // Hold the lock of `follow_map`, which applies the cluster map, so that it cannot deliver to this replica
         // an update that is meant for the replica opened in its place.
         let _following = self.following.lock();
 

@@ -81,7 +81,8 @@ impl Cluster {
     }
 
     /// Adds a replica's outputs to this thread's current batch, or processes them immediately if there is
-    /// none.
+    /// none. These are its messages, the sequence of a log record that needs a sync, and the results for waiting
+    /// requests. `moved` says that it has regained capacity, made more writes visible, or gained or lost leadership.
     pub(super) fn batch_outputs(
         self: &Arc<Self>,
         shard: ShardId,
@@ -123,8 +124,9 @@ impl Cluster {
             self.send_frame(frame);
         }
 
+        // A thread that handles data may sync the log itself. Any other leaves that to the log thread.
         if batch.with_data {
-            if let Some(commit_leader) = self.group_commit.wrote_here(&batch.written) {
+            if let Some(commit_leader) = self.group_commit.wrote_and_may_sync(&batch.written) {
                 self.sync_soon(commit_leader);
             }
         } else {
@@ -140,7 +142,7 @@ impl Cluster {
     }
 
     /// Syncs the log on this thread after its other ready tasks have run, so that their writes join the same
-    /// group.
+    /// group. The task repeats this for as long as it remains the commit leader, the one thread that syncs for all.
     fn sync_soon(self: &Arc<Self>, commit_leader: CommitLeader) {
         // Outside an async runtime, return and drop `commit_leader`, which passes the duty to sync to the
         // dedicated log thread.
@@ -195,6 +197,7 @@ impl Outbound {
 
             if self.frames.get(frame_index).is_some_and(|frame| frame.bytes.len() >= FRAME_BYTES) {
                 cluster.send_frame(self.frames.remove(frame_index));
+                // The encoded message has left with its frame, so it cannot be copied any more.
                 previous = None;
             }
         }
@@ -205,9 +208,9 @@ impl Outbound {
     /// them, use the control lane, which is never congested.
     fn lane(&self, shard: ShardId, send: &Send) -> Lane {
         match (send.lane, &send.message.message) {
-            (Lane::Control, Message::Ack { .. }) => with_data(shard),
+            (Lane::Control, Message::Ack { .. }) => data_lane(shard),
             (Lane::Control, Message::Ping { .. } | Message::Pong { .. }) if self.with_data => {
-                with_data(shard)
+                data_lane(shard)
             }
             (Lane::Data(_), _) => own_lane().unwrap_or(send.lane),
             (Lane::Control | Lane::Bulk, _) => send.lane,
@@ -239,7 +242,7 @@ impl Outbound {
 
 /// Returns the peer connection (lane) for latency-sensitive messages of a replica group. This thread's own
 /// lane is preferred, because the replies then arrive on this thread too.
-pub(crate) fn with_data(shard: ShardId) -> Lane {
+pub(crate) fn data_lane(shard: ShardId) -> Lane {
     // A thread without a peer connection (lane) of its own spreads the replica groups over the data lanes.
     own_lane().unwrap_or(Lane::Data((shard.index % 64) as u8))
 }

@@ -66,6 +66,8 @@ pub struct DecisionCount {
 }
 
 impl PlannerStatus {
+    /// Describes the planner's decisions in `map`, with the running ones first and the newest first within each kind.
+    /// `busy_permille` is the utilization of this node's network threads, in thousandths.
     pub(super) fn of(map: &Map, busy_permille: u64) -> PlannerStatus {
         let running = map.decisions.running.iter().map(|decision| describe(map, decision, "running"));
         let ended = map.decisions.ended.iter().map(|(decision, is_done)| {

@@ -57,8 +57,10 @@ impl DeliveredToReplicas {
 }
 
 impl Cluster {
-    /// Applies the map to the open replicas without blocking. Returns whether blocking work remains.
-    pub(super) fn follow(self: &Arc<Self>) -> bool {
+    /// Applies the map to the open replicas without blocking. Returns whether work remains for
+    /// `apply_map_blocking`: to store namespaces, functions, users, the cluster version or the peers' addresses, to end
+    /// standalone mode, or to open, close or remove replicas.
+    pub(super) fn follow_map(self: &Arc<Self>) -> bool {
         // Serialise the calls and read the map under the lock, so that no replica sees an older map after a
         // newer one.
         let _following = self.following.lock();
@@ -83,7 +85,10 @@ impl Cluster {
             // This node serves nothing: it has writes that the others have lost, or another cluster claims its address.
             _ if self.control.is_diverged() || self.control.is_displaced() => return has_work,
             ReplicationMode::Unknown => return has_work || map.is_founded(),
-            ReplicationMode::Standalone => return has_work | !self.run_standalone(&map),
+            ReplicationMode::Standalone => {
+                let is_still_alone = self.run_standalone(&map);
+                return has_work || !is_still_alone;
+            }
             ReplicationMode::Replicated => {}
         }
 
@@ -95,6 +100,7 @@ impl Cluster {
                 self.deliver_changes(*shard, row);
             }
 
+            // A group that is placed elsewhere is in `departed` once its local data has been removed.
             has_work |= is_open != is_wanted
                 || (!is_wanted && self.replicas.departed.lock().get(shard) != Some(&group));
         }
@@ -106,6 +112,7 @@ impl Cluster {
         reach!("map/being-applied");
         self.write_known_peers(map);
 
+        // Another cluster has a node at this one's name and address, so it must not serve as a standalone node either.
         if self.control.is_displaced() {
             self.standalone.end();
         }
@@ -120,11 +127,12 @@ impl Cluster {
 
         self.install_all(local, map)?;
         if let Some(map) = self.map_if_replicated(local, map)? {
+            // This map may be newer than the first, and have further namespaces.
             self.install_all(local, &map)?;
             self.open_and_close(&map)?;
         }
 
-        self.follow();
+        self.follow_map();
         Ok(())
     }
 
@@ -156,6 +164,7 @@ impl Cluster {
         self.stored.cluster.fetch_max(map.finalizing, Relaxed);
         self.control.report(&Report::StoredVersion(local.version()));
 
+        // If namespaces have changed, the node that changed them is waiting for the report below.
         let is_awaited = self.namespaces_differ(map);
 
         // Install replacements first, so that each takes the place of its predecessor atomically.
@@ -210,6 +219,7 @@ impl Cluster {
 
         let Some(nomination) = row.nomination.as_ref().filter(|nomination| nomination.manager == self.me)
         else {
+            // This node is not nominated, so it has no delayed (held) nomination either.
             self.replicas.delivered.lock().held.remove(&shard);
             return;
         };
@@ -217,6 +227,8 @@ impl Cluster {
         let (is_nomination_due, has_new_learners) = {
             let mut delivered = self.replicas.delivered.lock();
             let is_new = delivered.nominated.get(&shard).is_none_or(|before| *before < nomination.epoch);
+            // A leader with a wrong clock might treat live keys as expired. So a nomination is held back until this node
+            // has compared its clock with the others, for a limited time.
             let is_nomination_due =
                 is_new && (self.control.knows_clocks() || delivered.has_waited(shard, nomination.epoch));
             if is_nomination_due {
@@ -243,7 +255,7 @@ impl Cluster {
 
     /// Returns whether any nomination of this node as leader is delayed until the clocks have been compared,
     /// in which case the cluster map must be applied again.
-    pub(super) fn holds_nominations(&self) -> bool {
+    pub(super) fn has_delayed_nominations(&self) -> bool {
         !self.replicas.delivered.lock().held.is_empty()
     }
 }

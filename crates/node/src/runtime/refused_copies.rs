@@ -25,7 +25,7 @@ impl Cluster {
 
     /// Reopens the replicas that have halted because a new copy of their data did not fit on the disk, if it fits now
     /// or `RETRY_AFTER` has passed.
-    pub(super) fn retry_copies(&self) {
+    pub(super) fn retry_refused_copies(&self) {
         let now = self.clock.monotonic();
         let refused = self.replicas.refused_copies.lock().clone();
         if refused.is_empty() {

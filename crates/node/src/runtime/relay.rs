@@ -6,7 +6,7 @@
 //!
 //! The relay passes the request on unchanged, and never through a further node. Earlier releases refuse it.
 
-use super::{Cluster, with_data};
+use super::{Cluster, data_lane};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use kvorum_catalog::{ShardId, is_mutated, reach};
 use kvorum_control::Map;
@@ -57,7 +57,8 @@ impl Cluster {
         *self.checks.relays.lock() = relays;
     }
 
-    /// Sends a request for the group of `shard` to the node `target`.
+    /// Sends a request for the group of `shard` to the node `target`, and waits at most `within` for each attempt. If it
+    /// certainly was not sent, tries once more through a third node (relay), if one is known to reach the target.
     pub(crate) async fn forward(
         &self,
         target: StoreId,
@@ -65,7 +66,7 @@ impl Cluster {
         request: Bytes,
         within: Duration,
     ) -> Result<Bytes, CallError> {
-        let call = |to, body| self.transport.call(to, with_data(shard), Channel::Forward, body, within);
+        let call = |to, body| self.transport.call(to, data_lane(shard), Channel::Forward, body, within);
         let direct = call(target, request.clone()).await;
         let Err(CallError::NotSent(_)) = direct else { return direct };
 
@@ -73,12 +74,14 @@ impl Cluster {
         reach!("call/relayed");
         let body = Relayed { origin: self.me, target, within, request }.encode();
         match call(relay, body).await {
+            // The relay can only answer with a refusal, but this one means that the target may have executed the request.
             Err(CallError::Refused(reason)) if reason == LOST => Err(CallError::Lost(reason)),
             relayed => relayed,
         }
     }
 
-    /// Passes `body`, which is the encoding of `relayed`, on to its target.
+    /// Passes `body`, which is the encoding of `relayed`, on to its target. The error is `LOST` if the target may have
+    /// executed the request, so that its origin can tell that from a refusal.
     pub(super) fn relay(
         &self,
         relayed: &Relayed,

@@ -33,13 +33,14 @@ impl Cluster {
         report.is_full = is_full && self.replicas.halted.lock().is_empty();
         report.is_exhausted = is_full && !report.is_full;
         report.without_space_for_copy = self.replicas.refused_copies.lock().keys().copied().collect();
+        // A replica whose new copy does not fit is as incomplete as one that is still receiving it.
         report.receiving.extend(&report.without_space_for_copy);
 
         let is_member =
             |shard: &ShardId| map.groups.get(shard).is_some_and(|row| row.members().contains(self.me));
         self.control.report(&Report::Behind(report.receiving.iter().any(is_member)));
 
-        // The planner avoids such a replica as a leader.
+        // Replicas that are paused after a failed assertion are listed too, so that the planner avoids them as leaders.
         report.receiving.extend(self.paused_replicas());
         self.control.report(&Report::Replicas(report));
 

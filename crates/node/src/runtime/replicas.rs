@@ -41,6 +41,8 @@ impl Cluster {
             }
         };
 
+        // Only for a small frame of data may this thread sync the log itself. Large writes keep the disk busy, so its
+        // clients would wait long for the sync.
         match lane {
             Lane::Data(_) if body.len() < SYNCED_HERE_BYTES_MAX => self.with_outbound_data(step_all),
             _ => self.with_outbound(step_all),
@@ -96,16 +98,19 @@ impl Cluster {
         self.replicas.open.lock().get(&group.shards.first) == Some(&group)
     }
 
-    /// Processes a replica's outputs. Must be called after its latch has been released.
+    /// Schedules a replica's ticks, unless it is being ticked already, and processes its outputs. Must be called after its
+    /// latch has been released.
     pub(crate) fn execute_effects(self: &Arc<Self>, shard: ShardId, out: Outbox) {
         if self.table.shard(shard).is_some_and(kvorum_execute::namespaces::Shard::start_ticking) {
             self.ticks.add(shard);
         }
-        self.execute_outputs(shard, out);
+        self.execute_effects_without_scheduling(shard, out);
     }
 
-    /// Like [`Cluster::execute_effects`], but the caller is responsible for scheduling the group's ticks.
-    pub(super) fn execute_outputs(self: &Arc<Self>, shard: ShardId, out: Outbox) {
+    /// Processes a replica's outputs: passes on its messages, results, disk jobs and reports, wakes those that wait for
+    /// it, and records its failure or halt. Unlike with [`Cluster::execute_effects`], the caller is responsible for
+    /// scheduling the group's ticks.
+    pub(super) fn execute_effects_without_scheduling(self: &Arc<Self>, shard: ShardId, out: Outbox) {
         if let Some(trees) = &out.trees {
             self.publish_trees(shard, trees);
         }
@@ -151,6 +156,7 @@ impl Cluster {
         }
         if out.led {
             self.signals.began_to_lead.notify_one();
+            // The gain of leadership is logged later, in one line with others.
             self.led.add(shard);
             self.notify_unreachable(shard);
         }
@@ -160,7 +166,7 @@ impl Cluster {
         }
         match (out.halted, out.refused_copy_bytes) {
             (Some(error), Some(bytes)) => self.note_refused_copy(shard, bytes, &error),
-            (Some(error), None) => self.halted(shard, &error),
+            (Some(error), None) => self.handle_halted_replica(shard, &error),
             (None, _) => {}
         }
     }
@@ -207,6 +213,7 @@ impl Cluster {
         let cluster = Arc::clone(self);
 
         let is_optional = job.sends_replica_to().is_some_and(|to| self.serves_without(shard, to));
+        // The rate is in bytes per second, and 0 means no limit. Limited jobs share one thread, which pauses after each.
         let rate = if is_optional { self.operations.rates().transfer } else { 0 };
 
         let work = move |job: Job| {
@@ -239,7 +246,7 @@ impl Cluster {
     }
 
     /// Notifies replicas whose jobs were refused.
-    pub(super) fn notify_refused(self: &Arc<Self>) {
+    pub(super) fn report_refused_jobs(self: &Arc<Self>) {
         let refused = std::mem::take(&mut *self.replicas.refused_jobs.lock());
         for (shard, done) in refused {
             self.step(shard, ReplicaInput::JobDone(done));

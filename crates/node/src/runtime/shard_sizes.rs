@@ -30,6 +30,7 @@ impl ShardSizes {
     ) {
         let mut earlier = std::mem::take(&mut self.0).into_iter().peekable();
         for &shards in groups {
+            // Both lists are in order. Discard the earlier measurements that precede this group.
             while earlier.next_if(|sizes| sizes.shards.first < shards.first).is_some() {}
 
             let is_current = |sizes: &GroupSizes| {
@@ -68,8 +69,10 @@ impl GroupSizes {
         for shard in shards.iter() {
             let bytes = bytes_of(shard).unwrap_or(0);
             sizes.total_bytes += bytes;
-            if bytes >> 20 > 0 {
-                sizes.each_mib.push((shard.namespace, shard.index, bytes >> 20));
+
+            let mib = bytes >> 20;
+            if mib > 0 {
+                sizes.each_mib.push((shard.namespace, shard.index, mib));
             }
         }
         sizes

@@ -82,7 +82,7 @@ pub(super) fn transport_settings(settings: &ClusterSettings, seed: u64) -> Trans
 
 impl Cluster {
     /// Starts the transport, the control plane and the threads that apply the cluster map. Does not wait for
-    /// a map.
+    /// a map. `answering` handles the calls of other nodes, which are refused until the runtime has been assembled.
     pub(crate) fn start(
         local: &Arc<LocalStore>,
         host: &Arc<dyn Host>,
@@ -131,6 +131,8 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Builds the runtime from the running transport and control plane. Also opens the service for available
+    /// namespaces, and starts the thread pools for disk jobs.
     fn assemble(
         local: &Arc<LocalStore>,
         host: &Arc<dyn Host>,
@@ -228,7 +230,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Handles the outcome of a group commit.
+    /// Handles the outcome of a sync of the write-ahead log: tells the replicas what is durable, stops syncing if the
+    /// store is closed, and after any other failure records that the store refuses writes.
     pub(super) fn committed(self: &Arc<Self>, committed: &Committed<'_>) {
         match committed {
             Committed::Durable(shards, synced) => {
@@ -247,7 +250,8 @@ impl Cluster {
     /// Joins the threads unless the caller is one of them, which happens when such a thread drops the last
     /// handle of the node.
     pub(crate) fn stop(&self) {
-        if self.stopped.send_replace(true) {
+        let was_stopped = self.stopped.send_replace(true);
+        if was_stopped {
             return;
         }
 
@@ -286,6 +290,7 @@ fn tls(files: &PeerTls) -> TlsSettings {
     TlsSettings { certificate_file, key_file, authority_file }
 }
 
+/// Returns the settings for this node's replicas, with limits that follow from its memory budget.
 fn replica_config(local: &LocalStore) -> ReplicaConfig {
     let mut config = ReplicaConfig::for_memory(local.settings.memory_bytes);
     config.core.serial_max = kvorum_commit::SERIAL_MAX;

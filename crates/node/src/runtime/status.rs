@@ -257,8 +257,11 @@ impl Cluster {
         let health = self.control.health();
 
         let mut serving = self.writable(&control);
+        // A node with a full disk still serves reads and deletes.
         serving
             .extend(health.full.iter().filter(|store| **store == self.me || self.transport.is_up(**store)));
+        // The keys of `relays` are the nodes that this one reaches only through another. All of them count, whatever
+        // the state of their stores.
         serving.extend(self.checks.relays.lock().keys());
 
         let mut nodes = self.nodes_of(&map, &control, &health);
@@ -383,6 +386,7 @@ impl Cluster {
                     *stored_shards.entry(*store).or_insert(0) += usize::from(row.shards);
                 }
             }
+            // The manager is the node that was last nominated to lead.
             if let Some((_, store)) = row.manager() {
                 *led_shards.entry(store).or_insert(0) += usize::from(row.shards);
             }
@@ -424,7 +428,7 @@ impl Cluster {
     }
 
     /// Returns the status of the first shard of a group. `serving` has the nodes that count as usable: those that this
-    /// node reaches, directly or through a relay, and whose stores have not failed.
+    /// node reaches directly and whose stores have not failed, and all that it reaches only through a relay.
     fn shard_status(
         &self,
         map: &Map,
@@ -446,6 +450,7 @@ impl Cluster {
             let role = local_replica.as_ref().map(|replica| replica.role);
             // The local replica is more up to date than the map, especially after a restart of all nodes.
             let seems_to_lead = if store == self.me { role == Some("leader") } else { role != Some("alone") };
+            // A leader behind a relay cannot be checked over the broken link, so it is assumed to lead.
             (seems_to_lead && serving.contains(&store)) || self.checks.relays.lock().contains_key(&store)
         };
 
@@ -467,6 +472,8 @@ impl Cluster {
         }
     }
 
+    /// Returns the status of this node's replica of the group that begins with `shard`. A standalone node has no
+    /// replicas, and is described as the leader.
     fn replica_status(&self, shard: ShardId) -> Option<ReplicaStatus> {
         let writer = self.table.shard(shard)?.latch();
         match writer.replica.as_deref() {
@@ -479,6 +486,7 @@ impl Cluster {
     }
 }
 
+/// Describes a transfer that the node `from` is sending, and estimates its remaining time from the average rate so far.
 fn transfer_status(map: &Map, from: StoreId, transfer: &Transfer) -> TransferStatus {
     let Transfer { shard, to, sent_bytes, total_bytes, millis } = *transfer;
     let left_bytes = total_bytes.saturating_sub(sent_bytes);

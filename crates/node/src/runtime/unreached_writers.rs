@@ -9,7 +9,8 @@ use kvorum_control::{GroupRow, Map};
 const INVALIDATE_EVERY_MICROS: u64 = 1_000_000;
 
 impl Cluster {
-    /// Invalidates the caches of all of this node's clients if an unreachable node may have written.
+    /// Invalidates the caches of all of this node's clients if an unreachable node may have written, because
+    /// its invalidations would not arrive. This is repeated at intervals for as long as such a node leads a group.
     pub(super) fn invalidate_for_unreached_writers(&self, map: &Map) {
         let is_unreachable = |store| store != self.me && !self.transport.is_up(store);
         let is_any_unreachable = map.addresses().into_iter().any(|(store, _)| is_unreachable(store));

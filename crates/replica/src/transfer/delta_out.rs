@@ -53,7 +53,7 @@ impl OutgoingDelta {
         reach!("transfer/delta-sent");
 
         let has_shards = trees.as_slice().len() > 1;
-        let last_sent = cursor.and_then(|cursor| position(cursor, has_shards));
+        let last_sent = cursor.and_then(|cursor| decode_cursor(cursor, has_shards));
         let view = View::at(upto.version()).of(snapshot);
 
         let mut deltas = VecDeque::new();
@@ -61,6 +61,7 @@ impl OutgoingDelta {
         let finished_trees = last_sent.map_or(0, |(shard, ..)| usize::from(shard));
         for (shard, tree) in trees.iter().skip(finished_trees) {
             let delta = tree.delta(since.version(), &view).map_err(|error| match error {
+                // The tree has purged tombstones that this delta needs. The error says up to which version.
                 Error::HistoryGone { asked, floor } if asked == since.version() => {
                     SourceFailed { gc_floor: OpId::from_version(floor), ..SourceFailed::of(&error) }
                 }
@@ -85,6 +86,7 @@ impl OutgoingDelta {
         let was_sent = |(shard, entry): &(u16, DeltaEntry)| {
             last_sent.is_some_and(|last| (*shard, &entry.key[..], Reverse(entry.version)) <= last)
         };
+        // Read the first entry, and skip those up to the cursor.
         outgoing.advance()?;
         while outgoing.next.as_ref().is_some_and(was_sent) {
             outgoing.advance()?;
@@ -116,14 +118,14 @@ impl OutgoingDelta {
         let mut cursor: Arc<[u8]> = Arc::new([]);
 
         for (_, version) in &clears {
-            self.note_doubtful(*version, &mut confirmed_items);
+            self.confirm_if_doubtful(*version, &mut confirmed_items);
         }
         out.clears(&clears);
 
         while out.bytes() < piece_bytes
             && let Some((shard, entry)) = self.next.take()
         {
-            self.note_doubtful(entry.version, &mut confirmed_items);
+            self.confirm_if_doubtful(entry.version, &mut confirmed_items);
             let DeltaEntry { key, version, kind, value, expires_at, tag } = entry;
             let value = (kind == FoundKind::Value).then_some(value);
             let write = Write { shard, key, value, expires_at, tag };
@@ -144,7 +146,7 @@ impl OutgoingDelta {
     }
 
     /// Adds the item with this version to `seen` if the receiver does not know whether it is committed.
-    fn note_doubtful(&self, version: u64, seen: &mut Vec<OpId>) {
+    fn confirm_if_doubtful(&self, version: u64, seen: &mut Vec<OpId>) {
         let op = OpId::from_version(version);
         if self.doubtful.binary_search(&op).is_ok() && !seen.contains(&op) {
             seen.push(op);
@@ -153,7 +155,7 @@ impl OutgoingDelta {
 }
 
 /// Decodes a cursor into a value that sorts like the entries: by shard, by key, then by descending version.
-fn position(cursor: &[u8], has_shards: bool) -> Option<(u16, &[u8], Reverse<u64>)> {
+fn decode_cursor(cursor: &[u8], has_shards: bool) -> Option<(u16, &[u8], Reverse<u64>)> {
     let (shard, rest) = if has_shards { cursor.split_first_chunk()? } else { (&[0; 2], cursor) };
     let (version, key) = rest.split_first_chunk()?;
     Some((u16::from_le_bytes(*shard), key, Reverse(u64::from_le_bytes(*version))))

@@ -73,12 +73,13 @@ impl IncomingFiles {
 
     /// Writes the file chunks in one message of the transfer to their files. The first message lists all files, for
     /// which disk space is claimed then. Blocks.
-    pub(super) fn take(&mut self, store: &Store, piece: FilesPiece) -> Result<()> {
+    pub(super) fn write_piece(&mut self, store: &Store, piece: FilesPiece) -> Result<()> {
         let FilesPiece { list, chunks } = piece;
         if self.files.is_empty()
             && let Some(list) = list
         {
             let bytes = list.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
+            // A lack of space is recorded apart from other errors, because another source would not help.
             let claim = store
                 .claim_space(bytes)
                 .inspect_err(|error| self.lacks_space = Some((bytes, error.clone())))?;
@@ -101,7 +102,7 @@ impl IncomingFiles {
                 return Err(Error::Invalid(format!("file {} is not in the list", chunk.file)).into());
             };
 
-            file.take(&*self.fs, chunk)?;
+            file.append(&*self.fs, chunk)?;
             if let Some(claim) = &mut self.claim {
                 claim.written(chunk.bytes.len() as u64);
             }
@@ -110,7 +111,8 @@ impl IncomingFiles {
     }
 
     /// Completes the transfer: ingests the files into the new tree, and copies the items above the transfer's
-    /// target (the ceiling) from the replica's `current_trees`. Blocks.
+    /// target (the ceiling), which `tail` lists, from the replica's `current_trees`. Then removes the transfer's
+    /// directories. Blocks.
     pub(super) fn finish(&mut self, store: &Store, current_trees: &Trees, tail: &[OpId]) -> Result<()> {
         reach!("transfer/files-received");
         if let Some(file) = self.files.iter().find(|file| !file.done) {
@@ -173,7 +175,7 @@ fn write_unsynced(store: &Store, batch: &Batch) -> Result<()> {
 
 impl Incoming {
     /// Appends `chunk` to the file. After the last chunk, verifies the file's hash and syncs it. Blocks.
-    fn take(&mut self, fs: &dyn Fs, chunk: &Chunk) -> Result<()> {
+    fn append(&mut self, fs: &dyn Fs, chunk: &Chunk) -> Result<()> {
         let path = &self.path;
         let end = chunk.offset + chunk.bytes.len() as u64;
         if self.done || chunk.offset != self.written || end > self.length {

@@ -54,7 +54,7 @@ impl OutgoingFiles {
     }
 
     /// Reads the next chunk of the file transfer, of about `bytes` bytes. Returns it, and whether it is the
-    /// last one. Blocks.
+    /// last one. The first also lists all files with their sizes. Blocks.
     pub(super) fn next(&mut self, bytes: usize) -> Result<(Bytes, bool)> {
         let mut out = PieceBuilder::new();
         if !self.listed {
@@ -75,12 +75,14 @@ impl OutgoingFiles {
         Ok((out.finish(last), last))
     }
 
-    /// Adds the next chunk of the current file to `out`, and moves on to the next file at its end. Blocks.
+    /// Adds the next chunk of the current file to `out`, and moves on to the next file at its end. A file's last chunk
+    /// carries the hash of the whole file. Blocks.
     fn read_chunk(&mut self, out: &mut PieceBuilder, buffer: &mut [u8]) -> Result<()> {
         let Some((_, path, length)) = self.files.get(self.file_index) else { return Ok(()) };
+        let writable = false;
         let file = match &self.open {
             Some(file) => Arc::clone(file),
-            None => self.fs.open(path, false).map_err(|error| disk::failed("open", path, error))?,
+            None => self.fs.open(path, writable).map_err(|error| disk::failed("open", path, error))?,
         };
 
         let read = file.read_at(buffer, self.offset).map_err(|error| disk::failed("read", path, error))?;

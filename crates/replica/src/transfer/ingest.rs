@@ -59,7 +59,8 @@ impl ShardReplica {
         }
     }
 
-    /// Issues the next disk job for incoming transfers, unless one is running.
+    /// Issues the next disk job for incoming transfers, unless one is running. A job that was refused earlier comes
+    /// first, because the jobs must run in order.
     pub(crate) fn start_receiving(&mut self, out: &mut Outbox) {
         if self.receiver.busy {
             return;
@@ -74,6 +75,7 @@ impl ShardReplica {
         while let Some(work) = self.receiver.queue.pop_front() {
             if let Some(job) = self.receive_job(work) {
                 self.receiver.busy = true;
+                // This flag refers to the running job, whose error is ignored if its transfer is abandoned meanwhile.
                 self.receiver.is_abandoned = false;
                 out.jobs.push(Job::receive(&self.issuer, job));
                 return;
@@ -101,13 +103,15 @@ impl ShardReplica {
             Work::Files { transfer, number, payload } => {
                 // If the transfer's files are gone, it was cancelled, so skip the piece.
                 let files = self.receiver.files.take_if(|files| files.transfer == transfer)?;
+                // The files end at `ceiling`, so the replica's later items must be copied into the new trees.
                 let tail = self.tail.keys().copied().filter(|op| *op > files.ceiling).collect();
                 Some(ReceiveJob::Files { files, number, payload, current_trees: self.trees.clone(), tail })
             }
             Work::Data { transfer, number, transfer_kind, ceiling, payload } => {
+                // The replica already has these items, so the job does not store them again.
                 let tail: Vec<OpId> = self.tail.keys().copied().collect();
                 let trees = self.trees.clone();
-                let pieces = self.receiver.following(transfer, number, payload);
+                let pieces = self.receiver.take_consecutive_pieces(transfer, number, payload);
                 Some(ReceiveJob::Data { trees, transfer, transfer_kind, ceiling, pieces, tail })
             }
             Work::Discard(files) => Some(ReceiveJob::Discard(files)),
@@ -120,7 +124,7 @@ impl ShardReplica {
     /// Tells the replication state machine which pieces (messages of the transfer) are stored. If files cannot be
     /// stored, another source is tried, unless the disk lacks the space. That, and a failure to store other data that
     /// is still wanted or to create empty trees, halts the replica.
-    pub(crate) fn received(&mut self, now: Moment, received: Received, out: &mut Outbox) {
+    pub(crate) fn receive_job_done(&mut self, now: Moment, received: Received, out: &mut Outbox) {
         self.receiver.busy = false;
 
         match received {
@@ -155,6 +159,7 @@ impl ShardReplica {
                     }
                     Ok(()) if last => {
                         self.receiver.built = Some(files);
+                        // Trees built from files may lack both history and tombstones up to the transfer's target.
                         self.announce_missing_history(now, ceiling, ceiling, out);
                         self.feed(now, Input::Ingested { transfer, number }, Attachment::Nothing, out);
                     }

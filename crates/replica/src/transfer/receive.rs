@@ -125,7 +125,8 @@ pub(crate) enum Received {
 }
 
 impl ReceiveJob {
-    /// Runs the job. Blocks.
+    /// Does the disk work for an incoming transfer or a rebuild, and returns the result for the replica. A failure to
+    /// remove obsolete files or trees is only logged, because the next start removes them. Blocks.
     pub(crate) fn run(self, store: &Store) -> Received {
         match self {
             ReceiveJob::Empty { shards, suffix } => Received::Empty(Trees::create(store, shards, &suffix)),
@@ -135,14 +136,14 @@ impl ReceiveJob {
             }
             ReceiveJob::Files { mut files, number, payload, current_trees, tail } => {
                 let last = is_last(&payload);
-                let result = take_files(&mut files, store, &payload, &current_trees, &tail);
+                let result = store_file_piece(&mut files, store, &payload, &current_trees, &tail);
                 Received::Files { files, number, last, result }
             }
             ReceiveJob::Data { trees, transfer, transfer_kind, ceiling, pieces, tail } => {
                 let has_last_piece = pieces.last().is_some_and(|(_, payload)| is_last(payload));
                 // A delta has only the newest version of each key, so it leaves the history incomplete.
                 let upto = (has_last_piece && transfer_kind == TransferKind::Delta).then_some(ceiling);
-                let result = take_data(store, &trees, transfer_kind, ceiling, &pieces, &tail);
+                let result = store_data(store, &trees, transfer_kind, ceiling, &pieces, &tail);
 
                 let number = |piece: Option<&(u64, Bytes)>| piece.map_or(0, |(number, _)| *number);
                 let numbers = number(pieces.first())..=number(pieces.last());
@@ -155,7 +156,7 @@ impl ReceiveJob {
                 Received::Nothing
             }
             ReceiveJob::Retire { shards, old, new } => {
-                if let Err(error) = retire(store, shards, &old, &new) {
+                if let Err(error) = rename_new_and_drop_old(store, shards, &old, &new) {
                     tracing::warn!(%error, tree = tree_name(shards.first), "cannot drop a replaced tree until the next start");
                 }
                 Received::Nothing
@@ -165,7 +166,7 @@ impl ReceiveJob {
 }
 
 /// Writes the chunks of one piece, and completes the transfer if the piece is its last. Blocks.
-fn take_files(
+fn store_file_piece(
     files: &mut IncomingFiles,
     store: &Store,
     payload: &Bytes,
@@ -173,7 +174,7 @@ fn take_files(
     tail: &[OpId],
 ) -> Result<(), String> {
     let piece = chunk::files(payload)?;
-    files.take(store, piece).map_err(|error| error.to_string())?;
+    files.write_piece(store, piece).map_err(|error| error.to_string())?;
 
     if is_last(payload) {
         files.finish(store, current_trees, tail).map_err(|error| error.to_string())?;
@@ -185,7 +186,7 @@ fn take_files(
 ///
 /// Data above the op id `ceiling` is dropped. `tail` lists the replica's own unapplied items, which are not stored
 /// again when whole items are transferred.
-fn take_data(
+fn store_data(
     store: &Store,
     trees: &Trees,
     transfer_kind: TransferKind,
@@ -233,6 +234,7 @@ fn data_batch(
             for item in chunk::items(payload).map_err(malformed)? {
                 if is_wanted(item.op.version()) && tail.binary_search(&item.op).is_err() {
                     item.payload.add_to(&mut batch, trees, item.op);
+                    // Mark the log entry as transferred, so that recovery does not take it for part of the replica's log.
                     let note = log_entry::with_origin(&item.note, Origin::Shipped);
                     batch.note(trees.log(), item.op.version(), &note);
                 }
@@ -258,7 +260,12 @@ fn data_batch(
 }
 
 /// Renames each tree in `new` to the regular name of its shard, and drops the replaced trees `old`.
-fn retire(store: &Store, shards: ShardRange, old: &Trees, new: &Trees) -> kvorum_engine::Result<()> {
+fn rename_new_and_drop_old(
+    store: &Store,
+    shards: ShardRange,
+    old: &Trees,
+    new: &Trees,
+) -> kvorum_engine::Result<()> {
     let names: Vec<_> = shards.iter().map(tree_name).zip(new.as_slice().iter().map(Tree::name)).collect();
     let pairs: Vec<_> = names.iter().map(|(regular, present)| (&**regular, &**present)).collect();
     store.swap_tree_pairs(&pairs)?;
@@ -287,7 +294,7 @@ mod tests {
 
         let mut piece = PieceBuilder::new();
         piece.clears(&[(0, 5)]);
-        take_data(
+        store_data(
             &store,
             &Trees::new(vec![tree.clone()]).unwrap(),
             TransferKind::Delta,

@@ -73,8 +73,8 @@ impl Receiver {
     }
 
     /// Returns the given piece (the data of one transfer message) together with the queued pieces that follow
-    /// it in the same transfer, so that they need only one sync.
-    pub(super) fn following(
+    /// it in the same transfer, so that they need only one sync. These are removed from the queue.
+    pub(super) fn take_consecutive_pieces(
         &mut self,
         transfer: TransferId,
         number: u64,
@@ -203,7 +203,11 @@ mod tests {
             let Some(Work::Data { transfer, number, payload, .. }) = receiver.queue.pop_front() else {
                 return Vec::new();
             };
-            receiver.following(transfer, number, payload).iter().map(|(number, _)| *number).collect()
+            receiver
+                .take_consecutive_pieces(transfer, number, payload)
+                .iter()
+                .map(|(number, _)| *number)
+                .collect()
         };
         assert_eq!([next(), next(), next(), next()], [vec![3, 4], vec![5], vec![0, 1], vec![]]);
     }

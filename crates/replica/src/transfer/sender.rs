@@ -109,6 +109,7 @@ impl OutgoingTransfers {
                 continue;
             }
             if let Some(source) = serving.source.take() {
+                // Only a transfer of files or of a delta has a progress, and only its reads may be throttled.
                 let replica_for = serving.progress.map(|progress| progress.to);
                 out.jobs.push(Job::read(issuer, *transfer, source, replica_for));
             }

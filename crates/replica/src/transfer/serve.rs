@@ -66,12 +66,14 @@ impl ShardReplica {
         {
             self.queued_inputs.push_back((piece_read(transfer, number, piece), Attachment::Nothing));
         } else if serving.ended || number < serving.read {
+            // The source reads only forwards, so a piece that has left the cache cannot be read again.
             self.queued_inputs.push_back((Input::PieceFailed { transfer }, Attachment::Nothing));
         } else if !serving.wanted.contains(&number) {
             serving.wanted.push_back(number);
         }
     }
 
+    /// Returns the replica's trees. One is left out only if a test has switched on that deliberate bug.
     fn trees_to_send(&self) -> Trees {
         match self.trees.as_slice() {
             [others @ .., _] if is_mutated!("transfer-omits-a-tree") => {
@@ -81,7 +83,9 @@ impl ShardReplica {
         }
     }
 
-    /// Processes the result of a job that has read the next piece of `transfer`, and takes its `source` back.
+    /// Processes the result of a job that has read the next piece of `transfer`, and takes its `source` back. Caches
+    /// the piece, and tells the replication state machine that it is ready or has failed. If the transfer has ended
+    /// meanwhile, only removes it.
     pub(crate) fn piece_was_read(
         &mut self,
         now: Moment,
@@ -106,6 +110,7 @@ impl ShardReplica {
                 } else if let Some(progress) = &mut serving.progress {
                     progress.sent_bytes += piece.payload.len() as u64;
                 }
+                // Only requests for later pieces remain, and none after the last piece.
                 serving.wanted.retain(|wanted| *wanted > number && !piece.last);
 
                 if serving.pieces.len() == PIECES_KEPT {
@@ -120,6 +125,7 @@ impl ShardReplica {
                 tracing::info!(namespace_id = namespace, index, why, "this replica cannot serve a transfer");
 
                 serving.wanted.clear();
+                // The read may have found that history or tombstones up to these op ids are purged.
                 self.feed(now, Input::GcWatermarks { floor, gc_floor }, Attachment::Nothing, out);
                 Input::PieceFailed { transfer }
             }

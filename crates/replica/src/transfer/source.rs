@@ -103,12 +103,14 @@ impl Source {
                 let lowest = ops.iter().min().map_or(0, |op| op.version());
                 OpId::from_version(lowest.saturating_sub(1))
             }
+            // Whole items are read at their own versions, but a delta or files are read as of the target `upto`.
             (Want::Final { since, .. }, TransferKind::Items) => *since,
             (Want::Final { upto, .. }, _) => *upto,
         }
     }
 
-    /// Reads the data for the transfer's next message. Blocks.
+    /// Reads the data for the transfer's next message. The first call also prepares the transfer. The piece has a
+    /// cursor from which another source can continue, which for files names only the kind of transfer. Blocks.
     pub(crate) fn read(&mut self) -> Result<ReadPiece, SourceFailed> {
         if self.abandoned.load(Relaxed) {
             return Err(SourceFailed::of("the receiver abandoned the transfer"));
@@ -214,7 +216,9 @@ fn items_after(mut items: Vec<(OpId, Bytes)>, cursor: Option<&[u8]>) -> VecDeque
     items.into()
 }
 
-/// Reads items from the front of `remaining` until they fill a piece. Blocks.
+/// Reads the writes of the log items at the front of `remaining` from the trees, until they fill a piece. The piece's
+/// cursor names its last item. If an item's writes cannot be read, the error's `floor` says that this replica cannot
+/// serve the history up to that item. Blocks.
 fn read_items(
     trees: &Trees,
     snapshot: &Snapshot,

@@ -86,6 +86,7 @@ impl Node {
                         return match response {
                             ShardResponse::Reply(ForwardReply::History(reply)) => Ok(Some(*reply)),
                             ShardResponse::SeveralGroups { .. } => Ok(None),
+                            // `read` turns a failure into the client's error. Any other reply has the wrong type.
                             other => router.read(shards.first, other).and_then(|_| Err(unexpected())),
                         };
                     }
@@ -123,6 +124,7 @@ impl Node {
 
             let calls: Vec<_> = groups.iter().map(ask).collect();
             let results = join(calls).await;
+            // A single `None` means that the groups have changed, and discards the other replies too.
             if let Some(replies) = results.into_iter().collect::<Result<Option<_>, _>>()? {
                 return Ok(replies);
             }
@@ -140,11 +142,11 @@ impl Node {
         stamp: Stamp,
         max_age_ms: u64,
     ) -> Result<Extent, ErrorReply> {
-        self.extent_after(namespace, shards, stamp, &HistoryWork::Extent { max_age_ms }).await
+        self.ask_for_extent(namespace, shards, stamp, &HistoryWork::Extent { max_age_ms }).await
     }
 
     /// Sends `work` to each group of `shards`, and combines the extents with which they reply.
-    pub(super) async fn extent_after(
+    pub(super) async fn ask_for_extent(
         &self,
         namespace: NamespaceId,
         shards: ShardRange,

@@ -59,7 +59,8 @@ fn is_caught_up(from: HistoryPoint, present: Position) -> bool {
 }
 
 impl Node {
-    /// Returns the next changes after `from`. There may be none even though the page ends before the present.
+    /// Returns the next changes after `from`. There may be none even though the page ends before the present. A read
+    /// from the oldest point is tried again a few times if that point leaves the history meanwhile.
     pub async fn changes(
         &self,
         request: FeedRequest<'_>,
@@ -120,10 +121,12 @@ impl Node {
             if is_over || (has_enough && !options.lacks_transaction_end(&collected)) {
                 break;
             }
+
+            // Ask for more each time, so that a long run of hidden changes or a large transaction takes few reads.
             query.count = (query.count * 2).min(FILTERED_COUNT_MAX as u64);
         }
 
-        self.complete(namespace, request.cut(collected, after, present), options, memory).await
+        self.fill_in_long_values(namespace, request.cut(collected, after, present), options, memory).await
     }
 
     /// Builds the query with which the groups are asked for changes. It lists `prefixes` only if there are several and
@@ -135,9 +138,9 @@ impl Node {
         prefixes: &[Bytes],
     ) -> Result<FeedQuery, ErrorReply> {
         let fields = options.fields;
-        let has_details = Feature::FeedDetails.check(self.inner.cluster_version());
+        let details_support = Feature::FeedDetails.check(self.inner.cluster_version());
         if fields.cause || fields.elements {
-            has_details.clone().map_err(|error| error.error_reply())?;
+            details_support.clone().map_err(|error| error.error_reply())?;
         }
 
         let prefixes =
@@ -146,7 +149,7 @@ impl Node {
             count: options.count as u64,
             bytes_max: PAGE_BYTES as u64,
             values_of: fields.values.then_some(ValueType::String),
-            wanted: has_details.is_ok().then_some(Wanted {
+            wanted: details_support.is_ok().then_some(Wanted {
                 prefixes,
                 cause: fields.cause,
                 edits: fields.elements,
@@ -216,7 +219,8 @@ impl Node {
         })
     }
 
-    /// Returns the last changes of a key, or those before a position, newest first.
+    /// Returns the last changes of a key, or those before a position, newest first. The page is marked as shortened if
+    /// the size limit has ended it before `options.count` changes, and the key may have older ones.
     pub async fn changes_of(
         &self,
         namespace: NamespaceId,
@@ -243,15 +247,17 @@ impl Node {
             return Err(unexpected());
         };
 
-        changes.truncate(options.fitting(&changes, PAGE_BYTES));
+        changes.truncate(options.count_to_reach(&changes, PAGE_BYTES));
         let is_shortened = changes.len() < options.count
             && options.is_full(&changes)
             && changes.last().is_some_and(|last| !last.position.is_initial_value());
-        self.complete(namespace, ChangePage { changes, is_shortened, ..empty }, options, memory).await
+        let page = ChangePage { changes, is_shortened, ..empty };
+        self.fill_in_long_values(namespace, page, options, memory).await
     }
 
-    /// Reserves the memory for a page, and reads the values of its long strings.
-    pub(super) async fn complete(
+    /// Reserves the memory for a page, and adds the string values that were too long to come with their changes, if
+    /// `options` ask for values.
+    pub(super) async fn fill_in_long_values(
         &self,
         namespace: NamespaceId,
         mut page: ChangePage,

@@ -111,8 +111,8 @@ impl ChangeOptions {
         changes.iter().map(Change::bytes).chain(lacking).sum()
     }
 
-    /// Returns the number of changes up to the first that reaches `bytes_max`.
-    pub(super) fn fitting(self, changes: &[Change], bytes_max: usize) -> usize {
+    /// Returns the number of leading changes whose total size first reaches `bytes_max`, or the number of all changes.
+    pub(super) fn count_to_reach(self, changes: &[Change], bytes_max: usize) -> usize {
         let mut bytes = 0;
         let is_last = |change| {
             bytes += self.bytes(change);
@@ -129,14 +129,14 @@ impl ChangeOptions {
     pub(super) fn lacks_transaction_end(self, page: &FeedPage) -> bool {
         self.transactions
             && page.changes.first().is_some_and(|first| first.position.stamp > page.end.completed())
-            && self.fitting(&page.changes, TRANSACTION_BYTES_MAX) == page.changes.len()
+            && self.count_to_reach(&page.changes, TRANSACTION_BYTES_MAX) == page.changes.len()
     }
 
     /// Returns how many of the page's changes to send so that they end with a complete transaction: whole transactions
     /// are added until there are `wanted` changes, within `TRANSACTION_BYTES_MAX`. A first transaction that exceeds
     /// that limit is cut there.
-    fn whole_transactions(self, page: &FeedPage, wanted: usize) -> usize {
-        let count_max = self.fitting(&page.changes, TRANSACTION_BYTES_MAX);
+    fn count_in_whole_transactions(self, page: &FeedPage, wanted: usize) -> usize {
+        let count_max = self.count_to_reach(&page.changes, TRANSACTION_BYTES_MAX);
 
         let mut count = 0;
         for transaction in page.changes.chunk_by(is_same_transaction) {
@@ -168,22 +168,23 @@ impl FeedRequest<'_> {
     /// it reveals no hidden key.
     pub(super) fn cut(&self, mut page: FeedPage, after: Position, present: Position) -> ChangePage {
         let options = self.options;
-        let mut count = options.fitting(&page.changes, PAGE_BYTES).min(options.count);
+        let mut count = options.count_to_reach(&page.changes, PAGE_BYTES).min(options.count);
         if options.transactions {
-            count = options.whole_transactions(&page, count);
+            count = options.count_in_whole_transactions(&page, count);
         }
 
-        let next = page.changes.drain(count..).next();
+        let first_cut_off = page.changes.drain(count..).next();
         let last = page.changes.last().map_or(after, |last| last.position);
-        // `next` is the first change that was cut off. If there is one, the feed continues after the last one sent.
+        // If a change was cut off, the feed continues after the last one sent.
         let end = match self.is_visible {
-            _ if next.is_some() => last,
+            _ if first_cut_off.is_some() => last,
             Some(_) if options.is_full(&page.changes) => last,
             Some(_) => last.max(Position::end_of(page.end.completed())),
             None => page.end,
         };
 
-        let is_shortened = options.transactions && next.is_some_and(|next| next.position.stamp == last.stamp);
+        let is_shortened =
+            options.transactions && first_cut_off.is_some_and(|change| change.position.stamp == last.stamp);
         ChangePage { changes: page.changes, end, is_caught_up: end >= present, is_shortened }
     }
 }

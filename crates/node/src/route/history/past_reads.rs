@@ -36,7 +36,7 @@ static POOL: LazyLock<Option<Runtime>> = LazyLock::new(|| {
 type Answer = Result<QueryResult, QueryError>;
 
 /// Keeps only the messages that a script has published. A key that was missing in the past causes no notification now.
-fn without_events(mut reply: Reply) -> Reply {
+fn without_notifications(mut reply: Reply) -> Reply {
     let mut messages = Vec::new();
     reply.take_messages(&mut messages);
     messages.retain(|message| message.audience != Audience::Caches && !message.channel.starts_with(b"__key"));
@@ -57,7 +57,8 @@ impl Node {
             let stamp = point.within(extent)?.stamp;
 
             if self.history_groups(shards).len() > 1 {
-                // Otherwise a group whose clock is behind could still add a later write to this state.
+                // This request advances every group to `stamp`. Otherwise a group whose clock is behind could still add
+                // a later write to this state.
                 self.extent(namespace, shards, stamp, ANY_AGE).await?;
             }
 
@@ -66,7 +67,9 @@ impl Node {
         })
     }
 
-    /// Executes some or all of `requests` in the past, and returns at least one reply. `rules` restrict scripts.
+    /// Executes the leading `requests` on the state at `moment`, and returns their replies. The caller passes the rest
+    /// again. A script or an invalid request is executed alone, and a failure gives one error reply. `rules` restrict
+    /// scripts.
     pub fn read_past<'f>(
         &'f self,
         moment: PastMoment,
@@ -83,7 +86,8 @@ impl Node {
                 |request: &&Request<'_>| moment.check(request).is_ok() && !request.spec.runs_scripts();
             let count = requests.iter().take(COMMANDS_MAX).take_while(is_plain).count().max(1);
 
-            let replies = self.evaluate_past(moment, rules, &requests[..count], false).await;
+            let is_atomic = false;
+            let replies = self.evaluate_past(moment, rules, &requests[..count], is_atomic).await;
             replies.unwrap_or_else(|error| vec![Reply::Error(error)])
         })
     }
@@ -96,7 +100,8 @@ impl Node {
         requests: &'f [Request<'_>],
     ) -> Boxed<'f, TransactionOutcome> {
         Box::pin(async move {
-            match self.evaluate_past(moment, rules, requests, true).await {
+            let is_atomic = true;
+            match self.evaluate_past(moment, rules, requests, is_atomic).await {
                 Ok(replies) => TransactionOutcome::Done(replies),
                 Err(error) => TransactionOutcome::Error(error),
             }
@@ -117,7 +122,9 @@ impl Node {
         let task = {
             let restricted = RestrictedRequests::of(rules, requests);
             let restricted = restricted.as_ref().map(|restricted| restricted.requests(requests));
-            Arc::new(Task::new(restricted.as_deref().unwrap_or(requests), is_atomic.then(Vec::new), None))
+            // A list of watched keys, even an empty one, makes the task a transaction.
+            let watched = is_atomic.then(Vec::new);
+            Arc::new(Task::new(restricted.as_deref().unwrap_or(requests), watched, None))
         };
 
         for _ in 0..ATTEMPTS_MAX {
@@ -130,10 +137,11 @@ impl Node {
                 return Err(PastMoment::read_only());
             }
 
+            // `mutation.apply` changes a reply only if a test has switched on a deliberate bug.
             return match evaluated.results.pop() {
                 Some(TaskResult::Done(replies)) => Ok(replies
                     .into_iter()
-                    .map(|reply| self.inner.mutation.apply(ExecutionPath::Past, without_events(reply)))
+                    .map(|reply| self.inner.mutation.apply(ExecutionPath::Past, without_notifications(reply)))
                     .collect()),
                 Some(TaskResult::Refused(error)) => Err(error),
                 _ => Err(unexpected()),

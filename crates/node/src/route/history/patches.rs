@@ -71,7 +71,9 @@ impl Node {
         })
     }
 
-    /// Returns about `bytes_max` of the idempotency records that a namespace has after `stamp`, from a shard and key on.
+    /// Returns about `bytes_max` of the idempotency records that a namespace has after `stamp`, beginning at the key
+    /// `from` in `shard`. An empty key means the start of that shard. The page's `next` is the shard and key at which to
+    /// continue, or `None` after the last shard.
     pub fn request_records(
         &self,
         namespace: NamespaceId,
@@ -172,8 +174,9 @@ impl Node {
             } else {
                 HistoryWork::FenceByCluster { holder: holder.id(), revision }
             };
-            let extent =
-                self.extent_after(namespace, ShardRange::all_of(namespace), Stamp::default(), &work).await?;
+            let extent = self
+                .ask_for_extent(namespace, ShardRange::all_of(namespace), Stamp::default(), &work)
+                .await?;
             Ok(extent.clock)
         })
     }

@@ -23,7 +23,8 @@ pub enum HistoryPoint {
 }
 
 impl HistoryPoint {
-    /// Returns the position of the point in a history with this extent.
+    /// Returns the position of the point in a history that reaches from the stamp `horizon` to the stamp `clock`. Fails
+    /// if the point is older than that, or is a cursor beyond `clock`, which this history cannot have issued.
     pub(super) fn within(self, Extent { horizon, clock }: Extent) -> Result<Position, ErrorReply> {
         let position = match self {
             HistoryPoint::Now => Position::end_of(clock),
@@ -58,7 +59,8 @@ impl Node {
         xxh3_64_with_seed(&self.inner.store_id, namespace.id().into()) as u32
     }
 
-    /// Decodes a cursor of a namespace.
+    /// Decodes a cursor of a namespace. A cursor carries its origin, a hash of the cluster and the namespace, and one
+    /// from elsewhere is refused. The origin that release 0.3.0 uses on a node without a cluster is accepted too.
     pub fn parse_cursor(&self, namespace: NamespaceId, cursor: &[u8]) -> Result<Position, ErrorReply> {
         let former_origin = self.former_origin(namespace);
         let position = Position::from_cursor(cursor, self.origin(namespace) as u32);

@@ -70,7 +70,8 @@ impl FeedWait {
 }
 
 impl Node {
-    /// Begins to wait for the changes after `position`, which must be near the present.
+    /// Begins to wait for the changes after `position`, which must be near the present. Registers the consumer with the
+    /// shared reader (tail) for its namespace and fields, and spawns that reader if it is not running.
     pub fn wait_for_changes(&self, request: FeedRequest<'_>, position: Position) -> FeedWait {
         let (sender, receiver) = oneshot::channel();
         let position = Arc::new(Mutex::new(position));
@@ -106,7 +107,7 @@ impl Node {
         let changes = page.changes.iter().filter(is_wanted).cloned().collect();
 
         let consumer_page = request.cut(FeedPage { changes, end: page.end }, after, present);
-        self.complete(request.namespace, consumer_page, request.options, memory).await
+        self.fill_in_long_values(request.namespace, consumer_page, request.options, memory).await
     }
 
     /// Runs the shared reader of one namespace's change feed: waits for changes after the consumer that is furthest
@@ -124,6 +125,7 @@ impl Node {
 
         loop {
             let from = {
+                // Consumers join under this lock, so none can join between the check and the removal.
                 let mut tails = self.inner.tails.0.lock();
                 let Some(from) = admit(&mut waiters) else {
                     tails.remove(&id);
@@ -133,14 +135,14 @@ impl Node {
             };
 
             // The wait ends early if a consumer joins that is further behind.
-            let falls_back = async {
+            let earlier_consumer_joins = async {
                 while admit(&mut waiters).is_none_or(|lowest| lowest >= from) {
                     tail.joined.notified().await;
                 }
             };
             tokio::select! {
                 biased;
-                () = falls_back => {}
+                () = earlier_consumer_joins => {}
                 _ = self.await_changes(namespace, from) => {}
             }
 
@@ -152,7 +154,8 @@ impl Node {
         }
     }
 
-    /// Reads one page after `from`. Sends it to the consumers that it concerns, and advances the others.
+    /// Reads one page after `from`. Sends it to the consumers that it concerns, which are removed from `waiters`, and
+    /// advances the positions of the others.
     async fn serve_waiters(
         &self,
         (namespace, fields): TailId,
@@ -193,6 +196,7 @@ impl Node {
             _ = waiter.sender.send(SharedPage { page: Arc::clone(&page), present });
         }
 
+        // Without this pause, writes that concern no consumer would keep the groups busy with reads.
         if page.changes.is_empty() && (page.end == present || page.end == from) {
             tokio::time::sleep(PAUSE).await;
         }

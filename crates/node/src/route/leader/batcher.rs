@@ -69,7 +69,8 @@ pub(crate) async fn execute_list(
 }
 
 /// Executes commands on this node's replicas, together with whatever else is ready on this thread. `from` is
-/// the gateway node of their connection. Returns `None` if the node shuts down meanwhile.
+/// the gateway node of their connection. While flushes or compactions are behind, the replies are delayed in order to
+/// slow the client down. Returns `None` if the node shuts down meanwhile.
 pub(crate) async fn execute(node: &Node, from: StoreId, asks: ForwardBatch) -> Option<BatchReplies> {
     let until = now().after_micros(u64::from(asks.timeout_ms).saturating_mul(1000));
     let queued = QueuedBatch { from, asks, until };
@@ -97,12 +98,15 @@ async fn execute_all(node: Node, queued: Vec<QueuedBatch>, senders: Vec<oneshot:
         let keys = batch.commands.iter().flat_map(|(spec, args)| spec.keys_of(*args));
         keys.map(|key| (batch.namespace, key))
     });
+    // Prefetch the keys into the CPU caches, so that the lookups do not each stall on memory.
     early_loads::load(&node.inner, keys);
 
     let mut running = Running::new();
+    // `with_outbound_data` collects the messages and log syncs of all batches, and carries them out at its end.
     cluster.with_outbound_data(|| {
         for batch in batches {
             let CommandBatch { shard, namespace, until, confirmation, .. } = batch;
+            // If another thread holds the group's latch, use the wait to look the keys up.
             early_loads::load_while_latched(&node.inner, namespace, shard, &batch.commands);
 
             let leader = LeaderExecutor::new(&node, cluster, namespace, shard, until);
@@ -172,7 +176,7 @@ fn begin<'w>(
         };
 
         let Some(blocked_index) = progress.waits_at() else {
-            running.push(Some(Box::pin(settle(leader, batch, progress.split()))));
+            running.push(Some(Box::pin(settle(leader, batch, progress.take_executed()))));
             return;
         };
         if batch.parts.len() == 1 {
@@ -182,10 +186,10 @@ fn begin<'w>(
 
         // One future waits for the commands that were executed, and passes the blocked connection its outcomes.
         let SplitBatch { before, blocked, first, after } = batch.cut(blocked_index);
-        let rounds = progress.split();
+        let rounds = progress.take_executed();
         let (sender, earlier_outcomes) = oneshot::channel();
         running.push(Some(Box::pin(async move {
-            let (last, mut outcomes) = leader.settled(rounds).await;
+            let (last, mut outcomes) = leader.settle_rounds(rounds).await;
             let of_blocked = outcomes.split_off(before.commands.len().min(outcomes.len()));
             // The receiver is gone only if the node is shutting down.
             let _ = sender.send((last, of_blocked));
@@ -206,7 +210,7 @@ async fn settle<'w>(
     batch: CommandBatch<'w>,
     rounds: Rounds,
 ) -> (PartReplies, u64) {
-    let (last, mut all) = leader.settled(rounds).await;
+    let (last, mut all) = leader.settle_rounds(rounds).await;
     all.resize(batch.commands.len(), CommandOutcome::Again);
     (batch.split_reply(ForwardReply::CommandOutcome { last, all }), 0)
 }
@@ -249,6 +253,7 @@ async fn resume_blocked<'w>(
             let answer = not_executed.answer(blocked.commands.len());
             return (blocked.split_reply(answer), 0);
         }
+        // Earlier commands of the connection were executed, so only the rest is marked for a retry below.
         Err(_) => {}
         Ok(result) => {
             all.extend(result.all);
@@ -358,7 +363,8 @@ impl<'w> CommandBatch<'w> {
         SplitBatch { before: self, first: index - start, blocked, after }
     }
 
-    /// Splits off the commands from index `from` on into a new batch.
+    /// Splits off the commands from index `from` on into a new batch, with their marks and parts. `from` must be a
+    /// boundary between parts, each of which has the commands of one connection.
     fn split_off(&mut self, from: usize) -> CommandBatch<'w> {
         let CommandBatch { shard, namespace, writes, confirmation, until, call_epoch, .. } = *self;
 
@@ -374,6 +380,7 @@ impl<'w> CommandBatch<'w> {
 
         let commands = self.commands.split_off(from);
         let parts = self.parts.split_off(parts_before);
+        // The list of marks omits trailing commands that have none.
         let marks = self.marks.split_off(from.min(self.marks.len()));
         CommandBatch { shard, namespace, writes, confirmation, until, commands, marks, call_epoch, parts }
     }
@@ -383,6 +390,7 @@ impl<'w> CommandBatch<'w> {
         let parts = self.parts.iter();
         match answer {
             ForwardReply::CommandOutcome { last, all } => {
+                // `last` is the highest version that the batch has written.
                 let last = if self.writes { last } else { 0 };
                 let mut outcomes = all.into_iter();
                 let reply_for = |part: &BatchPart| {
@@ -404,6 +412,9 @@ impl<'w> CommandBatch<'w> {
 /// Combines the commands for each replica group. Reads come first, so that they neither see nor wait for the writes that are
 /// executed with them. Reads for which a follower has confirmed the leader's epoch are kept apart from those
 /// that need a quorum round.
+///
+/// `queued`, `words` and `replies` have one element for each connection. A part with an unknown shard or command gets
+/// its reply in `replies` at once. The pause by which the store slows a writer down is recorded there too.
 fn batches_of<'w>(
     node: &Node,
     queued: &'w [QueuedBatch],
@@ -455,6 +466,7 @@ fn batches_of<'w>(
 
             let batch = batches.get_mut(index).expect("the batch was just found or added");
             batch.until = batch.until.min(*until);
+            // Only writes can differ here. A confirmation must cover the whole batch, so it is dropped.
             if batch.confirmation != confirmation {
                 batch.confirmation = None;
             }

@@ -2,7 +2,7 @@
 
 use super::leader_executor::{LeaderExecutor, NotExecuted};
 use super::marks::Mark;
-use super::shard_scan::pending;
+use super::shard_scan::uncommitted_ops;
 use crate::route::calls::Call;
 use crate::route::calls::closed::CallRefusal;
 use crate::route::calls::record::{CallRecorder, RecordSettings, recorded_outcomes};
@@ -90,14 +90,15 @@ impl LeaderExecutor<'_> {
     /// Keeps the rest of a call (one attempt at forwarded writes, whose reply was lost) from running. Waits until the
     /// group's pending log items are committed, and then returns the replies that the call has stored with its writes.
     pub(super) async fn close_call(&self, call: Call) -> ForwardReply {
-        let closed = self.at_leader_to(false, |replica, pending_reads, batch_context, out| {
+        let closed = self.at_leader_unthrottled(|replica, pending_reads, batch_context, out| {
             let epoch = replica.next_op().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.epoch();
             let tree = replica.tree(self.shard).cloned().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
-            if !self.node.inner.batcher.closed.close(replica.group().shards, self.shard, epoch, &call) {
+            let closed_calls = &self.node.inner.batcher.closed;
+            if !closed_calls.close(replica.group().shards, self.shard, epoch, &call) {
                 return Err(NotExecuted::Retry(Hindrance::Overloaded));
             }
 
-            let ops = pending(replica)?;
+            let ops = uncommitted_ops(replica)?;
             let dependencies = ReadDependencies { wanted: true, ops, ..ReadDependencies::default() };
             let snapshot = self.node.inner.store.snapshot();
             let now_ms = replica.item_time_ms(replica.time_ms(self.node.inner.time.now()));

@@ -17,7 +17,8 @@ pub(super) fn contain_evaluation<T>(evaluate: impl FnOnce() -> T) -> Result<T, N
     outcome.map_err(|panicked| NotExecuted::Refused(panicked.error_reply()))
 }
 
-/// Runs `work`, which may change the replica. A panic halts the replica.
+/// Runs `work`, which may change the replica. If it panics, the replica is halted and the request is refused. If it may
+/// have stored a log item by then, this function panics too.
 #[inline]
 pub(super) fn contain_change<T>(
     replica: &mut ShardReplica,

@@ -59,6 +59,7 @@ impl LeaderExecutor<'_> {
         stale: bool,
         age_ms: &AtomicU64,
     ) -> Option<ForwardReply> {
+        // While expiry is suspended in the namespace, keys outlive their expiry times. A follower's view ignores that.
         if self.node.inner.namespaces.holds_expiry(self.namespace.id()) {
             return None;
         }
@@ -76,7 +77,8 @@ impl LeaderExecutor<'_> {
             }
 
             let seed = seed_of(snapshot.first_seed, index);
-            let mut reply = match snapshot.evaluate(spec, *args, seed, false) {
+            let may_block = false;
+            let mut reply = match snapshot.evaluate(spec, *args, seed, may_block) {
                 Ok(Ok(reply)) => reply,
                 Ok(Err(Stop::Error(error))) => Reply::Error(error),
                 Err(AtLeader) => return None,
@@ -107,7 +109,7 @@ impl LeaderExecutor<'_> {
     }
 
     /// Returns this node's replica at its applied index, for a stale read. Returns `None` unless the replica is known
-    /// to be at most [`STALE_AGE_MAX_MS`] old.
+    /// to be at most [`STALE_AGE_MAX_MS`] old. Also asks for the commit index, so that later reads know the age too.
     fn stale_snapshot(&self) -> Option<FollowerSnapshot> {
         let now = now();
         let state = self.cluster.with_replica(self.shard, |replica, _, out| {
@@ -144,6 +146,7 @@ impl LeaderExecutor<'_> {
 
         let read = |replica: &ShardReplica| (replica.group(), replica.trees().clone(), self.time_of(replica));
         let (group, trees, time_ms) = self.node.inner.namespaces.read_replica(self.shard, read)?;
+        // The leader's report applies only to the group as it was when the question was asked.
         if group != states.group {
             return None;
         }
@@ -219,7 +222,8 @@ impl FollowerSnapshot {
         let snapshot = self.clone();
         let read = move || {
             let words: Vec<&[u8]> = words.iter().map(Bytes::as_ref).collect();
-            snapshot.evaluate(spec, Args::new(&words), seed, true).map_err(|AtLeader| ())
+            let may_block = true;
+            snapshot.evaluate(spec, Args::new(&words), seed, may_block).map_err(|AtLeader| ())
         };
 
         match tokio::task::spawn_blocking(read).await.ok()?.ok()? {
@@ -285,6 +289,7 @@ impl View for FollowerView<'_> {
         let mut as_of = snapshot.checkpoint;
         if snapshot.stale.is_none() {
             let state = snapshot.state(key).ok_or_else(|| self.defer_to_leader())?;
+            // The leader has an uncommitted write of the key, so the value that is read may soon be replaced.
             if snapshot.labelled && state.pending != OpId::ZERO {
                 self.label.set(Label::Old);
             }

@@ -2,7 +2,7 @@
 
 use super::in_flight::InFlight;
 use super::leader_executor::{BatchContext, LeaderExecutor, NotExecuted, check_shards};
-use super::shard_scan::pending;
+use super::shard_scan::uncommitted_ops;
 use crate::route::wire::forward_codec::ForwardReply;
 use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::now;
@@ -77,6 +77,7 @@ impl LeaderExecutor<'_> {
                 HistoryWork::Activity => return Ok(HistoryReply::Activity { extent, has_locks }),
                 _ if request.work.asks_for_extent() => return Ok(HistoryReply::Extent { extent }),
                 _ if shards.closed >= request.stamp => break shards,
+                // Locks keep the requested stamp open: wait until one ends, and try to close it again.
                 _ if now() < until => _ = tokio::time::timeout(CHECK_EVERY, unlocked).await,
                 HistoryWork::Feed { .. } => break shards,
                 _ => return Err(NotExecuted::Retry(Hindrance::Locked)),
@@ -117,7 +118,7 @@ impl LeaderExecutor<'_> {
             .ok_or(NotExecuted::Retry(Hindrance::OutdatedMap))?;
         self.node.inner.namespaces.set_access(holder, link);
 
-        self.at_leader_to(false, |replica, _, _, _| {
+        self.at_leader_unthrottled(|replica, _, _, _| {
             // Any successor is then nominated by a later map, and so knows the role before it leads.
             let nomination = map.groups.get(&replica.shard()).and_then(|row| row.nomination.as_ref());
             let is_latest =
@@ -131,7 +132,7 @@ impl LeaderExecutor<'_> {
     /// Discards the group's history, if it has one, and waits until that is committed. Asks for a retry while this
     /// node's settings still want a history.
     async fn stop_history(&self, shards: ShardRange) -> Result<(), NotExecuted> {
-        let in_flight = self.at_leader_to(false, |replica, pending_reads, batch_context, out| {
+        let in_flight = self.at_leader_unthrottled(|replica, pending_reads, batch_context, out| {
             check_shards(replica, shards)?;
             if self.node.inner.wanted_history_ms(self.shard.namespace) > 0 {
                 // The setting has not reached this node yet.
@@ -156,7 +157,7 @@ impl LeaderExecutor<'_> {
             item.records.push((shards.first, record));
         }
 
-        let in_flight = self.at_leader_to(false, |replica, pending_reads, batch_context, out| {
+        let in_flight = self.at_leader_unthrottled(|replica, pending_reads, batch_context, out| {
             check_shards(replica, shards)?;
             self.submit_and_confirm(Some(item), replica, pending_reads, batch_context, out)
         })?;
@@ -185,7 +186,7 @@ impl LeaderExecutor<'_> {
     /// shards with the highest closed stamp, once that state is committed.
     async fn close(&self, request: &HistoryRequest) -> Result<Closed, NotExecuted> {
         let (closed, in_flight, epoch) =
-            self.at_leader_to(false, |replica, pending_reads, batch_context, out| {
+            self.at_leader_unthrottled(|replica, pending_reads, batch_context, out| {
                 check_shards(replica, request.shards)?;
                 let confirmed =
                     replica.history().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.confirmed();
@@ -216,13 +217,15 @@ impl LeaderExecutor<'_> {
 
         if let Some(in_flight) = in_flight {
             self.await_confirmation(in_flight).await?;
+            // Later requests up to this stamp then need no further confirmation.
             let stamp = closed.shards.closed;
             self.cluster.with_replica(self.shard, |replica, _, _| replica.confirm_closed(epoch, stamp));
         }
         Ok(closed)
     }
 
-    /// Proposes an item that starts the history or advances it as far as `request` asks, if one is needed.
+    /// Proposes an item that starts the history or advances it as far as `request` asks, if one is needed. In any case,
+    /// asks for the commit of all pending items. Fails if the group has no history and the settings want none.
     fn propose_closing(
         &self,
         request: &HistoryRequest,
@@ -246,6 +249,7 @@ impl LeaderExecutor<'_> {
 
         let mut stamp = request.stamp;
         let now_ms = self.node.inner.time.now();
+        // The history of an idle group lags behind the clock. Advance it to now, unless the store refuses writes.
         if let HistoryWork::Extent { max_age_ms } = request.work
             && history.clock().is_older_than(max_age_ms, now_ms)
             && self.node.inner.store.admission().is_ok()
@@ -267,8 +271,12 @@ impl LeaderExecutor<'_> {
         batch_context: BatchContext<'_>,
         out: &mut Outbox,
     ) -> Result<InFlight, NotExecuted> {
-        let reads =
-            ReadDependencies { wanted: true, ops: pending(replica)?, on_time: item.is_some(), met: None };
+        let reads = ReadDependencies {
+            wanted: true,
+            ops: uncommitted_ops(replica)?,
+            on_time: item.is_some(),
+            met: None,
+        };
         Ok(self.submit(replica, pending_reads, item.into_iter().collect(), reads, None, batch_context, out))
     }
 

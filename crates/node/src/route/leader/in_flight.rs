@@ -86,6 +86,7 @@ impl LeaderExecutor<'_> {
         if let Some(first) = items.first_mut() {
             depend_on_reads(replica, first, &dependencies);
         }
+        // An item that clears a shard must write its idempotency records again, and below its decision records.
         leader::keep_records(&self.node.inner, replica, &mut items);
 
         let wall_ms = self.node.inner.time.now();
@@ -123,6 +124,7 @@ impl LeaderExecutor<'_> {
         }
 
         if !ops.is_empty() {
+            // The cached ranks of sorted sets change only once the store has taken the batch.
             rank_changes.begin(ranks);
             // Admission was checked earlier: there is capacity, or the batch only deletes.
             match self.node.inner.store.write_reserved(&*batch, Durability::Synced) {
@@ -193,6 +195,7 @@ impl LeaderExecutor<'_> {
     /// `TIMEOUT_MS`.
     pub(crate) async fn settle(&self, in_flight: InFlight) -> ItemOutcomes {
         let InFlight { wait, items, reads, ops, met, all_accepted } = in_flight;
+        // `reads` is `None` if they need no confirmation, and otherwise says whether one could be requested.
         let unanswered_reads = if reads.is_some() { ItemOutcome::Again } else { ItemOutcome::Confirmed };
         let same_for_all_items = |outcome: ItemOutcome| ItemOutcomes {
             items: vec![outcome; items],
@@ -237,6 +240,7 @@ impl LeaderExecutor<'_> {
         let of_clients = outcomes.iter().zip(&ops).take(items);
         let committed = of_clients.filter(|(outcome, _)| **outcome == ItemOutcome::Confirmed);
         let mut last_committed = committed.map(|(_, op)| *op).max();
+        // `met` is the log item in which a retried request with an idempotency key was already executed.
         if reads == ItemOutcome::Confirmed {
             last_committed = last_committed.max(met);
         }
@@ -326,6 +330,7 @@ fn ask_for_reads(
             out.done.push((token, Done::Again));
         }
     } else {
+        // Even the first item was refused, so the reads are retried too.
         out.done.push((token, Done::Again));
     }
     true

@@ -54,15 +54,16 @@ pub(crate) async fn answer(node: &Node, from: StoreId, body: Bytes) -> Result<By
             return Ok(forward_batch::encode_replies(&lost, node.inner.error_format()));
         };
 
-        publish_for(node, from, &mut answers);
+        distribute_messages(node, from, &mut answers);
         let reply_bytes: usize = answers.iter().map(ForwardReply::outcomes_bytes).sum();
         if reply_bytes > FRAME_BYTES_MAX - ERRORS_BYTES {
             let writes = forward_batch::decode(body).map_err(describe_decode_error)?.writes();
-            fit(&mut answers, &writes);
+            fit_into_message(&mut answers, &writes);
         }
         return Ok(forward_batch::encode_replies(&answers, node.inner.error_format()));
     }
 
+    // A request for one group may be large, so it is allowed to move to a thread for heavy work.
     Box::pin(offload::allow(answer_request(node.clone(), from, body))).await
 }
 
@@ -70,18 +71,21 @@ fn describe_decode_error(expected: DecodeError) -> String {
     format!("forwarded commands lack {}", expected.0)
 }
 
-/// Handles a call with a request for one group.
+/// Decodes and executes a request for one group from the node `from`, and returns its encoded reply. A large request
+/// first moves off the network thread. Replies that do not fit into one message are replaced with errors.
 async fn answer_request(node: Node, from: StoreId, body: Bytes) -> Result<Bytes, String> {
     if body.len() >= OFFLOADED_BYTES_MIN {
         offload::begin().await;
     }
+
+    // A plain list of commands borrows its words from `body`. Any other request needs the general decoder.
     let (request, commands) = match decode_commands(&body).map_err(describe_decode_error)? {
         Some((request, commands)) => (request, Some(commands)),
         None => (decode_request(body.clone()).map_err(describe_decode_error)?, None),
     };
 
     let mut answer = execute_request(&node, from, &request, commands.as_ref()).await;
-    publish_for(&node, from, std::slice::from_mut(&mut answer));
+    distribute_messages(&node, from, std::slice::from_mut(&mut answer));
 
     let mut encoded = answer.encode(node.inner.error_format());
     if encoded.len() > FRAME_BYTES_MAX
@@ -132,9 +136,10 @@ fn replace_long_replies(outcomes: &mut [CommandOutcome], commands: &[Vec<&[u8]>]
     }
 }
 
-/// Handles the messages that scripts have published. The gateway node publishes them itself, in its client's
-/// order, unless it runs an earlier release.
-fn publish_for(node: &Node, from: StoreId, answers: &mut [ForwardReply]) {
+/// Handles the pub/sub messages that are attached to the replies for the gateway node `from`. They stay attached, so
+/// that it publishes them itself, in its client's order. If it runs an earlier release, they are removed and published
+/// here instead. Invalidations of client-side caches are sent from here in both cases.
+fn distribute_messages(node: &Node, from: StoreId, answers: &mut [ForwardReply]) {
     let outcomes = answers.iter_mut().flat_map(|answer| match answer {
         ForwardReply::CommandOutcome { all, .. } => all.as_mut_slice(),
         _ => &mut [],
@@ -168,7 +173,7 @@ fn publish_for(node: &Node, from: StoreId, answers: &mut [ForwardReply]) {
 /// Makes the replies fit into one message. Reads whose replies do not fit are marked for an individual retry. Writes
 /// have priority, because they have taken effect; one that still does not fit gets an error. `writes` says for each of
 /// `answers` whether its commands include a write.
-fn fit(answers: &mut [ForwardReply], writes: &[bool]) {
+fn fit_into_message(answers: &mut [ForwardReply], writes: &[bool]) {
     let parts = || writes.iter().copied().enumerate();
     let writing_parts = parts().filter(|(_, is_write)| *is_write);
     let reading_parts = parts().filter(|(_, is_write)| !*is_write);
@@ -241,7 +246,7 @@ mod tests {
         let long = Reply::Bulk(vec![0; 40 << 20].into());
 
         let mut answers = [answer(long.clone()), answer(long.clone())];
-        fit(&mut answers, &[true, true]);
+        fit_into_message(&mut answers, &[true, true]);
         assert!(answers == [answer(long), answer(Reply::Error(ErrorReply::new(REPLY_LOST)))]);
     }
 
@@ -255,7 +260,7 @@ mod tests {
             }
         };
         let mut answers = [outcome(30), outcome(30), outcome(10), ForwardReply::NotHere(None)];
-        fit(&mut answers, &[false, false, true, false]);
+        fit_into_message(&mut answers, &[false, false, true, false]);
         let again =
             ForwardReply::CommandOutcome { last: 0, all: vec![CommandOutcome::Again, CommandOutcome::Again] };
         assert_eq!(answers, [outcome(30), again, outcome(10), ForwardReply::NotHere(None)]);

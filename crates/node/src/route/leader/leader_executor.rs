@@ -164,6 +164,7 @@ impl<'n> LeaderExecutor<'n> {
         mode: TransactionMode,
     ) -> ForwardReply {
         let record_key = id.map(idempotency_record_key);
+        // While this guard exists, a waiting request with the same idempotency key gives up when it wakes.
         let _cancelling = match record_key.as_deref() {
             Some(key) if mode == TransactionMode::Cancel => {
                 Some(self.node.inner.batcher.cancellations.begin(key))
@@ -178,7 +179,7 @@ impl<'n> LeaderExecutor<'n> {
                 Ok(Ok(executed)) => break executed,
                 Ok(Err(cache_miss)) => {
                     let read_began_at = now();
-                    let unblocked = self.unblock(cache_miss, prefetched, false).await;
+                    let unblocked = self.unblock_same_command(cache_miss, prefetched).await;
                     if let Some(waits) = self.waits {
                         waits.read(read_began_at);
                     }
@@ -195,6 +196,7 @@ impl<'n> LeaderExecutor<'n> {
         let item = (in_flight.items() > 0).then_some(0);
         let executed_at = now();
         let outcomes = self.settle(in_flight).await;
+        // Slow the client down while flushes or compactions are behind.
         delay_reply(self.node.inner.pause_after(list.iter().copied()), self.until).await;
         self.note_commit(executed_at, 0);
 
@@ -214,7 +216,7 @@ impl<'n> LeaderExecutor<'n> {
     pub(crate) async fn watch(&self, keys: &[&[u8]]) -> ForwardReply {
         let mut prefetched = Prefetched::default();
         loop {
-            let tried = self.at_leader_to(false, |replica, pending_reads, batch_context, out| {
+            let tried = self.at_leader_unthrottled(|replica, pending_reads, batch_context, out| {
                 self.check_keys(replica, &[], keys.iter().copied())?;
                 let context = self.context(replica, pending_reads, &prefetched, batch_context)?;
                 let epoch = context.next.epoch();
@@ -226,9 +228,10 @@ impl<'n> LeaderExecutor<'n> {
                         Ok(Ok((watches, in_flight)))
                     }
                     Ok(Err(needs)) => {
-                        let work = self.work(replica, pending_reads, needs, &[]);
+                        let work = self.prepare_work(replica, pending_reads, needs, &[]);
                         Ok(Err((epoch, work)))
                     }
+                    // The namespace no longer exists here, so the gateway node must route the request again.
                     Err(_) if !self.node.has(self.namespace) => Err(NotExecuted::NotLeader(None)),
                     Err(error) => Err(NotExecuted::Refused(error.error_reply())),
                 }
@@ -242,7 +245,7 @@ impl<'n> LeaderExecutor<'n> {
                     }
                     return ForwardReply::Versions(watches.into_iter().flat_map(Watch::numbers).collect());
                 }
-                Ok(Err(cache_miss)) => match self.unblock(cache_miss, prefetched, false).await {
+                Ok(Err(cache_miss)) => match self.unblock_same_command(cache_miss, prefetched).await {
                     Ok(more) => prefetched = more,
                     Err(CommandOutcome::Reply(Reply::Error(error))) => {
                         return ForwardReply::Refused(error);
@@ -256,6 +259,7 @@ impl<'n> LeaderExecutor<'n> {
     /// Empties shards of the group, atomically. Waits for the long commands and the transactions across groups that
     /// hold keys. With a history, only all shards of the namespace can be cleared at once.
     pub(crate) async fn clear(&self, shards: ShardRange) -> ForwardReply {
+        // The idempotency records survive the flush, and are read under the latch. So load them into the cache first.
         kvorum_execute::leader::load_records(&self.node.inner.local, shards.iter()).await;
 
         let lock_turn = self.node.inner.long_commands.holds.queue_lock(shards, &Scope::All);
@@ -293,12 +297,13 @@ impl<'n> LeaderExecutor<'n> {
         }
     }
 
-    /// Waits until the `wanted` replicas have the log entry `op`, or until the deadline.
+    /// Waits until the `wanted` replicas have the log entry `op`, or until the deadline. The reply says which of them
+    /// have it then.
     pub(crate) async fn held(&self, op: OpId, wanted: Holders) -> ForwardReply {
         let mut wait = self.cluster.completions.begin();
         let Some(token) = wait.token() else { return NotExecuted::Retry(Hindrance::Overloaded).answer(1) };
 
-        let watching = self.at_leader_to(false, |replica, _, batch_context, out| {
+        let watching = self.at_leader_unthrottled(|replica, _, batch_context, out| {
             replica.watch(batch_context.now, token, op, wanted, self.until, out);
             Ok(())
         });
@@ -313,7 +318,7 @@ impl<'n> LeaderExecutor<'n> {
     }
 
     /// Runs `work` on the replica under its latch, if it is the leader, and then carries out the replica's
-    /// output.
+    /// output. Fails without running it while the store is throttling writes.
     pub(crate) fn at_leader<T>(
         &self,
         work: impl FnOnce(
@@ -323,14 +328,13 @@ impl<'n> LeaderExecutor<'n> {
             &mut Outbox,
         ) -> Result<T, NotExecuted>,
     ) -> Result<T, NotExecuted> {
-        self.at_leader_to(true, work)
+        self.at_leader_unless(|| true, work)
     }
 
-    /// Like [`LeaderExecutor::at_leader`]. Unless `may_write` is set, `work` also runs while the store is
-    /// throttling writes.
-    pub(super) fn at_leader_to<T>(
+    /// Runs `work` on the leader's replica under its latch, like [`LeaderExecutor::at_leader`], but also while the store
+    /// is throttling writes.
+    pub(super) fn at_leader_unthrottled<T>(
         &self,
-        may_write: bool,
         work: impl FnOnce(
             &mut ShardReplica,
             &mut PendingReads,
@@ -338,7 +342,7 @@ impl<'n> LeaderExecutor<'n> {
             &mut Outbox,
         ) -> Result<T, NotExecuted>,
     ) -> Result<T, NotExecuted> {
-        self.at_leader_unless(|| may_write, work)
+        self.at_leader_unless(|| false, work)
     }
 
     /// Runs `work` on the replica under its latch, and then carries out the replica's output. Fails without running it
@@ -499,9 +503,11 @@ impl<'n> LeaderExecutor<'n> {
         let BatchProgress { after, reply_bytes: replied_bytes, ref mut recorder, ref prefetched, .. } =
             *progress;
         let may_write = remaining.iter().any(|(spec, _)| spec.is_write());
-        let has_id =
+        // Blind writes store strings without reading anything, so their log item is built before the latch is taken.
+        // A command with an idempotency key must first look for its record.
+        let has_idempotency_key =
             marks.iter().any(|mark| mark.record_key.is_some()) && !is_mutated!("blind-write-forgets-id");
-        let blind = if has_id { None } else { self.blind_writes(remaining) };
+        let blind = if has_idempotency_key { None } else { self.blind_writes(remaining) };
         let must_wait = || may_write && !self.node.inner.admits(remaining.iter().copied());
 
         self.at_leader_unless(must_wait, |replica, pending_reads, batch_context, out| {
@@ -521,6 +527,7 @@ impl<'n> LeaderExecutor<'n> {
             let mut evaluated_batch = contain_evaluation(|| {
                 blind.and_then(|blind| blind.accept(&context)).unwrap_or_else(evaluate)
             })?;
+            // The evaluation may have found damage, in which case the next leader executes the commands.
             if self.awaits_successor(replica) {
                 return Err(NotExecuted::Retry(Hindrance::Damaged));
             }
@@ -543,14 +550,15 @@ impl<'n> LeaderExecutor<'n> {
                 None | Some(Needs::NewRound | Needs::ResponseFull) => None,
                 Some(needs) => {
                     let blocked = remaining.get(done.len()..end_of(done.len())).expect_or_default();
-                    Some((epoch, self.work(replica, pending_reads, needs, blocked)))
+                    Some((epoch, self.prepare_work(replica, pending_reads, needs, blocked)))
                 }
             };
             Ok(Round { done, in_flight, cache_miss, reply_bytes, is_answer_full })
         })
     }
 
-    /// Executes commands atomically, or returns the work that they need first.
+    /// Evaluates a transaction under the latch and proposes its log item, without waiting for the commit. The inner
+    /// error is the work, such as a disk read, that must be done before the next attempt.
     fn try_transaction(
         &self,
         list: &[Command<'_>],
@@ -571,13 +579,14 @@ impl<'n> LeaderExecutor<'n> {
             let epoch = context.next.epoch();
             let (mut transacted, item, dependencies) =
                 contain_evaluation(|| leader::transaction(&context, list, watched, record_key, mode))?;
+            // The evaluation may have found damage, in which case the next leader executes the transaction.
             if self.awaits_successor(replica) {
                 return Err(NotExecuted::Retry(Hindrance::Damaged));
             }
 
             if let TransactionResult::Blocked(index, needs) = transacted {
                 let blocked = list.get(index..).expect_or_default();
-                return Ok(Err((epoch, self.work(replica, pending_reads, needs, blocked))));
+                return Ok(Err((epoch, self.prepare_work(replica, pending_reads, needs, blocked))));
             }
 
             let mut items: Vec<_> = item.into_iter().collect();
@@ -596,8 +605,8 @@ impl<'n> LeaderExecutor<'n> {
     }
 
     /// Returns the work, such as a disk read, that must be done before the first command of `list` can
-    /// continue.
-    pub(super) fn work(
+    /// continue. Registers the keys to be read in `pending_reads`, so that a write in the meantime is detected.
+    pub(super) fn prepare_work(
         &self,
         replica: &ShardReplica,
         pending_reads: &mut PendingReads,

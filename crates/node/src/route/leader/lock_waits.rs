@@ -106,6 +106,7 @@ impl LeaderExecutor<'_> {
         };
         let holders = self.with_transactions(awaited).map_err(|_| CommandOutcome::Again)?;
 
+        // A lock counts as granted only while its batch is being evaluated, and has proposed no log item.
         let are_running = |transactions: &mut Transactions| {
             transactions
                 .locks
@@ -140,7 +141,8 @@ impl LeaderExecutor<'_> {
 
     /// Like [`LeaderExecutor::await_unlock`] for a read of all keys, which must not make other transactions wait for a
     /// slow one. It reserves the keys only briefly, because overlapping short transactions would otherwise starve it.
-    /// Locks that are weaker than `contact` may remain.
+    /// Locks that are weaker than `contact` may remain. Tries three times, each with a longer reservation, and then
+    /// asks for a retry. The returned reservation keeps new locks away until it is dropped.
     pub(super) async fn await_gap(&self, contact: Contact) -> Result<Reservation, CommandOutcome> {
         for micros_max in [SHARED_WAIT_MICROS_MAX, WAIT_MICROS_MAX / 10, WAIT_MICROS_MAX] {
             self.await_holders(&Scope::All, contact).await?;
@@ -153,7 +155,8 @@ impl LeaderExecutor<'_> {
         Err(CommandOutcome::Again)
     }
 
-    /// Like [`LeaderExecutor::at_leader`], but first waits until none of `keys` is locked.
+    /// Runs `work` on the leader's replica under its latch, like [`LeaderExecutor::at_leader`], but first waits until no
+    /// transaction across groups has locked any of `keys`. The error is the reply for the gateway node.
     pub(super) async fn when_unlocked<T>(
         &self,
         keys: Scope,
@@ -173,6 +176,7 @@ impl LeaderExecutor<'_> {
         };
 
         let result = self.at_leader(|replica, pending_reads, batch_context, out| {
+            // The latch was released after the first check, so a lock may have been granted since.
             if replica.transactions().is_some_and(is_locked) {
                 return Err(NotExecuted::Retry(Hindrance::Locked));
             }
@@ -195,6 +199,7 @@ impl LeaderExecutor<'_> {
     pub(super) async fn lock(&self, request: &LockRequest) -> Result<CommitReply, NotExecuted> {
         let LockRequest { shards, scope, may_wait, .. } = request;
         let holds = &self.node.inner.long_commands.holds;
+        // There is a turn to wait for only if a long command needs one of the keys.
         let lock_turn = holds.queue_lock(*shards, scope);
         let is_first_in_line =
             lock_turn.is_none() || (*may_wait && self.await_turn(lock_turn.as_ref()).await?);
@@ -202,7 +207,9 @@ impl LeaderExecutor<'_> {
             return Ok(CommitReply::Occupied);
         }
 
-        let (grant, is_granted) = self.at_leader_to(false, |replica, _, batch_context, _| {
+        let (grant, is_granted) = self.at_leader_unthrottled(|replica, _, batch_context, _| {
+            // The group was split or merged, or a backup is waiting for the open transactions to end. `NotLeader`
+            // makes the coordinator try again.
             if replica.group().shards != *shards || self.cluster.is_draining_transactions() {
                 return Err(NotExecuted::NotLeader(None));
             }

@@ -61,7 +61,7 @@ impl LeaderExecutor<'_> {
             return namespaces.read_replica(self.shard, state).ok_or(NotExecuted::NotLeader(None));
         }
 
-        self.at_leader_to(false, |replica, _, batch_context, _| {
+        self.at_leader_unthrottled(|replica, _, batch_context, _| {
             let transactions = replica.transactions_mut().ok_or(NotExecuted::NotLeader(None))?;
             if !transactions.locks.is_granted(grant) {
                 return Err(NotExecuted::NotLeader(None));
@@ -79,7 +79,7 @@ impl LeaderExecutor<'_> {
         grant: GrantId,
         reads: &[(ShardId, Bytes)],
     ) -> Result<CommitReply, NotExecuted> {
-        let stamp = self.at_leader_to(false, |replica, _, _, _| {
+        let stamp = self.at_leader_unthrottled(|replica, _, _, _| {
             Ok(replica.stamp_for_lock(grant, replica.time_ms(self.node.inner.time.now())))
         })?;
         let state = self.locked_state(grant)?;
@@ -117,6 +117,7 @@ impl LeaderExecutor<'_> {
             && let Some(mut entry) = state.tree(self.shard).and_then(|tree| tree.cached_entry(key))
         {
             self.note_uses(std::iter::once(key), state.time_ms);
+            // A short value is sent even if it was not requested.
             entry.value.take_if(|value| !with_value && value.len() > GRANTED_VALUE_BYTES_MAX);
             return Ok(QueryResult::Entry { entry });
         }
@@ -168,11 +169,11 @@ impl LeaderExecutor<'_> {
 
         let mut prefetched = Prefetched::default();
         for _ in 0..LOADS_MAX {
-            let tried = self.at_leader_to(false, |replica, pending_reads, batch_context, _| {
+            let tried = self.at_leader_unthrottled(|replica, pending_reads, batch_context, _| {
                 let context = self.context(replica, pending_reads, &prefetched, batch_context)?;
                 let epoch = context.next.epoch();
                 let members = read_members(&context, owner, low, high, *read).ok();
-                let to_cache_miss = |needs| (epoch, self.work(replica, pending_reads, needs, &[]));
+                let to_cache_miss = |needs| (epoch, self.prepare_work(replica, pending_reads, needs, &[]));
                 Ok(members.map(|members| members.map_err(to_cache_miss)))
             });
             let (epoch, work) = match tried.ok()?? {

@@ -21,7 +21,9 @@ impl<'k> Mark<'k> {
 }
 
 /// Appends the marks of `list` to `marks`, in which `list` begins at index `start`. The key of an idempotency record
-/// applies to the first write.
+/// applies to the first write. A mark is what the leader stores with a command so that a retry does not execute it
+/// again: that key, and its position in `call` (one attempt at forwarded writes). Commands that need neither add
+/// nothing, and the gap is filled with empty marks once a later list has some.
 pub(super) fn add_marks<'k>(
     marks: &mut Vec<Mark<'k>>,
     start: usize,

@@ -1,7 +1,7 @@
 //! Starts a paged reply on the leader of a group, and builds each page when the gateway node requests it.
 
 use super::leader_executor::LeaderExecutor;
-use super::shard_scan::pending;
+use super::shard_scan::uncommitted_ops;
 use crate::node::Node;
 use crate::route::wire::forward_batch::resolved;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
@@ -33,7 +33,8 @@ impl RemotePage {
         ForwardReply::one(0, CommandOutcome::Reply(Reply::Array(all)))
     }
 
-    /// Decodes a page. Returns `None` if the command must be executed normally.
+    /// Decodes a page from the leader's reply, an array of the leader's store id, the id of the open reply, the total
+    /// number of elements, the number left, and the page. Returns `None` if the command must be executed normally.
     pub(crate) fn of(answer: ForwardReply) -> Result<Option<RemotePage>> {
         let malformed = || Error::Storage("another node sent a malformed page".into());
         let ForwardReply::CommandOutcome { all, .. } = answer else { return Err(malformed()) };
@@ -72,10 +73,14 @@ impl LeaderExecutor<'_> {
         let Some(request) = request else { return execute_normally() };
 
         let local = Arc::clone(&self.node.inner.local);
+        // The command's first argument is the key of the collection.
         let scope = words.get(1).map(|key| user_lock(key)).into_iter().collect();
         let submitting = self.when_unlocked(scope, |replica, pending_reads, batch_context, out| {
-            let dependencies =
-                ReadDependencies { wanted: true, ops: pending(replica)?, ..ReadDependencies::default() };
+            let dependencies = ReadDependencies {
+                wanted: true,
+                ops: uncommitted_ops(replica)?,
+                ..ReadDependencies::default()
+            };
             let now_ms = self.time_for_scan(replica);
             let snapshot = local.store.snapshot();
             let tree = replica.tree(self.shard).cloned();
@@ -103,7 +108,7 @@ impl LeaderExecutor<'_> {
         let mut submitted = vec![in_flight];
         // What the reply treats as expired must stay so under the next leader, so log the current time.
         if pages.expired.is_some_and(|expired| expired > last_time_ms) {
-            match self.carry_time() {
+            match self.propose_current_time() {
                 Ok(time_item) => submitted.push(time_item),
                 Err(not_executed) => return not_executed.answer(1),
             }
@@ -126,7 +131,8 @@ impl LeaderExecutor<'_> {
     }
 }
 
-/// Returns the next page of a reply that this node holds, for another node or a local client.
+/// Returns the next page of the paged reply `id` that this node holds, for another node or a local client. The reply is
+/// kept for the next request only if elements remain. The total `all` is sent only with the first page, and is 0 here.
 pub(crate) async fn next_page(node: &Node, id: u64) -> ForwardReply {
     let gone = || ForwardReply::Refused(ErrorReply::new("ERR the rest of this reply was discarded"));
     let open_reads = &node.inner.open_reads;

@@ -3,7 +3,7 @@
 
 use super::in_flight::{InFlight, ItemOutcome};
 use super::leader_executor::{BatchContext, LeaderExecutor, NotExecuted, check_shards};
-use super::shard_scan::pending;
+use super::shard_scan::uncommitted_ops;
 use crate::route::wire::commit_messages::{CommitReply, CommitRequest, GroupWrites, SpaceClaim};
 use crate::route::wire::forward_codec::ForwardReply;
 use crate::route::wire::hindrance::Hindrance;
@@ -44,10 +44,12 @@ impl Latched<'_> {
         self.replica.transactions_mut().ok_or(NotExecuted::NotLeader(None))
     }
 
-    /// Proposes an item that depends on all uncommitted ones, because the batch may have read any of them.
+    /// Proposes an item that depends on all uncommitted ones, because the batch may have read any of them. Returns its
+    /// op id and what to wait for, or fails if the replica does not accept it.
     fn propose(&mut self, mut item: Item<'_>) -> Result<(OpId, InFlight), NotExecuted> {
+        // The node that has evaluated the writes may stop, so this one also tracks their expiry times for notifications.
         self.executor.node.inner.pubsub.track_expiries(self.executor.namespace, &item.effects);
-        item.reads = pending(self.replica)?;
+        item.reads = uncommitted_ops(self.replica)?;
         let dependencies = ReadDependencies::default();
         let in_flight = self.executor.submit(
             self.replica,
@@ -58,6 +60,7 @@ impl Latched<'_> {
             self.batch_context,
             self.out,
         );
+        // The step may change the locks, so wake the requests that wait for them.
         self.out.unlocked = true;
 
         let op = in_flight.last().ok_or(NotExecuted::Retry(Hindrance::Overloaded))?;
@@ -122,6 +125,8 @@ impl Latched<'_> {
 impl LeaderExecutor<'_> {
     /// Executes one step of a transaction across groups on this group's leader, as its coordinator requests.
     pub(crate) async fn take_part(&self, request: &CommitRequest) -> ForwardReply {
+        // The idempotency records of cleared shards survive, and are read under the latch. So load them into the cache
+        // first.
         if let CommitRequest::Prepare { writes, .. } | CommitRequest::Decide { writes, .. } = request {
             let cleared: Vec<_> = writes
                 .shards
@@ -150,7 +155,7 @@ impl LeaderExecutor<'_> {
             CommitRequest::Confirm { grant, expired_ms } => self.confirm(*grant, *expired_ms).await,
             CommitRequest::Prepare { grant, batch, writes } => self.prepare(*grant, *batch, writes).await,
             CommitRequest::Decide { batch, writes, prepared } => {
-                self.decide(*batch, writes, content(*batch, prepared)).await
+                self.decide(*batch, writes, encode_record(*batch, prepared)).await
             }
             CommitRequest::Inquire { batch, gives_up } => self.inquire(*batch, *gives_up),
             CommitRequest::Resolve { grant, batch, shards, is_committed } => {
@@ -226,20 +231,26 @@ impl LeaderExecutor<'_> {
             } else {
                 Vec::new()
             };
-            let reads =
-                ReadDependencies { wanted: true, ops: pending(replica)?, on_time: must_log_time, met: None };
+            let reads = ReadDependencies {
+                wanted: true,
+                ops: uncommitted_ops(replica)?,
+                on_time: must_log_time,
+                met: None,
+            };
             Ok(self.submit(replica, pending_reads, items, reads, None, batch_context, out))
         };
 
-        let in_flight = self.cluster.with_outbound_data(|| self.at_leader_to(false, submit))?;
+        let in_flight = self.cluster.with_outbound_data(|| self.at_leader_unthrottled(submit))?;
         let is_confirmed = self.settle(in_flight).await.are_reads_confirmed();
         Ok(if is_confirmed { CommitReply::DONE } else { CommitReply::No })
     }
 
-    /// Logs a prepare record for each shard that a batch writes. The writes are stored when the batch is resolved.
+    /// Logs a prepare record for each shard that a batch writes. The writes are stored when the batch is resolved. The
+    /// reply is `No` if the lock `grant` no longer allows a prepare.
     async fn prepare(&self, grant: GrantId, batch: BatchId<ShardId>, writes: &GroupWrites) -> Answer {
+        // The records are encoded outside the latch, with slot 0 as a placeholder.
         let record =
-            |changes: &ShardChanges| changes.record(self.shard_of(changes), 0, content(batch, changes));
+            |changes: &ShardChanges| changes.record(self.shard_of(changes), 0, encode_record(batch, changes));
         let records: Vec<_> = writes.shards.iter().map(record).collect();
 
         let step = |leader: &mut Latched<'_>| {
@@ -258,7 +269,7 @@ impl LeaderExecutor<'_> {
             }
 
             let (_, in_flight) = leader.propose(item)?;
-            // Here and below, a replica that has just halted has no state to update, but its item may survive.
+            // A replica that has just halted has no state to update, but its item may survive.
             if let Ok(transactions) = leader.transactions() {
                 transactions.prepare(grant, batch, records, now());
             }
@@ -289,6 +300,7 @@ impl LeaderExecutor<'_> {
             let (op, in_flight) = leader.propose(item)?;
             let decision =
                 Decision { slot, batch, content: content.clone(), pending: Some(op), since: now() };
+            // A replica that has just halted has no state to update, but its item may survive.
             if let Ok(transactions) = leader.transactions() {
                 transactions.decide(decision, used);
             }
@@ -316,7 +328,8 @@ impl LeaderExecutor<'_> {
         })
     }
 
-    /// Deletes the prepare records of a batch, and stores their writes if it is committed.
+    /// Deletes the prepare records of a batch, and stores their writes if it is committed. An aborted batch may not have
+    /// prepared here, so its lock `grant` is released first. The reply is `Unknown` if the caller must ask again later.
     async fn resolve(
         &self,
         grant: GrantId,
@@ -348,6 +361,7 @@ impl LeaderExecutor<'_> {
             }
 
             let (op, in_flight) = leader.propose(item)?;
+            // A replica that has just halted has no state to update, but its item may survive.
             if let Ok(transactions) = leader.transactions() {
                 transactions.resolve(batch, op);
             }
@@ -372,7 +386,7 @@ impl LeaderExecutor<'_> {
 }
 
 /// Encodes a record of a batch.
-fn content(batch: BatchId<ShardId>, rest: &impl Field) -> Bytes {
+fn encode_record(batch: BatchId<ShardId>, rest: &impl Field) -> Bytes {
     let mut encoded = BytesMut::new();
     batch.put(&mut encoded);
     rest.put(&mut encoded);

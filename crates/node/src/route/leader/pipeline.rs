@@ -49,14 +49,15 @@ impl BatchProgress {
     }
 
     /// Removes the executed commands. The remaining pipeline starts with the waiting command.
-    pub(crate) fn split(&mut self) -> Rounds {
+    pub(crate) fn take_executed(&mut self) -> Rounds {
         self.done = 0;
         std::mem::take(&mut self.rounds)
     }
 }
 
 impl LeaderExecutor<'_> {
-    /// Executes commands individually. `id` is the idempotency key of the first write.
+    /// Executes commands individually, not as a transaction, and waits for their commit. `id` is the idempotency key of
+    /// the first write. While flushes or compactions are behind, the reply is delayed in order to slow the client down.
     pub(crate) async fn commands(&self, list: &[Command<'_>], id: Option<&[u8]>) -> ForwardReply {
         let record_key = id.map(idempotency_record_key);
         let mut marks = Vec::new();
@@ -93,7 +94,8 @@ impl LeaderExecutor<'_> {
         Ok(progress)
     }
 
-    /// Executes the remaining commands.
+    /// Executes the commands of `list` that `progress` has not reached, each after the disk read or other wait that it
+    /// needs, and then waits for the commit of all. Commands that were not executed get the outcome `Again`.
     ///
     /// An error means that none was executed.
     pub(crate) async fn finish(
@@ -103,13 +105,13 @@ impl LeaderExecutor<'_> {
         mut progress: BatchProgress,
     ) -> Result<BatchResult, NotExecuted> {
         let blocked_since = progress.waits_at().map(|_| now());
-        let mut unfinished = None;
+        let mut blocked_outcome = None;
         while let Some((cache_miss, advanced)) = progress.cache_miss.take() {
             let prefetched = std::mem::take(&mut progress.prefetched);
             match self.unblock(cache_miss, prefetched, advanced).await {
                 Ok(prefetched) => progress.prefetched = prefetched,
                 Err(outcome) => {
-                    unfinished = Some(outcome);
+                    blocked_outcome = Some(outcome);
                     break;
                 }
             }
@@ -125,14 +127,14 @@ impl LeaderExecutor<'_> {
 
         // Release the keys of long commands before waiting for the commits.
         drop(progress.prefetched);
-        let (last, mut all) = self.settled(progress.rounds).await;
-        all.extend(unfinished);
+        let (last, mut all) = self.settle_rounds(progress.rounds).await;
+        all.extend(blocked_outcome);
         all.resize(list.len(), CommandOutcome::Again);
         Ok(BatchResult { last, all, read_micros })
     }
 
     /// Waits for the outcomes of executed commands, and returns them with the highest version written.
-    pub(crate) async fn settled(&self, rounds: Rounds) -> (u64, Vec<CommandOutcome>) {
+    pub(crate) async fn settle_rounds(&self, rounds: Rounds) -> (u64, Vec<CommandOutcome>) {
         let mut all = Vec::new();
         let mut last_committed = OpId::ZERO;
         for (evaluated, in_flight) in rounds {
@@ -144,7 +146,8 @@ impl LeaderExecutor<'_> {
     }
 
     /// Executes commands until one needs the disk. Stops early if there is no capacity; the remaining
-    /// commands must then be retried.
+    /// commands must then be retried. Each round takes the group's latch once, and is recorded in `progress`. `end_of`
+    /// maps a command's index to the end index of its connection's commands.
     fn advance(
         &self,
         list: &[Command<'_>],
@@ -163,7 +166,7 @@ impl LeaderExecutor<'_> {
             };
 
             progress.done += round.done.len();
-            progress.prefetched.pass(round.done.len());
+            progress.prefetched.advance_seeds(round.done.len());
             progress.reply_bytes += round.reply_bytes;
             progress.after = round.in_flight.last().or(progress.after);
 

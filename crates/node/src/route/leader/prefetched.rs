@@ -26,7 +26,7 @@ pub(crate) type CacheMiss = (Epoch, Work);
 
 impl Prefetched {
     /// Advances the per-command random seeds past `done` completed commands.
-    pub(crate) fn pass(&self, done: usize) {
+    pub(crate) fn advance_seeds(&self, done: usize) {
         self.seeds.pass(done);
     }
 }

@@ -17,7 +17,8 @@ const JOINED_KEYS_MAX: usize = 128;
 
 impl LeaderExecutor<'_> {
     /// Returns the state of `keys` once this replica has their last committed writes. Returns `None` if the
-    /// leader must serve the read.
+    /// leader must serve the read. Unless there are many keys, the question to the leader is shared with the other reads
+    /// that are ready on this thread.
     pub(super) async fn key_states(&self, keys: Vec<KeyHash>) -> Option<Arc<KeyStates>> {
         if keys.len() > JOINED_KEYS_MAX {
             return self.ask_about(keys).await;

@@ -27,7 +27,8 @@ impl LeaderExecutor<'_> {
         self.scan_shards(self.shard.into(), scan).await
     }
 
-    /// Returns the key that a cursor names, as the `next` of an empty page.
+    /// Returns the key that the `SCAN` cursor `number` names, as the `next` of an empty page. If this node does not
+    /// remember the key, it scans the shard for it.
     pub(crate) async fn resolve_cursor(&self, number: u64) -> ForwardReply {
         let look_up = |cursors: &Cursors| {
             cursors.read(self.namespace, number).map(|cursor| (cursor, cursors.key(self.namespace, cursor)))
@@ -45,11 +46,13 @@ impl LeaderExecutor<'_> {
         }
     }
 
-    /// Runs a step of a search in several shards of the group.
+    /// Runs a step of a search in several shards of the group. First waits for the search's turn, and asks for a retry
+    /// if the deadline has passed by then.
     pub(crate) async fn search(&self, shards: ShardRange, request: &SearchRequest) -> ForwardReply {
         let is_long = is_long_timeout(self.until.micros_since(now()));
         let admitted =
             SearchJob::admit(&self.node.inner.local, self.namespace, request.clone(), is_long).await;
+        // The search ends early if `_interest` is dropped, as it is together with this future.
         let (job, _interest) = match admitted {
             Ok(admitted) => admitted,
             Err(error) => return ForwardReply::Refused(error),
@@ -69,7 +72,9 @@ impl LeaderExecutor<'_> {
             && snapshot.keys_estimate() > QUICK_KEYS_MAX
     }
 
-    /// Scans several shards of the group as they are at one moment.
+    /// Scans several shards of the group as they are at one moment. If the locks of transactions across groups are in
+    /// the way, waits for a gap between them and tries again, until the deadline. `contact` is the kind of lock that
+    /// must end, and `gap` keeps new locks away.
     pub(crate) async fn scan_shards(&self, shards: ShardRange, scan: ShardScan) -> ForwardReply {
         kvorum_catalog::reach!("path/keyspace");
 
@@ -99,7 +104,7 @@ impl LeaderExecutor<'_> {
         scan: ShardScan,
         gap: Option<Reservation>,
     ) -> Result<Result<ForwardReply, Contact>, NotExecuted> {
-        let begun = self.at_leader_to(false, |replica, pending_reads, batch_context, out| {
+        let begun = self.at_leader_unthrottled(|replica, pending_reads, batch_context, out| {
             check_shards(replica, shards)?;
             let transactions = replica.transactions().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
             let contact = transactions.locks.contact(None);
@@ -107,8 +112,11 @@ impl LeaderExecutor<'_> {
                 return Ok(None);
             }
 
-            let dependencies =
-                ReadDependencies { wanted: true, ops: pending(replica)?, ..ReadDependencies::default() };
+            let dependencies = ReadDependencies {
+                wanted: true,
+                ops: uncommitted_ops(replica)?,
+                ..ReadDependencies::default()
+            };
             let now_ms = self.time_for_scan(replica);
             let snapshot = ShardSnapshot::take(&self.node.inner, self.namespace, replica, shards, now_ms);
             let in_flight = self.submit_reads(replica, pending_reads, dependencies, batch_context, out);
@@ -133,7 +141,9 @@ impl LeaderExecutor<'_> {
             return Ok(Err(contact));
         }
 
-        let time_item = if output.expired_at > last_time_ms { Some(self.carry_time()?) } else { None };
+        // What the scan treats as expired must stay so under the next leader, so log the current time.
+        let time_item =
+            if output.expired_at > last_time_ms { Some(self.propose_current_time()?) } else { None };
         for submitted in std::iter::once(in_flight).chain(time_item) {
             if !self.settle(submitted).await.are_reads_confirmed() {
                 return Err(NotExecuted::Retry(Hindrance::Unconfirmed));
@@ -156,7 +166,7 @@ impl LeaderExecutor<'_> {
 
     /// Proposes a log item that carries only the current time. This is needed when a result treats a key as
     /// expired whose expiry is later than the time of the last item.
-    pub(crate) fn carry_time(&self) -> Result<InFlight, NotExecuted> {
+    pub(crate) fn propose_current_time(&self) -> Result<InFlight, NotExecuted> {
         self.at_leader(|replica, pending_reads, batch_context, out| {
             let dependencies =
                 ReadDependencies { wanted: true, on_time: true, ..ReadDependencies::default() };
@@ -166,7 +176,7 @@ impl LeaderExecutor<'_> {
 }
 
 /// Returns the leader's log entries that are not committed yet and may still be cancelled.
-pub(crate) fn pending(replica: &ShardReplica) -> Result<Ops, NotExecuted> {
+pub(crate) fn uncommitted_ops(replica: &ShardReplica) -> Result<Ops, NotExecuted> {
     replica.next_op().map(|_| replica.pending()).ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))
 }
 

@@ -34,6 +34,9 @@ struct Leadership {
 
 impl Node {
     /// Like [`Node::read_strings`], for requests that all read a string in one replica group that this node leads.
+    /// Encodes the values into `buffer` without the latch, and then waits until the leadership and the uncommitted
+    /// entries that were read are confirmed.
+    ///
     /// The replies may be sent when this returns. If it serves no request, `buffer` is unchanged.
     pub async fn read_strings_as_leader(
         &self,
@@ -146,7 +149,7 @@ async fn confirm(
     ops.dedup();
     let dependencies = ReadDependencies { wanted: true, ops, ..ReadDependencies::default() };
     let submitted = leader.cluster.with_outbound_data(|| {
-        leader.at_leader_to(false, |replica, pending_reads, batch_context, out| {
+        leader.at_leader_unthrottled(|replica, pending_reads, batch_context, out| {
             // A split or merge also begins a higher epoch.
             if settled_epoch(replica) != Some(epoch) {
                 return Err(NotExecuted::NotLeader(None));

@@ -45,6 +45,15 @@ impl LeaderExecutor<'_> {
         }
     }
 
+    /// Like [`LeaderExecutor::unblock`], if `prefetched` belongs to the command that is still waiting.
+    pub(super) fn unblock_same_command(
+        &self,
+        miss: CacheMiss,
+        prefetched: Prefetched,
+    ) -> impl Future<Output = Result<Prefetched, CommandOutcome>> {
+        self.unblock(miss, prefetched, false)
+    }
+
     /// Returns whether the gateway node waits as long as for a long command.
     pub(super) fn may_take_long(&self) -> bool {
         is_long_timeout(self.until.micros_since(now()))
@@ -77,6 +86,7 @@ impl LeaderExecutor<'_> {
         let Prefetched { epoch: former_epoch, fetched, seeds, reservations } = prefetched;
         let still_valid = if advanced || former_epoch != epoch { Fetched::default() } else { fetched };
 
+        // A long command may stage a large collection in pieces, which must go through the group's log.
         if let Work::Long(job) = &mut work {
             job.writer = Some(Box::new(ReplicatedWriter::new(self, epoch)));
         }
@@ -88,6 +98,7 @@ impl LeaderExecutor<'_> {
             return Ok(Prefetched { epoch, fetched, seeds, reservations: Vec::new() });
         }
 
+        // If this future is dropped, the guard tells a long command that its result is no longer wanted.
         let _interest = prefetch.interest();
         prefetch.wait_for_turn().await;
         let reading = tokio::task::spawn_blocking(move || prefetch.run());

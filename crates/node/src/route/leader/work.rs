@@ -13,7 +13,8 @@ use kvorum_execute::watched::decode_watches;
 use kvorum_model::ErrorReply;
 use kvorum_sync::OpId;
 
-/// Executes a request on this node's replica.
+/// Executes a forwarded request on this node's replica, by passing it to the method for its kind. `id` is the
+/// idempotency key of its first write or its transaction.
 pub(crate) async fn execute(
     leader: &LeaderExecutor<'_>,
     work: &Work<Bytes>,
@@ -31,6 +32,7 @@ pub(crate) async fn execute(
         Work::Transaction { watched, commands } => {
             let (mode, commands) = transaction_mode::decode(commands);
             if commands.len() >= offload::COMMANDS_MIN {
+                // Continue on a thread for heavy work, so that this one can serve its other connections.
                 offload::begin().await;
             }
 

@@ -101,6 +101,7 @@ pub(crate) fn for_own_group<'c>(
     let mut body = Vec::with_capacity(bytes);
     let count = commands.len();
     let mut ends = SmallVec::with_capacity(count);
+    // Each word is a byte range of `body`, and `ends` has the end index in `words` of each command.
     let mut words = SmallVec::with_capacity(3 * count);
     let mut specs = SmallVec::with_capacity(count);
 
@@ -144,6 +145,7 @@ pub(crate) fn encode_commands<'c>(commands: impl ExactSizeIterator<Item = Comman
 /// Joins the results of [`encode_commands`] into one list. Also returns the number of its commands.
 pub(crate) fn concatenate<'l>(lists: impl Iterator<Item = &'l Bytes> + Clone) -> (Bytes, usize) {
     let mut to = BytesMut::with_capacity(lists.clone().map(Bytes::len).sum());
+    // Each list begins with the number of its commands, in four bytes.
     let split = lists.filter_map(|list| list.split_first_chunk());
     let count = split.clone().map(|(count, _)| u32::from_le_bytes(*count) as usize).sum();
 
@@ -211,7 +213,8 @@ fn put_commands<'c>(commands: impl ExactSizeIterator<Item = Command<'c>>, to: &m
     }
 }
 
-/// Decodes a batch.
+/// Decodes a batch of forwarded commands without copying them: each word becomes a byte range of `body`, and `ends` gets
+/// the end index in `words` of each command. Each part has the commands for one group.
 pub(crate) fn decode(body: Bytes) -> Result<ForwardBatch, DecodeError> {
     let mut from = Reader::new(body.clone());
     let (has_epochs, has_calls) = match from.byte()? {
@@ -307,6 +310,7 @@ impl ForwardBatch {
         part: &BatchPart,
         words: &'w [&'w [u8]],
     ) -> Result<SmallVec<Command<'w>, 4>, ErrorReply> {
+        // Only a batch that was built on this node has its entries already. Those of any other are looked up.
         let known = self.specs.get(part.commands.clone()).unwrap_or_default();
         let mut known = known.iter().copied();
         let resolved = |words: &'w [&'w [u8]]| {

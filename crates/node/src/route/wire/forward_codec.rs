@@ -226,6 +226,7 @@ pub(crate) fn encode_request<B: AsRef<[u8]>>(
 }
 
 impl<B: AsRef<[u8]>> Work<B> {
+    /// Encodes the work of a forwarded request: a byte for its kind, and then its fields.
     fn put(&self, to: &mut BytesMut) {
         match self {
             Work::Commands(commands) => {
@@ -247,6 +248,7 @@ impl<B: AsRef<[u8]>> Work<B> {
             }
             Work::Clear => to.put_u8(CLEAR),
             Work::Page { shards, after, looked_at_max, pattern, type_name } => {
+                // A page of one shard has its own kind, without the number of shards.
                 if *shards == 1 {
                     to.put_u8(PAGE);
                 } else {
@@ -355,6 +357,7 @@ pub(crate) fn decode_commands(body: &Bytes) -> Result<Option<(ForwardRequest, Bo
     }
 
     let commands = get_commands(&mut from, |from| {
+        // Borrow each word from `body` instead of reading it. `count(1)` reads its length in bytes.
         let length = from.count(1)?;
         let start = body.len() - from.left();
         from.skip(length)?;
@@ -366,6 +369,7 @@ pub(crate) fn decode_commands(body: &Bytes) -> Result<Option<(ForwardRequest, Bo
 
 /// Reads a request up to its work, which is left empty.
 fn get_head(from: &mut Reader) -> Result<ForwardRequest> {
+    // The version comes first, and decides what is read after the request id.
     let get_sender: fn(&mut Reader) -> Result<Sender> = match from.byte()? {
         VERSION => |_| Ok(Sender::Plain),
         VERSION_OF_CALL => |from| Field::get(from).map(Sender::Calls),
@@ -380,6 +384,7 @@ fn get_head(from: &mut Reader) -> Result<ForwardRequest> {
     Ok(ForwardRequest { shard, timeout_ms, request_id, sender, work: Work::Commands(Vec::new()) })
 }
 
+/// Decodes the work of a forwarded request: a byte for its kind, and then its fields.
 fn get_work(from: &mut Reader) -> Result<Work<Bytes>> {
     Ok(match from.byte()? {
         COMMANDS => Work::Commands(get_commands(from, Reader::bytes)?),
@@ -425,7 +430,9 @@ fn get_work(from: &mut Reader) -> Result<Work<Bytes>> {
     })
 }
 
+/// Decodes a list of commands, each a list of words that are read with `word`.
 fn get_commands<W>(from: &mut Reader, word: impl Fn(&mut Reader) -> Result<W>) -> Result<Vec<Vec<W>>> {
+    // The argument of `count` is the least size of one counted item in bytes.
     let count = from.count(4)?;
     if count > COMMANDS_MAX {
         return Err(DecodeError("at most 65536 commands"));
@@ -483,6 +490,7 @@ impl ForwardReply {
                 to.put_u8(7);
                 codec::error::put(error, format, to);
             }
+            // Nodes that need untyped errors do not know `Retry`, so each command gets the outcome `Again` instead.
             ForwardReply::Retry { commands, .. } if format == ErrorFormat::Untyped => {
                 let all = vec![CommandOutcome::Again; *commands as usize];
                 ForwardReply::CommandOutcome { last: 0, all }.put(to);
@@ -502,11 +510,14 @@ impl ForwardReply {
     }
 }
 
+/// Encodes a reply of this `kind` with the outcomes of commands, writing their errors in `format`. `last` is the highest
+/// op id written.
 fn put_outcomes(kind: u8, last: u64, all: &[CommandOutcome], format: ErrorFormat, to: &mut BytesMut) {
     put_field(kind, &last, to);
     put_count(all.len(), to);
     for outcome in all {
         if let CommandOutcome::Reply(reply) = outcome {
+            // This is the number of the variant `CommandOutcome::Reply`.
             to.put_u8(0);
             codec::reply::put(reply, format, to);
         } else {

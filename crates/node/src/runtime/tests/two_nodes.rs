@@ -112,7 +112,7 @@ fn a_replica_waits_while_the_job_queue_is_full() {
             while cluster.replicas.refused_jobs.lock().is_empty() {
                 tokio::task::yield_now().await;
             }
-            cluster.notify_refused();
+            cluster.report_refused_jobs();
             assert!(
                 !cluster.replicas.refused_jobs.lock().is_empty(),
                 "it asked again, and was refused again"
