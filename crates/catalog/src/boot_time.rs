@@ -25,6 +25,7 @@ pub fn thread_cpu_micros() -> u64 {
     moment(clock_gettime(ClockId::ThreadCPUTime)).0
 }
 
+/// Converts a clock reading to microseconds. A negative part counts as zero.
 fn moment(time: Timespec) -> Moment {
     let part = |number: i64| u64::try_from(number).unwrap_or(0);
     Moment(

@@ -37,8 +37,8 @@ pub struct Time {
 impl Time {
     /// Creates the clock, resuming from the state found in the store.
     pub fn new(clock: Arc<dyn Clock>, skew_ms: u64, found: &Found) -> Time {
-        let steady =
-            SteadyClockTracker::new(clock.boot_id(), found.clock.as_deref(), *found == Found::default());
+        let is_new_store = *found == Found::default();
+        let steady = SteadyClockTracker::new(clock.boot_id(), found.clock.as_deref(), is_new_store);
         let last = found.time_ms;
 
         Time {
@@ -125,6 +125,7 @@ impl Time {
         self.skew_ms
     }
 
+    /// Returns whether `time` is ahead of `now` by no more than two correct clocks can differ.
     fn is_within_skew(&self, time: u64, now: u64) -> bool {
         time.saturating_sub(now) <= Time::lead_ms(self.skew_ms)
     }
@@ -150,6 +151,8 @@ impl Time {
     /// position `sequence` of its write-ahead log.
     pub fn note(&self, time: u64, sequence: u64) {
         self.recorded_at_sequence.fetch_max(sequence, AcqRel);
+
+        // The noted time goes back only if it is so far ahead that it came from a wrong clock.
         let next = |noted| Some(if self.is_within_skew(noted, time) { time.max(noted) } else { time });
         let _ = self.noted.try_update(AcqRel, Relaxed, next);
     }
@@ -167,6 +170,7 @@ impl Time {
     pub fn skipped(&self) -> Range<u64> {
         let mut steady = self.steady.lock();
         let now = self.reading();
+        // The tracker detects a step only when it gets a reading.
         steady.look(now, self.skew_ms);
         steady.skipped(now)
     }
@@ -361,6 +365,8 @@ impl HybridClock {
         unix_ms.saturating_sub(BASE_UNIX_MS).min(MS_MAX) << (COUNTER_BITS + NODE_BITS)
     }
 
+    /// Returns the lowest bound, in milliseconds since 2020, that leaves `headroom` above both the last timestamp and
+    /// the wall clock time `unix_ms`.
     fn bound_with(&self, headroom: &Headroom, unix_ms: u64) -> u64 {
         let by_last = (self.last.load(Acquire) >> COUNTER_BITS) + headroom.last_ms;
         by_last.max(unix_ms.saturating_sub(BASE_UNIX_MS) + headroom.wall_ms)

@@ -43,11 +43,14 @@ impl Commit {
         Ok(())
     }
 
+    /// Waits until the writes are durable, without the pause. Performs the group commit on this thread if one is
+    /// pending.
     async fn make_durable(&self) -> Result<()> {
         if self.is_done() {
             return Ok(());
         }
 
+        // Let the other ready tasks add their writes to the same group commit.
         tokio::task::yield_now().await;
         // Another task may have performed the group commit while this one yielded.
         if self.is_done() {

@@ -125,7 +125,7 @@ impl Error {
         Reply::Error(self.error_reply())
     }
 
-    /// Converts the error to an error reply that also carries its cause.
+    /// Converts the error to an error reply that also carries its cause, so that callers need not parse the text.
     pub fn error_reply(&self) -> ErrorReply {
         let cause = match self {
             Error::TooLarge(_) => Cause::TooLarge,

@@ -63,7 +63,8 @@ pub fn list(fs: &dyn Fs, dir: &Path) -> Result<Vec<DirEntry>> {
 
 /// Reads a whole file in chunks and passes them to `each`. Returns the file's length.
 pub fn read_pieces(fs: &dyn Fs, path: &Path, each: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<u64> {
-    let file = fs.open(path, false).map_err(|error| failed("open", path, error))?;
+    let writable = false;
+    let file = fs.open(path, writable).map_err(|error| failed("open", path, error))?;
     let mut buffer = vec![0; PIECE_BYTES];
     let mut offset = 0;
 
@@ -111,8 +112,11 @@ pub fn replace_settings_file(
         resolved => resolved?,
     };
 
-    let prepare = |new: &Path| permissions.map_or(Ok(()), |all| std::fs::set_permissions(new, all.clone()));
-    replace_file_with(&StdFs, &path, content, &prepare).map_err(io::Error::other)
+    let apply_permissions = |new_file: &Path| match permissions {
+        Some(permissions) => std::fs::set_permissions(new_file, permissions.clone()),
+        None => Ok(()),
+    };
+    replace_file_with(&StdFs, &path, content, &apply_permissions).map_err(io::Error::other)
 }
 
 /// Copies a file and syncs the copy. Its directory entry is not synced.

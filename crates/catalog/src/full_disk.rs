@@ -91,7 +91,9 @@ pub fn has_half_reserve(store: &Store, refusal: &kvorum_engine::Error) -> bool {
     matches!(refusal, kvorum_engine::Error::DiskFull { available_bytes, .. } if *available_bytes >= half_bytes)
 }
 
-/// Fails if the disk is known to be too full for a write. This is cheap enough for every command.
+/// Fails if the disk is known to be too full for a write that affects the used space as `space_use` says. Writes that
+/// free or only move data may still use the store's reserve. Other reasons to refuse a write, such as a busy store, are
+/// left for the write itself to report. This is cheap enough for every command.
 ///
 /// # Errors
 /// [`Error::DiskFull`].
@@ -103,7 +105,7 @@ pub fn check(store: &Store, space_use: SpaceUse) -> Result<()> {
 
     match (FullDisk::admission(store), store.out_of_space()) {
         (Ok(Some(full)), _) => full.check(space_use),
-        // A write that would be refused after the delay need not wait for it.
+        // `Busy` would make the writer wait and retry. A write that adds data would then be refused, so it fails now.
         (Err(kvorum_engine::Error::Busy { .. }), Some(refusal)) if space_use == SpaceUse::Adds => {
             Err(refusal.into())
         }
@@ -117,7 +119,7 @@ pub fn check(store: &Store, space_use: SpaceUse) -> Result<()> {
 /// As [`Store::write`].
 #[inline]
 pub fn write(store: &Store, batch: &Batch, durability: Durability, space_use: SpaceUse) -> Result<Commit> {
-    // The store would accept any batch that also deletes.
+    // Check first, because the store's own rule lets a batch use the reserve if it deletes data and adds little.
     check(store, space_use)?;
 
     store.write(batch, durability).or_else(|refusal| {

@@ -44,6 +44,7 @@ pub struct LibraryRow {
 }
 
 impl LibraryRow {
+    /// Returns the size that this library, called `name`, counts towards the limits.
     fn bytes(&self, name: &str) -> usize {
         let function_bytes = |function: &FunctionRow| {
             function.name.len() + function.description.as_ref().map_or(0, String::len) + ENTRY_BYTES
@@ -108,6 +109,7 @@ pub enum RestorePolicy {
 impl Libraries {
     /// Applies a change atomically. The error messages match those of Redis.
     pub fn apply(&mut self, change: &FunctionsChange) -> Result<(), String> {
+        // A new cluster takes over the libraries of the store that founded it, including their version.
         if let FunctionsChange::Found(libraries) = change {
             if self.is_untouched() {
                 self.clone_from(libraries);
@@ -115,6 +117,7 @@ impl Libraries {
             return Ok(());
         }
 
+        // Work on a copy, so that a failure changes nothing.
         let mut rows = match change {
             FunctionsChange::Flush | FunctionsChange::Restore { policy: RestorePolicy::Flush, .. } => {
                 BTreeMap::new()

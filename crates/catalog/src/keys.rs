@@ -67,7 +67,8 @@ const STACK_KEY_BYTES: usize = 63;
 /// The maximum length of a user key: the engine's limit minus the kind byte.
 pub const USER_KEY_BYTES_MAX: usize = kvorum_engine::KEY_BYTES_MAX - 1;
 
-/// Calls `then` with the tree key for a user key.
+/// Calls `then` with the tree key for a user key, which is the key behind a kind byte. A short key is built on the
+/// stack, to avoid an allocation.
 pub fn with_user_key<R>(key: &[u8], then: impl FnOnce(&[u8]) -> R) -> R {
     let mut stack = [0; STACK_KEY_BYTES + 1];
     if let Some(space) = stack.get_mut(..=key.len())
@@ -156,7 +157,8 @@ pub fn range(
     range_in(tree, prefix, after, &View::newest().of(snapshot))
 }
 
-/// Like [`range`], in any view.
+/// Iterates in order over the user keys in `view` that start with `prefix` and sort after `after`. Values in blob files
+/// are not read.
 pub fn range_in(
     tree: &Tree,
     prefix: &[u8],
@@ -165,6 +167,7 @@ pub fn range_in(
 ) -> Result<kvorum_engine::Range> {
     with_user_key(prefix, |first| {
         let end = if prefix.is_empty() { None } else { end_of_prefix(first) };
+        // A key below the prefix must not move the start of the range back.
         let after = after.map(user_key).filter(|after| after.as_slice() >= first);
 
         let start = after.as_deref().map_or(Bound::Included(first), Bound::Excluded);

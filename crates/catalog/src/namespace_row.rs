@@ -29,7 +29,9 @@ impl Row {
         Row::Kept { name: name.into(), settings }
     }
 
-    /// Encodes the row in the format shown in the module documentation.
+    /// Encodes the row as a letter for the mode, the number of shards, and the name. If any other setting differs from
+    /// its default, the letter is in lower case, the name is preceded by its length, and the settings follow as
+    /// `name=value` lines. A dropped namespace is the single letter `D`.
     pub fn encode(&self) -> Vec<u8> {
         let Row::Kept { name, settings } = self else { return vec![b'D'] };
 
@@ -51,10 +53,14 @@ impl Row {
         if !is_plain {
             for (word, value) in settings.pairs() {
                 // Users see only that expiry is held, but the start of the hold must survive a restart.
-                let since = settings.expiry_held_since.filter(|_| word == "expiry");
-                let value = since.map_or(value, |since| since.to_string());
+                let value = match settings.expiry_held_since {
+                    Some(since) if word == "expiry" => since.to_string(),
+                    _ => value,
+                };
                 row.extend_from_slice(format!("{word}={value}\n").as_bytes());
             }
+
+            // `pairs` leaves these out, because only their own commands change them.
             if let Some(link) = &settings.link {
                 row.extend_from_slice(format!("link={}\n", serde_json::json!(link)).as_bytes());
             }
@@ -82,7 +88,8 @@ impl Row {
         let (shards, rest) = rest.split_first_chunk().ok_or("the number of shards")?;
         let shards = u16::from_le_bytes(*shards);
 
-        let (name, text) = if kind.is_ascii_uppercase() {
+        let has_default_settings = kind.is_ascii_uppercase();
+        let (name, text) = if has_default_settings {
             (rest, &[][..])
         } else {
             let (length, rest) = rest.split_first().ok_or("the length of the name")?;
@@ -94,6 +101,7 @@ impl Row {
         let mut changes = vec![NamespaceChange::Mode(mode), NamespaceChange::Shards(shards)];
         for line in text.lines() {
             let (word, value) = line.split_once('=').ok_or("a setting and its value")?;
+            // `parse` handles the values that users can give, which these three stored values are not.
             changes.push(match word {
                 "expiry" => NamespaceChange::ExpiryHeldSince(Some(value.parse().map_err(|_| "a time")?)),
                 "link" => NamespaceChange::Link(serde_json::from_str(value).map_err(|_| "a link")?),

@@ -79,6 +79,7 @@ pub async fn end() {
 async fn move_to(place: Place) {
     let mut is_moving = WANTED.get().is_some_and(|wanted| wanted != place);
     poll_fn(|context| {
+        // Only the first poll yields. The second one already runs at the new place.
         if !std::mem::take(&mut is_moving) {
             return Poll::Ready(());
         }
@@ -92,7 +93,8 @@ async fn move_to(place: Place) {
 
 type Task<T> = Boxed<'static, T>;
 
-/// Polls a task once, and returns where it wants to be polled next.
+/// Polls a task once on this thread, which is at `place`. Returns the result, and where the task wants to be polled
+/// next. The task asks to move by setting the thread-local `WANTED` during the poll.
 fn poll_at<T>(place: Place, task: &mut Task<T>, context: &mut Context<'_>) -> (Poll<T>, Place) {
     struct Restore(Option<Place>);
     impl Drop for Restore {
@@ -126,6 +128,7 @@ async fn run_in_pool<T: Send + 'static>(mut task: Task<T>) -> Result<T, Task<T>>
         let runtime = Handle::current();
         let waker = Waker::from(Arc::clone(&wakeup));
         let polled = pool.spawn_blocking(move || {
+            // The sockets and timers that the task creates here must belong to its own runtime.
             let _entered = runtime.enter();
             (poll_at(Place::Pool, &mut task, &mut Context::from_waker(&waker)), task)
         });

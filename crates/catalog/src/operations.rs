@@ -118,7 +118,7 @@ impl Operations {
         *self.rates.lock() = rates;
     }
 
-    /// Lists a new operation.
+    /// Registers a new operation, which operators can see and cancel until the returned handle is dropped.
     pub fn begin(&self, kind: OperationKind, subject: &str) -> Arc<Operation> {
         let unit = if kind == OperationKind::Verify { "shards" } else { "bytes" };
         let status = OperationStatus { kind, subject: subject.to_owned(), done: 0, total: 0, unit };
@@ -131,7 +131,8 @@ impl Operations {
         operation
     }
 
-    fn all(&self) -> Vec<Arc<Operation>> {
+    /// Returns the operations that have neither ended nor been cancelled, oldest first.
+    fn active(&self) -> Vec<Arc<Operation>> {
         self.running
             .lock()
             .iter()
@@ -142,16 +143,17 @@ impl Operations {
 
     /// Describes the operations that were begun here, oldest first.
     pub fn list(&self) -> Vec<OperationStatus> {
-        self.all().iter().map(|operation| operation.state.lock().status.clone()).collect()
+        self.active().iter().map(|operation| operation.state.lock().status.clone()).collect()
     }
 
-    /// Cancels the operations of one kind.
+    /// Cancels the operations of one kind. Cancelling transfers also pauses the optional ones for a while, so that they
+    /// do not start again at once.
     pub fn cancel(&self, kind: OperationKind) {
         if kind == OperationKind::Transfer {
             *self.transfers_paused_until.lock() = boot_time::now().after_micros(TRANSFER_PAUSE_MICROS);
         }
 
-        for operation in &self.all() {
+        for operation in &self.active() {
             let has_kind = operation.state.lock().status.kind == kind;
             if has_kind {
                 operation.cancel();
@@ -178,6 +180,8 @@ impl Operation {
         self.state.lock().release = Some(Box::new(release));
     }
 
+    /// Marks the operation as cancelled, wakes it if it is in `pause`, and runs the callback from `on_cancel` outside
+    /// the lock.
     fn cancel(&self) {
         let mut state = self.state.lock();
         state.is_cancelled = true;

@@ -20,7 +20,8 @@ const SEGMENTS_MAX: usize = 128;
 /// Returns whether a key with this expiry time exists.
 pub type KeyExists<'e> = &'e mut dyn FnMut(&[u8], Option<u64>) -> bool;
 
-/// Returns a random key that `exists`, or `None` if there is none. Blocks.
+/// Returns a random user key that `exists`, or `None` if there is none. Tries the engine's sampling first, and scans
+/// parts of the tree if that finds no key. The kind byte at the start of a tree key is left out. Blocks.
 pub fn random_key(
     tree: &Tree,
     view: &View<'_>,
@@ -70,6 +71,7 @@ fn scan_segments(
         }
 
         segments_with_keys += usize::from(seen > seen_before);
+        // Too small a sample would favour the keys of small segments, and lone keys among tombstones.
         let has_enough = segments_with_keys >= SEGMENTS_MIN && seen >= KEYS_MIN;
         if has_enough || seen > 0 && segments_read >= SEGMENTS_MAX {
             break;

@@ -44,7 +44,7 @@ impl ScanCursors {
     }
 
     /// Caches a key under a cursor. If two keys have the same cursor, the lower one is kept, so that a scan
-    /// resuming after it skips nothing.
+    /// resuming after it skips nothing. Evicts the oldest cursors if the cache is then too large.
     pub fn remember(&mut self, namespace: u16, cursor: u64, key: &Bytes) {
         match self.keys.entry((namespace, cursor)) {
             Entry::Occupied(known) if known.get() <= key => return,

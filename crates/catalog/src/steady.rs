@@ -95,6 +95,7 @@ impl SteadyClockTracker {
         // Ignore state that cannot be parsed, such as that of a later release.
         let known = persisted.and_then(|persisted| serde_json::from_slice::<ClockHistory>(persisted).ok());
         SteadyClockTracker {
+            // Readings of the boot clock are meaningful only within the same boot of the machine.
             known: known.filter(|known| run.is_some() && known.run == run),
             run,
             is_new,
@@ -131,19 +132,21 @@ impl SteadyClockTracker {
     /// milliseconds, or 0 if none is known yet. The time advances only while the wall clock is steady, which in a cluster
     /// also takes a majority of steady clocks.
     pub(crate) fn look(&mut self, now: Reading, skew_ms: u64) -> u64 {
-        let (since_ms, is_steady_since_creation) = self.follow(now, skew_ms);
-        let agreed_ms = now.boot_ms.saturating_sub(since_ms);
-        self.is_steady = agreed_ms >= AGREED_FOR_MS || is_steady_since_creation;
+        let (since_ms, is_steady_since_creation) = self.update_history(now, skew_ms);
+        let unstepped_ms = now.boot_ms.saturating_sub(since_ms);
+        self.is_steady = unstepped_ms >= AGREED_FOR_MS || is_steady_since_creation;
 
         let is_trusted = match self.majority {
             // A clock that has not been stepped since startup relies on the majority after a short wait.
             Some(is_majority_steady) if !self.was_stepped => {
-                is_majority_steady && agreed_ms >= HEARD_WITHIN_MS
+                is_majority_steady && unstepped_ms >= HEARD_WITHIN_MS
             }
             Some(is_majority_steady) => is_majority_steady && self.is_steady,
+            // The node has never compared its clock with those of other nodes.
             None => self.is_steady,
         };
 
+        // The margin allows for the difference between correct clocks. An untrusted clock can only lower the result.
         let latest = now.unix_ms.saturating_sub(MARGIN_MS);
         self.passed_ms = if is_trusted { latest } else { self.passed_ms.min(latest) };
         self.passed_ms
@@ -154,12 +157,13 @@ impl SteadyClockTracker {
     pub(crate) fn skipped(&self, now: Reading) -> Range<u64> {
         let Some(known) = &self.known else { return 0..0 };
         let Some(before) = known.before_recent_steps(now) else { return 0..0 };
-        before.origin_ms().saturating_add(now.boot_ms)..known.base.unix_ms
+        let now_without_steps_ms = before.origin_ms().saturating_add(now.boot_ms);
+        now_without_steps_ms..known.base.unix_ms
     }
 
     /// Updates the clock history. Returns the boot clock time since which the wall clock has advanced in step
     /// with the boot clock, and whether it has done so since the store was created.
-    fn follow(&mut self, now: Reading, skew_ms: u64) -> (u64, bool) {
+    fn update_history(&mut self, now: Reading, skew_ms: u64) -> (u64, bool) {
         let known = self.known.take();
         self.was_stepped |= known.as_ref().is_some_and(|known| !known.base.advances_steadily(now, skew_ms));
 
@@ -173,7 +177,9 @@ impl SteadyClockTracker {
             // This is the first reading, or the wall clock was stepped: a new steady period begins.
             before => {
                 self.has_changed = true;
+                // `is_all` says that the period covers the whole life of the store.
                 let is_all = self.is_new && before.is_none();
+                // Steps in close succession count as one, so the reading from before the first of them is retained.
                 let before_steps =
                     before.map(|before| before.before_recent_steps(now).unwrap_or(before.base));
                 ClockHistory { run: self.run.clone(), base: now, since_ms: now.boot_ms, is_all, before_steps }

@@ -96,7 +96,8 @@ pub struct Found {
 }
 
 impl System {
-    /// Opens the system tree and reads the metadata, which is empty for a new store.
+    /// Opens the system tree and reads the metadata, which is empty for a new store. The counters for entry versions
+    /// and namespace ids resume from the highest values in the tree.
     pub fn open(store: &Store) -> Result<(System, Found)> {
         let tree = store.tree(SYSTEM_TREE, TreeSettings::with_history())?;
         let mut found = Found::default();
@@ -153,6 +154,7 @@ impl System {
                 continue;
             }
 
+            // Write a row only if it is missing or has another name. A renamed namespace retains its settings.
             let name = namespace::built_in_name(namespace, entity);
             let row = match found.namespaces.get(&namespace.id()) {
                 Some(Row::Kept { name: known, .. }) if *known == name => continue,
@@ -164,6 +166,7 @@ impl System {
         }
 
         let epoch = self.next_epoch(&mut batch)?;
+        // The reserve lets a node start on a full disk.
         store.write_reserved(batch, Durability::Synced)?.wait().map_err(Error::from)?;
         Ok(epoch)
     }
@@ -217,6 +220,7 @@ impl System {
         if !functions.is_untouched() {
             self.put_functions(&mut batch, functions);
         }
+        // Releases without users refuse a store that has this entry, so it is written only if it is needed.
         if !users.is_untouched() {
             self.put_users(&mut batch, users);
         }
@@ -261,8 +265,8 @@ impl System {
         Ok(epoch)
     }
 
-    /// Deletes the store's cluster state. Returns the highest epoch promised by any of its replicas, which
-    /// bounds their op ids.
+    /// Adds the deletion of the store's cluster state to `batch`. Returns the highest epoch promised by any of its
+    /// replicas, which bounds their op ids. `promised_epoch` extracts that epoch from a replica's encoded state.
     fn forget_cluster(&self, batch: &mut Batch, promised_epoch: fn(&Bytes) -> Option<u64>) -> Result<u64> {
         let mut promised = 0;
         for entry in self.tree.range(.., &View::newest(), Direction::Forward)? {
@@ -331,10 +335,11 @@ impl System {
         })
     }
 
-    /// Adds a namespace's row to a batch.
+    /// Adds a namespace's row to a batch, and records its id as used.
     pub fn put_namespace(&self, batch: &mut Batch, id: u16, row: &Row) {
         let key = [NAMESPACE, id.to_string().as_bytes()].concat();
         self.put(batch, &key, &row.encode());
+        // The marker makes releases that would mistake a recreated database for another one refuse the store.
         if recreated_database_number(id, row).is_some() {
             self.put(batch, DATABASES, &[]);
         }
@@ -369,6 +374,7 @@ impl System {
             }
         }
 
+        // The indexes in the keys are decimal text, so the tree does not return them in numeric order.
         states.sort_unstable();
         Ok(states)
     }
@@ -388,6 +394,7 @@ impl System {
             return Ok(true);
         }
 
+        // Even without the marker, the state of any replica shows that shards are replicated.
         for entry in self.tree.range(SHARD.., &View::newest(), Direction::Forward)? {
             let (key, entry) = entry?;
             if !key.starts_with(SHARD) {
@@ -462,8 +469,8 @@ fn new_databases(shards: u16) -> BTreeMap<u16, Row> {
     }
 
     let settings = NamespaceSettings { shards, ..NamespaceSettings::new(Mode::Strong) };
-    let rows = namespace::numbered().zip(namespace::BUILT_IN..).flat_map(|(before, id)| {
-        [(before.id(), Row::Dropped), (id, Row::kept(before.id().to_string(), settings.clone()))]
+    let rows = namespace::numbered().zip(namespace::BUILT_IN..).flat_map(|(built_in, new_id)| {
+        [(built_in.id(), Row::Dropped), (new_id, Row::kept(built_in.id().to_string(), settings.clone()))]
     });
     rows.collect()
 }
@@ -495,7 +502,8 @@ fn restore_gap(epoch: u64, id: [u8; 16]) -> u64 {
 const WRITERS_MAX: u64 = 65_536;
 
 impl Found {
-    /// Decodes an entry of the system tree into the field that it belongs to.
+    /// Decodes an entry of the system tree into the field that it belongs to. Fails on an unknown key or cluster
+    /// version, because a later release has then written something that this one must not ignore.
     fn add_entry(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         match key {
             STORE_ID => self.store_id = Some(fixed(key, value)?),
@@ -524,6 +532,7 @@ impl Found {
                     Error::Storage(format!("invalid users in the tree {SYSTEM_TREE}: {wrong}"))
                 })?;
             }
+            // These markers and replica states are valid, but are not part of `Found`.
             REPLICATED | DATABASES => {}
             _ if key.starts_with(SHARD) || key.starts_with(AVAILABLE) => {}
             _ if key.starts_with(NAMESPACE) => {
@@ -541,6 +550,7 @@ impl Found {
     }
 }
 
+/// Returns the value of the entry `key` as an array, or an error if its length is not `N`.
 fn fixed<const N: usize>(key: &[u8], value: &[u8]) -> Result<[u8; N]> {
     value.try_into().map_err(|_| {
         let key = key.escape_ascii();

@@ -61,7 +61,8 @@ pub struct UsersChange {
     /// The new rules of each changed user. `None` deletes the user.
     pub rows: BTreeMap<Text, Option<Text>>,
     /// The version of the set of users after this change; `None` means the previous version plus one. Set
-    /// when a standalone store founds a cluster, so that its users keep their version.
+    /// when a standalone store founds a cluster, so that its users keep their version, and by an empty change that only
+    /// confirms the current version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<u64>,
 }
@@ -90,6 +91,7 @@ impl Users {
             return Ok(false);
         }
 
+        // Work on a copy, so that a failure changes nothing.
         let mut rows = self.rows.clone();
         for (name, rules) in &change.rows {
             match rules {
@@ -110,6 +112,7 @@ impl Users {
         }
 
         self.rows = rows;
+        // `next` retains a version: that of the store which founds a cluster, or the current one for an empty change.
         self.version = change.next.unwrap_or(self.version + 1);
         Ok(true)
     }

@@ -72,7 +72,8 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
-    /// Starts a batch that needs locks in `groups` groups.
+    /// Starts a batch of transactions that needs locks in `groups` replica groups. Its first round tries all locks at
+    /// once, or evaluates the batch if it needs none.
     pub fn new(groups: usize, rules: Rules) -> Coordinator {
         let round = if groups == 0 {
             vec![(0, Step::Evaluate)]
@@ -122,6 +123,7 @@ impl Coordinator {
             _ if !used.contains(&group) => Some(Step::Release),
             None if self.rules.holds(Rule::ConfirmReads) => Some(Step::Confirm),
             None => Some(Step::Release),
+            // The home logs its writes later, together with the decision.
             Some(home) if *home == group => None,
             Some(_) if written.contains(&group) || self.rules.holds(Rule::ReadersPrepare) => {
                 Some(Step::Prepare)
@@ -136,12 +138,15 @@ impl Coordinator {
         self.home = written.first().copied().unwrap_or(0);
         self.phase = if written.is_empty() { Phase::Confirming } else { Phase::Preparing };
 
+        // An empty round would tell the caller that the batch has ended, so go on to the next phase.
         if self.round.is_empty() {
             self.advance(&[]);
         }
     }
 
-    /// Gives the batch up, instead of [`Coordinator::evaluated`].
+    /// Aborts the batch, and plans a last round that tells the prepared groups so and releases the other locks. The
+    /// caller may use this instead of [`Coordinator::evaluated`]. `failed_group` is the group that caused the abort, if
+    /// any.
     pub fn abort(&mut self, failed_group: Option<usize>) {
         let step = |group| if self.prepared.contains(group) { Step::Resolve(false) } else { Step::Release };
         self.round = self.locked.iter().map(|group| (*group, step(group))).collect();
@@ -159,6 +164,7 @@ impl Coordinator {
         // A missing answer would count as a success.
         assert_eq!(answers.len(), self.round.len(), "each step has one answer");
 
+        // The first step that failed, as its group and answer. A lock that was not free is no failure.
         let mut failed = None;
         for ((group, step), answer) in std::mem::take(&mut self.round).into_iter().zip(answers) {
             match (step, answer) {
@@ -210,6 +216,7 @@ impl Coordinator {
         self.round = vec![(self.home, step)];
     }
 
+    /// Records that the batch is committed, and plans the round that tells the prepared groups so.
     fn commit(&mut self) {
         self.phase = Phase::Resolving;
         self.conclude(Outcome::Committed);

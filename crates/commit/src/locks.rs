@@ -122,7 +122,8 @@ impl Locks {
         self.locks.iter().map(|lock| lock.id)
     }
 
-    /// Returns how a key is locked, or any key for `None`.
+    /// Returns the strongest kind of lock on the key with the hash `key`, or on any key for `None`. Queued locks do not
+    /// count.
     pub fn contact(&self, key: Option<u64>) -> Contact {
         let covers = |scope: &Scope| key.map_or(!scope.is_empty(), |key| scope.contains(key));
         let contact = |lock: &Lock| match &lock.state {
@@ -133,7 +134,9 @@ impl Locks {
         self.locks.iter().filter(|lock| covers(&lock.scope)).map(contact).max().unwrap_or_default()
     }
 
-    /// Returns whether a command within the group must wait. `saw_expiry` says that it found something expired.
+    /// Returns whether a command within the group must wait, given the strongest lock on its keys. A write waits for
+    /// any lock, and a read for a prepared write. A read that found something expired (`saw_expiry`) waits for any lock
+    /// too, because the batch may extend the key's life. All `rules` hold, except in tests that switch one off.
     pub fn must_wait(&self, contact: Contact, is_write: bool, saw_expiry: bool) -> bool {
         match contact {
             Contact::Free => false,
@@ -161,7 +164,8 @@ impl Locks {
         self.grant_queued();
     }
 
-    /// Removes the locks whose lease has ended.
+    /// Removes the locks whose lease has ended, and grants those that waited for them. A lock that a log item backs has
+    /// no lease.
     pub fn expire(&mut self, now: Moment) {
         let is_kept =
             |lock: &Lock| matches!(lock.state, State::Logged(_)) && self.rules.holds(Rule::PreparedStays);
@@ -174,6 +178,7 @@ impl Locks {
         self.last_id
     }
 
+    /// Returns whether a list with this many entries may grow, and the epoch still has ids for it.
     fn has_room(&self, entries: usize) -> bool {
         entries < ENTRIES_MAX && self.last_id.serial() < 2 * SERIAL_MAX
     }

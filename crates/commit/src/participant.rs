@@ -101,7 +101,8 @@ impl<S: Copy + Ord, R> Participant<S, R> {
         lowest_free(records.filter(|record| record.shard == shard).map(|record| record.slot))
     }
 
-    /// Reports that an item with these prepare records was proposed.
+    /// Records that a log item with these prepare records was proposed under `lock`. The lock then covers only the keys
+    /// that the batch has used, and stays until the batch is resolved.
     pub fn prepare(
         &mut self,
         lock: GrantId,
@@ -147,8 +148,9 @@ impl<S: Copy + Ord, R> Participant<S, R> {
         (is_locked && self.decisions.len() < DECISIONS_MAX).then(|| lowest_free(taken))
     }
 
-    /// Reports that an item with a decision record and the home's writes was proposed. `used` has the keys that the
-    /// batch has used in this group. Reads need not wait for them, because they depend on the item as usual.
+    /// Records that a log item with a decision record and the home's writes was proposed. `used` has the keys that the
+    /// batch has used in this group, which stay locked until the item is committed. Reads need not wait for them,
+    /// because they depend on the item as usual. All `rules` hold, except in tests that switch one off.
     pub fn decide(&mut self, decision: Decision<S, R>, used: Scope) {
         let BatchId { home, grant } = decision.batch;
         self.locks.set_logged(grant, used, Scope::default(), decision.since);
@@ -156,6 +158,7 @@ impl<S: Copy + Ord, R> Participant<S, R> {
             self.locks.remove(grant);
         }
 
+        // The new record overwrites a forgotten one in the same slot, so that slot must no longer be deleted.
         self.forgotten.remove(&(home, decision.slot));
         self.decisions.push(decision);
     }
@@ -174,7 +177,7 @@ impl<S: Copy + Ord, R> Participant<S, R> {
                 Outcome::Unknown
             }
             Some(_) => Outcome::Committed,
-            None if self.is_later(batch.grant.epoch()) => Outcome::Unknown,
+            None if self.is_deposed_by(batch.grant.epoch()) => Outcome::Unknown,
             None if self.locks.is_granted(batch.grant) && self.rules.holds(Rule::FinalAbort) => {
                 Outcome::Unknown
             }
@@ -183,9 +186,11 @@ impl<S: Copy + Ord, R> Participant<S, R> {
     }
 
     /// Returns what to do about a batch whose outcome is known. `locked_in` is the epoch of its lock in this group.
+    /// The answer is `Later` if that epoch shows that this leader has been deposed, or while the item that resolves the
+    /// batch is not committed.
     pub fn resolution(&self, batch: BatchId<S>, locked_in: Epoch) -> Resolution<'_, S, R> {
         match self.prepared.get(&batch) {
-            _ if self.is_later(locked_in) => Resolution::Later,
+            _ if self.is_deposed_by(locked_in) => Resolution::Later,
             Some(prepared) if prepared.resolving.is_some() => Resolution::Later,
             Some(prepared) => Resolution::Propose(&prepared.records),
             None => Resolution::Done,
@@ -249,7 +254,7 @@ impl<S: Copy + Ord, R> Participant<S, R> {
     }
 
     /// Returns whether `epoch` shows that this leader has been deposed.
-    fn is_later(&self, epoch: Epoch) -> bool {
+    fn is_deposed_by(&self, epoch: Epoch) -> bool {
         epoch > self.locks.epoch() && self.rules.holds(Rule::NoLaterEpoch)
     }
 }

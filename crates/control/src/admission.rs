@@ -145,6 +145,7 @@ impl Admission<'_> {
         };
         let Ok(body) = encode(&question) else { return Vec::new() };
 
+        // Spawn all requests before awaiting any, so that their timeouts overlap.
         let ask = |address: &String| tokio::spawn(self.links.ask(address, body.clone(), REPLY_TIMEOUT));
         let asked: Vec<_> = addresses.iter().map(ask).collect();
 
@@ -167,6 +168,8 @@ impl Admission<'_> {
         if answers.iter().any(|answer| answer.has_left) {
             return Verdict::Removed;
         }
+        // Another copy of this directory has registered in the map. An outdated map proves nothing, because it may name
+        // a run of the process that this directory has forgotten.
         if answers.iter().any(|answer| answer.is_overtaken && self.lives.is_recent(answer.epoch)) {
             return Verdict::Overtaken;
         }
@@ -174,7 +177,8 @@ impl Admission<'_> {
         for answer in answers {
             let Some(other) = &answer.heard else { continue };
             let may_be_running = other.is_connected && other.silent_micros < FRESH_MICROS;
-            // A reply that carries this store's own id comes from another process with the same store.
+            // A reply that carries this store's own id comes from another process with the same store. So do recent
+            // heartbeats, once those of this node's previous run have had time to arrive.
             if answer.by == self.me || may_be_running && waited >= RUNNING_AFTER_MICROS {
                 return Verdict::InUse(format!("`{}` at {}", other.name, other.peer));
             }
@@ -196,6 +200,8 @@ impl Admission<'_> {
     /// at least one node of every majority that the original could form. After `COPY_AFTER_MICROS` of waiting it
     /// starts even without them.
     fn check_copy(&self, answers: &[StoreUsage], waited: u64) -> Verdict {
+        // The original must have been silent for this long. The time is shorter if an operator has declared it gone, or
+        // if the copy was made after a clean shutdown.
         let time_limit = match (self.replaces, self.lives.is_whole) {
             (true, _) => REPLACED_AFTER_MICROS,
             (false, true) => CLEAN_COPY_AFTER_MICROS,

@@ -27,7 +27,8 @@ fn done_if(has_changed: bool) -> Applied {
 }
 
 impl Map {
-    /// Applies one change atomically.
+    /// Applies one change atomically. Returns `Outdated` if it no longer applies or has nothing to do, and refuses one
+    /// that is invalid or needs a higher cluster version.
     pub fn apply(&mut self, change: &Change) -> Answer {
         // A cluster's first log entry holds several changes. After the first of them, the map has a cluster
         // id but no version yet, and must accept the others.
@@ -110,15 +111,17 @@ impl Map {
 
         let mut map = Map { cluster, version: self.version, voters: self.voters.clone(), ..Map::default() };
         let lowest_version = nodes.values().map(|info| info.founding_version).min().unwrap_or(0);
+        // The oldest version is stored as 0, which the serialized map omits.
         if lowest_version > version::OLDEST {
             map.finalized = lowest_version;
             map.finalizing = lowest_version;
         }
 
         for (store, info) in nodes {
-            map.enter(*store, &map.storable(info))?;
+            map.add_node(*store, &map.storable(info))?;
         }
 
+        // Namespaces in use are added as inactive too, so that `activate` gives them their replica groups below.
         for (id, row) in namespaces {
             row.settings.check()?;
             let mut row = NamespaceRow { active: false, ..row.clone() };
@@ -146,6 +149,8 @@ impl Map {
                     row.info.name
                 ));
             }
+            // A life is one run of the node's process. One that does not succeed the registered life comes from a copy
+            // of the data directory.
             if !info.life.may_follow(row.info.life) {
                 return refuse(format!("the store of `{}` was started from another folder", row.info.name));
             }
@@ -183,7 +188,7 @@ impl Map {
             let epoch = row.info.epoch.max(info.epoch);
             row.info = NodeInfo { epoch, ..info.clone() };
         } else {
-            self.enter(store, info)?;
+            self.add_node(store, info)?;
         }
 
         if let Some(row) = same_name.and_then(|other| self.nodes.get_mut(&other)) {
@@ -209,8 +214,9 @@ impl Map {
         NodeInfo { zone, founding_version: 0, ..info.clone() }
     }
 
-    /// Adds a row for a new node and assigns it a slot: its 10-bit id in hybrid timestamps.
-    fn enter(&mut self, store: StoreId, info: &NodeInfo) -> Result<(), Refused> {
+    /// Adds a row for a new node and assigns it a slot: its 10-bit id in hybrid timestamps. If the map is full, the row
+    /// of a removed node makes room.
+    fn add_node(&mut self, store: StoreId, info: &NodeInfo) -> Result<(), Refused> {
         check_node(info)?;
         if self.nodes.len() >= NODES_MAX {
             self.evict_removed_node()?;
@@ -279,8 +285,10 @@ impl Map {
         self.eligible().any(|(other, _)| other != store)
     }
 
+    /// Adds a namespace if its name is valid and unused.
     fn create_namespace(&mut self, name: &str, settings: &NamespaceSettings) -> Answer {
         let is_high_database = database_number(name).is_some_and(|number| number >= STRONG_NAMESPACES);
+        // `check_name` rejects numbers, but the numbered databases beyond the built-in ones are created on demand.
         if is_high_database && settings.mode == Mode::Strong {
             Feature::MoreDatabases.check(self.cluster_version())?;
         } else {
@@ -315,6 +323,8 @@ impl Map {
         Ok(created)
     }
 
+    /// Adds an inactive namespace with the next unused id, and returns that id. Checks the settings and the limits of
+    /// the cluster, but not the name.
     fn add_namespace(&mut self, name: &str, settings: &NamespaceSettings) -> Answer {
         settings.check()?;
 
@@ -400,6 +410,8 @@ impl Map {
         Ok(Applied::Done)
     }
 
+    /// Marks a namespace as dropped, and removes its replica groups and what the planner has learnt about it. The row
+    /// stays, so that its id is never reused.
     fn drop_namespace(&mut self, id: u16) -> Answer {
         if id < BUILT_IN || self.namespaces.get(&id).is_some_and(|row| row.is_recreated_database(id)) {
             return refuse("a built-in namespace cannot be dropped");
@@ -415,6 +427,7 @@ impl Map {
     pub fn first_groups(&self, id: u16) -> Vec<ShardRange> {
         let Some(NamespaceRow { settings, .. }) = self.namespaces.get(&id) else { return Vec::new() };
         let has_groups = Feature::ReplicaGroups.is_in(self.cluster_version());
+        // Before the cluster version that has replica groups, each shard is replicated by itself.
         let groups = if has_groups { settings.groups.unwrap_or(1) } else { settings.shards };
         placement::even_groups(id, settings.shards, groups)
     }
@@ -481,7 +494,8 @@ impl Map {
     }
 
     /// Records that the nominated replica has become the leader in `epoch`. Learners that have become members are
-    /// removed from the list of learners.
+    /// removed from the list of learners. Returns `Outdated` if the group is gone, if this is already recorded, or if
+    /// `epoch` is not that of the latest nomination.
     fn led(&mut self, shard: ShardId, epoch: Epoch) -> Applied {
         let Some(row) = self.groups.get_mut(&shard) else { return Applied::Outdated };
         if row.is_led() || !row.register.led(epoch) {
@@ -510,6 +524,7 @@ impl Map {
         }
 
         let Some(row) = self.groups.get_mut(&shard) else { return Ok(Applied::Outdated) };
+        // The two lists differ while a change of members is in progress.
         let is_member = |store: &StoreId| row.members().contains(*store) || row.acting().contains(*store);
         if row.register.epoch() != last || row.learners == *learners || row.sealed_in.is_some() {
             return Ok(Applied::Outdated);
@@ -525,6 +540,7 @@ impl Map {
         Ok(Applied::Done)
     }
 
+    /// Returns the row of a namespace, or refuses if it does not exist or has been dropped.
     fn living_mut(&mut self, id: u16) -> Result<&mut NamespaceRow, Refused> {
         let row = self.namespaces.get_mut(&id).filter(|row| !row.dropped);
         row.ok_or_else(|| Refused(format!("there is no namespace with the number {id}")))
@@ -550,6 +566,7 @@ fn clear_unsupported_settings(settings: &mut NamespaceSettings, cluster_version:
     }
 }
 
+/// Checks that a node has a name and a peer address, and that none of its texts is too long for the map.
 fn check_node(info: &NodeInfo) -> Result<(), Refused> {
     let NodeInfo { name, peer, resp, resp_cluster, http, zone, .. } = info;
     let fits = |text: &String| text.len() <= NAME_BYTES_MAX;

@@ -53,10 +53,12 @@ pub fn most_replicas_on<Zone: Ord>(
     let mut nodes: Vec<_> = nodes.into_iter().collect();
     nodes.sort_by_key(|(_, is_selected)| !is_selected);
 
-    let mut zone_sizes = BTreeMap::new();
+    let mut last_rounds = BTreeMap::new();
     let mut rounds = Vec::with_capacity(nodes.len());
     for (zone, is_selected) in nodes {
-        let round = zone.map_or(0, |zone| *zone_sizes.entry(zone).and_modify(|size| *size += 1).or_insert(0));
+        // A node's round is its position within its zone. A node without a zone is in the first round.
+        let round =
+            zone.map_or(0, |zone| *last_rounds.entry(zone).and_modify(|last| *last += 1).or_insert(0));
         rounds.push((round, !is_selected));
     }
 
@@ -72,6 +74,7 @@ impl Map {
             digest.update(&store.0.to_le_bytes());
             for text in [&row.info.name, &row.info.zone] {
                 digest.update(text.as_bytes());
+                // The terminator keeps different pairs of name and zone from hashing alike.
                 digest.update(&[0]);
             }
         }
@@ -103,6 +106,7 @@ impl Map {
         self.most_replicas_on(copies, is_missing) < copies
     }
 
+    /// Returns the highest number of a slot's `copies` replicas that can be on the selected nodes, given their zones.
     fn most_replicas_on(&self, copies: usize, is_selected: impl Fn(StoreId) -> bool) -> usize {
         let nodes = self.eligible().map(|(store, row)| {
             (Some(row.info.zone.as_str()).filter(|zone| !zone.is_empty()), is_selected(store))
@@ -166,8 +170,8 @@ impl<'a> AvailableReplicas<'a> {
         runs: impl Fn(StoreId) -> bool,
     ) -> Vec<u16> {
         let is_missing = |other: StoreId, id: u16| {
-            // A store that cannot be opened is replaced only with this permission. A node that waited for its
-            // entries, and counted as an obstacle, would therefore wait for ever.
+            // A node that lacks only the entries of the stopped `store` counts as complete. Otherwise a store that
+            // cannot be opened could never be replaced, because that needs this check to pass.
             let lacks_entries = self.is_incomplete(other, id) && !self.waits_only_for_stopped(other, store);
             !runs(other) || lacks_entries || self.is_damaged(other, id)
         };
@@ -206,6 +210,7 @@ impl<'a> AvailableReplicas<'a> {
     /// are not dead. A node that has sent no report about them counts as complete.
     pub(crate) fn has_fetched(&self, store: StoreId) -> bool {
         let Some(report) = self.view.available.get(&store) else { return true };
+        // A report about another placement of the slots proves nothing, because the node may now store more of them.
         if report.placement != self.placement {
             return false;
         }
@@ -222,7 +227,9 @@ impl<'a> AvailableReplicas<'a> {
             || report.sources.iter().all(|other| self.view.is_dead(*other) && !self.view.is_running(*other))
     }
 
-    /// Describes what may be lost if `store` is removed without handing off its entries.
+    /// Describes what may be lost from an available namespace if `store` is removed without handing off its entries.
+    /// Writes that only it had stored are always at risk. Writes with the default quorum are at risk too if all of
+    /// their replicas may be on `store` and on nodes that are down or lack entries.
     pub(crate) fn losses_without(&self, store: StoreId, namespace: u16) -> String {
         let is_missing = |other: StoreId| {
             other == store || !self.view.is_alive(other) || self.is_incomplete(other, namespace)

@@ -111,7 +111,7 @@ pub(super) struct JoinRecord {
 
 impl Inner {
     /// Runs the bootstrap without a timeout. Returns when the node has a map, or when it can never get one.
-    pub(super) async fn arrive(self: Arc<Inner>, bootstrap: Bootstrap) {
+    pub(super) async fn run_bootstrap(self: Arc<Inner>, bootstrap: Bootstrap) {
         let (begun, joined) = {
             let arrival = self.arrival.lock();
             (arrival.begun, arrival.joined.clone())
@@ -120,13 +120,14 @@ impl Inner {
 
         // Obtains a Raft log. This future stays pending once it has succeeded, and ends only on a permanent
         // failure, so success is noticed by watching the map below.
-        let arrived = async {
+        let obtain_log = async {
             if begun {
                 return std::future::pending().await;
             }
 
+            // A cluster admitted this node in an earlier run, so the node joins it whatever `bootstrap` says.
             if let Some(joined) = joined {
-                self.enter(&joined);
+                self.adopt_cluster(&joined);
                 let others = joined.nodes.into_iter().filter(|(store, _)| *store != self.me);
                 let recorded = others.map(|(_, address)| address);
                 let given = match bootstrap {
@@ -139,20 +140,21 @@ impl Inner {
 
             match bootstrap {
                 Bootstrap::Alone => {
+                    // A node that has lost its disk must rejoin its cluster instead of founding a second one.
                     if let Some(claim) = self.claims.before_founding().await {
                         return self.follow_claim(&claim).await;
                     }
-                    self.begin([(self.me.0, self.info.clone())].into()).await;
+                    self.initialize_log([(self.me.0, self.info.clone())].into()).await;
                     std::future::pending::<()>().await;
                 }
-                Bootstrap::Peers(peers) => self.meet(&peers).await,
+                Bootstrap::Peers(peers) => self.found_or_join(&peers).await,
                 Bootstrap::Join(address) => self.join(&[address]).await,
                 Bootstrap::Rejoin(addresses) => self.join(&addresses).await,
             }
         };
 
         tokio::select! {
-            () = arrived => {}
+            () = obtain_log => {}
             founded = maps.wait_for(|map| map.is_founded()) => drop(founded),
         }
         if self.map().is_founded() {
@@ -171,7 +173,7 @@ impl Inner {
         if !self.replaces
             && let Some(namespace) = &claim.only_copy_of
         {
-            self.wait_for(&format!(
+            self.report_waiting(&format!(
                 "{why}, with the only copy of some keys of {namespace:?}: restart this node with its original directory. If that is lost, add --replace"
             ));
             return std::future::pending().await;
@@ -184,22 +186,24 @@ impl Inner {
         self.join(&claim.addresses).await;
     }
 
-    /// Initializes the Raft log, unless it is initialized already.
-    async fn begin(&self, members: BTreeMap<u64, NodeInfo>) {
+    /// Initializes the Raft log with these `members`, unless it is initialized already. A failure is reported to the
+    /// operator, and leaves the log marked as not begun.
+    async fn initialize_log(&self, members: BTreeMap<u64, NodeInfo>) {
         self.arrival.lock().begun = true;
+        // An error does no harm if the log has members, because another node has then initialized it.
         if let Err(error) = self.raft.initialize(members).await
             && self.raft_nodes().is_empty()
         {
             self.arrival.lock().begun = false;
-            self.wait_for(&format!(
+            self.report_waiting(&format!(
                 "cannot initialize the control plane's log: {error}; if this persists, start with an empty data directory, and keep this one: it may have the only copy of its data"
             ));
         }
     }
 
     /// Polls all `peers` until this node belongs to a cluster: it joins theirs if they have one, and otherwise
-    /// founds one with them. Returns only if that can never succeed.
-    async fn meet(self: &Arc<Inner>, peers: &[(String, String)]) {
+    /// founds one with them. Returns only if that can never succeed, and stays pending once the Raft log has begun.
+    async fn found_or_join(self: &Arc<Inner>, peers: &[(String, String)]) {
         let is_this_node =
             |(name, address): &&(String, String)| *name == self.info.name || *address == self.info.peer;
         if !peers.iter().any(|peer| is_this_node(&peer)) {
@@ -231,6 +235,7 @@ impl Inner {
                 answers.push((address, asking.await.ok().flatten()));
             }
 
+            // A node with data cannot join others. It founds the cluster alone, and its empty peers then join it.
             if self.arrival.lock().has_own_data {
                 self.found_with_data(&answers).await;
                 continue;
@@ -245,7 +250,7 @@ impl Inner {
 
             let listed = self.arrival.lock().peers.clone();
             match judge(&listed, &answers) {
-                DiscoveryStep::Wait(why) => self.wait_for(&why),
+                DiscoveryStep::Wait(why) => self.report_waiting(&why),
                 DiscoveryStep::Join(members) => {
                     // Send each join request to the next member in turn: a member that cannot admit nodes now
                     // may be partitioned from those that can.
@@ -258,7 +263,7 @@ impl Inner {
                 }
                 DiscoveryStep::Ready { nodes, first } => {
                     if first == Some(self.me) {
-                        self.begin(founders(&nodes, self.me)).await;
+                        self.initialize_log(founders(&nodes, self.me)).await;
                     }
                 }
             }
@@ -272,8 +277,8 @@ impl Inner {
     /// Founds a cluster of one if all other peers are empty, and otherwise pauses. It never takes part in theirs.
     async fn found_with_data(&self, answers: &[(String, Option<Introduction>)]) {
         match obstacle_to_founding_alone(self.me, answers) {
-            Some(why) => self.wait_for(&why),
-            None => self.begin([(self.me.0, self.info.clone())].into()).await,
+            Some(why) => self.report_waiting(&why),
+            None => self.initialize_log([(self.me.0, self.info.clone())].into()).await,
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -292,7 +297,8 @@ impl Inner {
         }
     }
 
-    /// Sends a join request to a node of a running cluster. Returns `false` if the refusal is permanent.
+    /// Sends a join request to a node of a running cluster. If this node is admitted, it stores that fact and starts to
+    /// accept the cluster's calls. Returns `false` if it is refused permanently, and `true` in all other cases.
     async fn ask_to_join(&self, address: &str) -> bool {
         let cluster = self.arrival.lock().joined.as_ref().map(|joined| joined.cluster);
         let question =
@@ -301,9 +307,9 @@ impl Inner {
         match self.ask::<JoinReply>(address, &question, JOIN_TIMEOUT).await {
             Ok(JoinReply::In { cluster, nodes }) => {
                 let joined = JoinRecord { cluster, nodes };
-                match self.remember(&joined).await {
-                    Ok(()) => self.enter(&joined),
-                    Err(error) => self.wait_for(&format!("the store rejects writes: {error}")),
+                match self.store_join_record(&joined).await {
+                    Ok(()) => self.adopt_cluster(&joined),
+                    Err(error) => self.report_waiting(&format!("the store rejects writes: {error}")),
                 }
             }
             Ok(JoinReply::Refused(why)) => {
@@ -311,21 +317,22 @@ impl Inner {
                 return false;
             }
             Ok(JoinReply::Later(why)) => {
-                self.wait_for(&format!("the cluster at {address} is not ready: {why}"));
+                self.report_waiting(&format!("the cluster at {address} is not ready: {why}"));
             }
-            Err(why) => self.wait_for(&format!("waiting for an answer from {address}: {why}")),
+            Err(why) => self.report_waiting(&format!("waiting for an answer from {address}: {why}")),
         }
         true
     }
 
-    async fn remember(&self, joined: &JoinRecord) -> std::io::Result<()> {
+    /// Durably records the cluster that has admitted this node, so that a restart continues to join it.
+    async fn store_join_record(&self, joined: &JoinRecord) -> std::io::Result<()> {
         let mut batch = Batch::new();
         self.log_tree.put_json(&mut batch, FOUNDING, joined)?;
         self.log_tree.write_synced(&batch).await
     }
 
     /// Starts accepting calls from the nodes of the cluster that has admitted this one.
-    fn enter(&self, joined: &JoinRecord) {
+    fn adopt_cluster(&self, joined: &JoinRecord) {
         self.know(&joined.nodes);
         self.arrival.lock().joined = Some(joined.clone());
         self.links.set_cluster(joined.cluster, 0);
@@ -357,7 +364,7 @@ impl Inner {
     }
 
     /// Publishes why the bootstrap is waiting, and logs the reason if it has changed.
-    fn wait_for(&self, why: &str) {
+    fn report_waiting(&self, why: &str) {
         let has_changed = self.trouble.send_if_modified(|trouble| {
             let has_changed = trouble.as_deref() != Some(why);
             *trouble = Some(why.to_owned());
@@ -384,6 +391,7 @@ impl Inner {
         self.ask(address, &Question::Hello, QUESTION_TIMEOUT).await.ok()
     }
 
+    /// Sends a question to whichever node listens at `address`, and decodes its reply. `deadline` is the timeout.
     pub(super) async fn ask<T: serde::de::DeserializeOwned>(
         &self,
         address: &str,
@@ -400,7 +408,8 @@ impl Inner {
         }
     }
 
-    /// Returns this node's reply to `Question::Hello`.
+    /// Returns this node's reply to `Question::Hello`. The node calls itself a member as soon as its Raft log has begun
+    /// or a cluster has admitted it, even without a map, so that its peers found no second cluster.
     pub(super) fn introduce(&self) -> Introduction {
         let map = self.map();
         let begun = self.has_begun();
@@ -449,6 +458,7 @@ impl Inner {
         let row = map.nodes.get(&self.me).filter(|row| row.state != NodeState::Left)?;
         let life = self.lives.after(row.info.life);
         let epoch = row.info.epoch.max(self.info.epoch);
+        // A leader of an earlier release accepts the life without storing it, so each leader is asked only once.
         let is_registered = self.leader().is_some() && *self.registered_at.lock() == self.leader();
 
         let info = if life == row.info.life || is_registered {

@@ -207,6 +207,7 @@ impl State {
             return answers.clone();
         }
 
+        // A large change arrives in pieces, which are buffered until a `Whole` or `WholeUsers` applies them.
         let apply = |change: &Change| match change {
             Change::Piece { of, at, text } => self.pieces.add(*of, *at, text),
             Change::Whole { of, bytes } => self.pieces.apply(*of, *bytes, Change::Functions, &mut self.map),

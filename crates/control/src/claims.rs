@@ -98,7 +98,8 @@ impl Control {
     }
 }
 
-/// Returns a namespace of which some keys are stored only by `store`.
+/// Returns the name of a namespace of which some keys are stored only by `store`: a strong one in which it is a group's
+/// only member, or an available one with a single copy, because every node stores a part of that.
 fn only_copy_on(map: &Map, store: StoreId) -> Option<String> {
     let strong = map.groups.iter().filter(|(_, row)| row.acting().as_slice() == [store]);
     let available = map.available_namespaces().filter(|id| map.wanted(*id) == 1);

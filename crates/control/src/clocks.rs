@@ -185,8 +185,12 @@ impl Clocks {
             known.iter().filter(|(_, sample)| differs(sample)).map(|(store, _)| *store).collect();
 
         let ahead = |sample: &Sample| sample.origin_ms.cast_signed() - median.origin_ms.cast_signed();
+        // This node has no entry among the peers.
         let is_steady = |store: &StoreId| self.0.get(store).map_or(own.is_steady, |other| other.is_steady);
-        let is_sure = |(store, _): &&(StoreId, Sample)| !differ.contains(store) && is_steady(store);
+        let agrees_steadily = |(store, _): &&(StoreId, Sample)| !differ.contains(store) && is_steady(store);
+
+        // In case no majority agrees, the likeliest origin is that of an earlier agreement which another node
+        // remembers, and otherwise that of the earliest plausible clock.
         let is_known = known.len() * 2 > nodes;
         let agreed = known.iter().filter_map(|(store, _)| self.0.get(store)?.agreed_ms).min();
         let earliest = || if is_known { self.earliest(own, &known, skew_ms) } else { None };
@@ -195,7 +199,7 @@ impl Clocks {
             origin_ms: median.origin_ms,
             ahead_ms: known.iter().map(|(store, sample)| (*store, ahead(sample))).collect(),
             has_majority: (known.len() - differ.len()) * 2 > nodes,
-            is_steady: known.iter().filter(is_sure).count() * 2 > nodes,
+            is_steady: known.iter().filter(agrees_steadily).count() * 2 > nodes,
             is_known,
             likely_ms: agreed.or_else(earliest),
             differ,

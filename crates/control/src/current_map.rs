@@ -22,7 +22,8 @@ const DEADLINE: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(50);
 
 impl Control {
-    /// Returns a map with every change that was acknowledged, by any node, before this call.
+    /// Returns a map with every change that was acknowledged, by any node, before this call. The Raft leader must
+    /// confirm the map for that. Confirmations are numbered and run one at a time, so concurrent callers can share one.
     ///
     /// # Errors
     /// [`ControlError::Unknown`] if no leader with a majority replies in time.
@@ -69,8 +70,11 @@ impl Control {
 }
 
 impl Inner {
-    /// Makes one attempt to bring this node's map up to date. With the number of a `round`, another node may relay
-    /// the call.
+    /// Makes one attempt to bring this node's map up to date. The Raft leader confirms with a majority that it still
+    /// leads. Any other node asks the leader for its map, and publishes it if it is newer.
+    ///
+    /// `round` numbers the caller's attempts. If it is given, the nodes that this one hears take turns to relay the
+    /// call.
     pub(super) async fn confirm_map(&self, round: Option<usize>) -> Result<(), String> {
         let timeout = self.time_limit(ATTEMPT_TIMEOUT);
         if !self.map().is_founded() {
@@ -95,12 +99,15 @@ impl Inner {
         let (to, call) = match (leader, round) {
             (Some(leader), _) if is_old(&leader) => (leader, Call::Map),
             // Every other round tries a relay, because the link to the leader may have just failed.
-            (Some(leader), _) if round.is_none_or(|round| round % 2 == 1) => (leader, self.map_call(false)),
+            (Some(leader), _) if round.is_none_or(|round| round % 2 == 1) => {
+                (leader, Call::CurrentMap { known: self.map().version, may_relay: false })
+            }
             _ => {
                 let mut others = self.detector.lock().heard(self.now());
                 others.retain(|store| *store != self.me && !is_old(store));
                 let relay = round.and_then(|round| others.get(round / 2 % others.len().max(1)));
-                (*relay.ok_or("there is no leader")?, self.map_call(true))
+                let relay = *relay.ok_or("there is no leader")?;
+                (relay, Call::CurrentMap { known: self.map().version, may_relay: true })
             }
         };
 
@@ -113,11 +120,8 @@ impl Inner {
         Ok(())
     }
 
-    fn map_call(&self, may_relay: bool) -> Call {
-        Call::CurrentMap { known: self.map().version, may_relay }
-    }
-
-    /// Handles [`Call::CurrentMap`]. Returns the map if it is newer than the version `known`.
+    /// Handles [`Call::CurrentMap`]. Returns the map if it is newer than the version `known`. With `may_relay`, a node
+    /// that does not lead asks the leader on the caller's behalf, but never through a further relay.
     pub(super) async fn current_map_for(
         &self,
         known: u64,

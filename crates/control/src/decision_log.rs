@@ -3,7 +3,8 @@
 use crate::decisions::Step;
 use crate::map::Map;
 
-/// Logs a step that has been applied. `map` is the cluster map from before that.
+/// Logs a step of the planner that has been applied, if it begins or ends a decision. `map` is the cluster map from
+/// before the step, in which a decision that ends is still running.
 pub(crate) fn log(map: &Map, step: &Step) {
     let (decision, state) = match step {
         Step::Begin(decision) => (Some(decision), "running"),

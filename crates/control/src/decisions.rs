@@ -204,12 +204,14 @@ impl Decisions {
                 if self.running.iter().any(|other| other.shards().overlaps(decision.shards())) {
                     return false;
                 }
+                // After a split, the namespace's groups count as chosen by the planner rather than by an operator.
                 if matches!(decision.action, Action::Split(_)) {
                     self.adopted.insert(decision.first.namespace);
                 }
                 self.running.push(decision.clone());
             }
             Step::End { first, is_done } => return self.end(*first, *is_done),
+            // A hold is a temporary ban on undoing a decision. It lasts longer each time that it is needed again.
             Step::Hold(hold) => match self.holds.iter_mut().find(|state| state.hold == *hold) {
                 Some(state) if state.is_active => return false,
                 Some(state) => {

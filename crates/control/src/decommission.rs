@@ -41,10 +41,12 @@ pub struct Leaving {
     pub is_done: bool,
 }
 
-/// Returns the progress of a node that is being decommissioned.
+/// Returns the progress of a node that is being decommissioned: the shards of strong namespaces and the hash slots of
+/// available ones that it still has, and what an operator must do for it to continue.
 pub(crate) fn leaving(map: &Map, view: &View, store: StoreId) -> Leaving {
     let shards = map.shards().filter(|(_, row)| row.all_replicas().contains(&store)).count();
     let staying: BTreeSet<StoreId> = map.eligible().map(|(store, _)| store).collect();
+    // The node's report counts only if it hands its entries off to the nodes that stay according to this map.
     let is_current = |report: &&Remaining| {
         view.is_alive(store) && report.among.iter().copied().collect::<BTreeSet<_>>() == staying
     };
@@ -80,6 +82,7 @@ pub(crate) fn may_leave(map: &Map, view: &View, store: StoreId) -> Result<Vec<St
     }
     check_control_majority(map, view)?;
 
+    // Enough of the remaining nodes must be reachable to form a majority of each namespace's replicas.
     let alive = staying.iter().filter(|store| view.is_alive(**store)).count();
     for row in in_use(map) {
         if alive <= copies(row).min(staying.len()) / 2 {
@@ -91,6 +94,7 @@ pub(crate) fn may_leave(map: &Map, view: &View, store: StoreId) -> Result<Vec<St
         }
     }
 
+    // Warn about the namespaces that have their full number of replicas only as long as this node stays.
     let lowered = in_use(map).filter(|row| copies(row) == staying.len() + 1);
     let lowered: Vec<String> = lowered.map(|row| format!("`{}`", row.name)).collect();
     let nodes = if staying.len() == 1 {
@@ -116,8 +120,9 @@ pub(crate) fn check_forced_removal(map: &Map, view: &View, store: StoreId) -> Re
 
     let mut notes = Vec::new();
     for (id, namespace) in map.namespaces.iter().filter(|(_, row)| !row.dropped) {
-        let shards = map.groups.iter().filter(|(shard, _)| shard.namespace == *id).map(|(_, row)| row);
-        let lists: Vec<Vec<StoreId>> = shards
+        let groups = map.groups.iter().filter(|(shard, _)| shard.namespace == *id).map(|(_, row)| row);
+        // While its members change, a group has two lists of them, and needs a majority of each.
+        let lists: Vec<Vec<StoreId>> = groups
             .flat_map(|row| [row.members(), row.acting()])
             .map(|members| members.as_slice().to_vec())
             .filter(|members| members.contains(&store))
@@ -184,6 +189,7 @@ pub(super) fn names(map: &Map, stores: impl Iterator<Item = StoreId>) -> String 
     names.join(", ")
 }
 
+/// Joins the first few names with commas, and says how many more there are.
 fn listed(names: &[String]) -> String {
     let named = names.iter().take(NAMED_MAX).cloned().collect::<Vec<_>>().join(", ");
     match names.len().saturating_sub(NAMED_MAX) {

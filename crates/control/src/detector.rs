@@ -65,7 +65,7 @@ pub(crate) struct Detector {
     nodes: BTreeMap<StoreId, LastHeartbeat>,
     /// For each node that has never sent a heartbeat, the time when one was first expected.
     awaited: BTreeMap<StoreId, u64>,
-    /// The time of the last call of [`Detector::check_clock`].
+    /// The time of the last call of [`Detector::refresh`].
     last_check: u64,
     /// Pairs of running nodes of which one does not hear the other, and since when.
     silent_links: BTreeMap<(StoreId, StoreId), u64>,
@@ -264,6 +264,7 @@ impl Detector {
             problems: heartbeat.problems,
             remaining: heartbeat.remaining,
             reports: heartbeat.reports,
+            // Nodes of protocol version 1 omit their version.
             protocol: heartbeat.protocol.max(1),
             zone: heartbeat.zone,
             sentinel: heartbeat.sentinel,
@@ -273,6 +274,7 @@ impl Detector {
             available: heartbeat.available,
             applied_version: heartbeat.applied_version.unwrap_or(heartbeat.map_version),
             stored_version: heartbeat.stored_version,
+            // A measurement of the load is sent only once, and stays valid until the next one.
             load: heartbeat.load.map(Arc::new).or_else(|| same_process?.load.clone()),
         };
 
@@ -284,7 +286,7 @@ impl Detector {
     /// Detects whether this node was itself paused (stopped, suspended, starved) since the last call. It then
     /// received no heartbeats, and must not count the other nodes as dead because of that. Call this before any
     /// query of the detector. It also updates which nodes are awaited, and which links are silent.
-    pub(crate) fn check_clock(&mut self, map: &Map, now: u64) {
+    pub(crate) fn refresh(&mut self, map: &Map, now: u64) {
         if self.has_stalled(now) {
             let pause = now.saturating_sub(self.last_check);
             // A heartbeat that is newer than the last check may have arrived before the pause or after it.
@@ -305,6 +307,7 @@ impl Detector {
             }
         }
 
+        // A link that was already silent retains the time at which that began.
         let silent = self.find_silent_links(map, now);
         self.silent_links = silent
             .into_iter()
@@ -312,7 +315,7 @@ impl Detector {
             .collect();
     }
 
-    /// Returns whether this node was paused, and [`Detector::check_clock`] has not allowed for that yet.
+    /// Returns whether this node was paused, and [`Detector::refresh`] has not allowed for that yet.
     pub(crate) fn has_stalled(&self, now: u64) -> bool {
         self.last_check > 0 && now.saturating_sub(self.last_check) > STALL_MICROS
     }
@@ -320,12 +323,14 @@ impl Detector {
     /// Returns the pairs of running nodes of which one does not hear the other, the lower store first.
     fn find_silent_links(&self, map: &Map, now: u64) -> BTreeSet<(StoreId, StoreId)> {
         let alive: Vec<_> = self.nodes.iter().filter(|(store, _)| self.is_alive(**store, now)).collect();
+        // Usually every live node hears exactly the live nodes, which is cheap to check.
         let is_fully_connected =
             alive.iter().all(|(_, heard)| heard.hears.iter().eq(alive.iter().map(|(store, _)| *store)));
         if is_fully_connected {
             return BTreeSet::new();
         }
 
+        // A node counts as running if this node or any live node hears it.
         let heard = alive.iter().flat_map(|(store, heard)| heard.hears.iter().chain([*store]));
         let running: BTreeSet<StoreId> =
             heard.copied().filter(|store| map.state(*store) != NodeState::Left).collect();
@@ -401,7 +406,8 @@ impl Detector {
         self.is_alive(store, now).then_some(heard.protocol)
     }
 
-    /// Returns the planner's input as of `now`.
+    /// Returns the planner's input as of `now`: which nodes are alive or dead, and what their last heartbeats reported.
+    /// A node that has never sent one counts as dead once it has been awaited for too long.
     pub(crate) fn view(&self, now: u64) -> View {
         let mut view = View { now, ..View::default() };
         for (&store, &expected_at) in &self.awaited {
@@ -414,6 +420,7 @@ impl Detector {
         view.broken_links = self.silent_links.iter().filter(is_lasting).map(|(link, _)| *link).collect();
 
         for (&store, heard) in &self.nodes {
+            // The zone and the state of the available namespaces matter for dead nodes too.
             if !heard.zone.is_empty() {
                 view.zones.insert(store, heard.zone.clone());
             }
@@ -479,6 +486,7 @@ impl View {
             Report::LeaderMissing { shard, epoch, at } => {
                 self.missing.entry(shard).or_default().insert(from, (epoch, at));
             }
+            // The leader sends this report about a learner, so it is recorded under the learner.
             Report::LearnerReady { shard, epoch, store } => {
                 self.ready.entry(shard).or_default().insert(store, epoch);
             }
@@ -521,7 +529,7 @@ mod tests {
     /// Advances the failure detector's clock in steps so short that it does not conclude that its own node
     /// was paused.
     fn look_until(detector: &mut Detector, from: u64, to: u64) {
-        (from..=to).step_by(100_000).for_each(|now| detector.check_clock(&map(), now));
+        (from..=to).step_by(100_000).for_each(|now| detector.refresh(&map(), now));
     }
 
     #[test]
@@ -563,9 +571,9 @@ mod tests {
     #[test]
     fn a_paused_node_does_not_declare_other_nodes_dead() {
         let mut detector = Detector::default();
-        detector.check_clock(&map(), 1_000_000);
+        detector.refresh(&map(), 1_000_000);
         detector.heartbeat(A, heartbeat(1, 1), 1_000_000);
-        detector.check_clock(&map(), 60_000_000);
+        detector.refresh(&map(), 60_000_000);
         assert!(detector.view(60_000_000).is_alive(A));
         look_until(&mut detector, 60_000_000, 60_900_000);
         assert!(detector.view(60_900_000).is_dead(A), "but nor does it wait for ever");
@@ -575,11 +583,11 @@ mod tests {
     #[test]
     fn a_node_that_was_heard_between_the_last_check_and_a_pause_stays_alive() {
         let mut detector = Detector::default();
-        detector.check_clock(&map(), 1_000_000);
+        detector.refresh(&map(), 1_000_000);
         detector.heartbeat(A, heartbeat(1, 1), 1_020_000);
         detector.heartbeat(B, heartbeat(1, 1), 59_990_000);
 
-        detector.check_clock(&map(), 60_000_000);
+        detector.refresh(&map(), 60_000_000);
         assert_eq!(detector.heard(60_000_000), [A, B]);
 
         look_until(&mut detector, 60_000_000, 60_900_000);

@@ -28,7 +28,9 @@ pub(super) enum DiscoveryStep {
     Ready { nodes: BTreeMap<StoreId, NodeInfo>, first: Option<StoreId> },
 }
 
-/// Evaluates the replies of all listed peers, including this node's own.
+/// Decides how a node without a cluster proceeds, from the replies of all listed `peers`, including its own. It joins
+/// if any of them is a member of a cluster. Otherwise a cluster can be founded once all have replied that they are new,
+/// are distinct nodes, and were started with the same list.
 pub(super) fn judge(peers: &[String], answers: &[(String, Option<Introduction>)]) -> DiscoveryStep {
     let is_member = |answer: &Introduction| matches!(answer.state, BootstrapState::Member { .. });
     let members = answers.iter().filter(|(_, answer)| answer.as_ref().is_some_and(is_member));
@@ -53,6 +55,7 @@ pub(super) fn judge(peers: &[String], answers: &[(String, Option<Introduction>)]
             ));
         }
 
+        // The lowest store id initializes the log, but openraft cannot do that on a node that has voted.
         if !voted {
             first = Some(first.map_or(*store, |first| first.min(*store)));
         }
@@ -70,7 +73,8 @@ pub(super) fn judge(peers: &[String], answers: &[(String, Option<Introduction>)]
     DiscoveryStep::Ready { nodes, first }
 }
 
-/// Returns why the node `me`, which has data, may not found the cluster of its peers yet.
+/// Returns why the node `me`, which has data, may not found the cluster of its peers yet. It may once all others have
+/// replied that they are empty and have not voted in the founding of another cluster.
 pub(super) fn obstacle_to_founding_alone(
     me: StoreId,
     answers: &[(String, Option<Introduction>)],
@@ -86,7 +90,7 @@ pub(super) fn obstacle_to_founding_alone(
 }
 
 /// Chooses the initial voters. Their number is odd, because one more would enlarge the majority without
-/// tolerating more failures.
+/// tolerating more failures. `first`, the node that initializes the log, is always among them.
 pub(super) fn founders(nodes: &BTreeMap<StoreId, NodeInfo>, first: StoreId) -> BTreeMap<u64, NodeInfo> {
     let count_max = nodes.len().min(VOTERS_MAX);
     let count = if count_max.is_multiple_of(2) { count_max - 1 } else { count_max };

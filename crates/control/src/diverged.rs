@@ -48,6 +48,8 @@ impl Inner {
         self.diverged.load(Relaxed)
     }
 
+    /// Sets and stores whether this node has committed data that the majority has forgotten. Such a node stops its Raft
+    /// elections and heartbeats, so that its copy survives until an operator decides.
     pub(super) fn set_diverged(&self, diverged: bool) {
         if self.diverged.swap(diverged, Relaxed) == diverged {
             return;
@@ -73,11 +75,13 @@ impl Inner {
                 .iter()
                 .chain(request.entries.iter().map(|entry| &entry.log_id))
                 .any(|id| self.log.contradicts_committed(&request.vote, request.leader_commit, id)),
+            // A snapshot has only committed entries, so its last one also serves as the leader's commit position.
             Call::Snapshot(piece) => piece
                 .meta
                 .last_log_id
                 .iter()
                 .any(|id| self.log.contradicts_committed(&piece.vote, Some(*id), id)),
+            // These are the calls of a disaster recovery.
             Call::LastEntry | Call::TakeOver { .. } => return Ok(()),
             _ => false,
         };

@@ -74,6 +74,7 @@ fn open(
     let map = machine.map_after(log.entries());
 
     let mut lives = Lives::read(&log_tree, store.path(), boot)?;
+    // This epoch shows later whether the map of another node is older than the stored one.
     lives.registered = map.nodes.get(&me).map(|row| row.info.epoch).unwrap_or_default();
     let joined = log_tree.get_json(FOUNDING)?;
     let diverged = log_tree.get_json(DIVERGED)?.unwrap_or(false);
@@ -85,7 +86,7 @@ impl LoadedState {
     /// Waits until no other process or copied data directory is known to be using this store's id, then records
     /// this run of the process in the data directory. Fails if the store is in use elsewhere, superseded, rolled
     /// back or removed from its cluster.
-    async fn enter(&mut self, parts: &ControlParts, given: &[String]) -> io::Result<()> {
+    async fn check_admission(&mut self, parts: &ControlParts, given: &[String]) -> io::Result<()> {
         let name = &parts.info.name;
         let map = &self.map;
         let admission = Admission {
@@ -104,16 +105,20 @@ impl LoadedState {
         let why = match admission.ask().await {
             Ok(answers) => {
                 if diverged::is_contradicted_by_majority(&self.log, map, &answers) {
+                    // The node still starts, but takes part in nothing, so that the entries which only it has survive.
                     self.diverged = true;
                     diverged::record(&self.log_tree, true);
                 }
                 return self.lives.note(&self.log_tree).await;
             }
             Err(Verdict::RolledBack(witness)) => return Err(io::Error::other(RolledBack(witness))),
+            // The original directory may start again once the other process has ended. In the remaining cases the
+            // rejection is stored, so that this directory never starts again.
             Err(Verdict::InUse(by)) if !self.lives.is_copy => format!("its store is in use by {by}"),
             Err(verdict) => {
                 let former_name = map.nodes.get(&parts.me).map_or(name, |row| &row.info.name);
-                eviction::reject(&self.log_tree, former_name, verdict != Verdict::Removed).await?
+                let is_copy = verdict != Verdict::Removed;
+                eviction::reject(&self.log_tree, former_name, is_copy).await?
             }
         };
         Err(io::Error::new(io::ErrorKind::ResourceBusy, why))
@@ -133,15 +138,18 @@ impl Control {
         Box::pin(Control::start_unboxed(parts))
     }
 
+    /// Loads the stored state, checks with the other nodes that this store is not in use elsewhere, and starts openraft
+    /// and the background tasks.
     async fn start_unboxed(parts: ControlParts) -> io::Result<Control> {
         let (sender, maps) = watch::channel(Arc::new(Map::default()));
+        // This clone holds the channel open if openraft stops and drops the state machine's sender.
         let map_sender = sender.clone();
         let store = parts.store.clone();
         let opened = tokio::task::spawn_blocking(move || open(&store, parts.me, parts.boot, sender)).await;
         let mut opened = opened.map_err(io::Error::other)??;
 
         let given = parts.bootstrap.addresses();
-        opened.enter(&parts, &given).await?;
+        opened.check_admission(&parts, &given).await?;
         let LoadedState { log_tree, log, machine, joined, lives, diverged, map } = opened;
 
         let begun = log.has_begun();
@@ -154,6 +162,7 @@ impl Control {
             Bootstrap::Peers(peers) => peers.iter().map(|(_, address)| address.clone()).collect(),
             _ => Vec::new(),
         };
+        // Founders compare their lists of peers, so the order must not matter.
         peers.sort_unstable();
         let has_own_data = parts.has_own_data;
         let arrival = BootstrapProgress { begun, peers, known: BTreeMap::new(), joined, has_own_data };
@@ -211,27 +220,30 @@ impl Control {
 }
 
 impl Inner {
+    /// Configures Raft and the transport from the stored state, and starts the background tasks, which run until
+    /// shutdown at the latest. `given` has the peer addresses that the node was started with.
     fn spawn_tasks(self: &Arc<Inner>, bootstrap: Bootstrap, given: Vec<String>) {
         self.take_part_in_elections(!self.is_diverged());
-        self.keep_pace();
+        self.update_raft_timeouts();
         self.follow_map();
 
         let tasks = vec![
-            spawn(self.clone().arrive(bootstrap)),
+            spawn(self.clone().run_bootstrap(bootstrap)),
             spawn(self.clone().watch_map()),
             spawn(self.clone().fetch_newer_maps()),
             spawn(self.clone().send_heartbeats()),
             spawn(self.log_tree.clone().probe_while_slow()),
             spawn(self.clone().run_planner()),
             spawn(self.clone().sync_own_row()),
-            spawn(self.clone().ask_unresponsive()),
+            spawn(self.clone().watch_for_own_removal()),
             spawn(Control(self.clone()).claim_absent_nodes()),
             spawn(self.clone().probe_moved_nodes(given)),
         ];
         *self.tasks.lock() = tasks;
     }
 
-    /// Updates the transport's cluster id and peers from the map.
+    /// Updates the transport's cluster id, peers and removed stores from the map. While a joining node still replays
+    /// maps that do not list it, the peers come from the Raft membership instead.
     pub(super) fn follow_map(&self) {
         let map = self.map();
         if map.is_founded() {
@@ -272,6 +284,8 @@ impl Inner {
             let nodes = metrics.membership_config.nodes();
             nodes.map(|(id, info)| (StoreId(*id), info.peer.clone())).collect()
         };
+
+        // This accepts calls from these nodes, and opens sessions with them.
         self.know(&peers);
     }
 
@@ -314,13 +328,14 @@ impl Inner {
         }
     }
 
+    /// Sends heartbeats until the node shuts down. Each round also updates the Raft timeouts and the failure detector.
     async fn send_heartbeats(self: Arc<Inner>) {
         let every = Duration::from_micros(HEARTBEAT_EVERY_MICROS);
         loop {
             // Update the Raft timeouts together with the heartbeat, so that a follower wakes up only once for
             // both.
-            self.keep_pace();
-            self.detector.lock().check_clock(&self.map(), self.now());
+            self.update_raft_timeouts();
+            self.detector.lock().refresh(&self.map(), self.now());
             self.heartbeat();
 
             // A new report is sent without waiting for the next regular heartbeat.
@@ -330,7 +345,8 @@ impl Inner {
     }
 
     /// Sends a heartbeat to all nodes, so that each knows which nodes it can hear. Only voters receive the
-    /// group reports and the load.
+    /// group reports and the load. Also compares the nodes' clocks, and passes the heartbeat to this node's own
+    /// detector.
     fn heartbeat(&self) {
         let map = self.map();
         let now = self.now();
@@ -373,7 +389,8 @@ impl Inner {
         };
 
         let Ok(for_voters) = encode(&heartbeat) else { return };
-        if self.detector.lock().heartbeat(self.me, heartbeat.clone(), now) {
+        let has_news = self.detector.lock().heartbeat(self.me, heartbeat.clone(), now);
+        if has_news {
             self.plan_now.notify_one();
         }
 
@@ -440,7 +457,9 @@ impl Inner {
         *self.compared.lock() = compared;
     }
 
-    /// Runs planning rounds whenever this node is the Raft leader.
+    /// Runs planning rounds whenever this node is the Raft leader. A round proposes the planner's changes to the
+    /// cluster map, and starts the next change of the voters unless one is running. Without a map, it proposes the
+    /// founding instead.
     async fn run_planner(self: Arc<Inner>) {
         let mut planner = None;
         let mut departed = DepartedNodes::default();
@@ -451,13 +470,14 @@ impl Inner {
             let due =
                 if self.leads() { next_beat(PLAN_EVERY) } else { tokio::time::Instant::now() + CHECK_EVERY };
             if tokio::time::timeout_at(due, self.plan_now.notified()).await.is_ok() {
+                // After an early wake-up, pause briefly, so that further changes are batched into one log entry.
                 tokio::time::sleep_until(last_round + PLAN_PAUSE).await;
             }
 
-            self.keep_pace();
+            self.update_raft_timeouts();
             let map = self.map();
             let now = self.now();
-            self.detector.lock().check_clock(&map, now);
+            self.detector.lock().refresh(&map, now);
 
             if self.is_yielding() || self.is_diverged() || self.claims.is_displaced() {
                 // While this node gives up the Raft leadership or its log has diverged, it proposes nothing:
@@ -472,6 +492,7 @@ impl Inner {
 
             if map.is_founded() {
                 let mut view = self.detector.lock().view(now);
+                // These are the nodes whose wall clocks are wrong.
                 view.off = self.compared.lock().off();
                 view.unix_ms = self.time.machine().unix_ms;
                 let planner = planner.get_or_insert_with(|| Planner::new(self.planner_config.clone()));
@@ -497,6 +518,7 @@ impl Inner {
         }
 
         tracing::debug!(?changes, "proposing planned changes");
+        // A decision that ends is looked up for the log in the earlier map, where it is still running.
         let before = self.map();
         match self.propose(changes.clone()).await {
             Ok(answers) => {
@@ -554,12 +576,14 @@ impl Inner {
             }
             self.migrate_functions(&map).await;
 
-            let is_registered = self.own_row_update(&map).is_none()
+            // Poll while something may be left to record, because a failed proposal or a node's upgrade does not change
+            // the map.
+            let is_up_to_date = self.own_row_update(&map).is_none()
                 && !self.needs_function_migration(&map)
                 && !map.has_earlier_releases();
             tokio::select! {
                 changed = maps.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(ROW_EVERY), if !is_registered => {}
+                () = tokio::time::sleep(ROW_EVERY), if !is_up_to_date => {}
             }
         }
     }

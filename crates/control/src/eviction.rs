@@ -39,6 +39,7 @@ struct RemovalRecord {
 }
 
 impl RemovalRecord {
+    /// Returns the message that tells the operator why this directory cannot be used, and what to do.
     fn text(&self) -> String {
         if self.is_copy {
             return format!(
@@ -128,7 +129,7 @@ impl Inner {
 
     /// Asks the silent nodes in turn whether this node was removed from the cluster, or superseded by a copy of its
     /// data directory. Returns only after one has confirmed that, and it has been recorded.
-    pub(super) async fn ask_unresponsive(self: Arc<Inner>) {
+    pub(super) async fn watch_for_own_removal(self: Arc<Inner>) {
         for round in 0_usize.. {
             tokio::time::sleep(ASK_EVERY).await;
 
@@ -144,14 +145,17 @@ impl Inner {
 
             let question = Question::Known { store: self.me, cluster: map.cluster };
             if let Ok(Known::Left) = self.ask::<Known>(address, &question, REPLY_TIMEOUT).await {
-                return self.mark_removed(false).await;
+                let is_copy = false;
+                return self.mark_removed(is_copy).await;
             }
 
+            // A copy has superseded this directory if a recent map names a run of the process that is not among these.
             let lives = self.lives.all().to_vec();
             let question = Question::InUse { store: self.me, cluster: map.cluster, lives, committed: None };
             let usage = self.ask::<StoreUsage>(address, &question, REPLY_TIMEOUT).await;
             if usage.is_ok_and(|usage| usage.is_overtaken && self.lives.is_recent(usage.epoch)) {
-                return self.mark_removed(true).await;
+                let is_copy = true;
+                return self.mark_removed(is_copy).await;
             }
         }
     }
@@ -181,6 +185,7 @@ impl Inner {
 
         StoreUsage {
             by: self.me,
+            // A registered run that the directory has not recorded was started from a copy. 0 means that none is known.
             is_overtaken: life != 0 && !lives.contains(&life),
             heard: liveness.silent_micros.map(heard),
             epoch: Some(row.info.epoch),

@@ -18,18 +18,21 @@ impl Control {
 }
 
 impl Inner {
+    /// Proposes a change of the function libraries, and returns their new version. A large change is sent in pieces,
+    /// because one large log entry would delay Raft's heartbeats.
     pub(super) async fn change_functions(&self, change: FunctionsChange) -> Result<u64, ControlError> {
         let text =
             serde_json::to_string(&change).map_err(|error| ControlError::Refused(error.to_string()))?;
         if text.len() <= PIECE_BYTES {
-            return self.version_after(Change::Functions(change)).await;
+            return self.propose_functions_change(Change::Functions(change)).await;
         }
 
         let of = self.send_pieces(&text).await?;
-        self.version_after(Change::Whole { of, bytes: text.len() }).await
+        self.propose_functions_change(Change::Whole { of, bytes: text.len() }).await
     }
 
-    async fn version_after(&self, change: Change) -> Result<u64, ControlError> {
+    /// Proposes a change of the function libraries as one log entry, and returns their new version.
+    async fn propose_functions_change(&self, change: Change) -> Result<u64, ControlError> {
         let Answers(answers) = self.propose(vec![change]).await?;
         match answers.into_iter().next() {
             Some(Ok(Applied::Functions(version))) => Ok(version),

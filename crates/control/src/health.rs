@@ -36,7 +36,7 @@ pub struct Health {
 }
 
 impl Control {
-    /// The health of the cluster.
+    /// Returns the health of the cluster according to this node's map and the heartbeats that it has received.
     pub fn health(&self) -> Health {
         let map = self.map();
         let view = self.view();
@@ -46,6 +46,7 @@ impl Control {
             without_quorum: available.without_quorum(),
             has_majority: safety::has_majority(&map, &view),
             zones_at_risk: safety::zones_at_risk(&map, &view),
+            // Both ends may report a link, so order each pair.
             congested_links: view
                 .congested
                 .iter()
@@ -69,6 +70,7 @@ impl Control {
 
     /// Returns the groups that have a member with a full disk, and no majority of members that accept writes.
     pub fn full_groups(&self) -> BTreeSet<ShardId> {
+        // Avoid building the view in the usual case.
         if !self.0.detector.lock().has_full_node(self.0.now()) {
             return BTreeSet::new();
         }
@@ -188,7 +190,9 @@ impl Control {
         !view.alive.keys().any(|store| *store != self.0.me && safety::has_caught_up(&map, &view, *store))
     }
 
-    /// Returns a test of whether the planner would leave the leadership of a group with a node.
+    /// Returns a test of whether the planner would leave the leadership of a group with a node. It would not if the
+    /// node's store rejects writes or is slow, its replica is damaged or being rebuilt, one of its links is congested
+    /// or broken, or its clock is wrong.
     pub fn fit_leaders(&self) -> impl Fn(ShardId, StoreId) -> bool + use<> {
         let view = self.view();
         move |group, store| {

@@ -162,7 +162,9 @@ pub(crate) struct Reports {
 }
 
 impl Reports {
-    /// Adds a report at `now` (microseconds). Returns whether a heartbeat should be sent immediately.
+    /// Stores a report for the next heartbeats, at the time `now` in microseconds. Returns whether a heartbeat should
+    /// be sent immediately, because the report has urgent news. Repetitions and measurements wait for the regular
+    /// heartbeat.
     pub(crate) fn add(&mut self, report: &Report, now: u64) -> bool {
         match *report {
             Report::Led { shard, epoch } => self.led.insert(shard, epoch) != Some(epoch),
@@ -248,16 +250,19 @@ impl Reports {
                 || epoch_of(shard).is_some_and(|known| known < *epoch)
         });
 
+        // A learner's readiness matters only in the epoch of the report, and until it is no longer a learner.
         self.ready.retain(|(shard, store), epoch| {
             map.groups
                 .get(shard)
                 .is_some_and(|row| row.register.epoch() == *epoch && row.learners.contains(*store))
         });
 
+        // A replica reports its complete log for as long as the group is sealed and has no later epoch.
         self.sealed.retain(|shard, epoch| {
             map.groups.get(shard).is_some_and(|row| row.sealed_in.is_some() && row.register.epoch() <= *epoch)
         });
 
+        // A nomination in a later epoch answers both a request for one and the report of a missing leader.
         let is_fresh = |reported_at: u64| now.saturating_sub(reported_at) < REPORT_LIFE_MICROS;
         self.wants.retain(|shard, (above, _, reported_at)| {
             is_fresh(*reported_at) && epoch_of(shard).is_some_and(|known| known <= *above)

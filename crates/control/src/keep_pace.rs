@@ -8,8 +8,9 @@ use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
 impl Inner {
-    /// Updates the timeouts from the current sync and round-trip times.
-    pub(super) fn keep_pace(&self) {
+    /// Estimates how long a majority of the voters takes to make an entry durable, from their sync and round-trip
+    /// times, and scales the Raft timeouts accordingly. Must run on the control plane's thread, which stores the scale.
+    pub(super) fn update_raft_timeouts(&self) {
         let metrics = self.raft.metrics();
         let is_founded = self.map().is_founded();
         let now = self.now();
@@ -18,7 +19,7 @@ impl Inner {
             (metrics.membership_config.voter_ids().map(StoreId).collect(), metrics.current_term)
         };
 
-        let others = {
+        let other_latencies = {
             let detector = self.detector.lock();
             // Before there is a cluster map no heartbeats report the other voters' sync latencies, so assume
             // zero.
@@ -27,12 +28,13 @@ impl Inner {
             let latency_of = |store: &StoreId| Some(sync(*store)? + self.links.round_trip_micros(*store));
             voters.iter().filter(|store| **store != self.me).filter_map(latency_of).collect()
         };
-        let latency_micros = quorum_latency_micros(self.log_tree.sync_micros(), others, voters.len());
+        let latency_micros =
+            quorum_latency_micros(self.log_tree.sync_micros(), other_latencies, voters.len());
         self.quorum_latency_micros.store(latency_micros, Relaxed);
 
         // Draw a new random factor in each term, so that a failed election does not repeat.
         let chance = xxh3_64(&[self.boot.to_le_bytes(), term.to_le_bytes()].concat());
-        Pace::of(latency_micros, chance as f64 / u64::MAX as f64).keep();
+        Pace::of(latency_micros, chance as f64 / u64::MAX as f64).make_current();
     }
 
     /// Returns the timeout `at_most`, extended for the current latencies. May be called from any thread.

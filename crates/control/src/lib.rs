@@ -372,20 +372,23 @@ impl Control {
             })
     }
 
-    /// Handles an incoming heartbeat.
+    /// Handles an incoming heartbeat: notes the version of the sender's map, samples its clock, and passes the
+    /// heartbeat to the failure detector.
     pub fn handle_message(&self, from: StoreId, body: &[u8]) {
         match decode::<Heartbeat>(body) {
             Ok(heartbeat) => {
                 let now = self.0.now();
                 self.0.note_map_version(from, heartbeat.map_version);
 
+                // Reply at once to a sender that knows nothing of this node's clock yet.
                 if let Some(clock_report) = &heartbeat.clock
                     && self.0.clocks.lock().heard(self.0.me, from, clock_report, self.0.time.boot_ms())
                 {
                     self.0.heartbeat_now.notify_one();
                 }
 
-                if self.0.detector.lock().heartbeat(from, heartbeat, now) {
+                let has_news = self.0.detector.lock().heartbeat(from, heartbeat, now);
+                if has_news {
                     self.0.plan_now.notify_one();
                 }
             }
@@ -405,6 +408,7 @@ impl Control {
 
             let raft = &self.0.raft;
             let call = decode_call(body)?;
+            // This marks the node as diverged, and refuses the call, if the caller contradicts a committed entry.
             self.0.check_history(&call)?;
 
             match call {
@@ -432,6 +436,7 @@ impl Control {
     pub fn handle_question<'f>(&'f self, body: &'f [u8]) -> Boxed<'f, Result<Bytes, String>> {
         Box::pin(async move {
             match decode(body)? {
+                // The reply lists the reasons against replacing the node's store, and is empty if there are none.
                 Question::MayReplace { name } => {
                     let store = self.map().named(&name).filter(|store| *store != self.0.me);
                     match store {
@@ -467,6 +472,7 @@ impl Control {
         let map = self.map();
         let metrics = self.0.raft.metrics().borrow().clone();
         let is_any_leaving = map.nodes.values().any(|row| row.state == NodeState::Leaving);
+        // Only the progress of leaving nodes needs the view. Building it locks the detector, so that comes first.
         let view = is_any_leaving.then(|| self.view());
         let now = self.0.now();
         let detector = self.0.detector.lock();
@@ -508,7 +514,8 @@ impl Control {
         }
     }
 
-    /// Stops this node's instance of the control plane. The other nodes continue.
+    /// Stops this node's instance of the control plane, and records the clean shutdown in the data directory. The other
+    /// nodes continue.
     pub fn shutdown(&self) -> Boxed<'_, ()> {
         Box::pin(async move {
             let tasks = std::mem::take(&mut *self.0.tasks.lock());
@@ -516,11 +523,13 @@ impl Control {
                 task.abort();
             }
 
+            // The map's channel closes once openraft has dropped its own sender too.
             drop(self.0.map_sender.lock().take());
             if let Err(error) = self.0.raft.shutdown().await {
                 tracing::warn!(%error, "the control plane did not shut down cleanly");
             }
 
+            // The directory may forget its oldest runs of the process only if the map has registered this one.
             let registered_boot = self.map().nodes.get(&self.0.me).map(|row| row.info.life.number);
             let is_registered = registered_boot == Some(self.0.boot);
             if let Err(error) = self.0.lives.record_shutdown(&self.0.log_tree, is_registered) {

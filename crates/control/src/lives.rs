@@ -57,12 +57,15 @@ pub(super) struct Lives {
 }
 
 impl Lives {
-    /// Reads the runs of the process that are recorded in the directory. May block on disk I/O.
+    /// Reads the runs of the process that are recorded in the directory, and detects whether the directory was copied
+    /// since the last one. Adds the current run `own`, which is not stored until `note` is called. May block on disk
+    /// I/O.
     pub(super) fn read(log_tree: &LogTree, folder: &Path, own: u64) -> io::Result<Lives> {
         let mut stored: StoredLives = log_tree.get_json(LIVES)?.unwrap_or_default();
         let folder_id = directory_id_of(folder);
         let are_ids_known = !folder_id.is_empty() && !stored.folder_id.is_empty();
         let is_copy = are_ids_known && folder_id != stored.folder_id;
+        // The mark of a clean shutdown applies only to the previous run, so it is cleared for this one.
         let is_whole = std::mem::replace(&mut stored.is_whole, false);
 
         stored.folder_id = folder_id;
@@ -118,6 +121,7 @@ impl Lives {
     /// incomplete.
     pub(super) fn record_shutdown(&self, log_tree: &LogTree, is_registered: bool) -> io::Result<()> {
         let all = &self.stored.lives;
+        // Until this run is registered, the map may still name any of the earlier ones, so none can be forgotten.
         let dropped = if is_registered { all.len().saturating_sub(FORMER_LIVES) } else { 0 };
         let lives = all.iter().skip(dropped).copied().collect();
         let mut batch = Batch::new();

@@ -57,7 +57,8 @@ pub(crate) struct EntryId {
 }
 
 impl LogStore {
-    /// Loads the log. May block on disk I/O.
+    /// Loads the Raft log and the vote into memory, skipping purged entries. Fails if the entries are not consecutive.
+    /// May block on disk I/O.
     pub(crate) fn open(
         log_tree: Arc<LogTree>,
         snapshots: watch::Receiver<Option<LogId>>,
@@ -114,7 +115,7 @@ impl LogStore {
     }
 
     /// Returns whether a leader whose log contains `id` lacks an entry that is committed on this node.
-    /// `committed_there` is the last entry that the leader knows to be committed.
+    /// `vote` is the leader's vote, and `committed_there` is the last entry that it knows to be committed.
     pub(crate) fn contradicts_committed(
         &self,
         vote: &Vote,
@@ -238,7 +239,7 @@ impl RaftLogStorage<Types> for LogStore {
 
         tokio::task::spawn_blocking(move || {
             let durable = commit.wait().map_err(io::Error::other);
-            log_tree.synced(began);
+            log_tree.record_sync_latency(began);
             callback.log_io_completed(durable);
         });
         Ok(())

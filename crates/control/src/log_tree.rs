@@ -77,6 +77,8 @@ pub(crate) fn find_json<T: DeserializeOwned>(store: &Store, key: &[u8]) -> io::R
 }
 
 impl LogTree {
+    /// Opens or creates the control plane's tree, and scans it to find the version at which writes continue. May block
+    /// on disk I/O.
     pub(crate) fn open(store: &Store) -> io::Result<LogTree> {
         let tree = store.tree(TREE, TreeSettings::newest_only()).map_err(io::Error::other)?;
         let mut version = 0;
@@ -177,12 +179,12 @@ impl LogTree {
         let began = Instant::now();
         let commit = self.write(batch, Durability::Synced).await?;
         let waited = tokio::task::spawn_blocking(move || commit.wait()).await;
-        self.synced(began);
+        self.record_sync_latency(began);
         waited.map_err(io::Error::other)?.map_err(io::Error::other)
     }
 
     /// Records the latency of a write that started at `began` and has just become durable.
-    pub(crate) fn synced(&self, began: Instant) {
+    pub(crate) fn record_sync_latency(&self, began: Instant) {
         let took = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
         // A slow sync raises the estimate at once, while fast ones lower it gradually.
         let updated = |before: u64| Some(took.max(lowered(before)));
@@ -208,6 +210,8 @@ impl LogTree {
             while self.sync_micros() > QUICK_MICROS {
                 let before = self.sync_micros();
                 let mut batch = Batch::new();
+                // Deleting a key that never exists gives the store something to sync. `write_synced` updates the
+                // estimate.
                 self.delete(&mut batch, b"probe");
 
                 if self.write_synced(&batch).await.is_err() {
@@ -259,7 +263,7 @@ mod tests {
         let log_tree = Arc::new(LogTree::open(&store).unwrap());
         let began = Instant::now();
         tokio::time::advance(Duration::from_secs(14)).await;
-        log_tree.synced(began);
+        log_tree.record_sync_latency(began);
         assert_eq!(log_tree.sync_micros(), 14_000_000);
         tokio::time::timeout(2 * PROBE_PAUSE, Arc::clone(&log_tree).probe_while_slow()).await.unwrap_err();
         assert!(log_tree.sync_micros() <= QUICK_MICROS);

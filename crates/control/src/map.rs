@@ -96,7 +96,8 @@ impl Life {
     /// Returns whether this run of the process can be registered in the map after the run `last`. Of two runs
     /// with the same predecessor, only the first can be registered.
     pub(crate) fn may_follow(self, last: Life) -> bool {
-        [self.number, last.number].contains(&0) || [self.number, self.after].contains(&last.number)
+        let is_either_unknown = self.number == 0 || last.number == 0;
+        is_either_unknown || self.number == last.number || self.after == last.number
     }
 }
 

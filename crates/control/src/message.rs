@@ -255,7 +255,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     serde_json::from_slice(json).map_err(|error| format!("invalid control message: {error}"))
 }
 
-/// Serializes a call.
+/// Serializes a call. The data of a snapshot chunk is taken out of `call`, and follows the JSON as raw bytes.
 pub(crate) fn encode_call(call: &mut Call) -> Result<Bytes, String> {
     let Call::Snapshot(piece) = call else { return encode(call) };
 
@@ -277,7 +277,8 @@ fn without_gap(call: Call) -> Result<Call, String> {
     Ok(call)
 }
 
-/// Parses a call from untrusted bytes.
+/// Parses a call from untrusted bytes. A snapshot chunk is a JSON header, preceded by its length and followed by the
+/// raw data. Any other call is plain JSON, and is refused if it would append entries with a gap.
 pub(crate) fn decode_call(bytes: &[u8]) -> Result<Call, String> {
     let Some(rest) = bytes.strip_prefix(&[PIECE]) else { return decode(bytes).and_then(without_gap) };
 

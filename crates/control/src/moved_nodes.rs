@@ -33,7 +33,8 @@ pub(super) struct NewAddress {
 }
 
 impl Inner {
-    /// Returns the most recent known address of a node.
+    /// Returns the most recent known address of a node: the one at which it was found after a move, or otherwise the
+    /// one in its `row`. The record of a move is discarded once the address in the map has changed.
     pub(super) fn address_of(&self, store: StoreId, row: &NodeRow) -> String {
         let mut moved = self.moved.lock();
         match moved.get(&store) {
@@ -88,7 +89,7 @@ impl Inner {
         map.addresses().iter().any(|(store, _)| *store != self.me && is_silent(*store))
     }
 
-    /// Records that `store` replied at `address`.
+    /// Records that `store` replied at `address`. If that address is new, the transport uses it from now on.
     fn record_address(&self, map: &Map, store: StoreId, address: &str) {
         let Some(row) = map.nodes.get(&store) else { return };
         if store == self.me || self.address_of(store, row) == address {
@@ -105,8 +106,9 @@ impl Inner {
     }
 
     /// Sends this node's address to another node, which records it in the map. This node may have no
-    /// connection with the leader in either direction.
+    /// connection with the leader in either direction. Returns whether the address was accepted.
     async fn announce_address(&self, map: &Map, address: &str) -> bool {
+        // Without a life, the map retains the run of the process that it has registered.
         let info = NodeInfo { life: Life::default(), ..self.info.clone() };
         let question = Question::Join { store: self.me, info, cluster: Some(map.cluster), replaces: false };
         let reply = self.ask::<JoinReply>(address, &question, ANNOUNCE_TIMEOUT).await;

@@ -65,11 +65,11 @@ impl Pace {
     }
 
     /// Makes the current thread use this extension of Raft timeouts.
-    pub(super) fn keep(self) {
+    pub(super) fn make_current(self) {
         PACE.set(self);
     }
 
-    fn kept() -> Pace {
+    fn current() -> Pace {
         PACE.get()
     }
 
@@ -83,7 +83,7 @@ impl Pace {
 /// Returns the timeout `at_most`, extended for the current disk and network latencies. Must be called on the
 /// control plane's thread.
 pub(super) fn time_limit(at_most: Duration) -> Duration {
-    Pace::kept().time_limit(at_most)
+    Pace::current().time_limit(at_most)
 }
 
 /// Returns the additional time that a call of this size gets on a link with this round-trip time. openraft allows
@@ -126,7 +126,7 @@ impl Sub<Duration> for PacedInstant {
     type Output = PacedInstant;
 
     fn sub(self, duration: Duration) -> PacedInstant {
-        PacedInstant(self.0.checked_sub(duration.mul_f64(Pace::kept().stretch)).unwrap_or(self.0))
+        PacedInstant(self.0.checked_sub(duration.mul_f64(Pace::current().stretch)).unwrap_or(self.0))
     }
 }
 
@@ -256,9 +256,9 @@ mod tests {
         let now = PacedInstant::now();
         let second = Duration::from_secs(1);
         assert_eq!(now - (now - second), second);
-        Pace::of(2 * QUICK_MICROS, 0.0).keep();
+        Pace::of(2 * QUICK_MICROS, 0.0).make_current();
         assert_eq!(now - (now - second), 2 * second);
         assert_eq!((now + second) - now, second, "heartbeats are as frequent as ever");
-        Pace::of(0, 0.0).keep();
+        Pace::of(0, 0.0).make_current();
     }
 }

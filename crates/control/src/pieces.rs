@@ -44,6 +44,7 @@ impl Pieces {
     }
 
     /// Applies the large change with the id `of` to `map`. Its buffered pieces must total `bytes` bytes.
+    /// They are taken out of the buffer and parsed as JSON, and `change` wraps the result.
     pub(crate) fn apply<C: DeserializeOwned>(
         &mut self,
         of: u64,
@@ -58,6 +59,7 @@ impl Pieces {
         map.apply(&change(whole))
     }
 
+    /// Checks that the buffer holds exactly `bytes` bytes of the change `of`. Otherwise another change has replaced it.
     fn check(&self, of: u64, bytes: usize) -> Result<(), Refused> {
         if (self.of, self.text.len()) == (of, bytes) {
             return Ok(());

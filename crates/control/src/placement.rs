@@ -34,18 +34,20 @@ pub(crate) fn even_groups(namespace: u16, shards: u16, groups: u16) -> Vec<Shard
 /// are not enough others.
 pub(crate) fn first_members(map: &Map, groups: Vec<ShardRange>) -> Vec<(ShardRange, Vec<StoreId>)> {
     let mut replica_counts = map.kept();
-    let candidates = |drains: bool| {
-        let fits = move |store: &StoreId| (map.state(*store) == NodeState::Draining) == drains;
-        map.eligible().map(|(store, _)| store).filter(fits)
-    };
+    let is_draining = move |store: &StoreId| map.state(*store) == NodeState::Draining;
+    let eligible = move || map.eligible().map(|(store, _)| store);
+    let draining_nodes = move || eligible().filter(is_draining);
+    let other_nodes = move || eligible().filter(move |store| !is_draining(store));
 
     groups
         .into_iter()
         .map(|shards| {
             let shard = shards.first;
             let wanted = map.wanted(shard.namespace);
-            let mut members = choose(shard, candidates(false), &replica_counts, wanted);
-            members.extend(choose(shard, candidates(true), &replica_counts, wanted - members.len()));
+            let mut members = choose(shard, other_nodes(), &replica_counts, wanted);
+            members.extend(choose(shard, draining_nodes(), &replica_counts, wanted - members.len()));
+
+            // Count the new replicas, so that the next group prefers other nodes.
             for store in &members {
                 *replica_counts.entry(*store).or_default() += 1;
             }

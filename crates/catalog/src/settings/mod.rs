@@ -168,6 +168,7 @@ impl NamespaceSettings {
 
         let mut settings = NamespaceSettings::new(mode.unwrap_or(Mode::Strong));
         for change in changes {
+            // `apply_change` ignores the number of shards, which can be set only at creation.
             if let NamespaceChange::Shards(shards) = change {
                 settings.shards = *shards;
             }
@@ -186,12 +187,12 @@ impl NamespaceSettings {
     pub fn with(&self, changes: &[NamespaceChange]) -> Result<NamespaceSettings> {
         let mut settings = self.clone();
         for change in changes {
-            let fixed = match change {
-                NamespaceChange::Mode(mode) if *mode != self.mode => "mode",
-                NamespaceChange::Shards(shards) if *shards != self.shards => "shards",
-                _ => "",
+            let fixed_setting = match change {
+                NamespaceChange::Mode(mode) if *mode != self.mode => Some("mode"),
+                NamespaceChange::Shards(shards) if *shards != self.shards => Some("shards"),
+                _ => None,
             };
-            if !fixed.is_empty() {
+            if let Some(fixed) = fixed_setting {
                 return Err(Error::Invalid(format!("{fixed} cannot be changed after creation")));
             }
             settings.apply_change(change.clone());
@@ -217,6 +218,7 @@ impl NamespaceSettings {
             NamespaceChange::UnorderedPipelines(unordered) => self.unordered_pipelines = unordered,
             NamespaceChange::LeaderZone(zone) => self.leader_zone = zone,
             NamespaceChange::HistoryBytesMax(bytes) => self.history_bytes_max = bytes,
+            // Of two concurrent changes of the link, which have the same revision, only the first takes effect.
             NamespaceChange::Link(link) if link.revision > self.link().revision => self.link = Some(link),
             NamespaceChange::Link(_) => {}
             NamespaceChange::Indexes(indexes) => self.indexes = indexes,
@@ -284,6 +286,7 @@ impl NamespaceSettings {
     /// Returns the feature that the cluster version must include before these settings may be stored. If they need
     /// several, it is one with the highest version. Returns `None` if every release can store them.
     pub fn feature(&self) -> Option<Feature> {
+        // Features are ordered by their version, and `None` is below all. The first four have the same version.
         self.groups
             .map(|_| Feature::ReplicaGroups)
             .or(self.unordered_pipelines.then_some(Feature::PipelineOrder))

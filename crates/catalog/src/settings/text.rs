@@ -10,7 +10,8 @@ use crate::zone;
 use kvorum_model::{EventClasses, duration_ms};
 
 impl NamespaceSettings {
-    /// Returns the settings that apply to the mode, as pairs of name and value.
+    /// Returns the settings that apply to the mode, as pairs of name and value in the form that users see. Optional
+    /// settings are listed only if they are set. The link and the indexes are never listed.
     pub fn pairs(&self) -> Vec<(&'static str, String)> {
         let copies = self.replication.map_or_else(|| "default".to_owned(), |copies| copies.to_string());
         let durability = self.durability.map_or("default", durability_name);
@@ -147,6 +148,7 @@ fn parse_zone(word: &str) -> Option<NamespaceChange> {
 fn parse_expiry(word: &str) -> Option<NamespaceChange> {
     match word.to_ascii_lowercase().as_str() {
         "active" | "default" => Some(NamespaceChange::ExpiryHeldSince(None)),
+        // The node that receives the change replaces the 0 with its current time.
         "held" => Some(NamespaceChange::ExpiryHeldSince(Some(0))),
         _ => None,
     }
@@ -163,6 +165,7 @@ fn parse_conflicts(word: &str) -> Option<Conflicts> {
 /// Units of time, largest first, in milliseconds.
 const UNITS: [(&str, u64); 5] = [("d", DAY_MS), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
 
+/// Formats a duration in the largest unit that divides it evenly.
 pub(super) fn duration_text(ms: u64) -> String {
     let unit = UNITS.into_iter().find(|(_, unit)| ms > 0 && ms.is_multiple_of(*unit));
     unit.map_or_else(|| "0".to_owned(), |(name, unit)| format!("{}{name}", ms / unit))
@@ -182,6 +185,7 @@ pub fn size_text(bytes: u64) -> String {
 
 const SIZE_LIMITS: &str = "a size such as 500MiB or 50GiB, at least 1MiB, or off";
 
+/// Parses a size limit into bytes. Returns `Some(None)` for `off`, and `None` if the text is invalid.
 fn size_limit(text: &str) -> Option<Option<u64>> {
     if text.eq_ignore_ascii_case("off") { Some(None) } else { size_bytes(text).map(Some) }
 }

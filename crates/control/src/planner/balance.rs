@@ -56,19 +56,21 @@ impl Round<'_> {
         if members.is_empty() { self.move_leader_chain(&settled, policy) } else { members }
     }
 
-    pub(super) fn is_up(&self, store: StoreId) -> bool {
+    /// Returns whether a node is in the state `Up`, and has not lately been unfit to lead.
+    pub(super) fn is_up_and_fit(&self, store: StoreId) -> bool {
         self.map.state(store) == NodeState::Up && !self.unfit.contains_key(&store)
     }
 
     /// Returns whether `store` can become the group's leader at once. A node that is still receiving data could
     /// lead only once it has all of it, and the group would be unavailable until then.
     pub(super) fn can_take_over(&self, shard: ShardId, store: StoreId) -> bool {
-        self.is_up(store) && !self.view.behind.contains(&store) && self.view.is_sound(shard, store)
+        self.is_up_and_fit(store) && !self.view.behind.contains(&store) && self.view.is_sound(shard, store)
     }
 
-    /// Returns the members to which balancing may move the leader of a group.
+    /// Returns the members to which balancing may move the leader of a group: those that can take over at once, can
+    /// bear its load, and are placed no worse than the leader.
     ///
-    /// `manager` is the member that was last nominated to lead. The list is empty if the leader should stay:
+    /// A group's manager is the member that was last nominated to lead. The list is empty if the leader should stay:
     /// in the first of several groups of a namespace, or on the node that receives most of the group's
     /// commands.
     pub(super) fn other_leaders(
@@ -120,6 +122,7 @@ impl Round<'_> {
         for (&shard, row) in settled {
             let Some((_, manager)) = row.manager() else { continue };
 
+            // The number of groups that a node leads: first in this namespace, then in total.
             let load = |store: StoreId| {
                 let in_namespace =
                     led_per_namespace.get(&(shard.namespace, store)).copied().unwrap_or_default();
@@ -157,24 +160,25 @@ impl Round<'_> {
     /// node. Comparing every group with every node would take too long in a large cluster, so a group is skipped
     /// unless the emptiest node would be an improvement.
     fn move_members(&mut self, settled: &[(&ShardId, &GroupRow)]) -> Vec<Change> {
-        let up: Vec<StoreId> = self.map.nodes.keys().copied().filter(|store| self.is_up(*store)).collect();
+        let up: Vec<StoreId> =
+            self.map.nodes.keys().copied().filter(|store| self.is_up_and_fit(*store)).collect();
         let mut changes = Vec::new();
         // Caches the emptiest node for each namespace, until a move changes the counts.
         let mut lowest = BTreeMap::new();
 
         for &(&shard, row) in settled {
             let free = || up.iter().copied().filter(|store| self.can_learn(shard, *store));
-            let Some(best) =
+            let Some(emptiest_cost) =
                 *lowest.entry(shard.namespace).or_insert_with(|| self.spread.lowest(shard, free()))
             else {
                 continue;
             };
 
-            let best = self.spread.with_replica(shard, best);
+            let best_cost = self.spread.with_replica(shard, emptiest_cost);
             let members = row.members().as_slice();
             let mut followers =
                 members.iter().filter(|store| row.manager().is_some_and(|(_, leader)| leader != **store));
-            if followers.any(|store| best < self.spread.cost(shard, *store, members))
+            if followers.any(|store| best_cost < self.spread.cost(shard, *store, members))
                 && let Some(change) = self.move_member(shard, row)
             {
                 changes.push(change);
@@ -191,7 +195,7 @@ impl Round<'_> {
         let members = row.members().as_slice();
         let candidates: Vec<StoreId> = self
             .free_nodes(shard, row)
-            .filter(|store| self.is_up(*store) && self.has_space(shard, *store))
+            .filter(|store| self.is_up_and_fit(*store) && self.has_space(shard, *store))
             .collect();
 
         let improvement = |from: StoreId| {
@@ -200,10 +204,12 @@ impl Round<'_> {
             let current_cost = self.spread.cost(shard, from, &others);
             (cost < current_cost).then_some((current_cost, from, to))
         };
+        // Replace the most costly of the followers for which there is a cheaper node.
         let (_, from, to) =
             members.iter().copied().filter(|store| *store != manager).filter_map(improvement).max()?;
 
-        self.add_learner(shard, to);
+        // Plan the rest of this round as if the move were complete.
+        self.count_learner(shard, to);
         self.spread.remove(shard, from);
         Some(Change::Learners { shard, last: epoch, learners: Members::of(&[to]) })
     }

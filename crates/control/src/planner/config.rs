@@ -13,7 +13,8 @@ pub(crate) struct PlannerConfig {
 }
 
 impl PlannerConfig {
-    /// Returns the default timeouts, or shorter ones for tests.
+    /// Returns the default timeouts, or shorter ones for tests: `stress` replaces silent nodes sooner, and `is_eager`
+    /// lets light load cause splits, merges and moves.
     pub(crate) fn new(stress: bool, is_eager: bool) -> PlannerConfig {
         let usual = PlannerConfig { limits: Limits::new(is_eager), ..PlannerConfig::default() };
         if stress { PlannerConfig { replace_after_micros: 15_000_000, ..usual } } else { usual }

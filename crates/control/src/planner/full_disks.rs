@@ -24,6 +24,7 @@ pub(super) struct FullDisks {
 }
 
 impl FullDisks {
+    /// Records since when each node has reported a full disk without a break.
     pub(super) fn observe(&mut self, view: &View) {
         self.full.retain(|store, _| view.is_full(*store));
         for store in view.replicas.keys().filter(|store| view.is_full(**store)) {
@@ -40,7 +41,7 @@ impl FullDisks {
 
 impl Round<'_> {
     /// Returns whether a node has space for a replica of the group beside those that it is receiving, with a margin of
-    /// a quarter for compaction.
+    /// a quarter for compaction. A node that has not reported its free space is assumed to have enough.
     pub(super) fn has_space(&self, shard: ShardId, store: StoreId) -> bool {
         let Some(free_bytes) = self.view.loads.get(&store).and_then(|report| report.free_bytes) else {
             return true;
@@ -84,8 +85,9 @@ impl Round<'_> {
         can_spare.then_some(outdated)
     }
 
-    /// Returns whether a member has fallen behind on a full disk, and its replica is much larger than the leader's. A move
-    /// to another node is preferred, because it never lowers the number of replicas.
+    /// Returns whether the member `store` has fallen behind on a full disk, and its replica is much larger than that of
+    /// the leader `manager`, so that a new copy would free space. Returns `false` if the replica can move to another
+    /// node instead, because a move never lowers the number of replicas.
     fn has_missed_deletes(&self, shard: ShardId, row: &GroupRow, store: StoreId, manager: StoreId) -> bool {
         let report_of = |store| self.view.replicas.get(&store);
         let is_behind = report_of(store).is_some_and(|report| report.is_exhausted)
@@ -126,18 +128,19 @@ impl Round<'_> {
     }
 
     fn nodes_with_space(&self, shard: ShardId, row: &GroupRow) -> impl Iterator<Item = StoreId> {
-        self.free_nodes(shard, row).filter(move |store| self.is_up(*store) && self.has_space(shard, *store))
+        self.free_nodes(shard, row)
+            .filter(move |store| self.is_up_and_fit(*store) && self.has_space(shard, *store))
     }
 
-    /// Chooses a learner that will replace a member with a full disk. The group's surplus member is then removed as
-    /// after any move.
-    pub(super) fn relief(&mut self, shard: ShardId, row: &GroupRow) -> Option<StoreId> {
+    /// Chooses a learner that will replace a member with a full disk, and counts it for the rest of this round. The
+    /// group's surplus member is then removed as after any move.
+    pub(super) fn choose_relief_learner(&mut self, shard: ShardId, row: &GroupRow) -> Option<StoreId> {
         let members = row.members().as_slice();
         let full = members.iter().copied().find(|store| self.full.contains(store))?;
         let staying = Vec::from_iter(members.iter().copied().filter(|store| *store != full));
 
         let (_, chosen) = self.spread.cheapest(shard, self.nodes_with_space(shard, row), &staying)?;
-        self.add_learner(shard, chosen);
+        self.count_learner(shard, chosen);
         Some(chosen)
     }
 }

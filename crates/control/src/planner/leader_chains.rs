@@ -43,6 +43,7 @@ impl Round<'_> {
         let headroom = std::cell::LazyCell::new(|| policy.headroom(self.map));
         let namespaces = settled.chunk_by(|(one, _), (other, _)| one.namespace == other.namespace);
 
+        // A chain needs at least two groups. `settled` is sorted by shard, so each chunk is one namespace.
         namespaces.filter(|groups| groups.len() > 1).find_map(|groups| {
             let mut moves: BTreeMap<StoreId, Vec<Move>> = BTreeMap::new();
             for &(&group, row) in groups {
@@ -52,6 +53,7 @@ impl Round<'_> {
                 }
             }
 
+            // Count the leaders of all groups of the namespace, including those that may not move.
             let mut counts = BTreeMap::new();
             let (first_group, _) = groups[0];
             for (_, row) in self.map.groups_of(first_group.namespace) {

@@ -55,7 +55,8 @@ enum NominationReason {
 }
 
 impl Round<'_> {
-    /// Returns the change that nominates the group's next leader, if one is due. The members do not change.
+    /// Returns the change that nominates the group's next leader, called its manager, if one is due. The members do not
+    /// change. Nothing is nominated without a reachable majority, or while the backoff after the last nomination lasts.
     pub(super) fn next_leader(
         &mut self,
         shard: ShardId,
@@ -67,6 +68,7 @@ impl Round<'_> {
         }
 
         let why = match &row.nomination {
+            // The first nomination waits for members that are starting, so that they get their share of the leaders.
             None if row.members().as_slice().iter().any(|store| self.is_starting(*store, row.members())) => {
                 return None;
             }
@@ -81,14 +83,17 @@ impl Round<'_> {
 
         let previous = row.manager().map(|(_, manager)| manager);
         let manager = match why {
+            // A leader that only needs a higher epoch stays, unless its clock is wrong and a fit member can take over.
             NominationReason::Higher(_)
                 if previous.is_some_and(|previous| self.view.off.contains(&previous)) =>
             {
                 self.fit_target(shard, row, previous).or(previous)
             }
             NominationReason::Higher(_) => previous,
-            NominationReason::First => self.best(shard, row, None),
-            NominationReason::Another(_) => self.best(shard, row, previous),
+            NominationReason::First => self.best_leader(shard, row, None),
+            NominationReason::Another(_) => self.best_leader(shard, row, previous),
+            // A leader that has stepped down accepts nothing until a new epoch, so it gets one if there is no
+            // successor.
             NominationReason::Drain(_) => self.transfer_target(shard, row, previous).or(previous),
             NominationReason::Unfit => self.fit_target(shard, row, previous),
         }?;
@@ -125,6 +130,7 @@ impl Round<'_> {
         members.is_majority(members.as_slice().iter().copied().filter(|other| self.view.hears(store, *other)))
     }
 
+    /// Returns whether the group's last nomination is too recent for another. The gap doubles with each failed epoch.
     fn is_backing_off(&self, progress: &ShardProgress) -> bool {
         let Some(doublings) = progress.attempts.checked_sub(1) else { return false };
         let gap = GAP_MICROS << doublings.min(GAP_DOUBLINGS_MAX);
@@ -148,11 +154,14 @@ impl Round<'_> {
 
         let request = self.view.wants.get(&shard).and_then(|wants| wants.get(&manager));
         let awaits_transfer = self.waits_for_transfer(shard, last, progress);
+        // Ignore a request from an earlier epoch, and the complaint of a nominee that cannot lead only because another
+        // member is still receiving the data.
         let is_current = |(above, why): &&(Epoch, Ask)| {
             *above >= last.epoch && !(awaits_transfer && *why == Ask::NotLeading)
         };
         if let Some((above, why)) = request.filter(is_current) {
             return Some(match why {
+                // The leader cannot use its epoch any more, but may continue in a new one.
                 Ask::StaleEpoch | Ask::Serials => NominationReason::Higher(*above),
                 Ask::StepDown(StepDown::Drain) if self.should_not_lead(manager) => {
                     NominationReason::Drain(*above)
@@ -161,7 +170,7 @@ impl Round<'_> {
             });
         }
 
-        if self.is_heard(shard, last) {
+        if self.is_heard_by_majority(shard, last) {
             let is_stuck =
                 !last.led && !awaits_transfer && self.view.now.saturating_sub(progress.since) >= STUCK_MICROS;
             let is_unfit = self.slow.contains(&manager)
@@ -175,6 +184,8 @@ impl Round<'_> {
             return (last.led && is_unfit).then_some(NominationReason::Unfit);
         }
 
+        // The lack of a majority that hears the leader is not enough, because the other members may be the ones that
+        // are down.
         let is_gone = self.view.is_dead(manager) || self.is_unreachable_for_majority(shard, last);
         is_gone.then_some(NominationReason::Another(Epoch::ZERO))
     }
@@ -191,7 +202,7 @@ impl Round<'_> {
 
     /// Returns whether a majority of the members named in the nomination `last` are in contact with the
     /// leader that it nominated. Members whose state is not known yet are assumed to be in contact.
-    fn is_heard(&self, shard: ShardId, last: &Nomination) -> bool {
+    fn is_heard_by_majority(&self, shard: ShardId, last: &Nomination) -> bool {
         let members = &last.membership.new;
         let hearing = members.as_slice().iter().copied().filter(|member| {
             if *member == last.manager {
@@ -200,7 +211,7 @@ impl Round<'_> {
                     || members.as_slice().iter().any(|other| self.hears(*other, *member));
             }
             self.view.is_awaited(self.map, *member)
-                || self.hears(*member, last.manager) && !self.misses(shard, last, *member)
+                || self.hears(*member, last.manager) && !self.reports_leader_missing(shard, last, *member)
         });
         members.is_majority(hearing)
     }
@@ -212,7 +223,7 @@ impl Round<'_> {
         let missing = members.as_slice().iter().copied().filter(|member| {
             *member != last.manager
                 && self.view.is_alive(*member)
-                && (!self.hears(*member, last.manager) || self.misses(shard, last, *member))
+                && (!self.hears(*member, last.manager) || self.reports_leader_missing(shard, last, *member))
         });
         members.is_majority(missing)
     }
@@ -221,13 +232,14 @@ impl Round<'_> {
         self.view.has_broken_link(store) || self.congested.contains(&store)
     }
 
+    /// Returns whether `listener` is a live node other than `speaker`, and receives its heartbeats.
     fn hears(&self, listener: StoreId, speaker: StoreId) -> bool {
         listener != speaker && self.view.is_alive(listener) && self.view.hears(listener, speaker)
     }
 
     /// Returns whether `member` reports having lost contact with the leader in exactly the epoch of the
     /// nomination `last`.
-    fn misses(&self, shard: ShardId, last: &Nomination, member: StoreId) -> bool {
+    fn reports_leader_missing(&self, shard: ShardId, last: &Nomination, member: StoreId) -> bool {
         let report = self.view.missing.get(&shard).and_then(|by| by.get(&member));
         report.is_some_and(|(epoch, _)| *epoch == last.epoch)
     }
@@ -241,7 +253,7 @@ impl Round<'_> {
     /// up, or at least in a state that is better suited to leading than that of `previous`.
     fn transfer_target(&self, shard: ShardId, row: &GroupRow, previous: Option<StoreId>) -> Option<StoreId> {
         let rank = |store: StoreId| self.map.state(store).leader_rank();
-        let best = self.best(shard, row, previous)?;
+        let best = self.best_leader(shard, row, previous)?;
         // Rank 0 is the state `Up`, which `max(1)` accepts even if `previous` is up too.
         let is_better = previous.is_none_or(|previous| rank(best) < rank(previous).max(1));
         (Some(best) != previous && is_better).then_some(best)
@@ -261,7 +273,7 @@ impl Round<'_> {
         let is_fit = |store: &StoreId| {
             self.unfit.get(store).is_none_or(|observed_at| is_urgent && *observed_at < self.view.now)
         };
-        self.best(shard, row, previous)
+        self.best_leader(shard, row, previous)
             .filter(|best| Some(*best) != previous && is_fit(best) && self.view.is_sound(shard, *best))
             .filter(|best| !(is_mutated!("drain-before-availability") && self.should_not_lead(*best)))
     }
@@ -270,7 +282,7 @@ impl Round<'_> {
     /// with a correct clock and a sound store, that reaches a majority itself; then the most up-to-date one,
     /// then the best placed, then the one that is nominated for the fewest groups. The previous nominee is chosen
     /// only if there is no other.
-    fn best(&self, shard: ShardId, row: &GroupRow, previous: Option<StoreId>) -> Option<StoreId> {
+    fn best_leader(&self, shard: ShardId, row: &GroupRow, previous: Option<StoreId>) -> Option<StoreId> {
         let members = row.members();
         let acting = row.acting();
         let has_drained_member = members.as_slice().iter().any(|store| self.should_not_lead(*store));
@@ -284,7 +296,8 @@ impl Round<'_> {
             let managed = self.managed.get(&store).copied().unwrap_or_default();
             (
                 Some(store) == previous,
-                // A drain is a preference, and yields to availability.
+                // A drain is a preference, and yields to availability: a node that is unfit now ranks behind a draining
+                // one.
                 (
                     !self.view.is_sound(shard, store),
                     self.unfit.get(&store) == Some(&self.view.now) && has_drained_member,
@@ -292,6 +305,7 @@ impl Round<'_> {
                 self.map.state(store).leader_rank(),
                 self.view.is_receiving(shard, store),
                 self.view.off.contains(&store),
+                // A node that is fit comes first, then one that was unfit lately, then one that is unfit now.
                 self.unfit.get(&store).map(|observed_at| *observed_at == self.view.now),
                 !self.hears_majority(store, members),
                 std::cmp::Reverse(log_position(store)),
@@ -301,7 +315,7 @@ impl Round<'_> {
             )
         };
 
-        let reachable = members.as_slice().iter().copied().filter(|store| self.is_here(*store));
+        let reachable = members.as_slice().iter().copied().filter(|store| self.is_reachable(*store));
         // Prefer the members of the latest nomination: a member that is being removed should not lead.
         let staying: Vec<StoreId> = reachable.clone().filter(|store| acting.contains(*store)).collect();
         let candidates = if staying.is_empty() { reachable.collect() } else { staying };

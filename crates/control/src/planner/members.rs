@@ -38,13 +38,18 @@ impl Round<'_> {
         let is_established =
             progress.led.is_some_and(|led| self.view.now.saturating_sub(led) >= SUCCESS_MICROS);
         let (epoch, manager) = row.manager()?;
-        if !row.is_led() || !is_established || !self.is_here(manager) || !self.has_majority(row.members()) {
+        if !row.is_led()
+            || !is_established
+            || !self.is_reachable(manager)
+            || !self.has_majority(row.members())
+        {
             return None;
         }
         if row.sealed_in.is_some() {
             return None;
         }
 
+        // The members change one at a time, so only the first of these steps that applies is taken.
         let new_members = self
             .without_left(row, manager)
             .or_else(|| self.without_damaged(shard, row, manager))
@@ -59,7 +64,7 @@ impl Round<'_> {
             return Some(nomination);
         }
 
-        let learners = self.learners(shard, row)?;
+        let learners = self.next_learners(shard, row)?;
         Some(Change::Learners { shard, last: epoch, learners })
     }
 
@@ -86,7 +91,8 @@ impl Round<'_> {
         (can_spare && !self.view.is_damaged(shard, manager)).then_some(rest)
     }
 
-    /// Returns the member list extended by a learner that has caught up.
+    /// Returns the member list extended by a learner that the leader of `epoch` reports as caught up. The list may
+    /// exceed the highest replication factor by one, because a move adds its new member before it removes the old one.
     fn with_ready(&self, shard: ShardId, row: &GroupRow, epoch: Epoch) -> Option<Members> {
         let ready = self.view.ready.get(&shard)?;
         let members = row.members();
@@ -95,7 +101,9 @@ impl Round<'_> {
         }
 
         let learner = row.learners.as_slice().iter().copied().find(|store| {
-            ready.get(store) == Some(&epoch) && self.view.is_alive(*store) && self.can_take(*store)
+            ready.get(store) == Some(&epoch)
+                && self.view.is_alive(*store)
+                && self.may_receive_replicas(*store)
         })?;
         Some(Members::of(&[members.as_slice(), &[learner]].concat()))
     }
@@ -141,6 +149,8 @@ impl Round<'_> {
     /// Returns the member list with one surplus member removed.
     fn without_surplus(&self, shard: ShardId, row: &GroupRow, manager: StoreId) -> Option<Members> {
         let members = row.members();
+        // This returns early if no member is surplus. Otherwise the choice that this round was planned with is
+        // preferred.
         let fallback = self.member_to_remove(shard, members.as_slice(), manager)?;
         let planned = self.surplus.get(&shard).copied().filter(|store| members.contains(*store));
         self.without(members, planned.unwrap_or(fallback))
@@ -156,7 +166,7 @@ impl Round<'_> {
     /// Returns a changed list of learners, or `None` to keep the list. Learners that can no longer become members
     /// are dropped. A group without learners gets one if a merge or a move of its leader needs another member, if
     /// it lacks a replica, or if a member's disk is full.
-    fn learners(&mut self, shard: ShardId, row: &GroupRow) -> Option<Members> {
+    fn next_learners(&mut self, shard: ShardId, row: &GroupRow) -> Option<Members> {
         let members = row.members();
         let learners = &row.learners;
         if self.needs_split_for_repair(shard, row) {
@@ -167,7 +177,7 @@ impl Round<'_> {
         let is_lost = |store: &StoreId| {
             let silent = self.view.dead.get(store).map_or(0, |since| self.view.now.saturating_sub(*since));
             silent >= LEARNER_TIMEOUT_MICROS
-                || !self.can_take(*store)
+                || !self.may_receive_replicas(*store)
                 || self.view.is_damaged(shard, *store)
                 || self.full.contains(store)
         };
@@ -179,6 +189,7 @@ impl Round<'_> {
 
         let staying = members.as_slice().iter().filter(|store| !self.needs_replacement(**store)).count();
         let lacks_replica = staying < self.map.wanted(shard.namespace);
+        // Finish the current move first: its learner must become a member, and its surplus member must be removed.
         if !learners.as_slice().is_empty()
             || !lacks_replica && members.as_slice().len() > self.map.wanted(shard.namespace)
         {
@@ -190,11 +201,11 @@ impl Round<'_> {
             wanted.and_then(|wanted| self.free_nodes(shard, row).find(|store| wanted.contains(*store)));
         let next = match for_merge {
             Some(store) => {
-                self.add_learner(shard, store);
+                self.count_learner(shard, store);
                 store
             }
-            None if lacks_replica => self.spare(shard, row)?,
-            None => self.relief(shard, row)?,
+            None if lacks_replica => self.choose_spare_learner(shard, row)?,
+            None => self.choose_relief_learner(shard, row)?,
         };
         Some(Members::of(&[next]))
     }
@@ -202,8 +213,9 @@ impl Round<'_> {
     /// Chooses the best node for a new replica, and counts it as a learner for the rest of this round. A node that
     /// is draining or short of space is chosen only if there is no other, and one that cannot hold the replica
     /// never.
-    fn spare(&mut self, shard: ShardId, row: &GroupRow) -> Option<StoreId> {
-        // While a node is being replaced, most groups end here in each round.
+    fn choose_spare_learner(&mut self, shard: ShardId, row: &GroupRow) -> Option<StoreId> {
+        // Return early if no node can take a learner now. While a node is being replaced, most groups end here in each
+        // round.
         self.free_nodes(shard, row).next()?;
 
         let staying: Vec<StoreId> = row
@@ -214,6 +226,7 @@ impl Round<'_> {
             .filter(|store| !self.needs_replacement(*store))
             .collect();
 
+        // Returns the best of the nodes that are draining or not, and have a margin of free space or not.
         let cheapest = |drains: bool, has_space: bool| {
             let fits = |store: &StoreId| {
                 (self.map.state(*store) == NodeState::Draining) == drains
@@ -227,7 +240,7 @@ impl Round<'_> {
             .or_else(|| cheapest(false, false))
             .or_else(|| cheapest(true, false))?;
 
-        self.add_learner(shard, chosen);
+        self.count_learner(shard, chosen);
         Some(chosen)
     }
 
@@ -237,7 +250,7 @@ impl Round<'_> {
             !row.has_replica_on(*store)
                 && self.can_learn(shard, *store)
                 && self.view.is_alive(*store)
-                && self.can_take(*store)
+                && self.may_receive_replicas(*store)
                 && !self.view.is_full(*store)
                 // Skip a node that reports a damaged replica of this group, because it has not deleted that
                 // replica yet.
@@ -258,14 +271,16 @@ impl Round<'_> {
             || count < small_count_max && self.spread.bytes_of(shard) <= SMALL_GROUP_BYTES
     }
 
-    pub(super) fn add_learner(&mut self, shard: ShardId, store: StoreId) {
+    /// Counts a new learner on `store` in this round's totals, so that further choices allow for it. Proposes no
+    /// change.
+    pub(super) fn count_learner(&mut self, shard: ShardId, store: StoreId) {
         *self.learning.entry(store).or_default() += 1;
         self.learner_count += 1;
         *self.incoming_bytes.entry(store).or_default() += self.spread.bytes_of(shard);
         self.spread.add(shard, store);
     }
 
-    fn can_take(&self, store: StoreId) -> bool {
+    fn may_receive_replicas(&self, store: StoreId) -> bool {
         matches!(self.map.state(store), NodeState::Up | NodeState::Draining)
     }
 

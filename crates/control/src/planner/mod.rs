@@ -161,7 +161,8 @@ impl Planner {
             changes: Vec::new(),
         };
 
-        round.node_states();
+        round.plan_node_states();
+        // These raise the cluster version once all nodes have recorded it, and end a permission to stop that is over.
         round.changes.extend(crate::upgrade::completion(map, view));
         round.changes.extend(self.stop_permit.check(map, view));
 
@@ -169,6 +170,7 @@ impl Planner {
         round.plan_regroupings(&decisions, &self.shards);
         round.find_surplus();
 
+        // Balancing runs only if every group has a leader, is not sealed, and needs no other change.
         let mut is_quiet = map.groups.values().all(|row| row.sealed_in.is_none());
         for (shard, row) in &map.groups {
             if round.changes.len() >= PROPOSAL_CHANGES_MAX {
@@ -272,6 +274,7 @@ impl Planner {
         let slow = self.slow_disks.slow(now).collect();
         self.congestion.observe(view, &slow);
 
+        // Both ends of a broken link are unfit. `off` has the nodes with wrong clocks.
         let cut_off = view.broken_links.iter().flat_map(|(one, other)| [*one, *other]);
         let impaired = view.halted.iter().chain(&view.off).chain(&self.congestion.suspects).copied();
         for store in impaired.chain(slow).chain(cut_off) {
@@ -292,16 +295,16 @@ impl Round<'_> {
 
     /// Returns whether a majority of `members` is alive and has not left.
     fn has_majority(&self, members: &Members) -> bool {
-        members.is_majority(members.as_slice().iter().copied().filter(|store| self.is_here(*store)))
+        members.is_majority(members.as_slice().iter().copied().filter(|store| self.is_reachable(*store)))
     }
 
     /// Returns whether a node is alive and has not left.
-    fn is_here(&self, store: StoreId) -> bool {
+    fn is_reachable(&self, store: StoreId) -> bool {
         self.view.is_alive(store) && self.map.state(store) != NodeState::Left
     }
 
     /// Returns the change that nominates `manager` to lead the group, and updates this round's count of the groups
-    /// that each node leads.
+    /// that each node leads. The new epoch will be higher than both `above` and the group's latest one.
     fn nominate(
         &mut self,
         shard: ShardId,

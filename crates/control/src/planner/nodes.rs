@@ -8,7 +8,7 @@ use super::{Change, Round};
 impl Round<'_> {
     /// Plans the state changes of nodes: down after a long silence, up once they run again, and left once a leaving
     /// node has handed off everything.
-    pub(super) fn node_states(&mut self) {
+    pub(super) fn plan_node_states(&mut self) {
         for (&store, row) in &self.map.nodes {
             let silent = self.view.silent_micros(store);
             let to = match row.state {

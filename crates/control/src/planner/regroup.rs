@@ -47,6 +47,7 @@ impl<'a> Round<'a> {
         let mut stay_sealed: Vec<ShardId> = Vec::new();
         let mut regroupings = self.regroupings();
         regroupings.extend(decisions.iter().filter_map(|decision| self.decided_regrouping(decision)));
+        // A group that must be split to be repaired takes part in no other split or merge.
         regroupings.retain(|regrouping| {
             regrouping.old.iter().all(|(shard, row)| !self.needs_split_for_repair(*shard, row))
         });
@@ -58,6 +59,7 @@ impl<'a> Round<'a> {
         for regrouping in regroupings {
             let Some(&(first, row)) = regrouping.old.first() else { continue };
             let Some(first_progress) = progress.get(&first) else { continue };
+            // All of the groups must get the members of the first one.
             if self.can_regroup(first, row) {
                 let shards = regrouping.old.iter().map(|(shard, _)| (*shard, row.members().clone()));
                 self.wanted_members.extend(shards);
@@ -69,17 +71,22 @@ impl<'a> Round<'a> {
                 .sealed
                 .is_some_and(|sealed_at| self.view.now.saturating_sub(sealed_at) >= SEALED_MICROS_MAX);
             let has_applied_logs = is_sealed && self.have_members_applied_logs(&regrouping);
+            // A standalone node has no other members to wait for, so its groups are replaced without a seal.
             let is_standalone_and_led =
                 || self.map.is_standalone() && regrouping.old.iter().all(|(_, row)| row.is_led());
             if has_applied_logs || is_standalone_and_led() {
-                self.changes
-                    .push(Change::Regroup { groups: regrouping.epochs(), into: self.leaders(&regrouping) });
+                self.changes.push(Change::Regroup {
+                    groups: regrouping.epochs(),
+                    into: self.first_leaders(&regrouping),
+                });
             } else if !is_sealed && self.may_seal(&regrouping, progress) {
                 self.changes.push(Change::Seal { groups: regrouping.epochs() });
             }
 
             if has_applied_logs
-                || is_sealed && !is_late && row.members().as_slice().iter().all(|store| self.is_here(*store))
+                || is_sealed
+                    && !is_late
+                    && row.members().as_slice().iter().all(|store| self.is_reachable(*store))
             {
                 stay_sealed.extend(regrouping.old.iter().map(|(shard, _)| *shard));
             }
@@ -166,6 +173,8 @@ impl<'a> Round<'a> {
         parts_for_repair(self.map, self.view, shard, row).is_some()
     }
 
+    /// Returns whether a group may take part in a split or merge. It must have a leader and all its members in good
+    /// health, except that a group which needs a split for its repair may have damaged ones.
     fn can_regroup(&self, shard: ShardId, row: &GroupRow) -> bool {
         let is_current = |store: &StoreId| !self.view.is_receiving(shard, *store);
         let is_steady = row.is_led()
@@ -213,18 +222,18 @@ impl<'a> Round<'a> {
     /// Returns the size and the first leader of each new group. The members take turns, beginning with the
     /// present leader of the first shard, which Sentinel clients are connected to. After an automatic
     /// split that leader keeps both parts, until a node with enough capacity has been chosen for one.
-    fn leaders(&self, regrouping: &Regrouping<'_>) -> Vec<(u16, StoreId)> {
+    fn first_leaders(&self, regrouping: &Regrouping<'_>) -> Vec<(u16, StoreId)> {
         let Some((first, row)) = regrouping.old.first() else { return Vec::new() };
         let Some((_, leader)) = row.manager() else { return Vec::new() };
         let rotates = !self.map.has_automatic_groups(first.namespace);
         let members = row.members().as_slice().iter().copied();
-        let others = members.filter(|store| rotates && *store != leader && self.is_up(*store));
+        let others = members.filter(|store| rotates && *store != leader && self.is_up_and_fit(*store));
         let turns = std::iter::once(leader).chain(others).cycle();
         regrouping.new.iter().map(|shards| shards.count).zip(turns).collect()
     }
 
     /// If a merge removes the current leader from the group, returns a nomination that transfers leadership
-    /// to a member that stays.
+    /// to a member that stays. Returns `None` while the group has a learner, whose transfer a new leader would restart.
     pub(super) fn leader_for_merge(
         &mut self,
         shard: ShardId,

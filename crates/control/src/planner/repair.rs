@@ -28,6 +28,7 @@ pub(super) fn parts_for_repair(
         |shard: &ShardId| members.iter().filter(|store| view.has_sound_copy(group, *shard, **store)).count();
     let damaged: Vec<ShardId> = group.iter().filter(|shard| sound_copies(shard) < members.len()).collect();
     let (_, all_but_last) = damaged.split_last()?;
+    // A split is useless if none of the damaged shards has a sound copy.
     if damaged.iter().all(|shard| sound_copies(shard) == 0) {
         return None;
     }

@@ -11,7 +11,8 @@ use kvorum_sync::{Epoch, Members, StoreId};
 use std::collections::BTreeMap;
 
 impl<'a> Round<'a> {
-    /// Ends the decisions that need no further step, and returns the others.
+    /// Ends the running decisions that are complete or have become impossible, and returns the others. For each move of
+    /// a leader, notes the leader and the members that the rest of this round must aim for.
     pub(super) fn follow_decisions(&mut self) -> Vec<&'a Decision> {
         let mut running = Vec::new();
         for decision in &self.map.decisions.running {
@@ -42,6 +43,7 @@ impl<'a> Round<'a> {
         let groups = self.map.groups_in(decision.shards());
         let covered = groups.clone().map(|(shards, _)| shards).reduce(ShardRange::join);
         let Some((first_group, row)) = groups.clone().next() else { return Some(false) };
+        // Another split or merge has moved the outer boundaries of the decision's groups.
         if covered != Some(decision.shards()) {
             return Some(false);
         }
@@ -50,10 +52,11 @@ impl<'a> Round<'a> {
         match decision.action {
             Action::Split(index) if !is_one_group => Some(first_group.end() == index),
             Action::Merge if is_one_group => Some(true),
+            // A split or merge that has not happened yet is given up if an operator has fixed the number of groups.
             Action::Split(_) | Action::Merge => {
                 (!self.map.has_automatic_groups(first_group.first.namespace)).then_some(false)
             }
-            Action::MoveLeader(to) if !is_one_group || !self.is_up(to) => Some(false),
+            Action::MoveLeader(to) if !is_one_group || !self.is_up_and_fit(to) => Some(false),
             Action::MoveLeader(to) => {
                 let (_, leader) = row.manager()?;
                 (row.is_led() && leader == to).then_some(true)
@@ -85,7 +88,8 @@ impl<'a> Round<'a> {
         Some(self.nominate(shard, row, Epoch::ZERO, to, row.members().clone(), LeaderChange::Transfer))
     }
 
-    /// Returns the groups and nodes about which new decisions may be made.
+    /// Returns the groups and nodes about which new decisions may be made: healthy groups that have had their leader
+    /// for a while and are not being changed, and fit nodes that have been alive for as long and are not catching up.
     pub(super) fn ready(&self, progress: &BTreeMap<ShardId, ShardProgress>) -> Ready {
         let is_settled = |since: u64| self.view.now.saturating_sub(since) >= self.config.limits.settled;
         let is_ready = |(shard, row): &(&ShardId, &GroupRow)| {
@@ -95,7 +99,7 @@ impl<'a> Round<'a> {
                 && self.is_complete(**shard, row)
         };
         let can_lead = |(store, since): &(&StoreId, &u64)| {
-            is_settled(**since) && self.is_up(**store) && !self.view.behind.contains(store)
+            is_settled(**since) && self.is_up_and_fit(**store) && !self.view.behind.contains(store)
         };
 
         Ready {

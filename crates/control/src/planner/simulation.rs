@@ -253,7 +253,7 @@ impl World {
     }
 
     fn plan(&mut self) {
-        self.detector.check_clock(&self.state.map, self.now);
+        self.detector.refresh(&self.state.map, self.now);
         let mut view = self.detector.view(self.now);
         view.off = self.off();
         let changes = self.planner.plan(&self.state.map, &view);

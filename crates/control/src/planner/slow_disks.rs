@@ -41,6 +41,7 @@ impl SlowDisks {
     }
 }
 
+/// Returns whether a node's syncs take so long that its disk counts as slow whatever the other nodes report.
 pub(super) fn is_stalled(view: &View, store: StoreId) -> bool {
     view.sync_micros.get(&store).is_some_and(|micros| *micros >= STALLED_MICROS)
 }

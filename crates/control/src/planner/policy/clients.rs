@@ -30,9 +30,11 @@ struct Traffic {
 }
 
 impl Pass<'_> {
-    /// Moves leaders towards their clients. Returns the node that receives most commands of each group, from which
-    /// balancing must not take the leader. That needs less traffic than attracting the leader, so that it does
-    /// not move back and forth.
+    /// Decides to move the leader of a busy group to the node that has received over two thirds of its commands for a
+    /// while, which saves forwarding them.
+    ///
+    /// Returns the gateway of each group that has one: the node that receives over half of its commands. Balancing must
+    /// not take the leader from there. This threshold is the lower one, so that a leader does not move back and forth.
     pub(super) fn follow_clients(&mut self, groups: &[Group<'_>]) -> BTreeMap<ShardId, StoreId> {
         let traffic = self.traffic(groups);
         // The commands per second of all groups that each node leads.
@@ -45,6 +47,7 @@ impl Pass<'_> {
         let mut gateways = BTreeMap::new();
         for (group, Traffic { total, busiest: (rate, to) }) in groups.iter().zip(traffic) {
             let first = group.shards.first;
+            // An operator splits a namespace to spread its load, which following the clients would undo.
             let is_split_by_operator =
                 || !group.is_automatic && self.map.groups_of(first.namespace).nth(1).is_some();
             if rate < KEPT_RATE_MIN || rate <= total / 2 || is_split_by_operator() {
@@ -55,7 +58,7 @@ impl Pass<'_> {
             let led = led.entry(to).or_default();
             if rate >= RATE_MIN
                 && rate > total / 3 * 2
-                && self.streaks.has_lasted(Condition::Gateway(first, to), STEADY_MICROS)
+                && self.streaks.confirm_lasted(Condition::Gateway(first, to), STEADY_MICROS)
                 // The node must not end up leading more than about twice the mean traffic, unless it leads almost
                 // none.
                 && (*led < RATE_MIN || (*led + total) / 2 <= mean)
@@ -64,7 +67,7 @@ impl Pass<'_> {
                 let share = percent(rate as f64 / total as f64);
                 let detail =
                     format!("{} receives {share} of the group's {total} commands a second", self.name(to));
-                self.begin(group.shards, Action::MoveLeader(to), Reason::Clients, detail);
+                self.begin_decision(group.shards, Action::MoveLeader(to), Reason::Clients, detail);
                 *led += total;
             }
         }
@@ -77,14 +80,15 @@ impl Pass<'_> {
         // A node that leads almost nothing is no worse for a very busy group than its present leader.
         let is_free = self.headroom.load(to) < SPLIT_OFF_MIN && !self.headroom.is_held(Hold::Node(to));
         group.leader != to
-            && self.may_lead(group, to)
+            && self.is_placed_no_worse(group, to)
             && self.is_ready(group)
             && group.row.members().contains(to)
             && self.ready.nodes.contains(&to)
             && (is_free || self.headroom.accepts(group.shards.first, to))
     }
 
-    /// Returns the traffic of each group. Both the groups and the reports are sorted by shard.
+    /// Returns, for each of `groups`, its commands per second through all nodes, and through the node that receives
+    /// most of them. Both the groups and the reports are sorted by shard.
     fn traffic(&self, groups: &[Group<'_>]) -> Vec<Traffic> {
         let mut all = vec![Traffic::default(); groups.len()];
         for (store, report) in &self.view.loads {
@@ -96,6 +100,7 @@ impl Pass<'_> {
                     continue;
                 };
 
+                // Add up this node's rates for all shards of the group, before it is compared with the other nodes.
                 while let Some((_, more)) = rates.next_if(|(shard, _)| group.shards.contains(*shard)) {
                     rate += more;
                 }

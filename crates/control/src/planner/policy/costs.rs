@@ -18,7 +18,7 @@ impl Pass<'_> {
     /// Returns whether moving the smaller part of a group to another node is expected to be worth its costs.
     ///
     /// `cut` is the proposed boundary between the two parts. Costs are relative to that of a simple command.
-    pub(super) fn pays(&self, group: &Group<'_>, cut: &Cut) -> bool {
+    pub(super) fn split_pays_off(&self, group: &Group<'_>, cut: &Cut) -> bool {
         let usage = group.usage;
         let rate = usage.rate.max(1.0);
 

@@ -13,19 +13,21 @@ impl Pass<'_> {
         let doublings_max = self.limits.doublings_max;
         for &HoldState { hold, is_active, repeats } in &self.map.decisions.holds {
             let doublings = if is_active { repeats.min(doublings_max) } else { doublings_max };
-            if self.streaks.has_lasted(Condition::Held(hold, is_active), self.limits.rest << doublings) {
+            if self.streaks.confirm_lasted(Condition::Held(hold, is_active), self.limits.rest << doublings) {
+                // This step deactivates an active hold, and removes an inactive one.
                 self.steps.push(Step::Release(hold));
             }
         }
     }
 
-    /// Gives up a running decision if it should not be completed any more.
-    pub(super) fn review(&mut self, decision: &Decision) {
+    /// Gives up a running decision that has lost its reason, or that has waited for a long time without copying data to
+    /// a learner. One whose groups are already sealed for their split or merge is left to finish.
+    pub(super) fn abandon_if_obsolete(&mut self, decision: &Decision) {
         let rows = || self.map.groups_in(decision.shards()).map(|(_, row)| row);
         let is_copying = rows().any(|row| !row.learners.as_slice().is_empty());
         let is_sealed = rows().any(|row| row.sealed_in.is_some());
         let is_stuck =
-            !is_copying && self.streaks.has_lasted(Condition::Waiting(decision.first), self.limits.rest);
+            !is_copying && self.streaks.confirm_lasted(Condition::Waiting(decision.first), self.limits.rest);
 
         if !is_sealed && (is_stuck || self.is_needless(decision)) {
             self.steps.push(Step::End { first: decision.first, is_done: false });

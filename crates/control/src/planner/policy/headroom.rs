@@ -22,6 +22,7 @@ impl Headroom {
     /// Computes the load of each group and node, as it will be once the running moves of leaders and merges are
     /// complete.
     pub(super) fn of(map: &Map, usages: &Usages) -> Headroom {
+        // A hold is a temporary ban on undoing a decision. Released holds still show how often each was needed.
         let holds = map.decisions.holds.iter().filter(|state| state.is_active).map(|state| state.hold);
         let mut headroom = Headroom { holds: holds.collect(), ..Headroom::default() };
         headroom.recent.extend(map.decisions.holds.iter().map(|state| (state.hold, state.repeats + 1)));
@@ -37,6 +38,7 @@ impl Headroom {
             let Some((_, leader)) = map.groups.get(&decision.first).and_then(GroupRow::manager) else {
                 continue;
             };
+            // Merged groups get the leader of the first one. `assign` ignores the shards at which no group begins.
             let leader = if let Action::MoveLeader(to) = decision.action { to } else { leader };
             for shard in decision.shards().iter() {
                 headroom.assign(shard, leader);

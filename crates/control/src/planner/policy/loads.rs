@@ -43,7 +43,8 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    /// Returns the usage of these shards together with the `next` ones.
+    /// Returns the usage of these shards together with the `next` ones. `crossing` is not a sum, because it describes
+    /// only the boundary before the first shard.
     pub(super) fn join(self, next: Usage) -> Usage {
         Usage {
             rate: self.rate + next.rate,
@@ -57,6 +58,7 @@ impl Usage {
         }
     }
 
+    /// Returns the rate of simple commands that would be as much work, counting the time under the latch.
     pub(super) fn work(self) -> f64 {
         self.rate + self.latch * LATCH_AS_RATE
     }
@@ -67,7 +69,8 @@ impl Usage {
 pub(super) struct Usages(BTreeMap<u16, Vec<Usage>>);
 
 impl Usages {
-    /// Adds up the latest reports. The latch time of a group is stored in its first shard.
+    /// Returns the usage of each shard according to the latest load reports of all nodes. Rates are added up, and the
+    /// largest size counts. The latch time of a group is stored in its first shard.
     fn reported(map: &Map, view: &View) -> Usages {
         let in_use = map.namespaces.iter().filter(|(_, row)| row.active && !row.dropped);
         let mut all = Usages(
@@ -89,6 +92,7 @@ impl Usages {
             add(&report.shard_mib, |usage, mib| usage.bytes = usage.bytes.max(mib.saturating_mul(1 << 20)));
         }
 
+        // `received` counts only the commands that arrive at the group's own leader. Reports are sorted by shard.
         for (first, row) in &map.groups {
             let Some(report) = row.manager().and_then(|(_, leader)| view.loads.get(&leader)) else {
                 continue;
@@ -152,6 +156,7 @@ impl Loads {
             let shards = row.range(*first);
             let group = latest.sum(shards);
             let before = self.usages.each(shards);
+            // Only tests set `full_rate`, which derives the load from the rate alone.
             let load = limits.full_rate.map(|full| group.rate / full).or_else(|| {
                 let (_, leader) = row.manager()?;
                 let cost = costs.get(&leader)?;
@@ -198,6 +203,7 @@ impl Loads {
                 let node = nodes.entry(*member).or_default();
                 if *member == leader {
                     node.led += usage.work();
+                    // `weight` serves only as a hash of the group's first shard and size, to notice a change of groups.
                     node.groups_hash ^= placement::weight(*first, StoreId(row.shards.into()));
                 } else {
                     node.followed += usage.rate * FOLLOWER_COST;

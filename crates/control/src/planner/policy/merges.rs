@@ -17,8 +17,9 @@ impl Pass<'_> {
         }
     }
 
-    /// The merged group will be stored by the members of the first one.
-    pub(super) fn fits(&self, first: &Group<'_>, shards: ShardRange) -> bool {
+    /// Returns whether all members of the group `first` have space for `shards`, because they will store the merged
+    /// group.
+    pub(super) fn members_have_space(&self, first: &Group<'_>, shards: ShardRange) -> bool {
         first.row.members().as_slice().iter().all(|store| self.has_space(shards, *store))
     }
 
@@ -35,6 +36,7 @@ impl Pass<'_> {
             self.view.loads.contains_key(&store)
                 && since.is_some_and(|since| self.view.now.saturating_sub(*since) >= self.limits.settled)
         };
+        // Skip groups that the planner has chosen or is changing, and wait until the load of every node is known.
         if decisions.adopted.contains(&shards.first.namespace)
             || decisions.running.iter().any(|decision| decision.shards().overlaps(shards))
             || !self.map.eligible().all(has_reported)
@@ -45,8 +47,8 @@ impl Pass<'_> {
         let usage = self.usages.sum(shards);
         if usage.load.max(usage.latch) > OVERLOADED || usage.bytes > GROUP_BYTES_MAX {
             self.steps.push(Step::Adopt(shards.first.namespace));
-        } else if self.fits(first, shards) {
-            self.begin(shards, Action::Merge, Reason::Idle, describe_idle(usage));
+        } else if self.members_have_space(first, shards) {
+            self.begin_decision(shards, Action::Merge, Reason::Idle, describe_idle(usage));
         }
     }
 
@@ -56,17 +58,17 @@ impl Pass<'_> {
             let condition = Condition::Merge(right.shards.first, Reason::Crossing);
             right.usage.crossing >= RATE_MIN
                 && crossing_share(left.usage, right.usage) > CROSSING_HIGH
-                && self.streaks.has_lasted(condition, self.limits.crossed_for)
+                && self.streaks.confirm_lasted(condition, self.limits.crossed_for)
         };
 
         for run in groups.chunk_by(is_due).collect::<Vec<_>>() {
             let ([first, second, ..], Some(last)) = (run, run.last()) else { continue };
             let shards = first.shards.join(last.shards);
-            if run.iter().all(|group| self.is_ready(group)) && self.fits(first, shards) {
+            if run.iter().all(|group| self.is_ready(group)) && self.members_have_space(first, shards) {
                 let share = percent(crossing_share(first.usage, second.usage));
                 let detail =
                     format!("{share} of the commands cross the boundary before shard {}", first.shards.end());
-                self.begin(shards, Action::Merge, Reason::Crossing, detail);
+                self.begin_decision(shards, Action::Merge, Reason::Crossing, detail);
             }
         }
     }
@@ -78,13 +80,15 @@ impl Pass<'_> {
         let shards = left.shards.join(right.shards);
         if usage.load.max(usage.latch) < IDLE
             && usage.bytes < GROUP_BYTES_MAX / 2
-            && self.streaks.has_lasted(Condition::Merge(right.shards.first, Reason::Idle), self.limits.rest)
+            && self
+                .streaks
+                .confirm_lasted(Condition::Merge(right.shards.first, Reason::Idle), self.limits.rest)
             && self.is_ready(left)
             && self.is_ready(right)
             && self.headroom.accepts(right.shards.first, left.leader)
-            && self.fits(left, shards)
+            && self.members_have_space(left, shards)
         {
-            self.begin(shards, Action::Merge, Reason::Idle, describe_idle(usage));
+            self.begin_decision(shards, Action::Merge, Reason::Idle, describe_idle(usage));
         }
     }
 }

@@ -82,11 +82,14 @@ impl Policy {
             incoming: BTreeMap::new(),
             steps: Vec::new(),
         };
+
+        // The running decisions come first, so that new ones do not use the same groups, capacity or disk space.
         for decision in &map.decisions.running {
             pass.reserve(decision);
-            pass.review(decision);
+            pass.abandon_if_obsolete(decision);
         }
 
+        // This cluster version also introduced the steps that `place_leaders` and `explain_overloads` store.
         let has_trials = Feature::PlannerTrials.is_in(map.cluster_version());
         if has_trials {
             pass.check_trials(&groups);
@@ -97,6 +100,8 @@ impl Policy {
         let are_neighbours = |one: &Group<'_>, next: &Group<'_>| {
             next.shards.first == ShardId { index: one.shards.end(), ..one.shards.first }
         };
+        // A run is a namespace, or a part of one if some group has no leader yet. Only `groups auto` allows these
+        // changes.
         for run in groups.chunk_by(are_neighbours).filter(|run| run.iter().all(|group| group.is_automatic)) {
             pass.merge_groups(run);
             for group in run.iter().filter(|group| group.shards.count > 1) {

@@ -12,7 +12,9 @@ use kvorum_catalog::version::Feature;
 const HOT_FACTOR: f64 = 2.0;
 
 impl Pass<'_> {
-    /// Lists the groups that cause most of an overload and cannot be split.
+    /// Finds the groups that cause much of an overload and cannot be split, each with the obstacle, and records the
+    /// list for operators if it has changed. An obstacle is listed once it has lasted for a while, or if the map has it
+    /// already.
     pub(super) fn explain_overloads(&mut self, groups: &[Group<'_>]) {
         let known = &self.map.decisions.obstacles;
         let mut obstacles = Vec::new();
@@ -24,7 +26,7 @@ impl Pass<'_> {
             if is_cause
                 && !self.map.decisions.is_on_trial(group.shards)
                 && let Some(obstacle) = self.obstacle(group)
-                && (self.streaks.has_lasted(Condition::Kept(first, obstacle), self.limits.overloaded_for)
+                && (self.streaks.confirm_lasted(Condition::Kept(first, obstacle), self.limits.overloaded_for)
                     || known.contains(&(first, obstacle)))
             {
                 obstacles.push((first, obstacle));
@@ -49,6 +51,8 @@ impl Pass<'_> {
             }
         }
 
+        // This compares the group's rate with the mean rate of the other shards, without a division. Before the cluster
+        // version that has the advice about shards, every case is reported as a hot shard.
         let is_hot = group.usage.rate * f64::from(other_shards) > HOT_FACTOR * other_rate;
         if is_hot || group.shards.count > 1 || !Feature::ShardAdvice.is_in(self.map.cluster_version()) {
             return Obstacle::HotShard;
@@ -92,9 +96,11 @@ impl Pass<'_> {
         cuts.retain(|cut| self.has_room(&targets, group, cut));
         if cuts.is_empty() {
             Some(Obstacle::NoRoom)
-        } else if cuts.iter().any(|cut| self.pays(group, cut)) {
+        } else if cuts.iter().any(|cut| self.split_pays_off(group, cut)) {
             None
         } else if usage.received > usage.rate / 2.0 {
+            // A split would not pay off, because the leader would still have to forward the commands of its own
+            // clients.
             Some(Obstacle::Forwarding)
         } else {
             Some(if usage.pipelined + lowest_crossing_rate >= 1.0 { crossing } else { Obstacle::HotShard })

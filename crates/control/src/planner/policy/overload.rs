@@ -23,6 +23,7 @@ impl Pass<'_> {
         led.sort_by(|(one, _), (other, _)| self.headroom.load(*other).total_cmp(&self.headroom.load(*one)));
         for (store, groups) in led {
             if self.relieve(store, &groups) {
+                // Keep the node from getting load back for a while.
                 self.hold(Hold::Node(store));
             }
         }
@@ -35,7 +36,7 @@ impl Pass<'_> {
         // Call this before the overload has lasted, because it also times how long each boundary has rarely been
         // crossed.
         let split = self.best_split(groups);
-        if !self.streaks.has_lasted(Condition::Overloaded(store), self.limits.overloaded_for) {
+        if !self.streaks.confirm_lasted(Condition::Overloaded(store), self.limits.overloaded_for) {
             return false;
         }
 
@@ -47,12 +48,14 @@ impl Pass<'_> {
             return true;
         }
 
-        if let Some((group, to)) = self.best_move(groups, true).or_else(|| self.best_move(groups, false)) {
+        let move_to_member = self.best_move(groups, true);
+        let move_to_any_node = || self.best_move(groups, false);
+        if let Some((group, to)) = move_to_member.or_else(move_to_any_node) {
             let part = percent(group.usage.load);
             let other = percent(self.headroom.load(to));
             let detail =
                 format!("{cause}, the group causes {part}, and the load of {} is {other}", self.name(to));
-            return self.begin(group.shards, Action::MoveLeader(to), Reason::Load, detail);
+            return self.begin_decision(group.shards, Action::MoveLeader(to), Reason::Load, detail);
         }
 
         // A group that has just been created may be able to move soon, which would make another split needless.
@@ -60,12 +63,13 @@ impl Pass<'_> {
             && split.is_some_and(|(group, cut)| self.split(&group, cut, Reason::Load, &cause))
     }
 
-    /// Returns the split that yields the largest part that the least busy node could take over.
+    /// Returns the split of one of `groups` that yields the largest part that the least busy node could take over. Only
+    /// boundaries that few commands cross count, and only if the split is worth its costs.
     fn best_split<'g>(&mut self, groups: &[Group<'g>]) -> Option<(Group<'g>, Cut)> {
         let targets = self.targets();
         let best_cut = |group: &Group<'g>| {
             let mut cuts = self.cheap_cuts(group);
-            cuts.retain(|cut| self.has_room(&targets, group, cut) && self.pays(group, cut));
+            cuts.retain(|cut| self.has_room(&targets, group, cut) && self.split_pays_off(group, cut));
             let (cut, load) = most_even(&cuts, |usage| usage.load)?;
             (load >= SPLIT_OFF_MIN).then_some((load, (*group, cut)))
         };
@@ -80,7 +84,7 @@ impl Pass<'_> {
     /// Returns whether the first of `targets` that may lead the group could take over the part with less load
     /// after a split at `cut`. `targets` are sorted with the least busy node first.
     pub(super) fn has_room(&self, targets: &[StoreId], group: &Group<'_>, cut: &Cut) -> bool {
-        let to = targets.iter().find(|to| self.may_lead(group, **to));
+        let to = targets.iter().find(|to| self.is_placed_no_worse(group, **to));
         to.is_some_and(|to| self.improves(group.leader, *to, cut.smaller(|usage| usage.load)))
     }
 
@@ -110,7 +114,8 @@ impl Pass<'_> {
             let can_store = |to: &StoreId| {
                 group.row.members().contains(*to) || !only_members && self.has_space(group.shards, *to)
             };
-            let to = nodes.iter().copied().filter(|to| self.may_lead(group, *to)).find(can_store)?;
+            let to =
+                nodes.iter().copied().filter(|to| self.is_placed_no_worse(group, *to)).find(can_store)?;
             self.improves(group.leader, to, group.usage.load).then_some((*group, to))
         };
         let peak = |(group, to): &(Group<'g>, StoreId)| {

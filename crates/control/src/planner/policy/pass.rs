@@ -56,12 +56,12 @@ impl Pass<'_> {
     }
 
     /// Returns whether the node `to` is placed as well as the leader of `group`.
-    pub(super) fn may_lead(&self, group: &Group<'_>, to: StoreId) -> bool {
+    pub(super) fn is_placed_no_worse(&self, group: &Group<'_>, to: StoreId) -> bool {
         self.places.allows(group.shards.first.namespace, group.leader, to)
     }
 
     /// Makes a decision, unless too many are running. Returns whether it was made.
-    pub(super) fn begin(
+    pub(super) fn begin_decision(
         &mut self,
         shards: ShardRange,
         action: Action,
@@ -82,6 +82,7 @@ impl Pass<'_> {
     /// Keeps further decisions from using the groups, the capacity and the disk space that `decision` needs.
     pub(super) fn reserve(&mut self, decision: &Decision) {
         let Some(first) = self.map.groups.get(&decision.first) else { return };
+        // The future leader, and the nodes that need all of the data. A split or merge uses those of its first group.
         let (leader, members) = match &decision.action {
             Action::MoveLeader(to) => (Some(*to), std::slice::from_ref(to)),
             _ => (first.manager().map(|(_, leader)| leader), first.members().as_slice()),
@@ -99,12 +100,15 @@ impl Pass<'_> {
         }
     }
 
+    /// Activates a hold (a temporary ban on undoing a decision) in this pass and in the map, unless it is active
+    /// already.
     pub(super) fn hold(&mut self, hold: Hold) {
         if self.headroom.hold(hold) {
             self.steps.push(Step::Hold(hold));
         }
     }
 
+    /// Returns the size of the groups within `shards` of which `store` is not a member.
     fn missing_bytes(&self, shards: ShardRange, store: StoreId) -> u64 {
         let missing = self.map.groups_in(shards).filter(|(_, row)| !row.members().contains(store));
         missing.map(|(shards, _)| self.usages.sum(shards).bytes).sum()

@@ -44,6 +44,7 @@ impl Pass<'_> {
         for (at, usage) in group.shards.iter().zip(self.usages.each(group.shards)) {
             let right = Usage {
                 rate: total.rate - left.rate,
+                // This is the rate across the boundary before the shard `at`, which begins the right side.
                 crossing: usage.crossing,
                 load: total.load - left.load,
                 latch: total.latch - left.latch,
@@ -85,7 +86,7 @@ impl Pass<'_> {
             cut.right.crossing < CROSSING_LOW * usage.rate
                 && usage.crossing <= CROSSING_HIGH / 2.0 * (before.rate + cut.left.rate)
                 && after.crossing <= CROSSING_HIGH / 2.0 * (after.rate + cut.right.rate)
-                && self.streaks.has_lasted(Condition::Separable(cut.at), self.limits.overloaded_for)
+                && self.streaks.confirm_lasted(Condition::Separable(cut.at), self.limits.overloaded_for)
         });
         cuts
     }
@@ -101,7 +102,7 @@ impl Pass<'_> {
         let must_wait = reason != Reason::Disk && self.map.decisions.is_on_trial(group.shards);
         let has_begun = !must_wait
             && self.is_ready(group)
-            && self.begin(group.shards, Action::Split(cut.at.index), reason, detail);
+            && self.begin_decision(group.shards, Action::Split(cut.at.index), reason, detail);
         if has_begun && reason == Reason::Load {
             self.begin_trial(group);
         }
@@ -109,15 +110,17 @@ impl Pass<'_> {
     }
 
     fn is_split_due(&mut self, group: &Group<'_>, reason: Reason) -> bool {
-        self.streaks.has_lasted(Condition::Split(group.shards.first, reason), self.limits.overloaded_for)
+        self.streaks.confirm_lasted(Condition::Split(group.shards.first, reason), self.limits.overloaded_for)
     }
 
-    /// Splits a group whose commands queue for its latch. That helps even if the leader stays the same.
+    /// Splits a group whose commands have queued for its latch for a while, at the boundary that divides the latch time
+    /// most evenly. That helps even if the leader stays the same.
     pub(super) fn split_for_latch(&mut self, group: &Group<'_>) {
         if group.usage.latch <= OVERLOADED {
             return;
         }
 
+        // Call this before the split is due, because it also times how long each boundary has rarely been crossed.
         let best = most_even(&self.cheap_cuts(group), |usage| usage.latch);
         if self.is_split_due(group, Reason::Load)
             && let Some((cut, _)) = best.filter(|(_, smaller)| *smaller >= SPLIT_OFF_MIN)

@@ -47,7 +47,7 @@ impl Streaks {
     }
 
     /// Confirms that `condition` holds, and returns whether it has done so for `micros`.
-    pub(super) fn has_lasted(&mut self, condition: Condition, micros: u64) -> bool {
+    pub(super) fn confirm_lasted(&mut self, condition: Condition, micros: u64) -> bool {
         let since = self.previous.get(&condition).copied().unwrap_or(self.now);
         self.current.insert(condition, since);
         self.now.saturating_sub(since) >= micros

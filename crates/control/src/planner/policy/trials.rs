@@ -37,7 +37,9 @@ impl Pass<'_> {
 
             let parts: Vec<_> = groups.iter().filter(|group| group.shards.overlaps(shards)).collect();
             match parts[..] {
-                [left, right] if left.shards.join(right.shards) == shards => self.check(trial, left, right),
+                [left, right] if left.shards.join(right.shards) == shards => {
+                    self.judge_trial(trial, left, right);
+                }
                 // The split was abandoned or undone, or another rule has changed the groups.
                 _ => self.steps.push(Step::EndTrial(trial.first)),
             }
@@ -47,10 +49,10 @@ impl Pass<'_> {
     /// Compares the two groups of a split with the measurements from before it, once they have run undisturbed for
     /// long enough. Merges them again if the split has not helped and the members have space, and otherwise ends
     /// the trial.
-    fn check(&mut self, trial: &Trial, left: &Group<'_>, right: &Group<'_>) {
+    fn judge_trial(&mut self, trial: &Trial, left: &Group<'_>, right: &Group<'_>) {
         let is_due = self.is_ready(left)
             && self.is_ready(right)
-            && self.streaks.has_lasted(Condition::Undisturbed(trial.first), self.limits.tried_for);
+            && self.streaks.confirm_lasted(Condition::Undisturbed(trial.first), self.limits.tried_for);
         if !is_due {
             return;
         }
@@ -64,7 +66,7 @@ impl Pass<'_> {
         let is_as_fast = speedup >= RATE_MIN || self.limits.full_rate.is_some();
         // The split has helped if the rate per unit of load has risen by the factor `GAIN_MIN`.
         let has_helped = is_as_fast && speedup * former_load >= GAIN_MIN * load;
-        if has_helped || !self.fits(left, trial.shards()) {
+        if has_helped || !self.members_have_space(left, trial.shards()) {
             self.steps.push(Step::EndTrial(trial.first));
             return;
         }
@@ -75,6 +77,6 @@ impl Pass<'_> {
             "the groups execute {rate:.0} commands a second at a load of {after}, against {} at {before} before the split",
             trial.rate
         );
-        self.begin(trial.shards(), Action::Merge, Reason::Ineffective, detail);
+        self.begin_decision(trial.shards(), Action::Merge, Reason::Ineffective, detail);
     }
 }

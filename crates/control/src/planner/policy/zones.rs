@@ -11,9 +11,10 @@ impl Pass<'_> {
         for group in groups {
             let Some((to, reason)) = self.better_place(group) else { continue };
 
-            // A distance is measured, so it may be passing.
+            // A distance is a measurement that may be temporary, so it must last for a while. A zone is acted on at
+            // once.
             let delay = if reason == Reason::Zone { 0 } else { self.limits.crossed_for };
-            if self.streaks.has_lasted(Condition::Misplaced(group.shards.first), delay)
+            if self.streaks.confirm_lasted(Condition::Misplaced(group.shards.first), delay)
                 && self.is_ready(group)
             {
                 let ms = |store| {
@@ -29,7 +30,7 @@ impl Pass<'_> {
                         ms(to)
                     ),
                 };
-                self.begin(group.shards, Action::MoveLeader(to), reason, detail);
+                self.begin_decision(group.shards, Action::MoveLeader(to), reason, detail);
             }
         }
     }
@@ -54,6 +55,8 @@ impl Pass<'_> {
                 (members.contains(to) && self.headroom.accepts(first, to)).then_some((to, Reason::Distance))
             }
         });
+
+        // Prefer the best place, then a node that needs no copy of the data. A hash breaks ties.
         possible.min_by_key(|(to, _)| {
             (drawbacks(*to), !members.contains(*to), crate::placement::weight(first, *to))
         })
