@@ -176,6 +176,7 @@ impl LocalStore {
         }
         local.raise_format();
 
+        // The counter of expired keys, the `SCAN` cursors, the keyspace events and eviction depend on the namespaces.
         local.timings.expired.follow(&local.namespaces);
         for namespace in local.namespaces.all() {
             local.cursors.lock().describe(namespace.id().id(), &namespace.settings());
@@ -389,6 +390,7 @@ impl LocalStore {
         &self,
         commands: impl Iterator<Item = (&'static CommandSpec, Args<'c>)>,
     ) -> Duration {
+        // If not even the largest write would be delayed, the estimate of the commands' size is not needed.
         let is_paced = !self.store.pause_after(u64::MAX).is_zero();
         self.write_sizes.set_paced(is_paced);
         if !is_paced {
@@ -397,6 +399,7 @@ impl LocalStore {
 
         let pause = self.store.pause_after(self.write_sizes.estimate(commands));
         if !pause.is_zero() {
+            // These two only record the delay for the statistics. The caller applies it.
             self.store.held_back(pause);
             self.timings.stalls.note(self.clock.monotonic(), pause);
         }
@@ -411,6 +414,7 @@ impl LocalStore {
             match self.store.write(batch, durability) {
                 Err(kvorum_engine::Error::Busy { retry_after }) if waited < CAPACITY_WAIT_MAX => {
                     waited += retry_after;
+                    // The first two calls only record the delay for the statistics.
                     self.store.held_back(waited);
                     self.timings.stalls.note(self.clock.monotonic(), retry_after);
                     self.pause_for_capacity(retry_after)?;
@@ -449,6 +453,7 @@ pub fn store_settings(settings: &NodeSettings, parts: &NodeParts) -> Settings {
     store.wal_segment_bytes = (settings.memory_bytes / 4).clamp(1 << 20, 64 << 20);
     store.wal_dir = settings.wal_dir.clone();
     store.wal_retention = if settings.keep_whole_wal { WalRetention::All } else { WalRetention::Freed };
+    // Tiny memtables make flushes and compactions frequent in stress tests.
     store.memtable_bytes = settings.stress.then_some(32 << 10);
     store.background_threads = parts.background_threads;
     store

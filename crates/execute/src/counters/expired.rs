@@ -67,7 +67,7 @@ impl ExpiredKeys {
     }
 
     /// Returns whether a read has counted the entry, and forgets it because it is being removed.
-    fn was_found(&self, digest: u64) -> bool {
+    fn forget_if_counted(&self, digest: u64) -> bool {
         let places = self.remembered.get().map(|table| places(table, digest)).unwrap_or_default();
         places.iter().any(|place| place.compare_exchange(digest, 0, Relaxed, Relaxed).is_ok())
     }
@@ -115,23 +115,24 @@ impl ExpiryListener for ExpiredKeys {
         let Some(shard) = shard_of_tree(tree) else { return };
         let is_uncounted = |(key, version): &&(Bytes, Version)| match key.split_first() {
             Some((kind, key)) => {
-                *kind == KeyKind::User as u8 && !self.was_found(digest(shard, key, *version))
+                *kind == KeyKind::User as u8 && !self.forget_if_counted(digest(shard, key, *version))
             }
             None => false,
         };
         let uncounted: Vec<_> = sample.iter().filter(is_uncounted).collect();
 
+        // At most `LOOKED_UP_MAX` evenly spaced keys are looked up, and they stand for the others.
         let looked_up = uncounted.iter().step_by(uncounted.len().div_ceil(LOOKED_UP_MAX).max(1));
         let mut checked = 0_u64;
-        let mut expired = 0_u64;
+        let mut not_overwritten = 0_u64;
         for (key, version) in looked_up {
             checked += 1;
-            expired += u64::from(!self.is_overwritten(shard, key, *version));
+            not_overwritten += u64::from(!self.is_overwritten(shard, key, *version));
         }
 
         let uncounted_share = uncounted.len() as f64 / sample.len().max(1) as f64;
-        let counted_share = uncounted_share * expired as f64 / checked.max(1) as f64;
-        let keys = (entries as f64 * counted_share).round() as u64;
+        let share_to_count = uncounted_share * not_overwritten as f64 / checked.max(1) as f64;
+        let keys = (entries as f64 * share_to_count).round() as u64;
         if keys > 0 {
             self.add(shard.namespace, keys);
         }

@@ -57,6 +57,7 @@ pub struct Totals {
 }
 
 impl Totals {
+    /// Records that sampled `commands` have crossed all boundaries within `shards`.
     fn add_crossing(&mut self, shards: Option<ShardRange>, commands: usize) {
         let Some(shards) = shards.filter(|shards| shards.count > 1) else { return };
         let weight = commands as i64 * SAMPLE_EVERY as i64;
@@ -87,7 +88,9 @@ impl Totals {
 pub struct Traffic(Mutex<Totals>);
 
 impl Traffic {
-    /// Counts the requests of a client of this node, unless `unit` returns `None` because they need no leader.
+    /// Counts a random sample of the requests that this node's clients send to strong namespaces, so that the planner
+    /// knows which shards are used together. `unit` tells whether the requests are a pipeline or a transaction. If it
+    /// returns `None`, they need no leader and are not counted.
     #[inline]
     pub fn count_requests<'w>(
         &self,
@@ -153,7 +156,8 @@ impl Traffic {
         }
     }
 
-    /// Begins to collect the shards that a script uses, if it runs on a group's leader and is sampled.
+    /// Begins to collect the shards that a script uses, if it runs on a group's leader and is sampled. The range starts
+    /// with the shards of its `declared` keys. A script without any is sent to the shard of the empty key.
     pub(crate) fn sample_script<'k>(
         &self,
         namespace: NamespaceId,

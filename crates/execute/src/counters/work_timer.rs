@@ -45,6 +45,7 @@ impl WorkTimer {
         let begun = (request.may_be_slow() && !request.spec.is_block()).then(now);
         let outcome = evaluate();
 
+        // Any `Stop` other than an error means that the command will be evaluated again.
         if let Some(begun) = begun
             && matches!(outcome, Ok(_) | Err(Stop::Error(_)))
             && let took = Duration::from_micros(now().micros_since(begun))

@@ -36,7 +36,8 @@ impl WriteSizes {
         }
     }
 
-    /// Records what a command has written.
+    /// Updates the moving average of the bytes that this kind of command writes beyond its arguments. Commands other
+    /// than scripts are recorded only while writes are paced, because of the cost.
     #[inline]
     pub(crate) fn note(&self, spec: &CommandSpec, args: Args<'_>, written_bytes: impl FnOnce() -> u64) {
         if !self.is_paced.load(Relaxed) && !spec.runs_scripts() {
@@ -58,6 +59,7 @@ impl WriteSizes {
         writes.map(|(spec, args)| argument_bytes(spec, args) + self.slot(spec, args).load(Relaxed)).sum()
     }
 
+    /// Returns the estimate for a command, by its name. Each script has its own, by its length and its last bytes.
     fn slot(&self, spec: &CommandSpec, args: Args<'_>) -> &AtomicU64 {
         let mut hash = xxh3_64(spec.name.as_bytes());
         if spec.runs_scripts() {

@@ -136,7 +136,8 @@ impl<'n> AtomicUnit<'n> {
             self.catchable = Some(error.clone());
         } else {
             self.add_refusal(error.clone());
-            // A transaction around the script may rely on this write. At a standby, it cannot write either.
+            // A refused write counts as a change, so that it aborts the unit at its end, because a transaction around
+            // the script may rely on it. At a standby (`Cause::Role`), that transaction cannot write either.
             self.has_changes |= spec.is_write() && error.cause() != Cause::Role;
         }
         Ok(())
@@ -147,7 +148,8 @@ impl<'n> AtomicUnit<'n> {
         self.refusal.get_or_insert(refusal);
     }
 
-    /// Takes a message that a script publishes, or an event of one of its commands.
+    /// Accounts for a message that a script publishes, or an event of one of its commands. Fails if the messages together
+    /// exceed the size limit of a batch.
     pub(super) fn add_message(&mut self, message: &Publication) -> Result<(), ErrorReply> {
         self.has_changes = true;
         self.message_bytes += message.bytes();
@@ -159,7 +161,7 @@ impl<'n> AtomicUnit<'n> {
         Ok(())
     }
 
-    /// Checks the total size of the writes so far.
+    /// Fails if `bytes`, the total size of the unit's writes so far, exceeds the size limit of a batch.
     pub(super) fn check_written(&self, bytes: u64) -> Result<(), ErrorReply> {
         let limit = self.local.limits.batch_bytes_max;
         if bytes <= limit {

@@ -20,7 +20,8 @@ pub(super) struct CommandEnv<'e> {
 }
 
 impl LocalStore {
-    /// Evaluates a client's data command on any view, and counts it as an access to its keys.
+    /// Evaluates a client's data command on any view, and counts it as an access to its keys. Its writes go to `effects`,
+    /// which the caller stores. `pacing` limits how much work the command may do, and `None` sets no limit.
     pub fn evaluate<'r>(
         &self,
         run: DataFn,
@@ -57,11 +58,12 @@ impl CommandEnv<'_> {
         if (spec.uses_version)(args) {
             view.expose_versions();
         }
-        // The time of a read of the past would make its keys look idle.
+        // The use of the keys is recorded at the node's time. In a read of the past, `now_ms` would make them look idle.
         self.local.namespaces.note_command(self.namespace, spec, args, || self.local.time.now());
 
         let mut reply = self.evaluate_short_or_long(call, effects)?;
-        // A long script may have begun before the role changed. A read such as `PFCOUNT` only updates a cache.
+        // The role is checked again, because a long script may have begun before it changed. A read such as `PFCOUNT`
+        // only updates a cache, so it succeeds without its effects.
         if !effects.is_empty()
             && !spec.flags.has(Flags::REPLICATES)
             && let Err(error) = self.local.namespaces.check_writable(self.namespace)
@@ -84,7 +86,7 @@ impl CommandEnv<'_> {
 
         if !effects.is_empty() {
             check_size(&self.local.limits, effects)?;
-            self.check_types(effects)?;
+            self.check_types_are_enabled(effects)?;
 
             let namespace = self.local.namespaces.get(self.namespace.id());
             effects.note_space_use(call.admission.disk_use(spec, effects, namespace));
@@ -103,7 +105,7 @@ impl CommandEnv<'_> {
 
     /// Refuses values of a type that an earlier release would lose, while the data may still go back to one.
     #[inline]
-    fn check_types(&self, effects: &Effects<'_>) -> Result<(), Stop> {
+    fn check_types_are_enabled(&self, effects: &Effects<'_>) -> Result<(), Stop> {
         let has_new_type = |effect: &Effect<'_>| {
             matches!(effect, Effect::Put { value_type: ValueType::Json | ValueType::Bloom, .. })
         };

@@ -35,7 +35,7 @@ pub(crate) trait CommitSite<'r>: Site + Sized {
     fn clear(evaluation: &mut Evaluation<'_, 'r, Self>, namespace: NamespaceId) -> Result<(), Stop>;
 
     /// Stores the idempotency record of the last request together with that request's effects.
-    fn remember(&mut self, shard: ShardId, record: IdempotencyRecord);
+    fn add_idempotency_record(&mut self, shard: ShardId, record: IdempotencyRecord);
 
     /// Atomically stores a transaction's changes, which are in the overlay, together with its idempotency
     /// record.
@@ -67,7 +67,7 @@ pub(crate) struct Evaluation<'f, 'r, S> {
 
 impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     /// Evaluates the request at `index` and returns its reply, or what it needs first. `is_last` means that
-    /// no later request reads its changes.
+    /// no later request reads its changes. A request that is too long for the latches needs a run on the slow path.
     pub(crate) fn step(
         &mut self,
         request: &Request<'r>,
@@ -75,7 +75,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         is_last: bool,
     ) -> Result<Reply, Needs> {
         self.step_with(request, None, index, is_last)
-            .map_err(|obstacle| self.view.resolve(obstacle, std::slice::from_ref(request), None))
+            .map_err(|obstacle| self.view.needs_for(obstacle, std::slice::from_ref(request), None))
     }
 
     /// Evaluates the request at `index`, and returns its reply or what prevents one for now. In a transaction its
@@ -144,9 +144,10 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         if has_idempotency_key
             && !self.view.local.mutation.is(self.execution_path())
             && !self.effects.is_empty()
-            && let Some((shard, record)) = self.record(std::slice::from_ref(request), &[], &reply)
+            && let Some((shard, record)) =
+                self.new_idempotency_record(std::slice::from_ref(request), &[], &reply)
         {
-            self.view.site.remember(shard, record);
+            self.view.site.add_idempotency_record(shard, record);
         }
         Ok(reply)
     }
@@ -173,7 +174,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         request: &Request<'r>,
         has_idempotency_key: bool,
     ) -> Result<Reply, Stop> {
-        if has_idempotency_key && let Some(reply) = self.remembered(std::slice::from_ref(request), &[])? {
+        if has_idempotency_key && let Some(reply) = self.recall_reply(std::slice::from_ref(request), &[])? {
             self.effects.clear();
             return Ok(reply);
         }
@@ -184,7 +185,8 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         evaluate(&self.view, run, request, &mut self.effects)
     }
 
-    /// Takes the reply and the effects of a command that has taken the slow path.
+    /// Takes the reply and the effects of a command that has taken the slow path, where it has run on a snapshot without
+    /// latches. Stops the evaluation if that run is outdated.
     #[inline(never)]
     fn adopt_command(&mut self, request: &Request<'r>) -> Result<Reply, Stop> {
         let (mut replies, mut writes) = self.view.adopt(std::slice::from_ref(request))?;
@@ -193,7 +195,9 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         Ok(replies.pop().expect("each command has a reply"))
     }
 
-    /// Takes the replies of a transaction that has taken the slow path, and adds its writes to the overlay.
+    /// Takes the replies of a transaction that has taken the slow path, where it has run on a snapshot without latches.
+    /// Its new large collections get their final ids (incarnations), and its writes go to the overlay, from which the
+    /// caller stores them. Stops the evaluation if that run is outdated.
     pub(super) fn adopt_transaction(&mut self, requests: &[Request<'r>]) -> Result<Vec<Reply>, Stop> {
         let (replies, writes) = self.view.adopt(requests)?;
         for (namespace, effects) in writes {
@@ -205,7 +209,9 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         Ok(replies)
     }
 
-    /// Evaluates a request that is not a data command, such as `SCAN` or `FLUSHDB`.
+    /// Evaluates a request that is not a data command, such as `SCAN` or `FLUSHDB`. A flush with an idempotency key
+    /// returns the recorded reply if it was executed before. Otherwise its record is stored here, because a flush has no
+    /// effects with which the caller would store it.
     fn evaluate_without_keys(
         &mut self,
         run: Run,
@@ -215,13 +221,13 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         match run {
             Run::Keyspace(kind) if has_idempotency_key && request.spec.is_write() => {
                 let identity = [with_record_namespace(self.view.local.namespaces.databases(), request)];
-                if let Some(reply) = self.remembered(&identity, &[])? {
+                if let Some(reply) = self.recall_reply(&identity, &[])? {
                     return Ok(reply);
                 }
 
                 let reply = self.keyspace(kind, request)?;
-                if let Some((shard, record)) = self.record(&identity, &[], &reply) {
-                    self.view.site.remember(shard, record);
+                if let Some((shard, record)) = self.new_idempotency_record(&identity, &[], &reply) {
+                    self.view.site.add_idempotency_record(shard, record);
                 }
                 Ok(reply)
             }
@@ -231,7 +237,8 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         }
     }
 
-    /// Keeps the last request's effects for the end of the transaction.
+    /// Keeps the last request's effects for the end of the transaction. Until they are stored, its later commands see
+    /// them in the overlay, each at the version that it will get.
     fn add_to_overlay(&mut self) {
         let BufferView { overlay, site, namespace, .. } = &mut self.view;
         if self.effects.clears_all() {
@@ -249,7 +256,8 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
 }
 
 /// Evaluates a data command into `effects`. Stops the evaluation if it must wait for eviction, or for a long request
-/// that holds a key which it writes.
+/// that holds a key which it writes. On success, new large collections get their final ids (incarnations), and the
+/// command counts towards the hot keys.
 #[inline]
 fn evaluate<'a, S: Site>(
     view: &BufferView<'_, '_, S>,

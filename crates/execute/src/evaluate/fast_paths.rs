@@ -15,7 +15,8 @@ pub trait StringCommands<'r>: ExactSizeIterator<Item = (&'static CommandSpec, Ar
 impl<'r, I: ExactSizeIterator<Item = (&'static CommandSpec, Args<'r>)> + Clone> StringCommands<'r> for I {}
 
 impl LocalStore {
-    /// Returns the namespace if reading a string involves nothing but its lookup.
+    /// Returns the namespace if reading a string involves nothing but its lookup. That rules out a namespace that is still
+    /// loading, and one in which a read publishes notifications. `is_mutated!` is true only in tests that plant a bug.
     #[inline]
     pub fn for_plain_reads(&self, id: NamespaceId) -> Option<&Namespace> {
         let namespace = self.strong_namespace(id)?;
@@ -23,7 +24,8 @@ impl LocalStore {
         if namespace.access() == Access::Loading && !is_mutated!("plain-read-while-loading") {
             return None;
         }
-        if self.pubsub.notices(id, false).is_some() && !is_mutated!("plain-read-without-event") {
+        let has_changed_keys = false;
+        if self.pubsub.notices(id, has_changed_keys).is_some() && !is_mutated!("plain-read-without-event") {
             return None;
         }
         Some(namespace)
@@ -43,7 +45,8 @@ impl LocalStore {
         if namespace.access() != Access::Full && !is_mutated!("plain-write-to-standby") {
             return None;
         }
-        if self.pubsub.notices(id, true).is_some() && !is_mutated!("plain-write-without-event") {
+        let has_changed_keys = true;
+        if self.pubsub.notices(id, has_changed_keys).is_some() && !is_mutated!("plain-write-without-event") {
             return None;
         }
         if !self.long_commands.holds.is_empty() {
@@ -57,7 +60,8 @@ impl LocalStore {
         Some(namespace)
     }
 
-    /// Records executed reads. `lengths` holds the size of each value.
+    /// Records reads of the fast path as uses of their keys, for eviction and for the hot keys. `lengths` holds the size
+    /// of each value that was read, so further `commands` were not executed.
     pub fn note_plain_reads<'r>(
         &self,
         id: NamespaceId,
@@ -105,7 +109,9 @@ impl LocalStore {
         lengths: &[u64],
         now_ms: u64,
     ) {
-        if !self.accesses.passes(now_ms, commands.len() as u64) {
+        // Usually none of the commands is due to be sampled, and the sampler skips them all at once.
+        let are_skipped = self.accesses.passes(now_ms, commands.len() as u64);
+        if !are_skipped {
             for (index, (spec, args)) in commands.enumerate() {
                 self.accesses.note(now_ms, (id, spec, args), || lengths.get(index).copied().unwrap_or(0));
             }

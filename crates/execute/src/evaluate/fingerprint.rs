@@ -34,6 +34,7 @@ pub(super) fn fingerprint(requests: &[Request<'_>], form: ScriptForm) -> u128 {
 
 /// Adds a command that runs a script as if it had been sent as `EVALSHA` or `FCALL`, by an unrestricted user.
 fn add_script(hasher: &mut Xxh3, request: &Request<'_>) {
+    // `words` begin with the script. Before them come the command's name and, ahead of it, any rules of its caller.
     let all_words = request.args.words();
     let words = script_words(request.args);
     let (before, _) = all_words.split_at(all_words.len() - words.len());
@@ -49,6 +50,8 @@ fn add_script(hasher: &mut Xxh3, request: &Request<'_>) {
     add_words(hasher, &[&[command.as_bytes(), &script], arguments].concat());
 }
 
+/// Adds a command's words with their lengths, so that different divisions into words differ. The first word is the
+/// command's name, whose case is ignored.
 fn add_words(hasher: &mut Xxh3, words: &[&[u8]]) {
     hasher.update(&(words.len() as u64).to_le_bytes());
     for (index, word) in words.iter().enumerate() {

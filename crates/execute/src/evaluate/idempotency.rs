@@ -26,7 +26,9 @@ use kvorum_engine::{Cached, Found, View};
 use kvorum_model::{ErrorReply, Keyspace, Reply, Run, Stop, expired_since};
 
 impl IdempotencyRecord {
-    /// Returns the record, with the tree key `key`, of requests that are executed at `now_ms`.
+    /// Returns the record, with the tree key `key`, of requests that are executed at `now_ms`. It holds their `reply`,
+    /// and a fingerprint by which a retry is told from another request. Scripts get their canonical fingerprint only if
+    /// the cluster version allows it. The record expires sooner if the server itself has generated the key.
     pub(super) fn new(
         key: &[u8],
         requests: &[Request<'_>],
@@ -66,7 +68,7 @@ pub(super) fn reused_id() -> Stop {
 }
 
 /// Returns the index of the request that the idempotency key applies to: the first write.
-pub(super) fn index(requests: &[Request<'_>]) -> Option<usize> {
+pub(super) fn first_write_index(requests: &[Request<'_>]) -> Option<usize> {
     requests.iter().position(|request| request.spec.is_write())
 }
 
@@ -80,7 +82,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     /// Returns the reply of an earlier execution of these requests, or `None` if there was none or they have
     /// no idempotency key. Fails if the key was used for other commands, and stops the evaluation if its record must be
     /// read from disk.
-    pub(super) fn remembered(
+    pub(super) fn recall_reply(
         &mut self,
         requests: &[Request<'_>],
         watched: &[WatchedKey<'_>],
@@ -89,17 +91,17 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         if requests.iter().any(|request| request.namespace.mode() == Mode::Available) {
             return Err(ErrorReply::new("ERR request ids need a strong namespace").into());
         }
-        let Some((namespace, shard_key)) = self.shard_key(requests, watched) else { return Ok(None) };
+        let Some((namespace, routing_key)) = self.routing_key(requests, watched) else { return Ok(None) };
 
         let view = &self.view;
         if let Some(contacts) = view.site.lock_contacts() {
             contacts.use_record(key);
         }
 
-        let Some(tree) = view.site.tree(namespace, shard_key) else {
+        let Some(tree) = view.site.tree(namespace, routing_key) else {
             // The request may write elsewhere, or flush, and then needs a tree for its record.
-            let needs_tree = view.site.led_group().is_none() && index(requests).is_some();
-            return if needs_tree { Err(view.lacks(Needs::Trees(namespace))) } else { Ok(None) };
+            let needs_tree = view.site.led_group().is_none() && first_write_index(requests).is_some();
+            return if needs_tree { Err(view.stop_for(Needs::Trees(namespace))) } else { Ok(None) };
         };
 
         let found = match tree.get_cached(key, &View::newest()) {
@@ -107,13 +109,13 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             Ok(Cached::WouldRead) => {
                 // A record that was read from disk is valid only if it has not been written since.
                 let fetched = view.fetched.record.as_ref().filter(|(_, pending_read)| {
-                    let pending_reads = view.site.pending_reads(namespace, shard_key);
+                    let pending_reads = view.site.pending_reads(namespace, routing_key);
                     pending_reads.is_some_and(|pending_reads| {
                         pending_reads.is_newest(&pending_read.key, pending_read.mark)
                     })
                 });
                 let Some((found, _)) = fetched else {
-                    return Err(view.lacks(Needs::Record(shard_of(namespace, shard_key), key.to_vec())));
+                    return Err(view.stop_for(Needs::Record(shard_of(namespace, routing_key), key.to_vec())));
                 };
                 found.clone()
             }
@@ -125,6 +127,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             return Ok(None);
         };
 
+        // The earlier execution may not be durable or committed yet, so the reply waits for it.
         view.site.depend_on(Read::Record { version: found.version, sequence: found.sequence });
         match recorded_reply(&found.value, requests) {
             Some(reply) => Ok(Some(reply)),
@@ -134,22 +137,22 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
 
     /// Returns the record for requests that have changed something, and the shard that stores it. Returns
     /// `None` if they have no idempotency key.
-    pub(super) fn record(
+    pub(super) fn new_idempotency_record(
         &self,
         requests: &[Request<'_>],
         watched: &[WatchedKey<'_>],
         reply: &Reply,
     ) -> Option<(ShardId, IdempotencyRecord)> {
         let (_, key) = self.idempotency_key?;
-        let (namespace, shard_key) = self.shard_key(requests, watched)?;
+        let (namespace, routing_key) = self.routing_key(requests, watched)?;
 
         let record = IdempotencyRecord::new(key, requests, reply, self.view.local, self.view.now_ms);
-        Some((shard_of(namespace, shard_key), record))
+        Some((shard_of(namespace, routing_key), record))
     }
 
     /// Returns the key whose shard stores the record: the requests' first key. The empty key stands in for a
     /// flush, for a script that declares none, and for other requests without keys if they are confined to one shard.
-    fn shard_key<'q>(
+    fn routing_key<'q>(
         &self,
         requests: &[Request<'q>],
         watched: &[WatchedKey<'q>],

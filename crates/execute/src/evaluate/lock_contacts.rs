@@ -25,7 +25,9 @@ impl<'l> LockContacts<'l> {
         LockContacts { locks, seen: RefCell::default() }
     }
 
-    /// Adds the declared keys of a request. Unless it continues a transaction, the earlier keys are forgotten.
+    /// Checks the declared keys of a request against the locks of transactions across groups, and records those that are
+    /// locked. A keyspace command uses all keys (`None`). Unless the request continues a transaction, the earlier keys are
+    /// forgotten.
     pub(super) fn begin(&self, request: &Request<'_>, is_in_transaction: bool) {
         if !is_in_transaction {
             self.seen.take();
@@ -67,7 +69,8 @@ impl<'l> LockContacts<'l> {
         self.locks.must_wait(seen.strongest, seen.is_write, seen.saw_expiry).then(|| seen.keys.clone())
     }
 
-    /// Adds the lock of one key, or those of all keys for `None`.
+    /// Records the use of the key with the hash `lock`, or of all keys for `None`. If a transaction across groups has
+    /// locked it, it is among the keys that the command may have to wait for. The strongest lock decides whether it must.
     fn add(&self, lock: Option<u64>) {
         let contact = self.locks.contact(lock);
         let mut seen = self.seen.borrow_mut();

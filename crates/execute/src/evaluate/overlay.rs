@@ -77,7 +77,8 @@ impl<'r> Overlay<'r> {
         self.changes.get(position).map(|change| change.version)
     }
 
-    /// Adds a change, and returns the key's previous change that it replaces.
+    /// Adds a change, and returns the key's previous change that it replaces. Up to `SCANNED_MAX` changes are searched
+    /// linearly, and the next one starts a hash index. `key_bits` is a filter that answers most lookups of unchanged keys.
     pub(crate) fn set(&mut self, change: Change<'r>) -> Option<Change<'r>> {
         let namespace = change.namespace;
         let key = change.effect.key();
@@ -148,6 +149,7 @@ impl<'r> Overlay<'r> {
         self.change_bytes = self.changes.iter().map(|change| effect_bytes(&change.effect)).sum();
         self.elements.retain(|(other, _)| *other != namespace);
 
+        // The remaining changes have moved, so their positions are indexed again.
         self.index.clear();
         if self.changes.len() > SCANNED_MAX {
             self.index_all();
@@ -201,6 +203,7 @@ impl<'r> Overlay<'r> {
         if self.key_bits & bit_of(key) == 0 { None } else { self.search(namespace, key) }
     }
 
+    /// Finds the position of a key's change, linearly among few changes and otherwise through the hash index.
     fn search(&self, namespace: NamespaceId, key: &[u8]) -> Option<usize> {
         let is_match = |change: &Change<'_>| change.effect.key() == key && change.namespace == namespace;
         if self.changes.len() <= SCANNED_MAX {
@@ -217,6 +220,7 @@ impl<'r> Overlay<'r> {
         self.hasher.hash_one((namespace, key))
     }
 
+    /// Adds the positions of all changes to the hash index, which must be empty.
     fn index_all(&mut self) {
         let Overlay { changes, index, hasher, .. } = self;
         let hash = |position: &u32| {

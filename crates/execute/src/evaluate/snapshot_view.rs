@@ -107,6 +107,8 @@ impl View for SnapshotView<'_> {
         now_ms.min(self.now_ms)
     }
 
+    /// Returns the record of a key that is live in the snapshot. Fails if its tree has been dropped, because such a tree
+    /// reads as empty. The view records the write and the expiry on which the result depends.
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         let Some(tree) = self.tree(key) else { return Ok(None) };
         let found = with_user_key(key, |key| tree.get(key, &self.tree_view())).map_err(failed)?;
@@ -121,6 +123,8 @@ impl View for SnapshotView<'_> {
         }))
     }
 
+    /// Returns the metadata of a key that is live in the snapshot, without reading its value. Fails if its tree has been
+    /// dropped, because such a tree reads as empty. The view records the write and the expiry on which the result depends.
     fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
         let Some(tree) = self.tree(key) else { return Ok(None) };
         let found = with_user_key(key, |key| tree.version_of(key, &self.tree_view())).map_err(failed)?;
@@ -196,7 +200,8 @@ impl View for SnapshotView<'_> {
 
 impl Hints for SnapshotView<'_> {}
 
-/// Visits a range of the elements in a tree. Blocks.
+/// Visits a range of the elements in a tree, each with its key after the collection's prefix. Fails if the tree has been
+/// dropped, because such a tree reads as empty. Blocks.
 pub(super) fn visit_elements(
     tree: &Tree,
     view: &kvorum_engine::View<'_>,

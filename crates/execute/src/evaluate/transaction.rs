@@ -36,7 +36,8 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         watched: &[WatchedKey<'_>],
         mode: TransactionMode,
     ) -> TransactionResult {
-        // The request to cancel may be part of a batch across groups that is still being evaluated.
+        // The request to cancel may be part of a batch across groups that is still being evaluated, so the cancellation
+        // waits for any lock, as a write does.
         if mode == TransactionMode::Cancel
             && let Some(contacts) = self.view.site.lock_contacts()
         {
@@ -58,7 +59,8 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         self.store(None, outcome)
     }
 
-    /// Stores the changes and returns `outcome`, or the reason why they could not be stored.
+    /// Stores the changes in the overlay with the idempotency `record`, and returns `outcome`. The transaction is blocked
+    /// instead if a transaction across groups has locked its keys or the store is busy, and aborted on any other error.
     fn store(
         &mut self,
         record: Option<(ShardId, IdempotencyRecord)>,
@@ -69,7 +71,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         }
 
         let Err(error) = S::store(self, record) else { return outcome };
-        match self.view.may_wait(&error) {
+        match self.view.retry_delay(&error) {
             Some(retry_after) => {
                 TransactionResult::Blocked(0, Needs::Capacity(Capacity { from: 0, retry_after }))
             }
@@ -77,7 +79,8 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         }
     }
 
-    /// Watches keys, or returns what must be read first if they are not in memory.
+    /// Returns the current state of keys for `WATCH`. The inner error says what to wait for first: a disk read if they are
+    /// not in memory, or a transaction across groups that has locked them.
     pub(crate) fn watch(
         &mut self,
         namespace: NamespaceId,
@@ -130,7 +133,7 @@ struct Steps<'s, 'f, 'r, S> {
 
 impl<'r, S: CommitSite<'r>> Steps<'_, '_, 'r, S> {
     fn blocked(&self, index: usize, obstacle: Obstacle) -> TransactionResult {
-        let needs = self.evaluation.view.resolve(obstacle, self.requests, Some(self.mode));
+        let needs = self.evaluation.view.needs_for(obstacle, self.requests, Some(self.mode));
         TransactionResult::Blocked(index, needs)
     }
 }
@@ -138,6 +141,8 @@ impl<'r, S: CommitSite<'r>> Steps<'_, '_, 'r, S> {
 impl<'r, S: CommitSite<'r>> CommandSteps<'r> for Steps<'_, '_, 'r, S> {
     type Stop = TransactionResult;
 
+    /// Evaluates one command of the transaction into the overlay, with `args` instead of its own arguments if they are
+    /// given, and reports its effects to `unit`. Fails with `Blocked` if the transaction must wait and then start again.
     fn execute(
         &mut self,
         index: usize,
@@ -145,9 +150,10 @@ impl<'r, S: CommitSite<'r>> CommandSteps<'r> for Steps<'_, '_, 'r, S> {
         args: Option<Args<'_>>,
         unit: &mut AtomicUnit<'_>,
     ) -> Result<Reply, TransactionResult> {
+        let is_last = false;
         let reply = self
             .evaluation
-            .step_with(request, args, index, false)
+            .step_with(request, args, index, is_last)
             .map_err(|obstacle| self.blocked(index, obstacle))?;
         unit.add_effects(request.namespace, request.spec, &self.evaluation.effects);
         Ok(reply)
@@ -160,7 +166,7 @@ impl<'r, S: CommitSite<'r>> CommandSteps<'r> for Steps<'_, '_, 'r, S> {
 
 impl<'r, S: CommitSite<'r>> TransactionSteps<'r> for Steps<'_, '_, 'r, S> {
     fn recall(&mut self) -> Result<Option<Reply>, TransactionResult> {
-        self.evaluation.remembered(self.requests, self.watched).map_err(|stop| match stop {
+        self.evaluation.recall_reply(self.requests, self.watched).map_err(|stop| match stop {
             Stop::Error(error) => TransactionResult::Aborted(error),
             Stop::WouldRead | Stop::TooLong => {
                 TransactionResult::Blocked(self.requests.len(), self.evaluation.view.take_needs(None))
@@ -180,7 +186,7 @@ impl<'r, S: CommitSite<'r>> TransactionSteps<'r> for Steps<'_, '_, 'r, S> {
     }
 
     /// Returns the replies or the error of the transaction's run on the slow path, and takes over its writes. Returns
-    /// `None` if it has not taken that path.
+    /// `None` if it has not taken that path. The outer error blocks the transaction, for example if it must run again.
     fn adopt(&mut self) -> Result<Option<Result<Vec<Reply>, ErrorReply>>, TransactionResult> {
         if !self.evaluation.view.is_long() {
             return Ok(None);
@@ -205,7 +211,7 @@ impl<'r, S: CommitSite<'r>> TransactionSteps<'r> for Steps<'_, '_, 'r, S> {
 
         let mut record = if needs_record {
             let reply = Reply::Array(replies.to_vec());
-            evaluation.record(self.requests, self.watched, &reply)
+            evaluation.new_idempotency_record(self.requests, self.watched, &reply)
         } else {
             None
         };
@@ -213,6 +219,7 @@ impl<'r, S: CommitSite<'r>> TransactionSteps<'r> for Steps<'_, '_, 'r, S> {
             record.expires_at = evaluation.view.now_ms.saturating_add(CANCELLED_MS);
         }
 
+        // `store` returns the placeholder `Done` unless it fails.
         match evaluation.store(record, TransactionResult::Done(Vec::new())) {
             TransactionResult::Done(_) => Ok(()),
             stopped => Err(stopped),

@@ -25,7 +25,8 @@ pub(super) enum Execution {
 
 /// Returns how the next command of any transaction is executed, after those that have given `replies`. Only the
 /// transaction for `MOVE` and `COPY … DB` deviates: its `RESTORE` gets the payload and the expiry time from those
-/// replies, and the rest is skipped after an error, without a source, or if the target must not be replaced.
+/// replies, and the rest is skipped after an error, without a source, or if the target must not be replaced. Its commands
+/// are `ECHO`, `EXISTS` of the target, `DUMP` and `PEXPIRETIME` of the source, `RESTORE`, and `DEL` or `ECHO`.
 pub(super) fn next_execution(
     mode: TransactionMode,
     requests: &[Request<'_>],
@@ -36,7 +37,7 @@ pub(super) fn next_execution(
     }
     let Some(restore) = requests.get(RESTORE_AT) else { return Execution::AsSent };
 
-    // The last command runs only if `RESTORE` has run.
+    // The last command runs only if `RESTORE` has run, which is marked below by replacing the reply to `EXISTS` with `OK`.
     if replies.len() > RESTORE_AT {
         return if replies[EXISTS_AT] == Reply::Ok { Execution::AsSent } else { Execution::Skipped };
     }

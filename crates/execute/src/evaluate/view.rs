@@ -47,7 +47,7 @@ pub(crate) struct BufferView<'f, 'r, S> {
     pub(super) ignores_expiry: bool,
     /// The command's index among the requests.
     pub(super) index: usize,
-    pub(super) lacks: RefCell<MissingData>,
+    pub(super) missing: RefCell<MissingData>,
     /// The number of ids assigned so far to new large collections. A collection's number and the op id (log
     /// position) of the write that creates it are unique together.
     pub(super) incarnations: Cell<u16>,
@@ -138,7 +138,7 @@ impl<S: Site> BufferView<'_, '_, S> {
             Ok(Cached::Ready(found)) => found,
             Ok(Cached::WouldRead) => match self.fetched(key, E::WITH_VALUE) {
                 Some(fetched) => E::fetched(fetched),
-                None => return Err(self.lacks_key(key, E::WITH_VALUE)),
+                None => return Err(self.stop_for_key(key, E::WITH_VALUE)),
             },
             Err(error) => return Err(stop(error)),
         };
@@ -159,12 +159,13 @@ impl<S: Site> BufferView<'_, '_, S> {
         Ok(found)
     }
 
-    /// Returns the entry of a key if it is live.
+    /// Returns the entry of a key in its tree with its metadata, unless it is a tombstone or has expired. Stops the
+    /// evaluation if it needs a disk read, except for a value that is known to have expired.
     fn live_entry<E: Entry>(&self, key: &[u8]) -> Result<Option<(E, Meta)>, Stop> {
         let found = match self.newest::<E>(key) {
             Err(Stop::WouldRead) if E::WITH_VALUE && self.is_known_to_be_gone(key) => {
                 // The failed lookup has asked for the key from disk, which is no longer needed.
-                self.lacks.borrow_mut().keys.pop();
+                self.missing.borrow_mut().keys.pop();
                 None
             }
             found => found?,
@@ -197,20 +198,22 @@ impl<S: Site> BufferView<'_, '_, S> {
             return false;
         };
 
-        let missing_before = self.lacks.borrow().keys.len();
+        let missing_before = self.missing.borrow().keys.len();
         let has_expired =
             |found: &FoundVersion| expired_since(found.expires_at, self.expiry_time(self.now_ms)).is_some();
-        let found = with_user_key(key, |tree_key| FoundVersion::cached(tree, tree_key, false));
+        let is_write = false;
+        let found = with_user_key(key, |tree_key| FoundVersion::cached(tree, tree_key, is_write));
+        // The second lookup also makes the reply depend on the entry and its expiry.
         let is_gone = matches!(found, Ok(Cached::Ready(Some(found))) if has_expired(&found))
             && matches!(self.live_entry::<FoundVersion>(key), Ok(None));
 
         // The lookups above must not add to the keys that the command waits for.
-        self.lacks.borrow_mut().keys.truncate(missing_before);
+        self.missing.borrow_mut().keys.truncate(missing_before);
         is_gone
     }
 
     /// Returns the key's state in the overlay: `Some(None)` if it is gone, or `None` if the tree must be
-    /// read.
+    /// read. The overlay has the unstored writes of earlier commands, so a reply that uses one is made to depend on it.
     fn in_overlay(&self, key: &[u8]) -> Option<Option<(Meta, &Value<'_>)>> {
         let change = match self.overlay.get(self.namespace, key) {
             OverlayLookup::Nothing => return None,
@@ -248,7 +251,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         has_expired
     }
 
-    /// Returns the prefetched record of the key, if it is still the newest.
+    /// Returns the prefetched record of the key, if it is still the newest. That can be checked, under the latch, if the
+    /// record has a `mark`, which is the key's write counter from when the read began.
     fn fetched(&self, key: &[u8], with_value: bool) -> Option<&FetchedKey> {
         let found = self.fetched.get(self.namespace, key, with_value)?;
         let pending_reads = self.site.pending_reads(self.namespace, key);
@@ -262,29 +266,30 @@ impl<S: Site> BufferView<'_, '_, S> {
         is_valid.then_some(found)
     }
 
-    /// Notes that the command needs a key from disk.
-    fn lacks_key(&self, key: &[u8], with_value: bool) -> Stop {
-        let mut lacks = self.lacks.borrow_mut();
-        lacks.keys.push((self.namespace, key.to_vec()));
-        lacks.with_values |= with_value;
+    /// Notes that the command needs a key from disk, and returns the `Stop` that ends its evaluation until then.
+    fn stop_for_key(&self, key: &[u8], with_value: bool) -> Stop {
+        let mut missing = self.missing.borrow_mut();
+        missing.keys.push((self.namespace, key.to_vec()));
+        missing.with_values |= with_value;
         Stop::WouldRead
     }
 
-    pub(super) fn lacks_elements(&self, wanted: WantedElements) -> Stop {
-        self.lacks.borrow_mut().elements.push(wanted);
+    pub(super) fn stop_for_elements(&self, wanted: WantedElements) -> Stop {
+        self.missing.borrow_mut().elements.push(wanted);
         Stop::WouldRead
     }
 
-    /// Notes what the command needs before it can be evaluated.
-    pub(super) fn lacks(&self, needs: Needs) -> Stop {
-        self.lacks.borrow_mut().other = Some(needs);
+    /// Notes what the command needs before it can be evaluated, and returns the `Stop` that ends its evaluation until then.
+    pub(super) fn stop_for(&self, needs: Needs) -> Stop {
+        self.missing.borrow_mut().other = Some(needs);
         Stop::WouldRead
     }
 
     /// Returns and resets what the blocked command was found to need, such as keys from disk. If it needs
-    /// keys, all keys of the request are included, even those that it has not accessed yet.
+    /// keys, all keys of the request are included, even those that it has not accessed yet. Only one kind of need is
+    /// returned: any `other` prerequisite comes first, then elements of collections, then keys.
     pub(super) fn take_needs(&mut self, request: Option<&Request<'_>>) -> Needs {
-        let MissingData { mut keys, with_values, elements, other } = std::mem::take(self.lacks.get_mut());
+        let MissingData { mut keys, with_values, elements, other } = std::mem::take(self.missing.get_mut());
         if other.is_none() && !elements.is_empty() {
             return Needs::Elements(elements);
         }
@@ -318,7 +323,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     }
 
     /// Returns how long to wait before retrying a refused write, or `None` if it should not be retried.
-    pub(super) fn may_wait(&self, error: &Error) -> Option<Duration> {
+    pub(super) fn retry_delay(&self, error: &Error) -> Option<Duration> {
         match error {
             Error::Busy { retry_after } if self.fetched.waited < CAPACITY_WAIT_MAX => Some(*retry_after),
             _ => None,
@@ -332,14 +337,14 @@ impl<S: Site> BufferView<'_, '_, S> {
         let must_wait = self.local.namespaces.awaited_by(self.namespace, spec).is_some()
             && self.fetched.awaited_space < SPACE_WAIT_MAX
             && (self.isolation == Isolation::Each || self.overlay.is_empty());
-        if must_wait { Err(self.lacks(Needs::Space(self.namespace))) } else { Ok(()) }
+        if must_wait { Err(self.stop_for(Needs::Space(self.namespace))) } else { Ok(()) }
     }
 
     /// Checks that a script may access a key, or all keys for `None`. If not, requests more latches or
     /// returns an error.
     fn check_reachable(&self, key: Option<&[u8]>) -> Result<(), Stop> {
         if !self.site.is_held(self.namespace, key) {
-            return Err(self.lacks_shards(key));
+            return Err(self.stop_for_shards(key));
         }
 
         if let Some(contacts) = self.site.lock_contacts() {
@@ -350,9 +355,9 @@ impl<S: Site> BufferView<'_, '_, S> {
 
     /// Requests the latches of all shards in order to reach `key`, or returns an error if they cannot be had. `None`
     /// stands for all keys.
-    pub(super) fn lacks_shards(&self, key: Option<&[u8]>) -> Stop {
+    pub(super) fn stop_for_shards(&self, key: Option<&[u8]>) -> Stop {
         if self.site.can_hold_all() && !self.fetched.all_shards {
-            return self.lacks(Needs::AllShards);
+            return self.stop_for(Needs::AllShards);
         }
 
         match key {
@@ -371,7 +376,7 @@ impl<S: Site> BufferView<'_, '_, S> {
             Stop::Error(error) => Err(error),
             Stop::WouldRead => Ok(Obstacle::Needs(self.take_needs(request))),
             Stop::TooLong => {
-                self.lacks.take();
+                self.missing.take();
                 Ok(Obstacle::TooLong)
             }
         }
@@ -402,6 +407,8 @@ impl<S: Site> View for BufferView<'_, '_, S> {
         if self.ignores_expiry { 0 } else { self.local.namespaces.expiry_time(self.namespace.id(), now_ms) }
     }
 
+    /// Returns the record of a live key, from the unstored writes of earlier commands (the overlay) or else from its tree.
+    /// `Some(None)` from the overlay means that the key is gone.
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         let (value, Meta { version, expires_at, value_type }) = match self.in_overlay(key) {
             Some(Some((meta, value))) => (value.to_bytes(), meta),
@@ -482,8 +489,8 @@ impl<S: Site> View for BufferView<'_, '_, S> {
         let env = ScriptEnv {
             remote_reads: None,
             view: self,
-            reaches: &|key| self.check_reachable(Some(key)).inspect(|()| sample.add(key)),
-            reaches_all: &|| self.check_reachable(None),
+            check_access: &|key| self.check_reachable(Some(key)).inspect(|()| sample.add(key)),
+            check_access_to_all: &|| self.check_reachable(None),
             local: self.local,
             namespace: self.namespace,
             all_keys: None,

@@ -79,7 +79,8 @@ impl Functions {
         let _ = self.agreed.set(agreed);
     }
 
-    /// Returns the newest libraries that this node knows.
+    /// Returns the newest libraries that this node knows. If the cluster map has newer ones, it first caches those, and
+    /// records the changed libraries as not yet acknowledged to any client of this node.
     pub fn newest(&self) -> Arc<LibrarySnapshot> {
         let known = Arc::clone(&self.known.read());
 
@@ -119,7 +120,7 @@ impl Functions {
         let known = Arc::clone(&self.known.read());
         let libraries = make(&known.libraries)?;
 
-        self.note(libraries.version);
+        self.note_stored(libraries.version);
         *self.known.write() = Arc::new(LibrarySnapshot::of(libraries));
         Ok(())
     }
@@ -130,7 +131,7 @@ impl Functions {
     }
 
     /// Records that this version is persisted in the store.
-    pub(super) fn note(&self, version: u64) {
+    pub(super) fn note_stored(&self, version: u64) {
         self.stored_version.fetch_max(version, Relaxed);
     }
 }

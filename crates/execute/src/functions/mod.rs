@@ -31,7 +31,7 @@ impl LocalStore {
         // Refresh the cache now, so that it notices the deletion of a library that no client has used here.
         self.scripts.functions.newest();
         self.store_libraries(map)?;
-        self.scripts.functions.note(map.version);
+        self.scripts.functions.note_stored(map.version);
         Ok(())
     }
 

@@ -44,6 +44,7 @@ impl ClosedShards {
     /// Answers a request that reads the trees, on a thread that may block.
     pub async fn answer(self, local: Arc<LocalStore>, request: HistoryRequest) -> Result<HistoryReply> {
         // The length of a value is known only once it has been read, so no client has reserved memory for it yet.
+        // Requests that load values therefore take turns.
         let turn = match &request.work {
             HistoryWork::Feed { query, .. } | HistoryWork::Versions { query, .. }
                 if query.values_of.is_some() =>

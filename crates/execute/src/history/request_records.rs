@@ -41,6 +41,7 @@ pub(super) fn read<'t>(
                 return Ok(RequestPage { records, next: Some((shard, Bytes::copy_from_slice(&key))) });
             }
 
+            // Skipped records count too, which bounds the work for a page.
             bytes += RECORD_BYTES;
             let is_needed = is_portable(&key) && expired_since(found.expires_at, now_ms).is_none();
             if is_needed && let Some(expires_at) = found.expires_at {
@@ -66,7 +67,9 @@ impl RequestRecord {
     }
 }
 
-/// Stores records durably in a shard of a standalone node. Returns `false` if the node is no longer standalone. Blocks.
+/// Stores idempotency records durably in a shard of a standalone node, all at one new version, and outdates the disk reads
+/// of them that are in progress. The latch is released before it waits for the sync. Returns `false` if the node is no
+/// longer standalone. Blocks.
 pub(super) fn store(local: &LocalStore, shard: ShardId, records: &[RequestRecord]) -> Result<bool> {
     let Some(guard) = local.standalone() else { return Ok(false) };
     let tree = local.tree(shard).ok_or(Error::Replaced)?;

@@ -33,12 +33,15 @@ pub async fn answer(
         local.namespaces.get(holder).is_some_and(|known| known.settings().link().revision == revision)
     };
 
+    // With this maximum age, the history is never advanced only because it is idle.
+    let any_age_ms = u64::MAX;
+
     match request.work {
         // Writers check the role under their latches, all of which the extent takes.
         HistoryWork::Fence { revision } if !has_revision(id.id(), revision) => Ok(None),
         HistoryWork::FenceByCluster { holder, revision } if !has_revision(holder, revision) => Ok(None),
         HistoryWork::Fence { .. } | HistoryWork::FenceByCluster { .. } => {
-            let extent = durable_extent(local, namespace, request.stamp, u64::MAX).await?;
+            let extent = durable_extent(local, namespace, request.stamp, any_age_ms).await?;
             Ok(extent.map(|extent| HistoryReply::Extent { extent }))
         }
         HistoryWork::Extent { max_age_ms } => {
@@ -46,7 +49,7 @@ pub async fn answer(
             Ok(extent.map(|extent| HistoryReply::Extent { extent }))
         }
         HistoryWork::Activity => {
-            let extent = durable_extent(local, namespace, request.stamp, u64::MAX).await?;
+            let extent = durable_extent(local, namespace, request.stamp, any_age_ms).await?;
             Ok(extent.map(|extent| HistoryReply::Activity { extent, has_locks: false }))
         }
         HistoryWork::StoreRequests { records } => {
@@ -120,7 +123,8 @@ fn latch_all(local: &LocalStore, namespace: NamespaceId) -> Latches<'_> {
 }
 
 /// Returns the extent of the history, and the sequence of its last commit. Returns `None` if a shard has no history, or
-/// the namespace is not served in standalone mode.
+/// the namespace is not served in standalone mode. The extent reaches from the highest horizon of the shards, the oldest
+/// stamp that all of them can still serve, to the highest stamp that any has used (`reserved`).
 fn extent(local: &LocalStore, namespace: &Namespace) -> Option<(Extent, Sequence)> {
     let _guard = local.standalone().filter(|guard| guard.covers(namespace))?;
     let mut latches = latch_all(local, namespace.id());

@@ -79,8 +79,10 @@ impl Sampler {
         index % TABLES
     }
 
-    /// Draws the distance to the next sample. Regular distances would miss every second key of a loop.
+    /// Draws the distance to the next sample at random, with a mean of `gap` commands, which becomes that sample's
+    /// weight. Regular distances would miss every second key of a loop.
     fn draw(&self, gap: u64) {
+        // This is an xorshift generator, whose state must not be zero.
         let mut dice = self.dice.get() | 1;
         dice ^= dice << 13;
         dice ^= dice >> 7;
@@ -98,20 +100,22 @@ impl AccessSampler {
     }
 
     /// Skips a batch of `commands` commands and returns `true` if none of them is due to be sampled.
-    /// Otherwise each of them must be passed to [`AccessSampler::note`].
+    /// Otherwise each of them must be passed to [`AccessSampler::note`]. That also applies at the start of each second
+    /// (`until_ms`), when the distance between samples is adjusted to the current rate of commands.
     pub(crate) fn passes(&self, now_ms: u64, commands: u64) -> bool {
         SAMPLER.with(|sampler| {
             let left = sampler.left.get();
-            let passes = left > commands && now_ms < sampler.until_ms.get();
-            if passes {
+            let can_skip = left > commands && now_ms < sampler.until_ms.get();
+            if can_skip {
                 sampler.left.set(left - commands);
             }
-            passes
+            can_skip
         })
     }
 
-    /// Records a command that was executed at `now_ms`. `value_bytes` returns the size of the values in its
-    /// reply.
+    /// Records a command that was executed at `now_ms`. Most commands only count down to this thread's next sample,
+    /// whose distance is adjusted once a second (at `until_ms`). `value_bytes` returns the size of the values in the
+    /// command's reply.
     pub fn note(&self, now_ms: u64, command: Command<'_>, value_bytes: impl FnOnce() -> u64) {
         SAMPLER.with(|sampler| {
             let left = sampler.left.get();
@@ -142,7 +146,7 @@ impl AccessSampler {
         }
 
         let weight = sampler.weight.get();
-        table.pass(now_ms, weight);
+        table.count_commands(now_ms, weight);
 
         if !spec.flags.has(Flags::NO_TOUCH) {
             let keys = || spec.keys_of(args).filter(|key| key.len() <= KEY_BYTES_MAX);
@@ -186,12 +190,12 @@ impl AccessSampler {
         // been lost that way.
         let mut forgotten = 0;
         for table in (0..TABLES).filter_map(|index| self.table(index, now_ms)) {
-            let least = table.least();
-            forgotten += least;
+            let evicted_accesses_max = table.evicted_accesses_max();
+            forgotten += evicted_accesses_max;
             for (namespace, key, counts) in table.all() {
                 let sum = sums.entry((namespace, key.to_vec())).or_default();
                 // `forgotten` is added to every key below, but this table has the key, so its share is deducted.
-                sum.add(&Counts { error: counts.error.saturating_sub(least), ..*counts });
+                sum.add(&Counts { error: counts.error.saturating_sub(evicted_accesses_max), ..*counts });
             }
         }
 

@@ -33,7 +33,7 @@ pub(super) struct Table {
     keys: Vec<(NamespaceId, Box<[u8]>, Counts)>,
     /// The hash and [`Counts::highest`] of each key. Samples are rare and find the CPU caches cold, so they
     /// search this compact array.
-    marks: Vec<(u64, u64)>,
+    search_index: Vec<(u64, u64)>,
     /// The number of times that the counts have been halved.
     halvings: u64,
     /// The Unix second of the last sample. The next fields count the commands in that second and in the
@@ -68,7 +68,8 @@ impl Counts {
 }
 
 impl Table {
-    /// Halves the counts until they have been halved `halvings` times in total.
+    /// Halves the counts until they have been halved `halvings` times in total, and removes the keys that have no
+    /// accesses left.
     pub(super) fn halve(&mut self, halvings: u64) {
         let times = halvings.saturating_sub(self.halvings);
         if times > 0 {
@@ -79,12 +80,13 @@ impl Table {
             }
 
             self.keys.retain(|(_, _, counts)| counts.accesses() > 0);
-            self.marks = self.keys.iter().map(|(_, key, counts)| (xxh3_64(key), counts.highest())).collect();
+            self.search_index =
+                self.keys.iter().map(|(_, key, counts)| (xxh3_64(key), counts.highest())).collect();
         }
     }
 
     /// Records that `commands` commands were executed since the last sample.
-    pub(super) fn pass(&mut self, now_ms: u64, commands: u64) {
+    pub(super) fn count_commands(&mut self, now_ms: u64, commands: u64) {
         let second = now_ms / 1000;
         if second != self.second {
             self.commands_before = if second == self.second + 1 { self.commands } else { 0 };
@@ -96,7 +98,8 @@ impl Table {
 
     /// Returns the number of commands that the next sample should represent.
     pub(super) fn gap(&mut self, now_ms: u64) -> u64 {
-        self.pass(now_ms, 0);
+        // This moves the counters on to the current second.
+        self.count_commands(now_ms, 0);
         let commands = self.commands.max(self.commands_before);
         (commands / super::SAMPLES_PER_SECOND).clamp(1, super::GAP_MAX)
     }
@@ -109,8 +112,8 @@ impl Table {
         let counts = Counts { reads, writes, bytes, error: 0 };
         let hash = xxh3_64(key);
 
-        for ((id, name, known), (mark, highest)) in self.keys.iter_mut().zip(&mut self.marks) {
-            if *mark == hash && **name == *key && *id == namespace {
+        for ((id, name, known), (known_hash, highest)) in self.keys.iter_mut().zip(&mut self.search_index) {
+            if *known_hash == hash && **name == *key && *id == namespace {
                 known.add(&counts);
                 *highest = known.highest();
                 return;
@@ -118,23 +121,23 @@ impl Table {
         }
 
         if self.keys.len() < KEYS_MAX {
-            self.marks.push((hash, counts.highest()));
+            self.search_index.push((hash, counts.highest()));
             self.keys.push((namespace, key.into(), counts));
             return;
         }
 
-        let rarest = self.marks.iter().enumerate().min_by_key(|(_, (_, highest))| *highest);
+        let rarest = self.search_index.iter().enumerate().min_by_key(|(_, (_, highest))| *highest);
         let Some((index, error)) = rarest.map(|(index, (_, highest))| (index, *highest)) else { return };
-        if let (Some(entry), Some(mark)) = (self.keys.get_mut(index), self.marks.get_mut(index)) {
+        if let (Some(entry), Some(indexed)) = (self.keys.get_mut(index), self.search_index.get_mut(index)) {
             let counts = Counts { error, ..counts };
             let highest = counts.highest();
             *entry = (namespace, key.into(), counts);
-            *mark = (hash, highest);
+            *indexed = (hash, highest);
         }
     }
 
     /// Returns an upper bound for the accesses to any key that is not in the table.
-    pub(super) fn least(&self) -> u64 {
+    pub(super) fn evicted_accesses_max(&self) -> u64 {
         if self.keys.len() != KEYS_MAX {
             return 0;
         }
@@ -170,7 +173,7 @@ mod tests {
             let uses: u64 = truth.remove(std::str::from_utf8(key).unwrap()).unwrap();
             assert!((counts.reads..=counts.highest()).contains(&uses), "{uses} of {counts:?}");
         }
-        let least = table.least();
+        let least = table.evicted_accesses_max();
         assert!(truth.values().all(|uses| *uses <= least), "a key that is missing was used more often");
     }
 }

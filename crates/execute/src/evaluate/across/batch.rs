@@ -1,9 +1,9 @@
 //! Evaluates the tasks of a batch in order. Each sees the writes of those before it.
 
-use super::changes::{Writes, divide};
+use super::changes::{Writes, add_effects_by_shard};
 use super::command::CommandState;
 use super::groups::{Entries, Groups, LockedGroup, QueryError};
-use super::keyspace::read_all;
+use super::keyspace::run_keyspace_command;
 use super::query::{Query, QueryResult};
 use super::task::{Deferral, LockedKey, Task, TaskResult, replace_version};
 use super::view::GroupsView;
@@ -78,7 +78,7 @@ pub struct BatchInput {
 }
 
 /// Evaluates a batch, and reads what it lacks through `ask`. Fails with the index of a group whose lock may have been
-/// lost. Blocks.
+/// lost. A panic is caught, and makes all tasks fail without any writes. Blocks.
 pub fn evaluate_batch(
     local: &Arc<LocalStore>,
     input: BatchInput,
@@ -125,7 +125,7 @@ fn evaluate_tasks(
             Some(watched) => task.with_requests(|requests| batch.transaction(task, requests, watched)),
             None => task.with_requests(|requests| batch.pipeline(task, requests)),
         };
-        if let Some(group_index) = groups.lost.get() {
+        if let Some(group_index) = groups.lost_group.get() {
             return Err(group_index);
         }
 
@@ -157,12 +157,13 @@ impl Evaluation<'_> {
         for (index, request) in requests.iter().enumerate() {
             let record =
                 task.record.as_ref().filter(|(record_index, _)| *record_index == index).map(|(_, key)| key);
-            let reply = match self.single(task, request, record) {
+            let reply = match self.pipelined_command(task, request, record) {
                 Ok(reply) => reply,
                 Err(Stop::Error(error)) if !self.groups.is_dry_run() => Reply::Error(error),
                 Err(stop) if replies.is_empty() => return Err(stop),
                 Err(_) => {
-                    // The command begins the next task of its connection.
+                    // The command begins the next task of its connection. The undeclared keys that it has found are
+                    // discarded, because they would defer the commands that have finished.
                     self.groups.discovery.take();
                     break;
                 }
@@ -178,8 +179,9 @@ impl Evaluation<'_> {
         Ok(TaskResult::Done(replies))
     }
 
-    /// Executes one command of a pipeline, unless its idempotency record has the reply already.
-    fn single(
+    /// Executes one command of a pipeline and adds its writes to the batch, unless its idempotency record has the reply
+    /// already. `record` is the key of that record, if the client has given the command an idempotency key.
+    fn pipelined_command(
         &mut self,
         task: &Task,
         request: &Request<'_>,
@@ -192,11 +194,12 @@ impl Evaluation<'_> {
         }
 
         let (reply, _) = self.command(task, request, &mut own_writes, None)?;
-        self.keep(own_writes, record, requests, || reply.clone())?;
+        self.add_to_batch(own_writes, record, requests, || reply.clone())?;
         Ok(reply)
     }
 
-    /// Evaluates a task as one transaction of the batch. It has no effect if one of the `watched` keys has changed.
+    /// Evaluates a task as one transaction of the batch. It has no effect if one of the `watched` keys has changed, or
+    /// if its replies are `Recalled` from an earlier execution under the same idempotency key.
     fn transaction(
         &mut self,
         task: &Task,
@@ -234,7 +237,9 @@ impl Evaluation<'_> {
             Run::Answer(answer) => return Ok((answer(request.args)?, 0)),
             Run::Keyspace(Keyspace::FlushDb) => return self.flush(request, &[namespace], own_writes),
             Run::Keyspace(Keyspace::FlushAll) => return self.flush(request, &task.databases(), own_writes),
-            Run::Keyspace(kind) => return Ok((read_all(self.groups, kind, request, &layers)?, 0)),
+            Run::Keyspace(kind) => {
+                return Ok((run_keyspace_command(self.groups, kind, request, &layers)?, 0));
+            }
             Run::Session(_) | Run::Container => {
                 return Err(crate::evaluate::errors::not_a_data_command(request));
             }
@@ -288,10 +293,12 @@ impl Evaluation<'_> {
         Ok((Reply::Ok, 0))
     }
 
-    /// Returns the state of a watched key after the batch's earlier transactions.
+    /// Returns the state of a watched key after the batch's earlier transactions. If one of them has written the key or
+    /// flushed its namespace, the key gets the provisional version of the batch's writes.
     fn presence(&self, namespace: NamespaceId, key: &[u8]) -> Result<Presence, Stop> {
         let stored = GroupsView::new(self.groups, namespace);
-        let entry = stored.entry(key, false)?;
+        let with_value = false;
+        let entry = stored.entry(key, with_value)?;
 
         let (exists, version) = match self.writes.get(&namespace) {
             Some(writes) if writes.clears_all() || writes.contains(key) => {
@@ -314,7 +321,8 @@ impl Evaluation<'_> {
         let value = match self.records.get(&place) {
             Some(earlier) => earlier.value.clone(),
             None => {
-                let entry = self.groups.locked_entry(key.namespace, place, true)?;
+                let with_value = true;
+                let entry = self.groups.locked_entry(key.namespace, place, with_value)?;
                 entry.value.filter(|_| !self.groups.is_expired(entry.expires_at))
             }
         };
@@ -324,14 +332,14 @@ impl Evaluation<'_> {
     /// Adds the writes of a finished transaction to the batch, together with its idempotency record. Nothing is stored
     /// yet, and there is no record without writes. Fails if the transaction has used keys without a lock (a dry run),
     /// or if its writes would not fit into a log item.
-    fn keep(
+    fn add_to_batch(
         &mut self,
         own_writes: Writes,
         record: Option<&LockedKey>,
         requests: &[Request<'_>],
         reply: impl FnOnce() -> Reply,
     ) -> Result<(), Stop> {
-        self.groups.end_dry_run()?;
+        self.groups.stop_if_dry_run()?;
 
         let record = match record {
             Some(key) if !own_writes.is_empty() => Some((
@@ -351,7 +359,8 @@ impl Evaluation<'_> {
         for effects in own_writes.values() {
             // A merge can bring all prepare records of a namespace into one group, which resolves them in one item.
             // By then the namespace may have a history too.
-            check_item(effects.as_slice(), effects.elements(), record_bytes + RESERVED_BYTES, true)
+            let has_history = true;
+            check_item(effects.as_slice(), effects.elements(), record_bytes + RESERVED_BYTES, has_history)
                 .map_err(|error| error.error_reply())?;
         }
 
@@ -378,7 +387,7 @@ impl Evaluation<'_> {
         let mut shards: BTreeMap<_, _> =
             used.map(|(shard, used)| (shard, ShardChanges { used, ..ShardChanges::default() })).collect();
         for (namespace, effects) in &self.writes {
-            divide(*namespace, effects, &mut shards);
+            add_effects_by_shard(*namespace, effects, &mut shards);
         }
         for ((shard, _), record) in self.records {
             shards.entry(shard).or_default().requests.push(record);
@@ -419,6 +428,8 @@ struct Steps<'s, 'e> {
 impl<'r> CommandSteps<'r> for Steps<'_, '_> {
     type Stop = Stop;
 
+    /// Evaluates one command of the transaction, with `args` instead of its own arguments if they are given, and
+    /// collects its writes in `own_writes`. An error of the command becomes its reply.
     fn execute(
         &mut self,
         _: usize,
@@ -453,10 +464,12 @@ impl<'r> TransactionSteps<'r> for Steps<'_, '_> {
         self.batch.presence(namespace, key)
     }
 
+    /// Adds the transaction's writes to its batch. If it has an idempotency key, `replies` are recorded under that key,
+    /// with 0 in place of any provisional version.
     fn keep(&mut self, replies: &[Reply]) -> Result<(), Stop> {
         let record = self.task.record.as_ref().map(|(_, key)| key);
         let requests = self.requests;
-        self.batch.keep(std::mem::take(&mut self.own_writes), record, requests, || {
+        self.batch.add_to_batch(std::mem::take(&mut self.own_writes), record, requests, || {
             // The record is written before the versions are known.
             let mut stored = replies.to_vec();
             for (request, reply) in requests.iter().zip(&mut stored) {

@@ -12,8 +12,9 @@ use std::collections::BTreeMap;
 /// The effects of commands in each of their namespaces.
 pub(super) type Writes = BTreeMap<NamespaceId, Effects<'static>>;
 
-/// Adds a namespace's effects to the changes of its shards.
-pub(super) fn divide(
+/// Adds a namespace's effects to the changes of its shards: a flush, the writes of keys, and the writes of the elements
+/// of large collections. Consecutive elements of one collection (their `owner`) form a run under its key.
+pub(super) fn add_effects_by_shard(
     namespace: NamespaceId,
     effects: &Effects<'_>,
     shards: &mut BTreeMap<ShardId, ShardChanges>,

@@ -1,6 +1,6 @@
 //! Evaluates one command or script of a batch, on top of the writes that precede it.
 
-use super::keyspace::read_all;
+use super::keyspace::run_keyspace_command;
 use super::task::Deferral;
 use super::task::Task;
 use super::view::GroupsView;
@@ -50,6 +50,7 @@ impl CommandState<'_> {
         let view = StagedView { below: &earlier, effects: self.layers[1], ..earlier };
 
         let reply = groups.local.evaluate(run, request, &view, groups.now_ms, Some(self), effects)?;
+        // This changes the reply only in a test that plants a bug on purpose.
         Ok(groups.local.mutation.apply(ExecutionPath::AcrossGroups, reply))
     }
 
@@ -65,18 +66,19 @@ impl CommandState<'_> {
         let groups = self.stored.groups;
         let namespace = self.stored.namespace;
         let all_keys = |kind, spec, args: Args<'_>, script_writes: &Effects<'_>| {
-            read_all(
+            run_keyspace_command(
                 groups,
                 kind,
                 &Request { namespace, spec, args },
                 &[self.layers[0], self.layers[1], script_writes],
             )
         };
-        let sample = groups.local.traffic.sample_script(namespace, true, call.keys);
+        let is_on_leader = true;
+        let sample = groups.local.traffic.sample_script(namespace, is_on_leader, call.keys);
         let env = ScriptEnv {
             view,
-            reaches: &|key| self.stored.use_key(key).inspect(|()| sample.add(key)),
-            reaches_all: &|| groups.use_all(namespace),
+            check_access: &|key| self.stored.use_key(key).inspect(|()| sample.add(key)),
+            check_access_to_all: &|| groups.use_all(namespace),
             local: groups.local,
             namespace,
             all_keys: Some(&all_keys),
@@ -110,7 +112,8 @@ impl CommandState<'_> {
             if !was_dry_run
                 && (self.final_abort().is_some() || groups.discovery.borrow().overflows(self.task))
             {
-                // The script has no effects, so its keys need no locks.
+                // This script alone has made the run a dry run, and it will not run again with its keys locked. It has
+                // no effects, so those keys are forgotten, and its error becomes its reply.
                 groups.discovery.take();
             }
         }
@@ -163,12 +166,14 @@ impl Pacing for CommandState<'_> {
             call.evaluate(Pace::Short(groups.local.limits.short_elements_max), groups.now_ms, effects);
         if matches!(outcome, Err(Stop::TooLong)) {
             self.check_may_take_long()?;
+            // A long command stores large results in advance (stages them), which a flush that is stored later would
+            // delete.
             let pace =
                 if call.follows_flush(&self.layers) { Pace::Unlimited } else { Pace::Long(&self.stored) };
             outcome = call.evaluate(pace, groups.now_ms, effects).map(Reply::compacted);
         }
 
-        self.stored.memory.drop_elements();
+        self.stored.memory.release_right_after_command();
         outcome
     }
 

@@ -66,7 +66,7 @@ pub(crate) struct Groups<'g> {
     /// Why the current command has stopped.
     pub(super) deferral: Cell<Option<Deferral>>,
     /// The index of a group that has not answered.
-    pub(super) lost: Cell<Option<usize>>,
+    pub(super) lost_group: Cell<Option<usize>>,
 }
 
 impl<'g> Groups<'g> {
@@ -92,7 +92,7 @@ impl<'g> Groups<'g> {
             used: RefCell::default(),
             expired_ms: Cell::default(),
             deferral: Cell::default(),
-            lost: Cell::default(),
+            lost_group: Cell::default(),
         }
     }
 
@@ -105,7 +105,7 @@ impl<'g> Groups<'g> {
 
     /// Returns whether the batch reads the present state from leaders that know all kinds of queries. Reads of earlier
     /// states hold no locks, which their grant of zero shows.
-    pub(super) fn has_all_queries(&self) -> bool {
+    pub(super) fn supports_all_queries(&self) -> bool {
         self.local.has(Feature::BatchQueries)
             && self.locked.first().is_none_or(|group| group.grant != GrantId::ZERO)
     }
@@ -118,8 +118,8 @@ impl<'g> Groups<'g> {
         self.discovery.borrow().is_dry_run()
     }
 
-    /// Ends a dry run, before something that it must not or cannot do.
-    pub(super) fn end_dry_run(&self) -> Result<(), Stop> {
+    /// Stops the evaluation if it has used keys without a lock, before something that such a dry run must not or cannot do.
+    pub(super) fn stop_if_dry_run(&self) -> Result<(), Stop> {
         if self.is_dry_run() { Err(Stop::WouldRead) } else { Ok(()) }
     }
 
@@ -179,6 +179,8 @@ impl<'g> Groups<'g> {
         )
     }
 
+    /// Sends a query to a shard's leader and waits for the answer. The read and its waiting time are recorded in
+    /// `script_reads`, from which the limits of the current script are computed.
     fn timed_ask(&self, grant: GrantId, shard: ShardId, query: Query) -> Result<QueryResult, QueryError> {
         // As in one group, storing the result of a long command does not count against a script.
         if matches!(query, Query::Stage { .. }) {
@@ -193,23 +195,24 @@ impl<'g> Groups<'g> {
     }
 
     /// Sends a query about keys that the batch has used. If the group's lock may have been lost, it records that in
-    /// `lost` and stops the evaluation with `Stop::WouldRead`.
+    /// `lost_group` and stops the evaluation with `Stop::WouldRead`.
     pub(super) fn query(&self, shard: ShardId, query: Query) -> Result<QueryResult, Stop> {
         let (index, group) = self.of(shard).ok_or_else(unexpected)?;
-        if self.lost.get().is_some() {
+        if self.lost_group.get().is_some() {
             return Err(Stop::WouldRead);
         }
 
         self.timed_ask(group.grant, shard, query).map_err(|error| match error {
             QueryError::Failed(error) => Stop::Error(error),
             QueryError::Interrupted => {
-                self.lost.set(Some(index));
+                self.lost_group.set(Some(index));
                 Stop::WouldRead
             }
         })
     }
 
-    /// Uses an idempotency record, and returns its entry.
+    /// Returns the entry of the idempotency record under `place`, a shard and a tree key, and keeps it locked until the
+    /// batch ends. Defers the task if it is not locked.
     pub(super) fn locked_entry(
         &self,
         namespace: NamespaceId,
@@ -221,7 +224,7 @@ impl<'g> Groups<'g> {
         self.entry(place, with_value)
     }
 
-    /// Returns the entry under a tree key that the batch's locks cover.
+    /// Returns the entry under a tree key that the batch's locks cover, from the batch's cache or else from the leader.
     pub(super) fn entry(&self, place: (ShardId, Bytes), with_value: bool) -> Result<StoredEntry, Stop> {
         if let Some(entry) = self.cached(&place, with_value) {
             return Ok(entry);
@@ -246,7 +249,8 @@ impl<'g> Groups<'g> {
 
         let (shard, key) = place.clone();
         let is_locked = self.is_locked(shard, lock_of(&key));
-        let query = if self.read_ahead.borrow_mut().note_miss() && self.has_all_queries() {
+        let should_read_ahead = self.read_ahead.borrow_mut().note_miss();
+        let query = if should_read_ahead && self.supports_all_queries() {
             Query::Entries { key, with_value }
         } else {
             Query::Entry { key, with_value }
@@ -274,6 +278,7 @@ impl<'g> Groups<'g> {
         Ok(self.cache(place, entry))
     }
 
+    /// Returns a cached entry, unless its value is wanted and was not read.
     fn cached(&self, place: &(ShardId, Bytes), with_value: bool) -> Option<StoredEntry> {
         self.entries
             .borrow()
@@ -282,6 +287,7 @@ impl<'g> Groups<'g> {
             .cloned()
     }
 
+    /// Caches an entry and returns it. A full cache is emptied first.
     fn cache(&self, place: (ShardId, Bytes), entry: StoredEntry) -> StoredEntry {
         if self.cached_bytes.get() > CACHE_BYTES_MAX {
             self.forget_entries();

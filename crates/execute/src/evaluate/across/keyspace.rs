@@ -11,8 +11,10 @@ use kvorum_catalog::ShardRange;
 use kvorum_model::{Effects, Keyspace, Reply, Stop};
 use std::collections::BTreeSet;
 
-/// Executes a command over all keys. `layers` has the writes that are not stored yet, oldest first.
-pub(super) fn read_all(
+/// Executes a command over all keys, or defers the task unless the batch has locked the whole namespace. `layers` has
+/// the writes that are not stored yet, oldest first. The leaders skip the keys that those have written (`hidden`), and
+/// their answer is then combined with the writes.
+pub(super) fn run_keyspace_command(
     groups: &Groups<'_>,
     kind: Keyspace,
     request: &Request<'_>,
@@ -44,6 +46,7 @@ fn read_stored(
         |shards: &ShardRange| shards.first.namespace == request.namespace.id() && shards.end() > first;
     let mut ranges: Vec<ShardRange> =
         groups.locked.iter().map(|group| group.shards).filter(is_wanted).collect();
+    // `RANDOMKEY` takes its key from the first group that has one.
     if matches!(answer, Answer::Random(_)) {
         fastrand::Rng::with_seed(groups.local.cursors.lock().draw()).shuffle(&mut ranges);
     }
@@ -57,6 +60,7 @@ fn read_stored(
             return Err(unexpected());
         };
 
+        // The batch relies on the expiry of the keys that the leader has skipped.
         groups.expired_ms.update(|last| last.max(expired.unwrap_or(0)));
         bytes += keys.iter().map(|key| (key.len() + KEY_OVERHEAD_BYTES) as u64).sum::<u64>();
 

@@ -42,12 +42,14 @@ impl Lookups {
     ) -> Result<Option<Bytes>, Stop> {
         self.count += 1;
         if self.count <= SINGLE_LOOKUPS {
-            return Ok(groups.entry((shard, Bytes::copy_from_slice(key)), true)?.value);
+            let with_value = true;
+            return Ok(groups.entry((shard, Bytes::copy_from_slice(key)), with_value)?.value);
         }
 
         if self.pages.len() > PAGES_MAX {
             self.pages.clear();
         }
+        // All tree keys of a collection share this prefix. Only the collection's latest page is kept.
         let prefix = &key[..key.len() - rest_of(key).len()];
         let page = self.pages.entry((shard, prefix.to_vec())).or_default();
         if !(&page.low[..]..=&page.last[..]).contains(&key) {
@@ -57,12 +59,14 @@ impl Lookups {
                 low: low.clone(),
                 high: high.clone(),
                 is_backward: false,
+                // The more lookups the previous page has answered, the more a large page is likely to pay.
                 limit: PAGE_MIN + 4 * page.hits,
             };
             let QueryResult::Elements { entries, is_complete } = groups.query(shard, query)? else {
                 return Err(unexpected());
             };
 
+            // A complete page also shows that no element exists between its last one and the end of the collection.
             let last = match entries.last() {
                 Some((last, _)) if !is_complete => last.clone(),
                 _ => high,

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use kvorum_model::{ElementRange, ErrorReply, Stop, View};
 use std::ops::ControlFlow;
 
-/// Reads the tree keys from `low` to `high` of the collection `owner`, or returns what must be loaded first.
+/// Reads the tree keys from `low` to `high` of the collection `owner` without blocking. The inner error says what must
+/// be loaded before the caller tries again, and the outer one is a failure of the read.
 pub fn read_members(
     context: &EvalContext<'_>,
     owner: &[u8],

@@ -174,7 +174,9 @@ impl LockedTree<'_> {
         Some(self.describe(found.as_ref().map(version_of), found.map(|found| found.value)))
     }
 
-    /// Answers a query, or returns `None` if it is not one that only reads this tree. Blocks.
+    /// Answers a query, or returns `None` if it is not one that only reads this tree. Blocks. The leader's indexes of
+    /// sorted sets are not used here, so `Members` is answered by a plain scan, and finds no anchor (an indexed member
+    /// near a rank).
     pub fn answer(&self, query: &Query) -> Option<Result<QueryResult>> {
         Some(match query {
             Query::Entry { key, with_value } => {
@@ -214,7 +216,7 @@ impl LockedTree<'_> {
             let (key, _) = next?;
             let mut entry = match self.cached_entry(&key) {
                 Some(entry) => entry,
-                None => self.entry(&key, false)?,
+                None => self.describe(self.tree.version_of(&key, &self.view)?, None),
             };
             entry.value.take_if(|value| value.len() > room);
             room -= entry.value.as_ref().map_or(0, Bytes::len);
@@ -259,6 +261,7 @@ impl LockedTree<'_> {
 
 /// Answers [`Query::Keyspace`] from the newest state, or from `past`. Blocks. `past` has the state of the shards at an
 /// earlier point of their history. `words` are those of a command such as `KEYS`, which skips the keys in `hidden`.
+/// The result's `number` is the cursor of `SCAN` or the count of `DBSIZE`.
 pub fn scan_group(
     local: &LocalStore,
     namespace: NamespaceId,

@@ -98,17 +98,22 @@ impl Task {
             let is_blind = spec.writes_string.is_some_and(|parse| parse(*args, 0).is_some());
             keys.extend(spec.keys_of(*args).map(|key| LockedKey::of(*namespace, key, !is_blind)));
         }
-        keys.extend(watched.iter().flatten().map(|(namespace, key, _)| LockedKey::of(*namespace, key, true)));
+        let is_read = true;
+        keys.extend(
+            watched.iter().flatten().map(|(namespace, key, _)| LockedKey::of(*namespace, key, is_read)),
+        );
 
         let record = record_key.and_then(|(index, tree_key)| {
             // The record must be where the leader of a single group looks for it after a merge.
+            // That is the shard of the first key of the requests that it covers, or that of the empty key if they
+            // write without naming a key.
             let covered = if watched.is_some() { requests } else { requests.get(index..=index)? };
             let first_key = covered
                 .iter()
                 .find_map(|request| Some((request.namespace, request.spec.keys_of(request.args).next()?)));
             let first_write = covered.iter().find(|request| request.spec.is_write());
             let (namespace, key) = first_key.or(first_write.map(|request| (request.namespace, &b""[..])))?;
-            Some((index, LockedKey { tree_key: tree_key.into(), ..LockedKey::of(namespace, key, true) }))
+            Some((index, LockedKey { tree_key: tree_key.into(), ..LockedKey::of(namespace, key, is_read) }))
         });
         keys.extend(record.iter().map(|(_, key)| key.clone()));
 
@@ -190,6 +195,7 @@ pub(crate) fn replace_version_if(
     let mut messages = Vec::new();
     reply.take_messages(&mut messages);
 
+    // In an array, the version follows the value. `SETV` without `GET` replies with the version alone.
     let field = match &mut *reply {
         Reply::Array(parts) => parts.get_mut(1),
         single => Some(single),

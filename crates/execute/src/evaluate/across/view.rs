@@ -55,11 +55,12 @@ impl<'v> GroupsView<'v> {
         shard_of(self.namespace, key)
     }
 
-    /// Records the use of a key. If it is not locked, the command continues as a dry run.
+    /// Records the use of a key. If it is not locked, the command continues as a dry run, which only finds the keys to
+    /// lock for its next run. If the leaders cannot serve a dry run, the task is deferred instead.
     pub(super) fn use_key(&self, key: &[u8]) -> Result<(), Stop> {
         let shard = self.shard_of(key);
         let lock = user_lock(key);
-        if self.groups.is_locked(shard, lock) || !self.groups.has_all_queries() {
+        if self.groups.is_locked(shard, lock) || !self.groups.supports_all_queries() {
             return self.groups.use_key(self.namespace, shard, lock);
         }
 
@@ -83,8 +84,8 @@ impl<'v> GroupsView<'v> {
         }
     }
 
-    fn has_indexes(&self) -> bool {
-        self.groups.has_all_queries() && !self.groups.has_staged.get()
+    fn may_use_indexes(&self) -> bool {
+        self.groups.supports_all_queries() && !self.groups.has_staged.get()
     }
 
     /// Asks the leader of a collection for a read of `range`, through its indexes if they apply. Without them there is no
@@ -100,7 +101,7 @@ impl<'v> GroupsView<'v> {
             }
             MemberRead::Count | MemberRead::Anchor { .. } => range.is_by_score(),
         };
-        let query = if is_indexed && self.has_indexes() {
+        let query = if is_indexed && self.may_use_indexes() {
             Some(Query::Members { owner: Bytes::copy_from_slice(range.owner()), low, high, read })
         } else {
             read.without_index(low, high)
@@ -119,7 +120,7 @@ impl<'v> GroupsView<'v> {
     /// Has the leader store a piece of a new large collection under the user key `owner`, and returns the version of that
     /// write. A piece without elements begins the collection.
     fn stage(&self, owner: &[u8], elements: Vec<ElementWrite>) -> Result<u64, Stop> {
-        self.groups.end_dry_run()?;
+        self.groups.stop_if_dry_run()?;
         self.groups.has_staged.set(true);
         // An element of the new collection may have been found absent before.
         self.groups.forget_entries();
@@ -154,6 +155,7 @@ impl<'v> GroupsView<'v> {
 
             match entries.last() {
                 Some((last, _)) if is_backward => high = last.clone(),
+                // Appending a zero byte gives the smallest key after `last`.
                 Some((last, _)) => low = [last, &[0][..]].concat().into(),
                 None => break,
             }
@@ -189,7 +191,7 @@ impl Staging for GroupsView<'_> {
 
     fn write(&self, owner: &[u8], piece: &ElementChanges<'_>) -> Result<(), Stop> {
         self.settings().write_limits.check_batch(piece.batch_bytes())?;
-        self.memory.staged(owner, piece.batch_bytes());
+        self.memory.note_staged_piece(owner, piece.batch_bytes());
 
         let elements = piece.iter().map(|(key, change)| element_write(key, change)).collect();
         self.stage(owner, elements).map(drop)
@@ -230,7 +232,7 @@ impl View for GroupsView<'_> {
     }
 
     fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
-        self.memory.count_elements(each, || Ok(()), |each| self.visit(range, each))
+        self.memory.visit_and_account(each, || Ok(()), |each| self.visit(range, each))
     }
 
     fn shard(&self, key: &[u8]) -> u16 {
@@ -263,6 +265,7 @@ impl View for GroupsView<'_> {
         0
     }
 
+    /// Returns the record of a key that has expired but is still stored. Its value is fetched only for a hash.
     fn expired(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         let entry = self.entry(key, false)?;
         if !self.groups.is_expired_in(self.namespace, entry.expires_at) {
@@ -298,6 +301,6 @@ impl Hints for GroupsView<'_> {
 
     fn anchored_every(&self) -> Option<usize> {
         let every = self.groups.local.ranks.every()?;
-        if self.has_indexes() { usize::try_from(every).ok() } else { None }
+        if self.may_use_indexes() { usize::try_from(every).ok() } else { None }
     }
 }

@@ -38,9 +38,11 @@ impl<S: Site> BufferView<'_, '_, S> {
         let mut reads = 0;
         loop {
             match self.local.candidates.next(set, self.now_ms) {
-                Next::Key(key) if self.is_member(tree, all.owner(), &key) => return Ok(Some(key)),
+                Next::Key(key) if self.is_known_member(tree, all.owner(), &key) => return Ok(Some(key)),
+                // Candidates are not kept up to date, so this one may have been removed.
                 Next::Key(_) => {}
-                // No candidates are left. Each further scan covers a range that is twice as wide.
+                // No candidates are left. Each further scan covers a range that is twice as wide, or four times as wide
+                // if the request has had to wait for the previous one.
                 Next::Read(members) if reads < WINDOWS_MAX => {
                     let (keys, summary) = self.read_candidates(tree, prefix, &window(members << reads))?;
                     // A member has a long name, which its key does not hold, so keys cannot serve as candidates.
@@ -52,7 +54,7 @@ impl<S: Site> BufferView<'_, '_, S> {
                         if blocking_scans >= WINDOWS_MAX {
                             return Ok(None);
                         }
-                        return Err(self.needs_window(
+                        return Err(self.stop_for_window_scan(
                             tree,
                             prefix,
                             &window(MEMBERS_MAX << (2 * blocking_scans)),
@@ -67,16 +69,17 @@ impl<S: Site> BufferView<'_, '_, S> {
         }
     }
 
-    fn needs_window(&self, tree: &Tree, prefix: &[u8], window: &ElementRange<'_>) -> Stop {
+    fn stop_for_window_scan(&self, tree: &Tree, prefix: &[u8], window: &ElementRange<'_>) -> Stop {
         let (low, high) = window.bounds();
         let tree = tree.clone();
         let seed = !self.seed();
         let scan = WindowScan { tree, prefix: prefix.into(), low: low.into(), high: high.into(), seed };
-        self.lacks(Needs::Window(Box::new(scan)))
+        self.stop_for(Needs::Window(Box::new(scan)))
     }
 
-    /// Returns whether the member is known to exist without a disk read.
-    fn is_member(&self, tree: &Tree, owner: &[u8], key: &[u8]) -> bool {
+    /// Returns whether the member is known to exist without a disk read. The unstored writes of earlier commands take
+    /// precedence over the tree.
+    fn is_known_member(&self, tree: &Tree, owner: &[u8], key: &[u8]) -> bool {
         let changes = self.overlay.elements(self.namespace);
         match changes.and_then(|all| all.get(self.shard(owner), key)) {
             Some(change) => change.value.is_some(),
@@ -87,7 +90,8 @@ impl<S: Site> BufferView<'_, '_, S> {
     }
 
     /// Returns the in-memory members of a random range of a set, in random order. Returns none if a member
-    /// has a long name, which is stored in its value.
+    /// has a long name, which is stored in its value. The members are returned as tree keys, which begin with the set's
+    /// `prefix`, together with a summary that tells whether the scan has stopped early.
     fn read_candidates(
         &self,
         tree: &Tree,

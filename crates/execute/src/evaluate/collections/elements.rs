@@ -60,7 +60,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     pub(crate) fn check_latched(&self, owner: &[u8]) -> Result<(), Stop> {
         match self.site.pending_reads(self.namespace, owner) {
             Some(_) => Ok(()),
-            None => Err(self.lacks(Needs::Latches)),
+            None => Err(self.stop_for(Needs::Latches)),
         }
     }
 
@@ -109,17 +109,23 @@ impl<S: Site> BufferView<'_, '_, S> {
                 let wanted = WantedElements::one(self.namespace, key);
                 match self.fetched_elements(&wanted) {
                     Some(found) => Ok(found.entries.first().map(|(_, value)| value.clone())),
-                    None => Err(self.lacks_elements(wanted)),
+                    None => Err(self.stop_for_elements(wanted)),
                 }
             }
         }
     }
 
+    /// Visits the elements of a range, merged with the unstored writes of earlier commands. The stored ones come from the
+    /// cached members of a sorted set if possible, and otherwise from the tree.
     pub(crate) fn stored_elements(&self, range: &ElementRange<'_>, visit: Visit<'_>) -> Result<(), Stop> {
         let no_changes = ElementChanges::default();
         let changes = self.overlay.elements(self.namespace).unwrap_or(&no_changes);
         merge_changes(self.shard(range.owner()), range, changes, visit, |range, visit| {
-            if self.visit_front(range, &mut *visit)? { Ok(()) } else { self.visit_together(range, visit) }
+            if self.visit_front(range, &mut *visit)? {
+                Ok(())
+            } else {
+                self.visit_with_read_ahead(range, visit)
+            }
         })
     }
 
@@ -134,7 +140,7 @@ impl<S: Site> BufferView<'_, '_, S> {
 
         match self.visit_entries(tree, range, visit)?.cut {
             None => Ok(()),
-            Some(_) => Err(self.lacks_elements(WantedElements::range(self.namespace, range))),
+            Some(_) => Err(self.stop_for_elements(WantedElements::range(self.namespace, range))),
         }
     }
 
@@ -209,7 +215,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     /// allow such collections.
     pub(crate) fn settle_incarnations(&self, effects: &mut Effects<'_>) -> Result<(), Stop> {
         if effects.requested_incarnations() > 0 && !self.local.supports_elements() {
-            return Err(self.lacks(Needs::Format));
+            return Err(self.stop_for(Needs::Format));
         }
 
         let before = self.incarnations.get();
@@ -253,7 +259,8 @@ impl RangeVisitor<'_, '_> {
         self.looked_at < self.thresholds.latched_entries && self.bytes < self.thresholds.latched_bytes
     }
 
-    /// Passes an element to the visitor. Breaks once the visitor has enough, or the scan has reached its limits.
+    /// Passes an element to the visitor. Breaks once the visitor has enough, or the scan has reached its limits. If empty
+    /// ranges are cached, it first records the run of tombstones between the previous element and this one.
     fn show(&mut self, key: &[u8], value: &ElementValue<'_>) -> ControlFlow<()> {
         if self.caches_empty_ranges {
             self.end_empty_range(Some(key));
@@ -275,7 +282,8 @@ impl RangeVisitor<'_, '_> {
         }
     }
 
-    /// Records the run of tombstones that ends at `next`, or at the end of the range, as an empty range.
+    /// Records the run of tombstones that ends at the element `next`, or at the end of the range, as an empty range that
+    /// later scans can skip. `crossed` is the number of tombstones since the previous element, `last`.
     fn end_empty_range(&mut self, next: Option<&[u8]>) {
         if self.crossed == 0 || !self.caches_empty_ranges {
             return;

@@ -16,7 +16,8 @@ const ASKED_MEMBERS_MAX: usize = 128;
 
 impl<S: Site> BufferView<'_, '_, S> {
     /// Visits a range of a sorted set's members from the cache, if the range is at the start of a set that is
-    /// being popped or all members are cached. Returns whether it did.
+    /// being popped or all members are cached. If a short forward read misses, it extends the cache and tries once more.
+    /// Returns whether it has visited the range. Otherwise the caller must read the tree.
     pub(crate) fn visit_front(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<bool, Stop> {
         let ranks = &self.local.ranks;
         if !range.is_by_score() || ranks.is_empty() {
@@ -25,15 +26,15 @@ impl<S: Site> BufferView<'_, '_, S> {
 
         self.check_latched(range.owner())?;
         let Some(tree) = self.site.tree(self.namespace, range.owner()) else { return Ok(false) };
-        let Some(set) = self.set_now(tree, range) else { return Ok(false) };
+        let Some(set) = self.versioned_set(tree, range) else { return Ok(false) };
 
         let no_value = Bytes::new();
-        let mut visit = || ranks.visit_front(set, range, |member| each(member, &(&no_value).into()));
+        let mut visit_cached = || ranks.visit_front(set, range, |member| each(member, &(&no_value).into()));
         let may_extend = !range.is_backward() && range.elements_max() <= ASKED_MEMBERS_MAX;
-        if visit() {
+        if visit_cached() {
             return Ok(true);
         }
-        Ok(may_extend && self.extend_front(tree, set, range)? && visit())
+        Ok(may_extend && self.extend_front(tree, set, range)? && visit_cached())
     }
 
     /// Extends the cached first members of a sorted set with members that are in memory, if the range starts
@@ -58,7 +59,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         }
 
         // Skip the ranges that are known to be empty. If nothing else follows, all members are cached already.
-        let Some((from, to)) = ranks.next_part(set, (from, set_high), false) else {
+        let is_backward = false;
+        let Some((from, to)) = ranks.next_part(set, (from, set_high), is_backward) else {
             ranks.extend_front(set, set_low, &[], set_high.into());
             return Ok(true);
         };

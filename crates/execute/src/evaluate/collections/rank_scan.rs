@@ -47,7 +47,8 @@ pub(crate) enum WantedRanks {
 }
 
 impl RankScan {
-    /// Scans the set, unless another scan has done so meanwhile. Blocks.
+    /// Scans a snapshot of a large sorted set and adds the result to the set's caches, unless another scan has done so
+    /// meanwhile. Only one scan runs at a time. Blocks.
     pub(crate) fn run(&self, local: &LocalStore) -> Result<()> {
         {
             let _turn = local.ranks.scanning.lock();
@@ -61,7 +62,8 @@ impl RankScan {
             let Some(metadata) = metadata.filter(|found| found.kind == FoundKind::Value) else {
                 return Ok(());
             };
-            let found = self.read(local, &view, count_in(&metadata.value).unwrap_or(0))?;
+            let member_count = count_in(&metadata.value).unwrap_or(0);
+            let found = self.read(local, &view, member_count)?;
 
             let Some((_, shard)) = local.namespaces.first_of_group(self.shard) else { return Ok(()) };
             // Writes that happened during the scan are recorded and applied to its result. Take the shard's
@@ -69,11 +71,14 @@ impl RankScan {
             let _latch = shard.latch();
             local.ranks.learn(self.id, metadata.version, found);
         }
+
+        // The caches of sorted sets have grown, so those of the storage engine shrink by as much.
         local.lend_ranks();
         Ok(())
     }
 
-    /// Reads what is wanted of a set that has `count` members.
+    /// Reads what is wanted of a sorted set that has `count` members: the empty range before its next member, all its
+    /// members, or the buckets of its rank index. The whole index is built instead if the members do not fit in memory.
     fn read(&self, local: &LocalStore, view: &View<'_>, count: u64) -> Result<Found> {
         Ok(match &self.wanted {
             WantedRanks::Next { is_backward } => {
@@ -97,10 +102,10 @@ impl RankScan {
                     if local.ranks.may_fit_whole(count) { self.read_whole(local, view)? } else { None };
                 match whole {
                     Some(found) => found,
-                    None => self.count(local, view, Key::default(), None)?,
+                    None => self.build_buckets(local, view, Key::default(), None)?,
                 }
             }
-            WantedRanks::Counted { from, to } => self.count(local, view, from.clone(), to.clone())?,
+            WantedRanks::Counted { from, to } => self.build_buckets(local, view, from.clone(), to.clone())?,
         })
     }
 
@@ -126,7 +131,13 @@ impl RankScan {
 
     /// Scans the members to build the buckets of a rank index. `from` and `to` only tell the cache which part of the
     /// index the result replaces.
-    fn count(&self, local: &LocalStore, view: &View<'_>, from: Key, to: Option<Key>) -> Result<Found> {
+    fn build_buckets(
+        &self,
+        local: &LocalStore,
+        view: &View<'_>,
+        from: Key,
+        to: Option<Key>,
+    ) -> Result<Found> {
         let every = BUCKET_MEMBERS_MIN.min(local.ranks.every().unwrap_or(1));
         let limit = ScanLimit { entries: every * ENTRIES_FOR_MEMBER, ..ScanLimit::NONE };
         let mut counter = Counter { every, bytes_max: local.ranks.bytes_max(), ..Counter::default() };

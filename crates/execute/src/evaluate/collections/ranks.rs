@@ -32,7 +32,11 @@ const WHOLE_COST_EVERY_MIN: u64 = 8;
 impl<S: Site> BufferView<'_, '_, S> {
     /// Returns the id and stored version of a range's set, or `None` if the set is not stored yet, its metadata is not in
     /// memory, or the caches are disabled.
-    pub(crate) fn set_now<'k>(&self, tree: &Tree, range: &ElementRange<'k>) -> Option<VersionedSet<'k>> {
+    pub(crate) fn versioned_set<'k>(
+        &self,
+        tree: &Tree,
+        range: &ElementRange<'k>,
+    ) -> Option<VersionedSet<'k>> {
         self.local.ranks.every()?;
         let incarnation = incarnation_of(range.bounds().0)?;
         let owner = range.owner();
@@ -46,7 +50,7 @@ impl<S: Site> BufferView<'_, '_, S> {
 
     /// Returns the `Stop` that makes the request wait for a scan of a range of a sorted set, which fills the set's
     /// caches. The set's changes are recorded from now on, to be applied to the scan's result.
-    fn needs_scan(
+    fn stop_for_scan(
         &self,
         (tree, set): (&Tree, VersionedSet<'_>),
         range: &ElementRange<'_>,
@@ -60,7 +64,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         let low = low.into();
         let high = high.into();
         let scan = RankScan { shard, tree: tree.clone(), id: set.id, owner, low, high, wanted };
-        self.lacks(Needs::Ranks(Box::new(scan)))
+        self.stop_for(Needs::Ranks(Box::new(scan)))
     }
 
     /// Visits members by score, or pending stream entries, skipping known empty ranges. Tombstones are thus
@@ -74,8 +78,9 @@ impl<S: Site> BufferView<'_, '_, S> {
     ) -> Result<(), Stop> {
         let ranks = &self.local.ranks;
         let is_backward = range.is_backward();
-        let set = if ranks.is_empty() { None } else { self.set_now(tree, range) };
-        let set_now = || set.or_else(|| self.set_now(tree, range));
+        // While no set is cached, this one's version is looked up only if there is something to record.
+        let set = if ranks.is_empty() { None } else { self.versioned_set(tree, range) };
+        let versioned_set = || set.or_else(|| self.versioned_set(tree, range));
         let mut rest = range.clone();
 
         loop {
@@ -96,15 +101,15 @@ impl<S: Site> BufferView<'_, '_, S> {
             }
 
             if !summary.empty_ranges.is_empty()
-                && let Some(set) = set_now()
+                && let Some(set) = versioned_set()
             {
                 ranks.note_empty_ranges(set, summary.empty_ranges);
             }
 
             if range.is_by_score()
-                && let Some(set) = set_now()
+                && let Some(set) = versioned_set()
             {
-                self.note_read(tree, set, range, SCAN_COST + summary.elements as u64 + summary.crossed)?;
+                self.note_read_cost(tree, set, range, SCAN_COST + summary.elements as u64 + summary.crossed)?;
             }
 
             if let Some(cut) = summary.cut {
@@ -118,11 +123,11 @@ impl<S: Site> BufferView<'_, '_, S> {
                 };
                 if may_be_empty_range
                     && self.may_prefetch()
-                    && let Some(set) = set_now()
+                    && let Some(set) = versioned_set()
                 {
-                    return Err(self.needs_scan((tree, set), &part, WantedRanks::Next { is_backward }));
+                    return Err(self.stop_for_scan((tree, set), &part, WantedRanks::Next { is_backward }));
                 }
-                return Err(self.lacks_elements(WantedElements::range(self.namespace, &part)));
+                return Err(self.stop_for_elements(WantedElements::range(self.namespace, &part)));
             }
 
             let (low, high) = if is_backward { (low, from) } else { (to, high) };
@@ -135,7 +140,7 @@ impl<S: Site> BufferView<'_, '_, S> {
 
     /// Records the cost of a read from the tree, in entries. Requests that the set be cached whole once its reads have
     /// cost as much as loading it would. That request stops the evaluation.
-    fn note_read(
+    fn note_read_cost(
         &self,
         tree: &Tree,
         set: VersionedSet<'_>,
@@ -143,6 +148,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         cost: u64,
     ) -> Result<(), Stop> {
         let ranks = &self.local.ranks;
+        // The set's reads so far have cost as much as loading this many members.
         let worthwhile_members = ranks.note_read(set, cost);
         if worthwhile_members < ranks.every().unwrap_or(0) * WHOLE_COST_EVERY_MIN || !self.may_prefetch() {
             return Ok(());
@@ -150,7 +156,7 @@ impl<S: Site> BufferView<'_, '_, S> {
 
         let count = self.get(range.owner())?.and_then(|record| count_in(&record.value));
         if count.is_some_and(|count| count <= worthwhile_members && ranks.may_fit_whole(count)) {
-            return Err(self.needs_scan((tree, set), &range.whole(), WantedRanks::Whole));
+            return Err(self.stop_for_scan((tree, set), &range.whole(), WantedRanks::Whole));
         }
         Ok(())
     }
@@ -172,7 +178,8 @@ impl<S: Site> BufferView<'_, '_, S> {
 
         self.check_latched(range.owner())?;
         let Some(tree) = self.site.tree(self.namespace, range.owner()) else { return Ok(0) };
-        let set = self.set_now(tree, range).filter(|_| range.is_by_score());
+        // Only the members of a sorted set in score order have caches.
+        let set = self.versioned_set(tree, range).filter(|_| range.is_by_score());
         let Some(set) = set else { return self.count_each(range) };
 
         let ranks = &self.local.ranks;
@@ -199,7 +206,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         if count < few as u64 {
             return Ok(count);
         }
-        Err(self.needs_scan((tree, set), &range.whole(), WantedRanks::Whole))
+        Err(self.stop_for_scan((tree, set), &range.whole(), WantedRanks::Whole))
     }
 
     fn count_each(&self, range: &ElementRange<'_>) -> Result<u64, Stop> {
@@ -227,12 +234,13 @@ impl<S: Site> BufferView<'_, '_, S> {
         let size_max = self.local.ranks.every().unwrap_or(0).saturating_mul(BUCKET_SIZES_MAX);
         if place.count > size_max && self.may_prefetch() {
             let wanted = WantedRanks::Counted { from: place.from.clone(), to: place.to.clone() };
-            return Err(self.needs_scan(set, &bucket, wanted));
+            return Err(self.stop_for_scan(set, &bucket, wanted));
         }
         Ok(bucket)
     }
 
-    /// Returns the number of stored members before `key`, in a set that has a rank index.
+    /// Returns the number of stored members before `key`, in a set that has a rank index. The index has that number for
+    /// the start of the key's bucket (a key range), so only the members between there and `key` are counted.
     fn rank_in_tree(
         &self,
         tree: &Tree,
@@ -282,6 +290,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         debug_assert!(count <= place.count, "{count} members where {} were counted", place.count);
 
         if !parts.is_empty() {
+            // The last part also has the bucket's members beyond `first`.
             part.count += place.count.saturating_sub(count);
             parts.push(part);
             self.local.ranks.split(set, &place.from, parts);
@@ -303,7 +312,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     fn anchor_in_tree(&self, range: &ElementRange<'_>, rank: u64) -> Result<Option<Anchor>, Stop> {
         self.check_latched(range.owner())?;
         let Some(tree) = self.site.tree(self.namespace, range.owner()) else { return Ok(None) };
-        let Some(set) = self.set_now(tree, range) else { return Ok(None) };
+        let Some(set) = self.versioned_set(tree, range) else { return Ok(None) };
 
         if let Some(anchor) = self.local.ranks.anchor_in_whole(set, rank) {
             return Ok(anchor);
@@ -324,7 +333,7 @@ impl<S: Site> BufferView<'_, '_, S> {
                 Ok(Some((rest_of(bucket.bounds().0).into(), place.before)))
             }
             None if self.may_prefetch() => {
-                Err(self.needs_scan((tree, set), &range.whole(), WantedRanks::Whole))
+                Err(self.stop_for_scan((tree, set), &range.whole(), WantedRanks::Whole))
             }
             None => Ok(None),
         }

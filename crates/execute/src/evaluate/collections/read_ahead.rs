@@ -101,7 +101,11 @@ impl<S: Site> BufferView<'_, '_, S> {
     /// Visits a range of stored elements, caching them for later commands of the buffer. The buffer is the pipeline or
     /// transaction. Only short reads by a write that has further commands after it, such as a pop, start a cache. Other
     /// reads use one that continues at their range, or else read the tree.
-    pub(crate) fn visit_together(&self, range: &ElementRange<'_>, visit: Visit<'_>) -> Result<(), Stop> {
+    pub(crate) fn visit_with_read_ahead(
+        &self,
+        range: &ElementRange<'_>,
+        visit: Visit<'_>,
+    ) -> Result<(), Stop> {
         let should_cache =
             self.is_write && self.has_next_command && range.elements_max() <= KEPT_ELEMENTS_MAX;
         let cached = self.read_ahead.take();

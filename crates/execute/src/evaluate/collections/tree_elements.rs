@@ -48,8 +48,8 @@ impl WantedElements {
         WantedElements { namespace, owner, low: low.into(), high: Some(high.into()), is_backward, limit }
     }
 
-    /// Reads the elements. May block on the disk. `should_continue` receives the size of each and returns whether to
-    /// continue.
+    /// Reads the elements as pairs of tree key and value: those of the range, or only `low` if there is no `high`. May
+    /// block on the disk. In a range, `should_continue` receives the size of each and returns whether to continue.
     pub(crate) fn read(
         &self,
         tree: &Tree,

@@ -160,7 +160,7 @@ impl Fetched {
         &NONE
     }
 
-    /// Returns whether this holds no data, retry state or error to pass to the next request.
+    /// Returns whether this holds no prefetched data, retry state or error for the request's next attempt.
     pub(crate) fn is_empty(&self) -> bool {
         let has_data = !self.keys.is_empty()
             || !self.elements.is_empty()
@@ -184,7 +184,7 @@ impl Fetched {
 
     /// Forgets the attempts of a request if it is among the `answered` ones that a fast path has served.
     #[inline]
-    pub(crate) fn pass(&mut self, answered: usize) {
+    pub(crate) fn forget_if_answered(&mut self, answered: usize) {
         if answered > 0 && self.attempts > 0 {
             *self = Fetched::default();
         }
@@ -275,6 +275,8 @@ impl Fetched {
         all: Vec<(WantedElements, Source)>,
         should_continue: &mut dyn FnMut(u64) -> bool,
     ) -> Result<()> {
+        // Only under the latch can the next attempt tell whether the elements are still current. A `mark` is the write
+        // counter of a collection, so elements that were fetched under another one are outdated.
         self.latched = true;
         for (wanted, (_, pending_read)) in &all {
             let mark = pending_read.as_ref().map(|pending_read| pending_read.mark);
@@ -297,6 +299,7 @@ impl Fetched {
                     !is_abandoned && bytes <= bytes_max
                 })
             };
+            // Long reads of one collection take turns, because the first of them usually serves the others too.
             let entries = match &pending_read {
                 Some(pending_read) if wanted.are_many() => {
                     pending_read.read_exclusively(should_continue, read)
@@ -339,7 +342,7 @@ impl Fetched {
 
     /// Reads the keys of the blocked request, and those of later requests up to a limit. Blocks. If the values exceed the
     /// reply size limit, the request takes the slow path in a strong namespace, and fails in an available one.
-    pub(super) fn read_all(
+    pub(super) fn read_keys(
         &mut self,
         local: &Arc<LocalStore>,
         keys: Vec<WantedKey>,
@@ -388,7 +391,8 @@ impl Fetched {
     }
 }
 
-/// Reads one key for a blocked request: its version, and its value if that is wanted. Blocks.
+/// Reads one key for a blocked request: its version, and its value if that is wanted. The result keeps `pending_read`
+/// and its write counter (`mark`), by which the request can tell whether the key has been written since. Blocks.
 fn read(local: &LocalStore, wanted: WantedKey) -> Result<FetchedKey> {
     let WantedKey { namespace, shard, key, with_value, tree, pending_read, .. } = wanted;
     let mut record = None;

@@ -57,7 +57,7 @@ pub struct Pages {
 
 impl Pages {
     /// Starts a paged reply. Returns `None` if the command must be executed normally, which includes commands
-    /// that fail. Blocks.
+    /// that fail. Blocks. The result records the newest write and the latest expiry on which the reply depends.
     pub fn begin(state: State, request: &LongRequest) -> Option<Pages> {
         let namespace = request.namespace;
         let now_ms = state.now_ms;
@@ -65,6 +65,7 @@ impl Pages {
 
         let view = state.view(namespace);
         let reply = LongReply::begin(request.spec.long_reply?, Args::new(&words), &view, now_ms).ok()??;
+        // The keys count towards the hot keys, without the size of the reply, which is not known yet.
         state.local.accesses.note(now_ms, (namespace, request.spec, Args::new(&words)), || 0);
 
         let sequence = view.sequence();
@@ -84,6 +85,7 @@ impl Pages {
         let page = self.reply.next(&view, self.state.now_ms, self.state.local.limits.thresholds.page_bytes);
 
         match page {
+            // `mutation` changes the page only in a test that plants a bug on purpose.
             Ok(page) => Ok(self.state.local.mutation.apply(ExecutionPath::Paged, page)),
             Err(Stop::Error(error)) => Err(Error::Storage(error.text().to_owned())),
             Err(Stop::WouldRead | Stop::TooLong) => Err(Error::Storage("a page was not read".into())),

@@ -54,6 +54,7 @@ impl PendingRead {
             return None;
         }
 
+        // `asking` shows the reads that wait for their turn that this one may be waiting for memory.
         let result = match held {
             Some(_) => read(&mut |bytes| turn.asking(|| should_continue(bytes))),
             None => read(should_continue),

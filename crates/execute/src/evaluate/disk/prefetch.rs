@@ -124,7 +124,8 @@ impl Prefetch {
     /// connections of a thread are in flight together, and are usually complete when each has had its turn.
     pub async fn try_without_blocking(&mut self) -> Option<Fetched> {
         let (Work::Keys(keys), fetched) = &mut *self.job else { return None };
-        // If the request is blocked again, it needs a separately stored value, or the caches are too small.
+        // `relies_on_caches` is set if this has succeeded for the previous attempt. The request is blocked again, so it
+        // needs a separately stored value, or the caches are too small.
         if keys.len() > STARTED_KEYS_MAX || std::mem::take(&mut fetched.relies_on_caches) {
             return None;
         }
@@ -152,7 +153,7 @@ impl Prefetch {
 
     /// Like [`run`](Prefetch::run), but calls `should_continue` after each value with the number of value bytes read
     /// so far, and stops with an error if it returns `false`. The callback may block until there is memory
-    /// for more.
+    /// for more. The result has the data and the retry state for the request's next attempt, or the error for its reply.
     pub fn run_while(self, should_continue: &mut dyn FnMut(u64) -> bool) -> Fetched {
         let Prefetch { local, job } = self;
         let (work, mut fetched) = *job;
@@ -160,7 +161,7 @@ impl Prefetch {
         let result = match work {
             Work::Keys(keys) => {
                 let begun = local.clock.monotonic();
-                let read = fetched.read_all(&local, keys, should_continue);
+                let read = fetched.read_keys(&local, keys, should_continue);
                 kvorum_catalog::reach!("read/keys-fetched");
                 local.timings.disk_reads.note(local.clock.monotonic().saturating_sub(begun), 1);
                 read
@@ -190,6 +191,7 @@ impl Prefetch {
                 local.timings.stalls.note(local.clock.monotonic(), time);
                 local.pause_for_capacity(time)
             }
+            // `wait_for_turn` has done the waiting. Its minimum cost bounds the number of the request's attempts.
             Work::Space(_) => {
                 fetched.awaited_space += SPACE_WAIT_MIN;
                 Ok(())

@@ -127,6 +127,7 @@ impl FolderQuery {
                 {
                     *steps += 1;
                     if *steps > STEPS_MAX {
+                        // The folder is large, so the outer loop seeks past the rest of it.
                         next = Some(folder_end.clone());
                         break;
                     }

@@ -86,7 +86,8 @@ impl Answer {
 }
 
 impl KeyspaceCommand {
-    /// Parses a request. Expiry is checked against `now_ms`.
+    /// Parses a request that reads the keyspace, so `kind` is never a flush. Expiry is checked against `now_ms`. Fails if
+    /// the namespace's role forbids the command. A `SCAN` may carry the ACL rules that limit which keys its caller sees.
     pub fn parse(
         local: &LocalStore,
         kind: Keyspace,
@@ -165,7 +166,8 @@ impl KeyspaceCommand {
     }
 
     /// Like [`KeyspaceCommand::run_now`], but returns `None` instead of blocking or working for long. It also does so
-    /// after any error, and if it has skipped an expired key before that time was persisted.
+    /// after any error, and if it has skipped an expired key before that time was persisted. Setting `entries_max` makes
+    /// the read fail instead of using the disk or examining more entries of a shard.
     pub(crate) fn run_quickly(mut self, local: &LocalStore) -> Option<KeyspaceResult> {
         let entries = || local.trees(self.namespace).map(|(_, tree)| keys_estimate(tree)).sum::<u64>();
         let is_small = || entries() <= QUICK_ENTRIES.into();
@@ -222,7 +224,8 @@ impl KeyspaceCommand {
         Ok(KeyspaceResult { answer, depends_on: snapshot.sequence(), expired: walk.expired() })
     }
 
-    /// Returns the page of a `SCAN` that begins at `cursor`.
+    /// Returns the page of a `SCAN` that begins at `cursor`, with the cursor of the next page, or 0 at the end of the
+    /// command's shards. These may be the shards of one group only. A cursor before them starts at the first of them.
     fn page(&self, local: &LocalStore, cursor: Cursor, walk: &mut Walk<'_>) -> Result<Answer> {
         let Some(options) = self.options() else { return Ok(self.empty()) };
 
@@ -233,7 +236,7 @@ impl KeyspaceCommand {
             self.resolve_cursor(local, cursor, walk)?
         };
         if position.shard < first_shard {
-            // The scan goes back to a shard of another group.
+            // The cursor's key is gone, so the scan goes back to an earlier shard, which is in another group.
             return Ok(Answer::Page(local.cursors.lock().give(self.namespace, &position), Vec::new()));
         }
 
@@ -252,7 +255,10 @@ impl KeyspaceCommand {
         Ok(Answer::Page(0, page.keys))
     }
 
-    /// Resolves a cursor to the position at which the scan continues.
+    /// Resolves a cursor to the position at which the scan continues. A cursor holds a shard and the digest of the last
+    /// key. If this node does not remember that key, it searches the shard for it. If the key is gone, the scan goes back
+    /// to the start of a shard. So it does if the caller may not see the key, so that a cursor cannot reveal that it
+    /// exists.
     fn resolve_cursor(&self, local: &LocalStore, cursor: Cursor, walk: &Walk<'_>) -> Result<ScanPosition> {
         let shard = ShardId { namespace: self.namespace.id(), index: cursor.shard() };
         let mut after = local.cursors.lock().key(self.namespace, cursor);
@@ -285,6 +291,7 @@ pub fn keys_in_slot(local: &LocalStore, namespace: NamespaceId, slot: u16, max: 
     let mut keys = Vec::new();
     for entry in range(tree, b"", None, &snapshot)? {
         let (key, found) = entry?;
+        // The first byte of a tree key is its kind.
         let key = key.slice(1..);
         if keys.len() >= max {
             break;

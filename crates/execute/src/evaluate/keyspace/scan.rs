@@ -29,7 +29,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
                 let databases: Vec<_> = self.view.local.namespaces.databases().all().collect();
                 // A database may have been created or replaced since the latches were chosen.
                 if !databases.iter().all(|database| self.view.site.is_held(*database, None)) {
-                    return Err(self.view.lacks(Needs::NewRound));
+                    return Err(self.view.stop_for(Needs::NewRound));
                 }
                 return self.flush(request, &databases);
             }
@@ -47,7 +47,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         // request, so its index is 0.
         let scanned = match &view.fetched.scanned {
             Some(scanned) if view.index == 0 => scanned,
-            _ => return Err(view.lacks(Needs::Keyspace(Box::new(command)))),
+            _ => return Err(view.stop_for(Needs::Keyspace(Box::new(command)))),
         };
         view.site.depend_on(Read::Snapshot(scanned.depends_on));
         Ok(scanned.answer.clone().into_reply())
@@ -68,10 +68,11 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             self.view.local.namespaces.get(namespace.id()).is_some_and(has_any_records)
         };
         if !self.view.fetched.has_loaded_records && namespaces.iter().any(has_records) {
-            return Err(self.view.lacks(Needs::AllRecords(namespaces.to_vec())));
+            return Err(self.view.stop_for(Needs::AllRecords(namespaces.to_vec())));
         }
 
         for namespace in namespaces {
+            // In a transaction, only the overlay is cleared now, and the trees when the transaction is stored.
             if self.view.isolation == Isolation::Each {
                 S::clear(self, *namespace)?;
             }

@@ -32,7 +32,8 @@ pub(crate) fn scan_with_rules<'r>(
 pub struct VisibleKeys(Option<(Arc<dyn ScriptGuard>, &'static CommandSpec)>);
 
 impl VisibleKeys {
-    /// Compiles the rules that `scan_with_rules` has added to a request, if any.
+    /// Compiles the caller's ACL rules, which `scan_with_rules` adds to a `SCAN` as the `MATCH` option after `MARKER`.
+    /// Without them, all keys are visible.
     pub fn of(guards: &Guards, request: &Request<'_>) -> Result<VisibleKeys, ErrorReply> {
         let rules = match request.args.words() {
             // Any client can send these words, and compiled rules are cached, so their size is limited.

@@ -162,7 +162,8 @@ impl<'w> Walk<'w> {
         Ok(count)
     }
 
-    /// Returns the keys that match `pattern`. Fails if they exceed `bytes_max`.
+    /// Returns the keys that match `pattern`. Fails if they exceed `bytes_max`. Only the keys that begin with the text
+    /// before the pattern's first wildcard are read.
     pub fn keys<'t>(
         &mut self,
         trees: impl Iterator<Item = &'t Tree>,
@@ -184,7 +185,7 @@ impl<'w> Walk<'w> {
         if bytes > bytes_max { Err(too_many_keys(bytes_max)) } else { Ok(keys) }
     }
 
-    /// Calls `visit` with every key that starts with `prefix`.
+    /// Calls `visit` with every key that starts with `prefix`, except the expired, internal and hidden ones.
     fn visit_keys<'t>(
         &mut self,
         trees: impl Iterator<Item = &'t Tree>,
@@ -198,6 +199,7 @@ impl<'w> Walk<'w> {
 
             for entry in range_in(&self.handle(tree), prefix, None, &self.view(tree))? {
                 let (key, found) = entry?;
+                // The first byte of a tree key is its kind.
                 let key = key.get(1..).expect_or_default();
                 if self.exists(key, &found) {
                     visit(key);
@@ -243,7 +245,9 @@ impl<'w> Walk<'w> {
         let prefix = options.pattern.map(literal_prefix).unwrap_or_default();
         for entry in range_in(&self.handle(tree), &prefix, after, &self.view(tree))? {
             let (key, found) = entry?;
+            // The first byte of a tree key is its kind.
             let key = key.slice(1..);
+            // A key that the caller may not see must not end the page, because the cursor would reveal it.
             if !self.visible.contains(&key) {
                 continue;
             }

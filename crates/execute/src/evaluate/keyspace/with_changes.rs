@@ -31,7 +31,8 @@ struct WithChanges<'c> {
 }
 
 impl KeyspaceCommand {
-    /// Executes the command over `layers`, the writes that are not stored yet, oldest first.
+    /// Executes the command over the `stored` keys and `layers`, the writes that are not stored yet, oldest first. A
+    /// layer with a flush hides the stored keys and all earlier layers.
     pub(crate) fn run_with_changes(
         &self,
         stored: &StoredKeys<'_>,
@@ -115,7 +116,9 @@ impl<'c> WithChanges<'c> {
         Ok(answer)
     }
 
-    /// Draws from the stored keys and the writes together, and rejects a key that is gone or would count twice.
+    /// Answers `RANDOMKEY`. Draws from the stored keys and the unstored writes together, and rejects a key that is gone or
+    /// would count twice, because it is both stored and written. A number beyond the writes stands for a random stored
+    /// key. After `DRAWS_MAX` rejections, or without stored keys, it looks at all changes instead.
     fn random_key(&self, dice: &mut fastrand::Rng) -> Result<Answer, Stop> {
         let writes: usize = self.layers.iter().map(|layer| layer.len()).sum();
         let stored_keys = self.stored.map_or(0, |stored| self.estimate_keys(stored.local));

@@ -85,6 +85,7 @@ impl<'l, 'r> BlindWrites<'l, 'r> {
         local.note_plain_writes(stored, commands, now_ms);
 
         reach!("path/blind-write");
+        // Each `OK` counts as one byte.
         let count = self.commands.len() as u64;
         let done = self.commands.iter().map(|_| Evaluated { reply: Reply::Ok, item: Some(0) }).collect();
         Some(EvaluatedBatch { done, items: vec![self.item], reply_bytes: count, ..EvaluatedBatch::default() })

@@ -251,7 +251,7 @@ impl<'g> EvalContext<'g> {
             is_write: false,
             ignores_expiry: false,
             index: 0,
-            lacks: RefCell::default(),
+            missing: RefCell::default(),
             incarnations: Cell::default(),
             crossed: Cell::default(),
             has_next_command: false,
@@ -268,7 +268,8 @@ impl<'g> EvalContext<'g> {
 
 /// Evaluates commands individually. A command that has an idempotency key comes with the key of the record
 /// that stores its outcome for retries. Stops early, with the reason in `stopped`, if a command lacks data, a limit of
-/// the batch is reached, or a write fails for a temporary reason.
+/// the batch is reached, or a write fails for a temporary reason. After `NewRound` the leader evaluates the remaining
+/// commands once this batch is stored, and after `ResponseFull` they return to the nodes that have forwarded them.
 pub fn commands<'r, 'k>(
     context: &EvalContext<'_>,
     list: impl Iterator<Item = (Command<'r>, Option<&'k [u8]>)>,
@@ -307,7 +308,8 @@ pub fn commands<'r, 'k>(
 
         evaluation.idempotency_key = record_key.map(|key| (index, key));
         words += args.len();
-        let reply = match evaluation.step(&context.request(command), index, false) {
+        let is_last = false;
+        let reply = match evaluation.step(&context.request(command), index, is_last) {
             Ok(reply) => reply,
             Err(needs) => {
                 stopped = Some(needs);

@@ -6,7 +6,7 @@ use crate::cache::ranks::RankChanges;
 use crate::evaluate::collections::tree_elements::add_element;
 use crate::evaluate::idempotency_record::IdempotencyRecord;
 use crate::evaluate::kept_records::RecordKeeper;
-use crate::evaluate::standalone::multi_shard::add as add_effect;
+use crate::evaluate::standalone::multi_shard::add_effect;
 use crate::local_store::LocalStore;
 use crate::namespaces::pending_reads::PendingReads;
 use kvorum_catalog::keys::shard_of;
@@ -27,7 +27,8 @@ impl Item<'_> {
         }
     }
 
-    /// Encodes the changes for the replica of the group with these shards.
+    /// Encodes the changes for the replica of the group with these shards. Each write is addressed by the offset of its
+    /// shard within the group. `is_mutated!` is true only in tests that plant a bug.
     pub(super) fn encode(&self, namespace: NamespaceId, shards: ShardRange) -> WriteSet {
         let mut writes = WriteSet::with_capacity(self.effects.len() + self.elements.len(), self.bytes);
         // The replica refuses an item with an offset outside its group.
@@ -72,7 +73,8 @@ impl Item<'_> {
         writes
     }
 
-    /// Makes the item write the decision records of the shards that it clears again. Other groups may still need them.
+    /// Makes the item write the decision records of the shards that it clears again. Such a record holds the outcome of a
+    /// transaction across groups, is stored in that transaction's home shard, and may still be needed by other groups.
     pub fn keep_decisions(&mut self, replica: &ShardReplica) {
         if self.clears.is_empty() {
             return;

@@ -56,7 +56,7 @@ struct UnconfirmedReads {
     /// Whether the last command has read an uncommitted write.
     in_flight: Cell<bool>,
     /// The log entry that holds the stored outcome for the request's idempotency key.
-    met: Cell<Option<OpId>>,
+    record_op: Cell<Option<OpId>>,
 }
 
 impl<'g, 'r> LeaderSite<'g, 'r> {
@@ -99,7 +99,8 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
     pub(super) fn into_item(mut self) -> (Option<Item<'r>>, ReadDependencies) {
         let item = self.items.pop();
         if item.is_none() {
-            self.add_reply_dependencies(false);
+            let labelled = false;
+            self.add_reply_dependencies(labelled);
             // Drop the dependency on the transaction's own log entry. It was refused, so waiting for it would
             // be pointless.
             self.dependencies.ops.retain(|op| *op != self.context.next);
@@ -114,7 +115,7 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
         let expired_at = self.read.expired_at.take();
 
         self.dependencies.wanted = true;
-        self.dependencies.met = self.dependencies.met.max(self.read.met.take());
+        self.dependencies.met = self.dependencies.met.max(self.read.record_op.take());
         if !labelled {
             for op in &ops {
                 add(&mut self.dependencies.ops, *op);
@@ -263,7 +264,8 @@ impl Site for LeaderSite<'_, '_> {
     }
 
     /// Records which uncommitted log entries, or which expiry time, a read relies on, so that the command's reply or its
-    /// own log entry waits for them.
+    /// own log entry waits for them. `Read::Own` is a read of an earlier write of the same batch, which cannot be
+    /// committed yet. `is_mutated!` is true only in tests that plant a bug.
     fn depend_on(&self, read: Read) {
         let unconfirmed = &self.read;
         let leader = self.context.leader;
@@ -287,7 +289,7 @@ impl Site for LeaderSite<'_, '_> {
             Read::NoEntry => depend_on_clear(),
             Read::Record { version, .. } => {
                 let op = OpId::from_version(version);
-                unconfirmed.met.set(Some(op));
+                unconfirmed.record_op.set(Some(op));
                 unconfirmed.add(op, leader);
             }
             Read::Own(Some(version)) => {
@@ -345,6 +347,7 @@ impl Site for LeaderSite<'_, '_> {
 }
 
 impl<'r> CommitSite<'r> for LeaderSite<'_, 'r> {
+    /// Resets the state of the previous command, and closes the open log entry if it is full. Returns the group's time.
     fn begin(&mut self, _request: &Request<'r>, _index: usize) -> u64 {
         self.read.in_flight.set(false);
 
@@ -396,7 +399,7 @@ impl<'r> CommitSite<'r> for LeaderSite<'_, 'r> {
         Err(single_shard_error("flushdb"))
     }
 
-    fn remember(&mut self, shard: ShardId, record: IdempotencyRecord) {
+    fn add_idempotency_record(&mut self, shard: ShardId, record: IdempotencyRecord) {
         if let Some(item) = self.items.last_mut() {
             item.bytes += record.key.len() + record.value.len();
             item.records.push((shard, record));
@@ -414,7 +417,7 @@ impl<'r> CommitSite<'r> for LeaderSite<'_, 'r> {
             if record.is_none() {
                 return Ok(());
             }
-            // The record of a cancellation frees nothing.
+            // Only the cancellation of a request stores a record without any writes, and that frees no disk space.
             site.check_disk(SpaceUse::Moves)?;
         }
 
@@ -429,6 +432,7 @@ impl<'r> CommitSite<'r> for LeaderSite<'_, 'r> {
         let clears = site.context.shards.iter().take_while(|_| is_cleared).collect();
         let records = record.into_iter().collect();
         let mut item = Item { clears, effects, elements, records, bytes: bytes as usize, ..Item::default() };
+        // The entry depends on the uncommitted entries that the transaction has read.
         item.add_reads(site.read.ops.take(), site.next);
         site.items.push(item);
         Ok(())

@@ -38,7 +38,7 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
 
     /// Returns what a blocked command, script or transaction needs before it is evaluated again. That is a run on the
     /// slow path if it needs too much work, or has used up its disk reads or its waits for held keys.
-    pub(crate) fn resolve(
+    pub(crate) fn needs_for(
         &self,
         obstacle: Obstacle,
         requests: &[Request<'_>],
@@ -65,13 +65,15 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
         Needs::Long(known.unwrap_or_else(|| Arc::new(self.to_long_unit(requests, transaction, may_be_brief))))
     }
 
+    /// Returns the progress on the slow path, unless it belongs to other requests or to other databases.
     fn progress_of<'s>(&self, state: &'s LongState, requests: &[Request<'_>]) -> Option<&'s UnitProgress> {
-        let is_same =
-            |unit: &LongUnit| unit.requests.are(requests) && unit.databases == self.flushed_by(requests);
+        let is_same = |unit: &LongUnit| {
+            unit.requests.are(requests) && unit.databases == self.databases_flushed_by(requests)
+        };
         state.progress.as_deref().filter(|progress| is_same(&progress.unit))
     }
 
-    fn flushed_by(&self, requests: &[Request<'_>]) -> Vec<NamespaceId> {
+    fn databases_flushed_by(&self, requests: &[Request<'_>]) -> Vec<NamespaceId> {
         let flushes_all =
             requests.iter().any(|request| matches!(request.spec.run, Run::Keyspace(Keyspace::FlushAll)));
         if flushes_all { self.local.namespaces.databases().all().collect() } else { Vec::new() }
@@ -85,7 +87,7 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
         transaction: Option<TransactionMode>,
         may_be_brief: bool,
     ) -> LongUnit {
-        let databases = self.flushed_by(requests);
+        let databases = self.databases_flushed_by(requests);
         let mut namespaces = BTreeSet::from_iter(requests.iter().map(|request| request.namespace));
         namespaces.extend(&databases);
 
@@ -109,7 +111,8 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
         let progress = self.progress_of(&self.own_fetched().long, requests).ok_or(Stop::TooLong)?;
         let run = match progress.outcome.as_ref().ok_or(Stop::TooLong)? {
             Outcome::AwaitsUnlock => {
-                self.await_unlock([None])?;
+                // The run has not begun, because it needs all keys (`None`), and some were locked.
+                self.stop_if_locked([None])?;
                 return Err(Stop::TooLong);
             }
             Outcome::Ran(run) => run,
@@ -127,6 +130,7 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
         let footprint = &run.footprint;
         let Output { replies, writes, audience_changes, .. } =
             run.output.lock().take().expect("it was validated");
+        // The replies wait until the data and the expiry that the run has seen can no longer be rolled back.
         self.site.depend_on(Read::Snapshot(footprint.basis.snapshot.sequence()));
         if let Some(expired_ms) = footprint.expired_ms {
             self.site.depend_on(Read::Expired(expired_ms));
@@ -152,13 +156,13 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
         let footprint = &run.footprint;
         let is_latched = footprint.shards.iter().all(|shard| self.site.pending_reads_in(*shard).is_some());
         if footprint.leaves_group || !is_latched {
-            return Err(self.lacks_shards(None));
+            return Err(self.stop_for_shards(None));
         }
 
         let output = run.output.lock();
         // The run was interrupted. If a locked key was the reason, the next run waits for its release.
         let Some(output) = &*output else {
-            self.await_unlock(footprint.locked_key.as_ref().map(Option::as_deref))?;
+            self.stop_if_locked(footprint.locked_key.as_ref().map(Option::as_deref))?;
             return Ok(false);
         };
 
@@ -171,12 +175,13 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
         }
 
         let keys = footprint.keys().map(|(_, key)| Some(key));
-        self.await_unlock(keys.chain(footprint.has_all_keys.then_some(None)))?;
+        self.stop_if_locked(keys.chain(footprint.has_all_keys.then_some(None)))?;
         if !footprint.is_unwritten(&self.site) || self.may_revive(progress, footprint) {
             return Ok(false);
         }
 
-        // Among many short times to live one always ends meanwhile, so this must not reject every run.
+        // A key would be stored already expired, because the result has waited. Only the first run is rejected for that,
+        // because among many short times to live one always ends meanwhile.
         if progress.plan.earlier_runs == 0 && output.has_expired_waiting(self.now_ms) {
             return Ok(false);
         }
@@ -193,13 +198,14 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
                 seen_version(footprint, *namespace, key)
                     == Some(self.site.next_version(*namespace, key, None))
             };
-            let has_versions = !footprint.reveals_versions
+            let gets_seen_versions = !footprint.reveals_versions
                 || effects.as_slice().iter().all(|effect| is_as_seen(effect.key()));
-            if !has_versions
+            if !gets_seen_versions
                 || self.check_hold_on_all(*namespace).is_err()
                 || self.check_holds(effects).is_err()
             {
-                self.lacks.take();
+                // The unit runs again instead of waiting for the hold that these checks may have met.
+                self.missing.take();
                 return Ok(false);
             }
         }
@@ -221,15 +227,16 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
     }
 
     /// Stops the evaluation while a transaction across groups has locked any of `keys`, where `None` stands for all.
-    fn await_unlock<'k>(&self, keys: impl IntoIterator<Item = Option<&'k [u8]>>) -> Result<(), Stop> {
+    fn stop_if_locked<'k>(&self, keys: impl IntoIterator<Item = Option<&'k [u8]>>) -> Result<(), Stop> {
         let Some(contacts) = self.site.lock_contacts() else { return Ok(()) };
+        // A write waits for any lock, whereas a read would wait only for a prepared write.
         contacts.note_write();
         for key in keys {
             contacts.use_key(key);
         }
 
         match contacts.awaited() {
-            Some(keys) => Err(self.lacks(Needs::Unlock(keys))),
+            Some(keys) => Err(self.stop_for(Needs::Unlock(keys))),
             None => Ok(()),
         }
     }
@@ -239,8 +246,8 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
     fn check_capacity(&self) -> Result<(), Stop> {
         let refusal =
             FullDisk::admission(&self.local.store).err().filter(|_| self.site.led_group().is_none());
-        match refusal.and_then(|error| self.may_wait(&error.into())) {
-            Some(retry_after) => Err(self.lacks(Needs::Capacity(Capacity { from: 0, retry_after }))),
+        match refusal.and_then(|error| self.retry_delay(&error.into())) {
+            Some(retry_after) => Err(self.stop_for(Needs::Capacity(Capacity { from: 0, retry_after }))),
             None => Ok(()),
         }
     }
@@ -257,6 +264,7 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
     }
 
     /// Reports the written keys to the clients that have begun to cache values or to wait for elements during the run.
+    /// The messages are attached to the last reply, after those that it already has.
     fn announce(&self, writes: &Writes, replies: &mut [Reply]) {
         let Some(last) = replies.last_mut() else { return };
         let mut messages = Vec::new();

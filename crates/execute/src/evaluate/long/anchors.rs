@@ -15,11 +15,13 @@ pub(super) struct Anchors {
 }
 
 impl Anchors {
+    /// Returns the last remembered member that satisfies `is_before`, or else the start of the set.
     pub(super) fn last(&self, set: SetId, is_before: impl Fn(&Anchor) -> bool) -> Anchor {
         let known = self.sets.get(&set).map_or(&[][..], Vec::as_slice);
         known[..known.partition_point(is_before)].last().cloned().unwrap_or_default()
     }
 
+    /// Remembers the member with the key suffix `rest` at `rank`, unless that rank is known or the limit is reached.
     pub(super) fn add(&mut self, set: SetId, rest: &[u8], rank: u64) {
         if self.count < ANCHORS_MAX {
             let known = self.sets.entry(set).or_default();

@@ -27,7 +27,8 @@ pub(super) struct GroupState {
 
 impl Basis {
     /// Takes the snapshot and the time for a run on the slow path, with the versions, write counts and locks of each
-    /// latched group.
+    /// latched group. The time is not earlier than that of any of their replicas. Without a replica, all writes count as
+    /// committed.
     pub(super) fn take(local: &LocalStore, latches: &mut Latches<'_>) -> Basis {
         let mut now_ms = local.time.now();
         let mut groups = Vec::new();

@@ -32,6 +32,7 @@ impl UnitRun<'_> {
     /// Returns no output if the run was interrupted, or has both used a locked key and seen something expire.
     pub(super) fn evaluate(self, requests: &[Request<'_>]) -> (Footprint, Option<Output>) {
         let words = requests.iter().flat_map(|request| request.args.words());
+        // The caches give up the memory that the commands need for their arguments.
         self.memory.grow(words.map(|word| ARGUMENT_COPIES * word.len() as u64 + ARGUMENT_BYTES).sum());
 
         let audience_changes = self.local.pubsub.audience_changes();
@@ -49,6 +50,7 @@ impl UnitRun<'_> {
         let replies = replies.filter(|_| footprint.locked_key.is_none() || footprint.expired_ms.is_none());
 
         let ended_ms = self.local.time.now().max(self.basis.now_ms);
+        // The memory stays borrowed from the caches for as long as the output exists.
         let _memory = self.memory.into_borrowed();
         (footprint, replies.map(|replies| Output { replies, writes, audience_changes, ended_ms, _memory }))
     }
@@ -103,7 +105,7 @@ impl Steps<'_> {
                 return Err(single_shard_error(spec.name));
             }
             Run::Keyspace(Keyspace::FlushAll) => return self.flush(request, &self.run.unit.databases),
-            Run::Keyspace(kind) => return command.read_all(kind, request, &no_writes),
+            Run::Keyspace(kind) => return command.run_keyspace_command(kind, request, &no_writes),
             Run::Session(_) | Run::Container => return Err(not_a_data_command(request)),
         };
         for key in spec.keys_of(args) {
@@ -118,6 +120,7 @@ impl Steps<'_> {
 
         let mut effects = Effects::new();
         let reply = local.evaluate(data_fn, request, &view, basis.now_ms, Some(&command), &mut effects)?;
+        // The written keys are validated too, even those that the command has neither declared nor read.
         for effect in effects.as_slice() {
             command.stored.use_key(effect.key())?;
         }
@@ -133,6 +136,7 @@ impl Steps<'_> {
         Ok(reply)
     }
 
+    /// Records in `self.writes` that `namespaces` are cleared, which counts as a use of all their keys.
     fn flush(&mut self, request: &Request<'_>, namespaces: &[NamespaceId]) -> Result<Reply, Stop> {
         check_flush(request.args)?;
         for namespace in namespaces {
@@ -147,6 +151,8 @@ impl Steps<'_> {
 impl<'r> CommandSteps<'r> for Steps<'_> {
     type Stop = Stop;
 
+    /// Evaluates one command of the transaction, with `args` instead of its own arguments if they are given. An error of
+    /// the command becomes its reply.
     fn execute(
         &mut self,
         index: usize,
@@ -162,6 +168,7 @@ impl<'r> CommandSteps<'r> for Steps<'_> {
 
     fn written_bytes(&mut self) -> u64 {
         if self.written_bytes > self.run.local.limits.batch_bytes_max {
+            // The sum includes the writes that later commands have replaced.
             self.written_bytes = self.writes.values().map(content_bytes).sum();
         }
         self.written_bytes
@@ -186,13 +193,13 @@ impl Command<'_> {
     ) -> Result<Reply, Stop> {
         let UnitView { run, namespace, .. } = self.stored;
         let all_keys = |kind, spec, args: Args<'_>, script_writes: &Effects<'_>| {
-            self.read_all(kind, &Request { namespace, spec, args }, script_writes)
+            self.run_keyspace_command(kind, &Request { namespace, spec, args }, script_writes)
         };
         let sample = run.local.traffic.sample_script(namespace, run.unit.is_replicated, call.keys);
         let env = ScriptEnv {
             view,
-            reaches: &|key| self.stored.use_key(key).inspect(|()| sample.add(key)),
-            reaches_all: &|| self.stored.use_all(),
+            check_access: &|key| self.stored.use_key(key).inspect(|()| sample.add(key)),
+            check_access_to_all: &|| self.stored.use_all(),
             local: run.local,
             namespace,
             all_keys: Some(&all_keys),
@@ -206,11 +213,13 @@ impl Command<'_> {
         let code = run.local.scripts.find(call.name)?;
         let reply = script::run_to_end(&env, &code, call, &run.memory, effects)?;
         sample.finish();
+        // This changes the reply only in a test that plants a bug on purpose.
         Ok(run.local.mutation.apply(ExecutionPath::LongScript, reply))
     }
 
-    /// Executes a command over all keys. `script_writes` has the writes of the script that has called it.
-    fn read_all(
+    /// Executes a command over all keys. `script_writes` has the writes of the script that has called it. The run's
+    /// snapshot is read without the keys that have unstored writes (`hidden`), and then combined with those writes.
+    fn run_keyspace_command(
         &self,
         kind: Keyspace,
         request: &Request<'_>,
@@ -223,7 +232,7 @@ impl Command<'_> {
         let read = |hidden| {
             let result =
                 command.read(local, &basis.snapshot, &hidden, None).map_err(|error| error.error_reply())?;
-            self.stored.rely_on(result.expired);
+            self.stored.rely_on_expiry(result.expired);
             Ok(result.answer)
         };
         command.run_with_changes(
@@ -245,18 +254,20 @@ impl Pacing for Command<'_> {
             call.evaluate(Pace::Short(run.local.limits.short_elements_max), run.basis.now_ms, effects);
         if matches!(outcome, Err(Stop::TooLong)) {
             reach!("path/long-command");
-            // Each piece takes a version, possibly the one that a script was promised.
+            // Each piece takes a version, possibly the one that a script was promised (see `version_misses`). A flush is
+            // stored later than the pieces, and would delete them.
             let can_stage =
                 run.unit.can_stage && run.plan.version_misses == 0 && !call.follows_flush(&[self.earlier]);
             let staging = CommandStaging { run, namespace, spec: call.spec, admission: call.admission };
             let pace = if can_stage { Pace::Long(&staging) } else { Pace::Unlimited };
 
             let reply = call.evaluate(pace, run.basis.now_ms, effects);
+            // `mutation` changes the reply only in a test that plants a bug on purpose.
             outcome =
                 reply.map(|reply| run.local.mutation.apply(ExecutionPath::LongCommand, reply).compacted());
         }
 
-        run.memory.drop_elements();
+        run.memory.release_right_after_command();
         outcome
     }
 

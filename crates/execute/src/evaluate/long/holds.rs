@@ -210,7 +210,7 @@ impl KeyHolds {
     }
 
     /// Returns a wait if a unit other than `own` holds `key`.
-    pub(crate) fn meet_key(
+    pub(crate) fn waiter_for_key(
         self: &Arc<Self>,
         own: Option<&Hold>,
         namespace: NamespaceId,
@@ -219,8 +219,8 @@ impl KeyHolds {
         self.register_waiter(own, |entry| entry.claim.contains(shard_of(namespace, key), key))
     }
 
-    /// Like [`KeyHolds::meet_key`], but only for a unit that may have seen the key before it expired.
-    pub(crate) fn meet_live_key(
+    /// Like [`KeyHolds::waiter_for_key`], but only for a unit that may have seen the key before it expired.
+    pub(crate) fn waiter_for_live_key(
         self: &Arc<Self>,
         own: Option<&Hold>,
         namespace: NamespaceId,
@@ -234,7 +234,11 @@ impl KeyHolds {
     }
 
     /// Returns a wait if a unit other than `own` holds all keys of any of `shards`.
-    pub(crate) fn meet_all(self: &Arc<Self>, own: Option<&Hold>, shards: ShardRange) -> Option<Waiter> {
+    pub(crate) fn waiter_for_all_keys(
+        self: &Arc<Self>,
+        own: Option<&Hold>,
+        shards: ShardRange,
+    ) -> Option<Waiter> {
         self.register_waiter(own, |entry| entry.claim.keys == Scope::All && entry.claim.is_in(shards))
     }
 
@@ -253,6 +257,7 @@ impl KeyHolds {
         let claim = Claim { shards: vec![shards], keys: keys.clone(), is_read_only: false };
         let turn =
             delaying(&self.all.lock()).filter(|unit| unit.blocks_lock(&claim)).map(|unit| unit.turn).min()?;
+        // The lock borrows the turn of that unit, and is ordered right after it.
         let place = self.queue(claim, None);
         place.with_entry(|entry| {
             entry.phase = Phase::Locking;
@@ -320,7 +325,8 @@ impl KeyHolds {
         }
     }
 
-    /// Changes an entry, and wakes all waiting requests if `change` returns true.
+    /// Changes an entry, and wakes all waiting requests if `change` returns true. The entry is removed once its unit has
+    /// ended and it has no waiters left.
     fn change(&self, id: u64, change: impl FnOnce(&mut Entry) -> bool) {
         let mut all = self.all.lock();
         let entry = all.get_mut(&id).expect("an entry outlives its hold and its waiters");
@@ -363,6 +369,7 @@ impl Hold {
             other.is_exposed |= may_use_any_key || other.claim.keys.overlaps(&own.claim.keys);
         }
 
+        // A unit that only reads needs nothing but its snapshot, so writers do not wait for it.
         own.phase = if own.claim.is_read_only { Phase::Released } else { Phase::Holding };
         own.time_ms = Some(time_ms);
         own.is_exposed = false;
@@ -414,6 +421,7 @@ impl Drop for Hold {
 }
 
 impl LockTurn {
+    /// Returns whether the lock may be taken, because no unit that needs its keys holds them or has an earlier turn.
     pub fn has_come(&self) -> bool {
         let all = self.0.holds.all.lock();
         let own = &all[&self.0.id];

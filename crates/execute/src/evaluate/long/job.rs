@@ -68,9 +68,11 @@ impl LongJob {
 
     /// Queues the unit, and waits until no other unit comes first for its keys and a slot for running it is free.
     pub(crate) async fn wait_for_turn(&mut self, local: &LocalStore, state: &mut LongState) {
+        // The task continues on another thread, where its caller has allowed that.
         offload::begin().await;
         let progress = state.queue(local, &self.unit);
         let hold = progress.hold.as_ref().expect("the unit is queued");
+        // A hold that is not busy lapses after a while, and the unit would lose its place.
         hold.set_busy(true);
         hold.wait_for_turn().await;
 
@@ -84,17 +86,18 @@ impl LongJob {
         let progress = state.queue(local, &self.unit);
         let hold = progress.hold.as_ref().expect("the unit is queued");
 
+        // The hold on the keys lapses soon after the run, unless the request comes back for the result.
         hold.set_busy(true);
         let deadline = self.slot.is_brief.then(|| now().after_micros(BRIEF_MICROS_MAX));
         let outcome =
             progress.unit.requests.with_requests(|requests| self.start(local, progress, requests, deadline));
         hold.set_busy(false);
 
-        // Such a run has not lost to another request, so the next one holds no more.
+        // A run that has missed its deadline has not lost to another request, so the next one holds no more keys.
         let was_interrupted = matches!(&outcome, Some(Outcome::Ran(run)) if run.ended_after.is_none());
         if was_interrupted && deadline.is_some_and(|deadline| now() >= deadline) {
             progress.plan.needs_lasting_slot = true;
-            progress.claim(&local.long_commands.holds);
+            progress.queue_claim(&local.long_commands.holds);
         } else {
             progress.outcome = outcome;
         }
@@ -126,7 +129,8 @@ impl LongJob {
         }
         drop(latches);
 
-        // The unit then sees keys that have expired before its time, for which readers do not wait.
+        // While a namespace suspends expiry, the unit sees keys whose expiry time is before its own time. Readers do not
+        // wait for those, so the unit must assume that others have seen them expire.
         if unit.shards.iter().any(|shards| local.namespaces.holds_expiry(shards.first.namespace)) {
             hold.expose();
         }

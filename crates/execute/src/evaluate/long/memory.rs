@@ -45,6 +45,7 @@ impl<'m> CommandMemory<'m> {
         }
     }
 
+    /// Runs a script, which competes for the scripts' right to keep much data instead of that of commands.
     pub(crate) fn as_script<T>(&self, run: impl FnOnce() -> T) -> T {
         self.release_right();
         self.is_script.set(true);
@@ -87,6 +88,7 @@ impl<'m> CommandMemory<'m> {
         self.borrowed.borrow_mut().grow(bytes, 2 * self.local.limits.reply_bytes_max);
     }
 
+    /// Starts the count of staged bytes for a new collection, and counts an earlier one under its key as replaced.
     pub(crate) fn begin_staging(&self, owner: &[u8]) {
         let former_bytes = self.staged_bytes.borrow_mut().insert(owner.to_vec(), 0);
         self.replaced_bytes.set(self.replaced_bytes.get() + former_bytes.unwrap_or(0));
@@ -99,7 +101,7 @@ impl<'m> CommandMemory<'m> {
 
     /// Accounts for a staged piece. Flushing and compacting that many small entries takes memory beyond that of the
     /// write buffers.
-    pub(crate) fn staged(&self, owner: &[u8], bytes: u64) {
+    pub(crate) fn note_staged_piece(&self, owner: &[u8], bytes: u64) {
         *self.staged_bytes.borrow_mut().entry(owner.to_vec()).or_default() += bytes;
         self.borrowed.borrow_mut().grow(2 * bytes, self.local.limits.reply_bytes_max);
     }
@@ -107,7 +109,7 @@ impl<'m> CommandMemory<'m> {
     /// Runs `visit` with a visitor that accounts for its elements, and passes them to `each`. Once they are many, a
     /// command waits until no other one keeps many, or until `check` fails. A script's command stops instead, because
     /// only the script can wait within its limits: see [`CommandMemory::take_lack_of_right`].
-    pub(crate) fn count_elements(
+    pub(crate) fn visit_and_account(
         &self,
         each: Visit<'_>,
         check: impl Fn() -> Result<(), Stop>,
@@ -125,6 +127,7 @@ impl<'m> CommandMemory<'m> {
                     self.lacks_right.set(is_script);
                     return ControlFlow::Break(());
                 }
+                // The caches give up the memory of the elements so far.
                 self.grow(std::mem::take(&mut bytes));
             }
             bytes += 2 * (rest.len() + value.len()) as u64 + KEPT_ELEMENT_BYTES;
@@ -139,7 +142,7 @@ impl<'m> CommandMemory<'m> {
     }
 
     /// Gives up the right to keep much data at the end of a command, unless a script has called it.
-    pub(crate) fn drop_elements(&self) {
+    pub(crate) fn release_right_after_command(&self) {
         if !self.is_script.get() {
             self.release_right();
         }

@@ -24,6 +24,7 @@ impl MemoryRight {
         Ok(())
     }
 
+    /// Waits up to `CHECK_EVERY` for the right, and returns whether it has got it.
     fn try_acquire(&self) -> bool {
         let mut is_taken = self.is_taken.lock();
         self.waiting.fetch_add(1, Relaxed);

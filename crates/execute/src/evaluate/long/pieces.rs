@@ -23,7 +23,8 @@ pub enum Piece<'p> {
 
 impl Piece<'_> {
     /// Calls `visit` with the key, the value and the attributes of every entry, if the piece is written at
-    /// `version`. A delete has no value.
+    /// `version`. A delete has no value. An owner record maps the id of the new collection, which derives from `version`,
+    /// to its user key, and its tag marks the collection as not yet published.
     pub fn entries(self, version: u64, mut visit: impl FnMut(&[u8], Option<&[u8]>, Attributes)) {
         match self {
             Piece::Owner(owner) => {
@@ -73,6 +74,7 @@ impl PieceWriter for StandaloneWriter {
 
         let mut writer = latched.latch();
         let mut batch = Batch::new();
+        // Closing the current version before and after the write keeps other writes from sharing the piece's version.
         writer.close();
         let version = writer.write();
         piece.entries(version, |key, value, attributes| match value {

@@ -39,11 +39,14 @@ impl UnitView<'_> {
         };
 
         let _latch = shard.latch();
-        let is_current = self.tree(owner).and_then(|tree| version_in(tree, owner, false)) == Some(version);
+        let is_write = false;
+        let is_current = self.tree(owner).and_then(|tree| version_in(tree, owner, is_write)) == Some(version);
         Ok(if is_current { read(&local.ranks, VersionedSet { id, owner, version }) } else { None })
     }
 
-    /// Skips the tombstones at which a range is known to begin. Returns `None` if nothing else is in it.
+    /// Skips the tombstones at which a range is known to begin. Returns `None` if nothing else is in it. The node caches
+    /// such stretches only for members by score and for pending stream entries. Without a current cache, the range is
+    /// returned as it is.
     pub(super) fn without_empty_start<'k>(
         &self,
         range: &ElementRange<'k>,
@@ -114,6 +117,7 @@ impl Hints for UnitView<'_> {
             return Ok(Some(count));
         }
 
+        // A few members are counted directly, which is cheaper than finding two ranks.
         let count = self.count_each(&range.clone().limit(few))?;
         if count < few as u64 {
             return Ok(Some(count));

@@ -35,7 +35,8 @@ impl Staging for CommandStaging<'_> {
     /// version gives the incarnation.
     fn begin(&self, owner: &[u8]) -> Result<Incarnation, Stop> {
         self.run.enable_elements()?;
-        // The orphan sweep spares the pieces of held keys.
+        // The background sweep for abandoned collections spares the pieces of held keys. The node's `has_staged` tells
+        // it that there may be something to sweep later.
         self.run.hold.add(owner);
         self.run.footprint.borrow_mut().has_staged = true;
         self.run.memory.begin_staging(owner);
@@ -61,13 +62,15 @@ impl Staging for CommandStaging<'_> {
             namespace.charge(piece.batch_bytes());
         }
 
-        run.memory.staged(owner, piece.batch_bytes());
+        run.memory.note_staged_piece(owner, piece.batch_bytes());
         run.retry(|writer| writer.write(shard_of(namespace, owner), Piece::Elements(piece))).map(drop)
     }
 }
 
 impl UnitRun<'_> {
-    /// Does all that could block, so that `writes` can be stored at the first attempt.
+    /// Does all that could block, so that `writes` can be stored at the first attempt under the latches. It raises the
+    /// data directory's format for new large collections, loads the idempotency records that survive a flush, pads the
+    /// log up to a version that a script has seen, and waits for the writer of the staged pieces.
     pub(super) fn prepare_commit(&self, writes: &Writes) -> Result<(), Stop> {
         if writes.is_empty() {
             return Ok(());
@@ -114,6 +117,7 @@ impl UnitRun<'_> {
     fn retry<T>(&self, step: impl Fn(&mut dyn PieceWriter) -> Result<T, PieceError>) -> Result<T, Stop> {
         let mut waited = Duration::ZERO;
         while !self.is_abandoned() {
+            // The step changes stored state, so a panic in it must not be caught like one in an evaluation.
             let error = match uncontained(|| step(&mut **self.writer.borrow_mut())) {
                 Ok(done) => return Ok(done),
                 Err(PieceError::Interrupted) => break,

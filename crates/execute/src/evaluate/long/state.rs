@@ -100,6 +100,7 @@ impl LongState {
     /// Makes sure that `unit` is queued for its next run. If it has the result of a run that was not adopted, that is
     /// discarded, and the next run holds more keys.
     pub(super) fn queue(&mut self, local: &LocalStore, unit: &Arc<LongUnit>) -> &mut UnitProgress {
+        // The request stops waiting for the holds of others, and forgets the progress of any other unit.
         self.waiters.clear();
         self.progress.take_if(|progress| !Arc::ptr_eq(&progress.unit, unit));
         let progress = self.progress.get_or_insert_with(|| {
@@ -113,9 +114,9 @@ impl LongState {
                 output.release_space(local);
             }
             progress.plan.learn_from(&lost);
-            progress.claim(&local.long_commands.holds);
+            progress.queue_claim(&local.long_commands.holds);
         } else if progress.hold.is_none() {
-            progress.claim(&local.long_commands.holds);
+            progress.queue_claim(&local.long_commands.holds);
         }
         progress
     }
@@ -162,7 +163,7 @@ impl UnitProgress {
     }
 
     /// Queues the unit again in its turn, and gives up what it holds.
-    pub(super) fn claim(&mut self, holds: &Arc<KeyHolds>) {
+    pub(super) fn queue_claim(&mut self, holds: &Arc<KeyHolds>) {
         let keys = if self.plan.holds_all {
             Scope::All
         } else {

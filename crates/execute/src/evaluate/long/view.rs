@@ -53,7 +53,7 @@ impl<'v> UnitView<'v> {
         self.check_locks(group, Some(key))?;
         footprint.borrow_mut().shards.insert(shard);
         if !self.run.may_write || footprint.borrow().covers(self.namespace, key) {
-            return self.check_wanted();
+            return self.stop_if_abandoned();
         }
 
         self.run.hold.add(key);
@@ -69,12 +69,14 @@ impl<'v> UnitView<'v> {
         footprint.is_outdated |= is_outdated;
 
         let (count, bytes) = footprint.add(self.namespace, read);
+        // Too many keys cannot be compared under the latches, so any write to the run's shards then outdates it.
         footprint.has_all_keys =
             count > local.limits.thresholds.validated_keys || bytes > local.limits.batch_bytes_max;
         Ok(())
     }
 
-    /// Records the use of all keys. They are not held, because most such units only read.
+    /// Records the use of all keys. They are not held, because most such units only read. Stops the run if some are in
+    /// another group, or if a transaction across groups is writing any.
     pub(super) fn use_all(&self) -> Result<(), Stop> {
         let shards = ShardRange::all_of(self.namespace);
         if !self.run.unit.reaches(shards) {
@@ -98,7 +100,8 @@ impl<'v> UnitView<'v> {
         Stop::WouldRead
     }
 
-    /// Stops the run if its snapshot may lack the write of a committed transaction across groups.
+    /// Stops the run if its snapshot may lack the write of a committed transaction across groups. Any lock on `key`, or on
+    /// some key for `None`, is also recorded in the footprint.
     fn check_locks(&self, group: &GroupState, key: Option<&[u8]>) -> Result<(), Stop> {
         let contact = group.locks.as_ref().map_or(Contact::Free, |locks| locks.contact(key.map(user_lock)));
         if contact != Contact::Free {
@@ -107,12 +110,12 @@ impl<'v> UnitView<'v> {
         if contact == Contact::Written { Err(Stop::WouldRead) } else { Ok(()) }
     }
 
-    fn check_wanted(&self) -> Result<(), Stop> {
+    fn stop_if_abandoned(&self) -> Result<(), Stop> {
         if self.run.is_abandoned() { Err(Stop::WouldRead) } else { Ok(()) }
     }
 
     /// Records that the reply relies on the time `expired_ms` having been reached.
-    pub(super) fn rely_on(&self, expired_ms: Option<u64>) {
+    pub(super) fn rely_on_expiry(&self, expired_ms: Option<u64>) {
         let mut footprint = self.run.footprint.borrow_mut();
         footprint.expired_ms = footprint.expired_ms.max(expired_ms);
     }
@@ -122,7 +125,7 @@ impl<'v> UnitView<'v> {
     /// expires.
     fn is_live(&self, expires_at: Option<u64>, first_ms: Option<u64>) -> bool {
         let expired_ms = expired_since(expires_at, self.expiry_ms);
-        self.rely_on(expired_ms);
+        self.rely_on_expiry(expired_ms);
 
         if expired_ms.is_none()
             && let Some(first_ms) = first_ms
@@ -186,12 +189,13 @@ impl<'v> UnitView<'v> {
                 .is_some_and(|id| staged.contains(&(shard_of(self.namespace, owner), id)))
     }
 
+    /// Returns the view in which an element is read. The run's own staged collections are newer than its snapshot.
     fn view_of(&self, owner: &[u8], tree_key: &[u8]) -> TreeView<'v> {
         if self.is_staged(owner, tree_key) { TreeView::newest() } else { self.snapshot() }
     }
 
     pub(super) fn visit(&self, range: &ElementRange<'_>, visit: Visit<'_>) -> Result<(), Stop> {
-        self.check_wanted()?;
+        self.stop_if_abandoned()?;
         let Some(tree) = self.tree(range.owner()) else { return Ok(()) };
         let Some(range) = self.without_empty_start(range)? else { return Ok(()) };
         visit_elements(tree, &self.view_of(range.owner(), range.bounds().0), &range, visit)
@@ -217,6 +221,7 @@ impl View for UnitView<'_> {
         Ok(live.map(record))
     }
 
+    /// Returns the metadata of a key that is live in the run's snapshot, and records the use of the key and its expiry.
     fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
         self.use_key(key)?;
         let value = self.entry(key, &self.snapshot())?.filter(|found| found.kind == FoundKind::Value);
@@ -251,7 +256,7 @@ impl View for UnitView<'_> {
     }
 
     fn note_expired(&self, last_ms: u64) {
-        self.rely_on(expired_since(Some(last_ms), self.expiry_ms));
+        self.rely_on_expiry(expired_since(Some(last_ms), self.expiry_ms));
     }
 
     fn element(&self, key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
@@ -260,7 +265,7 @@ impl View for UnitView<'_> {
     }
 
     fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
-        self.run.memory.count_elements(each, || self.check_wanted(), |each| self.visit(range, each))
+        self.run.memory.visit_and_account(each, || self.stop_if_abandoned(), |each| self.visit(range, each))
     }
 
     fn shard(&self, key: &[u8]) -> u16 {
@@ -275,6 +280,8 @@ impl View for UnitView<'_> {
         self.run.footprint.borrow_mut().uses_versions = true;
     }
 
+    /// Returns whether the run can reach all keys. If it cannot, it stops to be repeated across groups where the cluster
+    /// supports that.
     fn has_all_slots(&self) -> Result<bool, Stop> {
         if self.run.unit.reaches(ShardRange::all_of(self.namespace)) {
             return Ok(true);
@@ -290,6 +297,7 @@ impl View for UnitView<'_> {
         0
     }
 
+    /// Returns `Stable` if the key's entry was committed at the run's snapshot, and otherwise `New`.
     fn label(&self, key: &[u8]) -> Label {
         let committed =
             self.run.basis.group(shard_of(self.namespace, key)).map_or(0, |group| group.committed_version);

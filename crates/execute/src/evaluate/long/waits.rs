@@ -16,7 +16,7 @@ impl<S: Site> BufferView<'_, '_, S> {
             return Ok(());
         }
         let holds = &self.local.long_commands.holds;
-        self.wait_for(holds.meet_all(self.fetched.long.hold(), self.shards(namespace)))
+        self.stop_for_hold(holds.waiter_for_all_keys(self.fetched.long.hold(), self.shards(namespace)))
     }
 
     /// Stops the evaluation if another request holds a key that `effects` change.
@@ -44,11 +44,20 @@ impl<S: Site> BufferView<'_, '_, S> {
         // Without the latch, the unit could have written the key and ended since the key was read.
         self.check_latched(key)?;
         let holds = &self.local.long_commands.holds;
-        self.wait_for(holds.meet_live_key(self.fetched.long.hold(), self.namespace, key, expires_at))
+        self.stop_for_hold(holds.waiter_for_live_key(
+            self.fetched.long.hold(),
+            self.namespace,
+            key,
+            expires_at,
+        ))
     }
 
     fn check_hold(&self, key: &[u8]) -> Result<(), Stop> {
-        self.wait_for(self.local.long_commands.holds.meet_key(self.fetched.long.hold(), self.namespace, key))
+        self.stop_for_hold(self.local.long_commands.holds.waiter_for_key(
+            self.fetched.long.hold(),
+            self.namespace,
+            key,
+        ))
     }
 
     /// Returns the shards of a namespace that this evaluation can reach.
@@ -56,9 +65,9 @@ impl<S: Site> BufferView<'_, '_, S> {
         self.site.led_group().map_or(ShardRange::all_of(namespace), |(shards, _)| shards)
     }
 
-    fn wait_for(&self, waiter: Option<Waiter>) -> Result<(), Stop> {
+    fn stop_for_hold(&self, waiter: Option<Waiter>) -> Result<(), Stop> {
         match waiter {
-            Some(waiter) => Err(self.lacks(Needs::Turn(waiter))),
+            Some(waiter) => Err(self.stop_for(Needs::Turn(waiter))),
             None => Ok(()),
         }
     }

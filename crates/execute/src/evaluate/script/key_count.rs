@@ -26,7 +26,8 @@ impl KeyCount {
         self.written.entry(key.to_vec()).or_insert(existed);
     }
 
-    /// Returns the number of keys with `effects` on top of `below`.
+    /// Returns the number of keys with `effects` on top of `below`. It corrects the last count by the keys that were
+    /// written since. For a key whose `existed` is `None`, the script had not changed it then, so `below` is asked.
     pub(super) fn update(&mut self, below: &dyn View, effects: &Effects<'_>) -> Result<i64, Stop> {
         for (key, existed) in std::mem::take(&mut self.written) {
             let existed = match existed {

@@ -52,6 +52,7 @@ impl Running<'_, '_, '_> {
             return Ok(());
         }
 
+        // The time that staging takes does not count against the script's limits.
         let pause = Pause::begin(&self.timer);
         for (key, copy) in self.large_writes.copies.clone() {
             self.extend_copy(&key, copy)?;
@@ -61,7 +62,7 @@ impl Running<'_, '_, '_> {
             if self.batch_bytes() <= limits.batch_bytes_max / 2 || self.bytes > limits.batch_bytes_max {
                 break;
             }
-            self.copy(&key)?;
+            self.stage_copy(&key)?;
         }
 
         self.large_writes.unstaged_bytes = self.batch_bytes();
@@ -87,7 +88,8 @@ impl Running<'_, '_, '_> {
     /// Stages a copy of the collection under `key` that includes the script's changes, so that they leave the script's
     /// effects. The copy is remembered, so that later changes can be written straight into it. Staging stores the
     /// elements in pieces that no key refers to until the script's effects are stored.
-    fn copy(&mut self, key: &[u8]) -> Result<(), Stop> {
+    fn stage_copy(&mut self, key: &[u8]) -> Result<(), Stop> {
+        // `restage` does the work. `COPY` only provides the command's spec and its key.
         let words = [b"COPY", key, key];
         let args = Args::new(&words);
         let view = StagedView { below: self.env.view, effects: self.effects, seed: 0, scripts: None };
@@ -114,6 +116,7 @@ impl Running<'_, '_, '_> {
         Ok(())
     }
 
+    /// Moves the script's later changes of the collection under `key` from its effects into the staged `copy`.
     fn extend_copy(&mut self, key: &[u8], copy: Incarnation) -> Result<(), Stop> {
         let spec = resolve(Args::new(&[b"COPY", key, key]))?;
         for piece in self.effects.take_pieces(self.env.view.shard(key), copy) {

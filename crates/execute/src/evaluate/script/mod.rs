@@ -53,10 +53,10 @@ pub(crate) struct ScriptEnv<'s> {
     pub(super) view: &'s dyn View,
     /// Checks that the script may access a key, which requires that the key's shard is among those reserved
     /// for the script.
-    pub(super) reaches: &'s dyn Fn(&[u8]) -> Result<(), Stop>,
+    pub(super) check_access: &'s dyn Fn(&[u8]) -> Result<(), Stop>,
     /// Checks that the script may access all keys, which requires that all shards of the namespace are
     /// reserved for the script.
-    pub(super) reaches_all: &'s dyn Fn() -> Result<(), Stop>,
+    pub(super) check_access_to_all: &'s dyn Fn() -> Result<(), Stop>,
     pub(super) local: &'s LocalStore,
     /// The namespace of the script's keys.
     pub(super) namespace: NamespaceId,
@@ -79,7 +79,7 @@ struct LongRun<'l> {
 }
 
 impl LongRun<'_> {
-    fn acquire_memory(&self, timer: &CpuTimer) -> Result<(), Ended> {
+    fn acquire_memory_right(&self, timer: &CpuTimer) -> Result<(), Ended> {
         self.memory.acquire_right(|| self.limit.check(timer, 0))
     }
 }
@@ -97,7 +97,8 @@ pub(super) fn run_briefly(
     outcome.map_err(stop_for).inspect_err(|_| effects.clear())
 }
 
-/// Runs a script with the limits for long scripts, on a thread that may block.
+/// Runs a script with the limits for long scripts, on a thread that may block. It gets an interpreter of its own, with
+/// more memory, and is listed meanwhile, so that other clients can kill it.
 pub(super) fn run_to_end(
     env: &ScriptEnv<'_>,
     code: &Code,
@@ -182,7 +183,9 @@ impl<'s, 'e, 'r> Running<'s, 'e, 'r> {
         }
     }
 
-    /// Runs the script to completion.
+    /// Runs the script to completion under its caller's ACL rules, and attaches the messages that it has published to its
+    /// reply. Only a script that is not a long one has a budget of instructions. Fails if the script is interrupted, or
+    /// if a command that the server has refused aborts it. The caller must then discard its effects.
     pub(super) fn execute(
         mut self,
         interpreter: &mut Interpreter,
@@ -243,7 +246,7 @@ impl Running<'_, '_, '_> {
         args: Args<'_>,
     ) -> Result<Reply, Stop> {
         for key in spec.keys_of(args) {
-            (self.env.reaches)(key)?;
+            (self.env.check_access)(key)?;
         }
 
         let ScriptEnv { local, namespace, pacing, now_ms, .. } = *self.env;
@@ -264,7 +267,8 @@ impl Running<'_, '_, '_> {
         Ok(reply)
     }
 
-    /// Adds the effects of a command to those of the script.
+    /// Adds the effects of a command to those of the script, and updates their size. `key_count` learns of the written
+    /// keys, so that a repeated `DBSIZE` only has to look at those.
     fn add_effects(&mut self, effects: Effects<'_>) {
         for effect in effects.as_slice() {
             let replaced_bytes = self.effects.get(effect.key()).map_or(0, effect_bytes);
@@ -277,7 +281,8 @@ impl Running<'_, '_, '_> {
         self.effects.extend_owned(effects);
     }
 
-    /// Reports a finished command to the atomic unit, and keeps the messages of its reply for the end of the script.
+    /// Reports a finished command to the atomic unit, and keeps the messages of its reply for the end of the script. Fails
+    /// if the script must be aborted, because of the command's error or the total size of its messages or writes.
     fn finish_command(&mut self, command: &CommandSpec, reply: &mut Reply) -> Result<(), ErrorReply> {
         if reply.is_publishing() {
             let earlier = self.messages.len();
@@ -295,7 +300,7 @@ impl Running<'_, '_, '_> {
 impl Running<'_, '_, '_> {
     /// Executes a command about the connection or the server. Returns `None` if scripts may not call it.
     fn session_command(&self, command: SessionCommand, words: Args<'_>) -> Result<Option<Reply>, Stop> {
-        // `INFO` takes latches and reads the disk.
+        // `INFO` takes latches and reads the disk, so a script under the latches (without `all_keys`) takes the slow path.
         if matches!(command, SessionCommand::Info) && self.env.all_keys.is_none() {
             return Err(Stop::TooLong);
         }
@@ -348,7 +353,7 @@ impl Host for Running<'_, '_, '_> {
         if let Some(long) = &self.long
             && long.memory.take_lack_of_right()
         {
-            long.acquire_memory(&self.timer)?;
+            long.acquire_memory_right(&self.timer)?;
             outcome = self.command(command, words);
         }
 
@@ -358,13 +363,15 @@ impl Host for Running<'_, '_, '_> {
             Err(stop) => return Err(end_for(stop)),
         };
 
+        // Large writes need the same right, which one script has at a time.
         if let Some(long) = &self.long
             && self.batch_bytes() > USUAL_WRITTEN_BYTES.min(self.env.local.limits.batch_bytes_max)
         {
-            long.acquire_memory(&self.timer)?;
+            long.acquire_memory_right(&self.timer)?;
         }
 
-        // One command can take seconds, and the interpreter checks only every so many instructions.
+        // A command that replaces a staged collection can take seconds and wastes disk space, and the interpreter checks
+        // the limits only every so many instructions.
         if self.long.as_ref().is_some_and(|long| long.memory.replaced_bytes() > 0)
             && let Some(ended) = self.interrupted()
         {
@@ -393,9 +400,10 @@ impl Host for Running<'_, '_, '_> {
         self.long.is_none()
     }
 
+    /// Waits for the right to use much memory, and takes `bytes` of Lua memory in total away from the caches.
     fn reserve_memory(&mut self, bytes: usize) -> Result<(), Ended> {
         let Some(long) = &mut self.long else { return Ok(()) };
-        long.acquire_memory(&self.timer)?;
+        long.acquire_memory_right(&self.timer)?;
 
         long.memory.grow(bytes.saturating_sub(long.reserved_bytes) as u64);
         long.reserved_bytes = long.reserved_bytes.max(bytes);

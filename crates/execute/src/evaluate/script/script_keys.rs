@@ -23,11 +23,12 @@ impl Running<'_, '_, '_> {
         match kind {
             Keyspace::FlushDb => {
                 check_flush(words).map_err(Stop::Error)?;
-                (self.env.reaches_all)()?;
+                (self.env.check_access_to_all)()?;
 
                 self.effects.clear_all();
                 self.bytes = 0;
                 self.key_count = None;
+                // After its first write, a script is exempt from `max-size`.
                 self.unit.admit_script();
 
                 if self.env.local.pubsub.publishes_writes() {
@@ -41,7 +42,7 @@ impl Running<'_, '_, '_> {
             _ => {}
         }
 
-        (self.env.reaches_all)()?;
+        (self.env.check_access_to_all)()?;
         let is_count = matches!(kind, Keyspace::DbSize);
         if is_count && let Some(mut key_count) = self.key_count.take() {
             let count = key_count.update(self.env.view, self.effects)?;

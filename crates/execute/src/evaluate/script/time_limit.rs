@@ -93,6 +93,7 @@ impl<'t> TimeLimit<'t> {
         }
     }
 
+    /// Ends a pause, so that its time does not count against the script.
     pub(super) fn resume(&self, timer: &CpuTimer, pause: &Pause) {
         self.paused_micros.update(|sum| sum + now().micros_since(pause.begun));
         self.paused_cpu.update(|sum| sum + timer.used().saturating_sub(pause.used_cpu));
@@ -110,7 +111,7 @@ impl<'t> TimeLimit<'t> {
             return Err(Ended::Interrupted(ErrorReply::new(KILLED).because_of(Cause::ScriptKilled)));
         }
 
-        let idle_micros = self.idle_micros(data_bytes);
+        let idle_micros = self.note_progress(data_bytes);
         if let Some(holder) = self.env.holder {
             if holder.is_abandoned() {
                 return Err(Ended::WouldRead);
@@ -145,7 +146,7 @@ impl<'t> TimeLimit<'t> {
 
     /// Records the script's progress, and returns the time since its data last reached a new maximum or it last sent a
     /// new read to another group.
-    fn idle_micros(&self, data_bytes: u64) -> u64 {
+    fn note_progress(&self, data_bytes: u64) -> u64 {
         let [most_bytes, _] = self.progress.get();
         let reads = self.env.remote_reads.map_or(0, RemoteReads::distinct);
         let progress = [most_bytes.max(data_bytes), reads];

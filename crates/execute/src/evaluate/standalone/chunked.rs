@@ -41,7 +41,8 @@ pub(crate) fn is_chunked(local: &Arc<LocalStore>, session: &Session, request: &R
         && Merged::of(request.spec).is_some()
 }
 
-/// Returns the exclusive end index of the chunk that starts at word `from`.
+/// Returns the exclusive end index of the chunk that starts at word `from`. Each key takes `step` words. A chunk has at
+/// most `CHUNK_KEYS` keys and `bytes_max`, but at least one key.
 fn chunk_end(words: &[&[u8]], from: usize, step: usize, bytes_max: u64) -> usize {
     let mut end = from;
     let mut bytes = 0;
@@ -92,6 +93,7 @@ pub(crate) fn execute_chunk(
     progress.elsewhere = round_progress.elsewhere;
     progress.blocked = round_progress.blocked;
     let Some(mut reply) = round_replies.pop() else {
+        // The chunk has not run, for example because it needs a disk read, so the next call tries it again.
         session.chunk_progress = Some(chunk_progress);
         return (0, Durability::Buffered);
     };
@@ -114,6 +116,7 @@ pub(crate) fn execute_chunk(
             progress.blocked = Some(Prefetch::new(local, Work::Yield, Fetched::default()));
             return (0, Durability::Buffered);
         }
+        // `mutation` changes the reply only in a test that plants a bug on purpose.
         Ok(()) => local.mutation.apply(ExecutionPath::Chunked, chunk_progress.merged.into_reply()),
         // A write that was executed in part must not be taken for one that was not executed.
         Err(error) if !is_first && request.spec.is_write() => Reply::Error(ErrorReply::new(format!(

@@ -3,7 +3,7 @@
 //!
 //! It runs between two rounds, so the writes of all earlier commands are in the trees, and no latch is held.
 
-use super::direct_reads::durability;
+use super::direct_reads::fast_path_durability;
 use crate::evaluate::keyspace::KeyspaceCommand;
 use crate::local_store::LocalStore;
 use crate::namespaces::standalone::StandaloneGuard;
@@ -33,7 +33,7 @@ pub(super) fn answer(
 ) -> Option<(Reply, Sequence, Durability)> {
     let kind = read_of(request)?;
     let namespace = local.namespaces.get(request.namespace.id()).filter(|namespace| !namespace.is_dropped());
-    let durability = durability(local, session, namespace, guard)?;
+    let durability = fast_path_durability(local, session, namespace, guard)?;
 
     let command = KeyspaceCommand::parse(local, kind, request, local.time.now()).ok()?;
     let result = command.run_quickly(local)?;

@@ -33,7 +33,8 @@ pub(super) fn answer(
     let nothing_served = (0, 0, Durability::Buffered);
     let Some(first) = requests.first().filter(|first| first.spec.reads_string) else { return nothing_served };
     let namespace = first.namespace;
-    let Some(durability) = durability(local, session, local.for_plain_reads(namespace), guard) else {
+    let Some(durability) = fast_path_durability(local, session, local.for_plain_reads(namespace), guard)
+    else {
         return nothing_served;
     };
 
@@ -49,7 +50,9 @@ pub(super) fn answer(
         let tree = local.tree(shard_of(namespace, key))?;
         if local.mutation.is(ExecutionPath::DirectRead) { None } else { Some(tree) }
     };
-    let lengths = read(local, alike, tree_of, 0, strings, capacity, |found| {
+    // A standalone node has no group whose time could be ahead of its own.
+    let group_ms = 0;
+    let lengths = read(local, alike, tree_of, group_ms, strings, capacity, |found| {
         depends_on = depends_on.max(found.sequence);
     });
     if is_mutated!("direct-read-does-not-wait") {
@@ -63,9 +66,9 @@ pub(super) fn answer(
     (lengths.len(), depends_on, durability)
 }
 
-/// Returns the durability class of the session in a namespace, unless the namespace is replicated or the session
-/// holds data that was prefetched for its next request.
-pub(super) fn durability(
+/// Returns the durability class of the session in a namespace. Returns `None` if the fast paths do not apply, because
+/// the namespace is replicated or the session holds data that was prefetched for its next request.
+pub(super) fn fast_path_durability(
     local: &LocalStore,
     session: &Session,
     namespace: Option<&Namespace>,
@@ -104,7 +107,8 @@ pub fn read_into_buffer<'t>(
 
 /// Reads the strings of the leading requests, until one needs the general path or their size reaches `capacity`.
 /// Returns the size of each value, and passes each entry that a reply depends on to `depend_on`. Expiry is checked
-/// against the node's time or `group_ms`, whichever is later.
+/// against the node's time or `group_ms`, whichever is later. The general path is needed for a disk read, an error, a
+/// value of another type and an expired value. `is_mutated!` is true only in tests that plant a bug.
 fn read<'t>(
     local: &LocalStore,
     requests: &[Request<'_>],
@@ -116,7 +120,8 @@ fn read<'t>(
 ) -> SmallVec<u64, 16> {
     let keys = requests.iter().map(|request| request.args.at(1));
 
-    // Finding a tree costs as much as a lookup, so the trees of the prefetched keys are kept.
+    // Several keys are first prefetched into the CPU caches. Finding a tree costs as much as a lookup, so their trees are
+    // kept.
     let mut trees = SmallVec::<Option<&Tree>, 32>::new();
     if requests.len() > 1 {
         trees.extend(keys.clone().take(early_loads::KEYS_MAX).map(&tree_of));
@@ -128,7 +133,7 @@ fn read<'t>(
     for (index, key) in keys.enumerate() {
         let tree = trees.get(index).copied().unwrap_or_else(|| tree_of(key));
         let found = match tree {
-            Some(tree) => match with_user_key(key, |key| strings.take(tree, key)) {
+            Some(tree) => match with_user_key(key, |key| strings.append_value(tree, key)) {
                 Ok(Cached::Ready(found)) => found,
                 Ok(Cached::WouldRead) if is_mutated!("plain-read-skips-disk") => None,
                 Ok(Cached::WouldRead) | Err(_) => break,

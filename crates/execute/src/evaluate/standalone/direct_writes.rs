@@ -7,7 +7,7 @@
 //! namespace is nearly full, or if the store refuses the batch.
 
 use super::change_records::ChangeRecords;
-use super::direct_reads::durability;
+use super::direct_reads::fast_path_durability;
 use crate::base::paths::ExecutionPath;
 use crate::local_store::LocalStore;
 use crate::namespaces::shard::{Latches, ShardSet};
@@ -29,7 +29,8 @@ const WRITES_MIN: usize = 4;
 
 /// Executes as many leading writes as possible in one batch, without evaluating them, if they store strings regardless of
 /// the former values. Returns their number, the sequence that the replies depend on, and the durability that it must
-/// reach. With 0, nothing was written, and the caller must use the general path.
+/// reach. With 0, nothing was written, and the caller must use the general path. That is also the case for very few
+/// writes before other commands, which are cheaper together. `is_mutated!` is true only in tests that plant a bug.
 pub(crate) fn write(
     local: &LocalStore,
     session: &Session,
@@ -43,7 +44,9 @@ pub(crate) fn write(
     };
     let namespace = first.namespace;
     let stored = local.strong_namespace(namespace).filter(|namespace| namespace.has_trees());
-    let Some(durability) = durability(local, session, stored, guard) else { return nothing_written };
+    let Some(durability) = fast_path_durability(local, session, stored, guard) else {
+        return nothing_written;
+    };
     if session.request_id.is_some() && !is_mutated!("direct-write-forgets-id") {
         return nothing_written;
     }
@@ -87,6 +90,7 @@ pub(crate) fn write(
         now_ms,
         stored.keeps_history(),
     );
+    // In a namespace with a history, the batch also lists the keys that it changes.
     let stamps = records.add_to(&mut batch, local, &mut latches, now_ms);
 
     let commit = if count > 0 { local.store.write(&*batch, durability).ok() } else { None };
@@ -121,7 +125,8 @@ fn blind_write<'r>(request: &Request<'r>, now_ms: u64) -> Option<StringWrite<'r>
 }
 
 /// Adds writes to the batch, up to the first that needs the general path or does not fit, and returns their
-/// number. Each write comes with the hash slot of its key.
+/// number. Each write comes with the hash slot of its key. `wants_history` means that the namespace is set to keep a
+/// history, which may not have begun yet. `is_mutated!` and `mutation` plant bugs in tests, and are otherwise off.
 fn fill_batch<'s, 'r: 's>(
     batch: &mut Batch,
     records: &mut ChangeRecords,
@@ -159,6 +164,7 @@ fn fill_batch<'s, 'r: 's>(
             *word |= bit;
         }
 
+        // This starts a new op id if the current one is full, and outdates the disk reads of the key that are in progress.
         writer.prepare(None);
         if !is_mutated!("direct-write-keeps-disk-reads") {
             writer.pending_reads.written(key);

@@ -64,6 +64,7 @@ pub fn load_while_latched(
         return;
     }
 
+    // Plain writes of strings do not look up their keys.
     let readers = commands.iter().filter(|(spec, _)| spec.writes_string.is_none());
     for key in readers.flat_map(|(spec, args)| spec.keys_of(*args)).take(KEYS_MAX) {
         let Some(tree) = local.tree(shard_of(namespace, key)) else { continue };
@@ -81,6 +82,7 @@ pub(crate) fn load_planned(local: &LocalStore, requests: &[Request<'_>], plan: &
 
     let mut hashed = HashedKeys::default();
     let mut keys_left = KEYS_MAX;
+    // The plan may already know the shard of each request's first key.
     for (request, mut first_shard) in requests.iter().zip(plan.shards.iter().copied()) {
         for key in request.spec.keys_of(request.args).take(keys_left) {
             keys_left -= 1;

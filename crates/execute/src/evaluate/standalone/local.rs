@@ -7,7 +7,7 @@ mod reads;
 mod records;
 
 use super::change_records::ChangeRecords;
-use super::multi_shard::{Replicated, add};
+use super::multi_shard::{Replicated, add_effect};
 use super::plan::{KnownShard, Plan};
 use crate::base::limits::{effect_bytes, effects_bytes};
 use crate::cache::ranks::RankChanges;
@@ -169,7 +169,7 @@ impl<'f> LocalEvaluation<'f, '_> {
                 is_write: false,
                 ignores_expiry: false,
                 index: 0,
-                lacks: RefCell::default(),
+                missing: RefCell::default(),
                 incarnations: Cell::default(),
                 crossed: Cell::default(),
                 has_next_command: false,
@@ -188,8 +188,8 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
     /// that assumed the write. That error comes as `Ok(Some(reply))`, and `Ok(None)` means success.
     pub(crate) fn write(&mut self, next: usize) -> Result<Option<Reply>, Capacity> {
         let BufferView { site, overlay, .. } = &mut self.view;
-        site.add_waiting(overlay);
-        site.keep_records();
+        site.add_overlay_to_batch(overlay);
+        site.keep_idempotency_records();
 
         let from = std::mem::replace(&mut site.batch_from, next);
         let dependents = std::mem::take(&mut site.dependents);
@@ -202,7 +202,7 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
         // The batch was refused, so reset the overlay, through which later commands would otherwise see
         // writes that were never stored.
         self.view.overlay.reset();
-        if let Some(retry_after) = self.view.may_wait(&error) {
+        if let Some(retry_after) = self.view.retry_delay(&error) {
             return Err(Capacity { from, retry_after });
         }
 
@@ -215,7 +215,7 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
     }
 
     /// Replaces the replies that assumed a refused write with errors.
-    pub(crate) fn correct(&mut self, replies: &mut [Reply]) {
+    pub(crate) fn fail_refused_replies(&mut self, replies: &mut [Reply]) {
         for (index, error) in self.view.site.failed.drain(..) {
             if let Some(reply) = replies.get_mut(index) {
                 *reply = error;
@@ -224,7 +224,7 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
     }
 
     /// Returns the work that must be done before the first request of `rest` can continue.
-    pub(crate) fn work(&mut self, needs: Needs, rest: &[Request<'_>]) -> Work {
+    pub(crate) fn work_for(&mut self, needs: Needs, rest: &[Request<'_>]) -> Work {
         let LocalSite { handle, latches, .. } = &mut self.view.site;
         // Register the read, so that concurrent writes to its key are detected, only if the key's shard is
         // latched. Other keys need not be read in their newest state.
@@ -246,7 +246,7 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
     /// puts the writes of keys into the overlay, from which they enter the batch when it is written. The overlay is the
     /// in-memory view through which later commands see unstored writes. `is_last` means that there are no such
     /// commands.
-    fn apply(&mut self, is_last: bool) {
+    fn take_effects(&mut self, is_last: bool) {
         let BufferView { site, overlay, namespace, .. } = &mut self.view;
         let namespace = *namespace;
         let effects = self.effects.as_slice();
@@ -313,7 +313,8 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
 }
 
 impl LocalSite<'_> {
-    /// Deletes all keys of a namespace, whose shards are all latched.
+    /// Adds the deletion of all keys of a namespace, whose shards are all latched, to the batch. It also outdates their
+    /// disk reads in progress, and records the flush for the history and for keeping the idempotency records.
     fn clear(&mut self, namespace: NamespaceId) {
         for shard in ShardId::all_of(namespace) {
             let writer = self.latches.writer(shard);
@@ -336,7 +337,7 @@ impl LocalSite<'_> {
 
     /// Adds to the batch the writes that so far exist only in the overlay (the in-memory view through which
     /// later commands see the writes of earlier ones).
-    fn add_waiting(&mut self, overlay: &mut Overlay<'_>) {
+    fn add_overlay_to_batch(&mut self, overlay: &mut Overlay<'_>) {
         self.waiting_bytes = 0;
         for (shard, Change { namespace, version, effect, .. }) in overlay.take_waiting() {
             self.put(written_tree(self.local, shard), *version, *namespace, effect);
@@ -363,6 +364,7 @@ impl LocalSite<'_> {
             }
         });
 
+        // Without a history or a replica, the engine need not keep the version that this overwrites.
         if self.supersedes {
             self.batch.supersede(tree);
         }
@@ -370,7 +372,7 @@ impl LocalSite<'_> {
 
     /// Adds the idempotency records of the shards that the batch clears to the batch, so that they survive the flush.
     #[inline]
-    fn keep_records(&mut self) {
+    fn keep_idempotency_records(&mut self) {
         if self.cleared.is_empty() {
             return;
         }
@@ -379,7 +381,7 @@ impl LocalSite<'_> {
         for shard in std::mem::take(&mut self.cleared) {
             let records = keeper.records_of(written_tree(self.local, shard));
             for record in records {
-                self.remember(shard, record);
+                self.add_idempotency_record(shard, record);
             }
         }
         keeper.finish();
@@ -388,6 +390,8 @@ impl LocalSite<'_> {
     /// Writes the batch, if there is anything in it, together with its change records and, if needed, the current time.
     /// Then tells the latched writers and the caches of sorted sets whether the store has accepted it.
     fn write_batch(&mut self) -> Result<(), Error> {
+        // Persisting the time keeps expired keys expired after a restart. It is due if a reply relies on a recent expiry,
+        // and otherwise goes with a write now and then.
         let persists_time = self.dependencies.take_on_time()
             || (!self.batch.is_empty() && self.local.time.is_stale(self.now_ms));
         if persists_time {
@@ -471,7 +475,8 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
             let total_bytes = earlier_bytes + effects_bytes(&evaluation.effects);
             if total_bytes > evaluation.view.local.limits.batch_bytes_max {
                 if changes.is_some() && earlier_bytes > 0 {
-                    // Change records end their versions, and the command has been promised one of those.
+                    // With a history, writing the batch would end its versions, and the command has been promised one of
+                    // those. So the command is evaluated again in the next round.
                     return Err(Needs::NewRound);
                 }
 
@@ -486,15 +491,17 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
                 }
             }
 
-            evaluation.apply(ended.is_last);
+            evaluation.take_effects(ended.is_last);
         }
 
+        // If the store refuses the batch, the replies that have assumed it are replaced by its error.
         if has_effects || evaluation.view.site.is_dependent.get() {
             evaluation.view.site.dependents.push(ended.index);
         }
         Ok(reply)
     }
 
+    /// Adds the flush of a strong namespace to the batch, on which the command's reply then depends.
     fn clear(evaluation: &mut Evaluation<'_, 'r, Self>, namespace: NamespaceId) -> Result<(), Stop> {
         let site = &mut evaluation.view.site;
         if namespace.mode() == Mode::Available {
@@ -510,7 +517,7 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
     }
 
     /// Adds an idempotency record to the batch, or to the shard's future log entry if the writes go through replicas.
-    fn remember(&mut self, shard: ShardId, record: IdempotencyRecord) {
+    fn add_idempotency_record(&mut self, shard: ShardId, record: IdempotencyRecord) {
         let IdempotencyRecord { key, value, expires_at } = record;
         let attributes = Attributes { expires_at: Some(expires_at), tag: 0 };
 
@@ -555,7 +562,7 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
             writer.pending_reads.written(change.effect.key());
 
             match &mut site.replicated {
-                Some(replicated) => add(replicated.writes(shard), &change.effect),
+                Some(replicated) => add_effect(replicated.writes(shard), &change.effect),
                 None => {
                     let version = writer.write();
                     site.put(tree, version, change.namespace, &change.effect);
@@ -582,9 +589,9 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
         }
 
         if let Some((shard, record)) = record {
-            site.remember(shard, record);
+            site.add_idempotency_record(shard, record);
         }
-        site.keep_records();
+        site.keep_idempotency_records();
 
         site.space_use = overlay.space_use;
         match site.replicated {

@@ -113,7 +113,9 @@ impl LocalSite<'_> {
         Ok(())
     }
 
-    /// Proposes each shard's collected writes to its replica, and stores all of them as one batch.
+    /// Proposes each shard's collected writes to its replica, and stores all of them as one batch. The size, the disk
+    /// space and the capacity of every replica are checked first, so that none refuses after another has accepted.
+    /// `overlay` has the same writes, and serves only for those checks.
     pub(crate) fn propose(&mut self, overlay: &Overlay<'_>) -> Result<(), Error> {
         let must_record_time = self.dependencies.take_on_time();
         let replicated = self.replicated.as_mut().expect("only replicas take proposals");
@@ -200,7 +202,7 @@ fn replica_of<'l>(latches: &'l mut Latches<'_>, shard: ShardId) -> &'l mut Shard
 }
 
 /// Adds an effect to an item's write set.
-pub(crate) fn add(writes: &mut WriteSet, effect: &Effect<'_>) {
+pub(crate) fn add_effect(writes: &mut WriteSet, effect: &Effect<'_>) {
     with_user_key(effect.key(), |key| match effect {
         Effect::Put { value, expires_at, value_type, .. } => {
             writes.put(key, value.as_slice(), Attributes { expires_at: *expires_at, tag: value_type.tag() });

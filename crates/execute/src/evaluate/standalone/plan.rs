@@ -80,7 +80,9 @@ impl Plan {
         }
     }
 
-    /// Plans the leading requests, up to the first that needs preparatory work or other nodes.
+    /// Plans the leading requests, up to the first that needs preparatory work or other nodes. The plan has their latches
+    /// and the strictest durability of their namespaces. A `guard` means standalone mode, and tells which namespaces are
+    /// served in that mode.
     pub(crate) fn of(
         local: &LocalStore,
         session_durability: Option<Durability>,
@@ -187,6 +189,7 @@ impl Plan {
             return Some(Work::Trees(request.namespace));
         }
 
+        // The timestamps of writes to an available namespace must stay below a bound that is stored in advance.
         let lacks_stamp_bound = is_available && !local.hybrid.is_bounded(local.time.now());
         lacks_stamp_bound.then_some(Work::StampBound)
     }

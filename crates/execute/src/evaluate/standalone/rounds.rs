@@ -28,14 +28,15 @@ pub(super) fn next<'q, 'r>(
     session: &Session,
     requests: &'q [Request<'r>],
 ) -> &'q [Request<'r>] {
-    // A request with an idempotency key gets a round of its own.
-    let requests_max = match session.request_id.as_ref().and_then(|_| idempotency::index(requests)) {
-        Some(before) => before.max(1),
-        None => local.limits.thresholds.round_requests,
-    };
+    // An idempotency key applies to the first write, which gets a round of its own after the requests before it.
+    let requests_max =
+        match session.request_id.as_ref().and_then(|_| idempotency::first_write_index(requests)) {
+            Some(before) => before.max(1),
+            None => local.limits.thresholds.round_requests,
+        };
     let round = requests.get(..requests_max).unwrap_or(requests);
 
-    // A read of the keyspace needs the earlier writes to be stored.
+    // A read of the keyspace needs the earlier writes to be stored, so it can only be the first request of a round.
     let others =
         round.iter().skip(1).take_while(|request| direct_keyspace::read_of(request).is_none()).count();
     let round = round.get(..=others).unwrap_or(round);

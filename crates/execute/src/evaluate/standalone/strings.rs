@@ -10,7 +10,7 @@ pub(super) const STRINGS_BYTES: u64 = 128 << 10;
 /// A sink for the results of consecutive string reads.
 pub(super) trait StringSink {
     /// Looks up a key and appends its value, if it has one.
-    fn take(&mut self, tree: &Tree, key: &[u8]) -> Result<Cached<Option<FoundVersion>>>;
+    fn append_value(&mut self, tree: &Tree, key: &[u8]) -> Result<Cached<Option<FoundVersion>>>;
 
     /// Removes the value that was appended last.
     fn undo_last(&mut self);
@@ -25,7 +25,7 @@ pub(super) trait StringSink {
 impl StringSink for Vec<Reply> {
     /// Looks up a key without blocking, and appends its value as a reply if it has one. The caller checks type and
     /// expiry.
-    fn take(&mut self, tree: &Tree, key: &[u8]) -> Result<Cached<Option<FoundVersion>>> {
+    fn append_value(&mut self, tree: &Tree, key: &[u8]) -> Result<Cached<Option<FoundVersion>>> {
         let Cached::Ready(found) = tree.get_cached(key, &View::newest())? else {
             return Ok(Cached::WouldRead);
         };
@@ -96,7 +96,7 @@ impl<'b> BufferSink<'b> {
 impl StringSink for BufferSink<'_> {
     /// Looks up a key without blocking, and encodes its value straight into the output buffer if it has one. The caller
     /// checks type and expiry.
-    fn take(&mut self, tree: &Tree, key: &[u8]) -> Result<Cached<Option<FoundVersion>>> {
+    fn append_value(&mut self, tree: &Tree, key: &[u8]) -> Result<Cached<Option<FoundVersion>>> {
         let start = self.buffer.len();
         let length = std::cell::Cell::new(0);
         let begin = |buffer: &mut Vec<u8>, bytes: usize| {

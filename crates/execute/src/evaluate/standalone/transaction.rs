@@ -44,11 +44,14 @@ pub fn transaction_as_sole_replica(
     carry_out: &mut dyn FnMut(ShardId, Outbox),
 ) -> Step<Transaction> {
     kvorum_catalog::reach!("path/sole-replica");
+    // `mutation` is on only in a test, which drops the idempotency key on purpose.
     session.request_id.take_if(|_| local.mutation.is(ExecutionPath::SoleReplica));
     execute(local, session, requests, watched, None, carry_out)
 }
 
-/// Evaluates and stores a transaction. Without a `guard`, its writes go through the replicas of its shards.
+/// Evaluates and stores a transaction. Without a `guard`, its writes go through the replicas of its shards, and
+/// `carry_out` receives their output after the latches are released. A blocked transaction has written nothing, and keeps
+/// its idempotency key and its random seed for the next attempt.
 fn execute(
     local: &Arc<LocalStore>,
     session: &mut Session,
@@ -96,7 +99,7 @@ fn execute(
         TransactionResult::Changed => Ok(TransactionOutcome::Changed),
         TransactionResult::Aborted(error) => Ok(TransactionOutcome::Error(error)),
         TransactionResult::Blocked(index, needs) => {
-            Err(evaluation.work(needs, requests.get(index..).expect_or_default()))
+            Err(evaluation.work_for(needs, requests.get(index..).expect_or_default()))
         }
     };
 
@@ -128,7 +131,8 @@ fn execute(
     }
 }
 
-/// Adds keys to `watched`, or returns the prefetch that must run first.
+/// Adds keys to `watched`, each with its current version, which is read under the latches of their shards. If a version
+/// needs a disk read, it adds none, and returns the prefetch that must run before the next call.
 pub fn watch(
     local: &Arc<LocalStore>,
     session: &mut Session,
@@ -156,7 +160,8 @@ pub fn watch(
     let watches = match evaluation.watch(namespace, keys)? {
         Ok(watches) => watches,
         Err(needs) => {
-            let work = evaluation.work(needs, &[]);
+            let work = evaluation.work_for(needs, &[]);
+            // Release the latches first, because dropping prefetched data acquires them again.
             drop(evaluation);
             return Ok(Some(Prefetch::new(local, work, fetched)));
         }

@@ -17,16 +17,16 @@ fn queue(holds: &Arc<KeyHolds>, keys: Scope) -> Hold {
 fn only_a_running_unit_delays_the_writers_of_its_keys() {
     let holds = Arc::default();
     let hold = queue(&holds, named(b"key"));
-    assert!(holds.meet_key(None, NAMESPACE, b"key").is_none());
+    assert!(holds.waiter_for_key(None, NAMESPACE, b"key").is_none());
 
     assert!(hold.start(1, false));
-    assert!(holds.meet_key(None, NAMESPACE, b"key").is_some());
-    assert!(holds.meet_key(Some(&hold), NAMESPACE, b"key").is_none());
-    assert!(holds.meet_key(None, NAMESPACE, b"other").is_none());
-    assert!(holds.meet_key(None, NamespaceId::ENTITY, b"key").is_none());
+    assert!(holds.waiter_for_key(None, NAMESPACE, b"key").is_some());
+    assert!(holds.waiter_for_key(Some(&hold), NAMESPACE, b"key").is_none());
+    assert!(holds.waiter_for_key(None, NAMESPACE, b"other").is_none());
+    assert!(holds.waiter_for_key(None, NamespaceId::ENTITY, b"key").is_none());
 
     hold.release();
-    assert!(holds.meet_key(None, NAMESPACE, b"key").is_none());
+    assert!(holds.waiter_for_key(None, NAMESPACE, b"key").is_none());
     assert!(hold.is_exposed() && holds.may_publish(shard_of(NAMESPACE, b"key"), b"key"));
 
     drop(hold);
@@ -41,7 +41,7 @@ fn units_start_in_turn_and_after_the_writers_that_have_waited() {
     let third = queue(&holds, named(b"other"));
     assert!(!second.start(1, false) && first.start(1, false));
 
-    let writer = holds.meet_key(None, NAMESPACE, b"key").unwrap();
+    let writer = holds.waiter_for_key(None, NAMESPACE, b"key").unwrap();
     drop(first);
     holds.all.lock().get_mut(&writer.id).unwrap().idle_since = None;
     assert!(!second.start(2, false) && !third.start(2, false));
