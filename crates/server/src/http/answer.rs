@@ -46,6 +46,8 @@ impl ShortResponse {
         ShortResponse { text: format!("{body}\n"), content_type: JSON, ..self }
     }
 
+    /// Builds the HTTP response. One with the status 504 also gets the extension [`Unconfirmed`], so that a write whose
+    /// outcome is unknown can be counted and logged before the response is sent.
     pub(super) fn into_response(self) -> Response<Body> {
         let is_unconfirmed = self.status == StatusCode::GATEWAY_TIMEOUT;
         let unconfirmed = is_unconfirmed.then(|| Unconfirmed(self.text.trim_end().to_owned()));
@@ -78,6 +80,7 @@ impl ShortResponse {
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
 
+        // `resp` puts a Redis error code before the message. `TooFew` has a documented text, `Not Enough Replicas`.
         let text = if matches!(error, Error::TooFew { .. }) { error.to_string() } else { error.resp() };
         let mut answer = ShortResponse::text(status, text);
         if let Error::Busy { retry_after } = error {

@@ -22,7 +22,8 @@ pub(crate) fn register_peer_query_handler(shared: &Arc<Shared>) {
 }
 
 /// Answers a query from the server of another node with this node's part. The field `ask` names the query. Some queries
-/// act, such as `kill` and `disconnect`.
+/// have an effect: `cancel` cancels long operations, `users_saved` notes that the other node has saved its users file,
+/// `script` repeats `SCRIPT LOAD` or `SCRIPT FLUSH`, `kill` stops a long script, and `disconnect` closes a connection.
 fn answer(shared: &Shared, question: &Value) -> Result<Value, String> {
     let number = |name: &str| question[name].as_u64().unwrap_or_default();
     let limit = usize::try_from(number("limit")).unwrap_or(usize::MAX);

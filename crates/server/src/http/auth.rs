@@ -107,6 +107,9 @@ impl<B> AuthenticatedRequest<B> {
 /// Authenticates a request. The error is the response to send. `generation` is the change counter of `settings` and
 /// `users`, or an earlier value of it; a cached login is valid only while it stays the same. Health checks, the
 /// console's files and logins are admitted without credentials, and then have no permissions.
+///
+/// Before that, it refuses a request without a required client certificate (unless it is a health check) or with an
+/// invalid `Host`, and a write that is partial or comes from a page of another origin.
 pub(super) fn admit<B>(
     settings: &ServerSettings,
     users: &UserTable,
@@ -220,17 +223,19 @@ impl RequestOrigin<'_> {
     }
 
     /// Identifies the user of the request. If that user needs no password, also checks that the request's
-    /// host names this server.
+    /// host names this server, and that no page of another origin has sent it. A session token takes precedence over
+    /// other credentials. A new login is cached on the connection, so that later requests need not hash the password.
     fn authenticate(&self) -> Result<Login, ShortResponse> {
         let header = self.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
         let found = match self.token {
-            Some(TokenLogin(login)) => login.as_ref().and_then(|login| self.named(&login.user)),
+            Some(TokenLogin(login)) => login.as_ref().and_then(|login| self.login_of_token_user(&login.user)),
             None => log_in(self.settings, self.users, &self.access.visitor, self.generation, header),
         };
         let Some(login) = found else { return Err(self.unauthorized()) };
 
+        // Without a password, nothing else keeps a foreign page from using the server through a visitor's browser.
         if login.is_open {
-            self.check_host()?;
+            self.reject_foreign_page()?;
         }
         if login.is_new {
             self.access.visitor.keep(self.generation, header, &login);
@@ -240,14 +245,14 @@ impl RequestOrigin<'_> {
 
     /// Returns the login for `user`, whom a session token has identified, or `None` if that user does not
     /// exist.
-    fn named(&self, user: &[u8]) -> Option<Login> {
+    fn login_of_token_user(&self, user: &[u8]) -> Option<Login> {
         let rights = self.users.rights(user)?;
         Some(Login { rights, is_open: self.users.is_open_for(self.settings, user), is_new: false })
     }
 
     /// Refuses requests that a foreign page may have made a browser send to a server without a password: those for a
     /// host name that is not known to be this server's (DNS rebinding), and those from another origin.
-    fn check_host(&self) -> Result<(), ShortResponse> {
+    fn reject_foreign_page(&self) -> Result<(), ShortResponse> {
         if let Some(host) = self.host
             && !is_own_host(self.settings, name_of(host))
         {
@@ -271,7 +276,8 @@ impl RequestOrigin<'_> {
             "a password is required: Basic, or Bearer for the user default"
         };
 
-        let is_script = self.headers.get(FETCH_DEST).is_some_and(|wanted| wanted == "empty");
+        // Browsers send `Sec-Fetch-Dest: empty` for a script's request, and show their dialog for `Basic` only.
+        let is_script = self.headers.get(FETCH_DEST).is_some_and(|destination| destination == "empty");
         let scheme = if is_script { "Bearer" } else { "Basic realm=\"kvorum\"" };
 
         let mut answer = ShortResponse::text(StatusCode::UNAUTHORIZED, text);

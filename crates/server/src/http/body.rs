@@ -88,7 +88,8 @@ impl Body {
     }
 }
 
-/// Reads the next frame from `source`.
+/// Reads the next frame from `source`. Returns the frame, which is `None` at the end, and hands the source back for the
+/// next call. A backup is read on a blocking thread, and is lost if that task fails.
 async fn next(source: Source) -> Next {
     match source {
         Source::Range(mut range) => {
@@ -141,6 +142,8 @@ impl hyper::body::Body for Body {
     type Data = Bytes;
     type Error = io::Error;
 
+    /// Returns the next frame. A body in memory is cut into frames, and its memory reservation shrinks with each. A
+    /// stream of known length counts down its remaining bytes for `size_hint`.
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         match self.get_mut() {
             Body::Full(bytes, _) if bytes.is_empty() => Poll::Ready(None),

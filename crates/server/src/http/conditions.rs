@@ -10,8 +10,8 @@ use serde_json::json;
 /// The conditions of a request on the version of a key.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Conditions {
-    matching: Option<Tags>,
-    other_than: Option<Tags>,
+    if_match: Option<Tags>,
+    if_none_match: Option<Tags>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -42,18 +42,18 @@ pub(super) enum WriteCondition {
 
 impl Conditions {
     pub(super) fn of(headers: &HeaderMap) -> Result<Conditions, ShortResponse> {
-        Ok(Conditions { matching: tags(headers, &IF_MATCH)?, other_than: tags(headers, &IF_NONE_MATCH)? })
+        Ok(Conditions { if_match: tags(headers, &IF_MATCH)?, if_none_match: tags(headers, &IF_NONE_MATCH)? })
     }
 
     /// Returns the conditions that require the key to have `version`, or not to exist if `version` is 0.
     pub(super) fn is_version(version: u64) -> Conditions {
         let tag = Tag { weak: false, version: Some(version) };
-        Conditions { matching: Some(Tags::These(vec![tag])), other_than: None }
+        Conditions { if_match: Some(Tags::These(vec![tag])), if_none_match: None }
     }
 
     /// Whether a key of this version satisfies `If-Match`; 0: an absent key.
     pub(super) fn satisfies_if_match(&self, version: u64) -> bool {
-        match &self.matching {
+        match &self.if_match {
             None => true,
             Some(Tags::Any) => version != 0,
             Some(Tags::These(tags)) => tags.iter().any(|tag| !tag.weak && tag.names(version)),
@@ -62,7 +62,7 @@ impl Conditions {
 
     /// Whether a key of this version satisfies `If-None-Match`.
     pub(super) fn satisfies_if_none_match(&self, version: u64) -> bool {
-        match &self.other_than {
+        match &self.if_none_match {
             None => true,
             Some(Tags::Any) => version == 0,
             Some(Tags::These(tags)) => !tags.iter().any(|tag| tag.names(version)),
@@ -72,7 +72,9 @@ impl Conditions {
     /// Converts the request's `If-Match` and `If-None-Match` headers to a condition that the write command
     /// can check.
     pub(super) fn write_condition(&self) -> WriteCondition {
-        match (&self.matching, &self.other_than) {
+        // Version 0 stands for an absent key. `Compared` means that no single command can check the conditions, so the
+        // caller must read the version and compare it first.
+        match (&self.if_match, &self.if_none_match) {
             (None, None) => WriteCondition::Nothing,
             (Some(Tags::Any), None) => WriteCondition::Exists,
             (None, Some(Tags::Any)) => WriteCondition::Version(0),
@@ -92,7 +94,7 @@ impl Tag {
 }
 
 /// Parses the entity tags in all lines of the header `name` (`If-Match` or `If-None-Match`). Returns `None`
-/// if the header is absent.
+/// if the header is absent. The lists of several lines are joined, and `*` in any line overrides them.
 fn tags(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, ShortResponse> {
     let mut all = None;
     for line in headers.get_all(name) {
@@ -114,7 +116,8 @@ fn tags(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, ShortRes
     Ok(all)
 }
 
-/// Parses `"a", W/"b"`. A tag may contain commas.
+/// Parses a list of entity tags such as `"a", W/"b"`, where `W/` marks a weak tag. A tag may contain commas. A tag that
+/// is not a number is valid, but names no version. Returns `None` if the list is malformed or empty.
 fn list(line: &[u8]) -> Option<Vec<Tag>> {
     let mut tags = Vec::new();
     let mut rest = line.trim_ascii();

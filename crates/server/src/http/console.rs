@@ -104,6 +104,7 @@ pub(super) fn answer(settings: &ServerSettings, head: &Parts) -> Result<Response
         let text = "this server has no console (console = off); /v1/openapi.json describes its API";
         return Err(ShortResponse::text(StatusCode::NOT_FOUND, text));
     }
+    // The router has already turned `HEAD` into `GET`.
     if head.method != Method::GET {
         let mut answer =
             ShortResponse::text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use GET, HEAD");

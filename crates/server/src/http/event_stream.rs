@@ -46,7 +46,9 @@ impl EventStream {
         stream
     }
 
-    /// Returns the next piece of the body, or `None` at its end.
+    /// Returns the next piece of the body, or `None` at its end. When all queued text has been returned, it waits for
+    /// the next page of changes, but at most for `SILENCE_MAX`, after which the empty page yields an event with the
+    /// cursor. An outage yields a comment line, and the read is retried. Any other error becomes the last event.
     pub(super) async fn next(&mut self) -> Option<Bytes> {
         loop {
             if let Some(piece) = self.unsent.next() {
@@ -74,27 +76,29 @@ impl EventStream {
         }
     }
 
-    /// Queues an event for each change of a page, or one with the cursor if the page is empty.
+    /// Queues a server-sent event for each change of a page, or one with the cursor if the page is empty. The id of
+    /// each event is its cursor, from which a client resumes when it reconnects.
     fn add(&mut self, page: &ChangePage) {
         let Some(feed) = &self.feed else { return };
-        let cursor = self.shared.node.cursors_of(feed.namespace);
+        let cursor_at = self.shared.node.cursors_of(feed.namespace);
 
         for (index, change) in page.changes.iter().enumerate() {
-            let cursor = cursor(change.position);
+            let cursor = cursor_at(change.position);
             self.unsent.push(&format!("id: {cursor}\ndata: "));
             add_change(&mut self.unsent, change, &cursor, feed.options, mark_of(page, index, feed.options));
             self.unsent.push("\n\n");
         }
         if page.changes.is_empty() {
             // Some clients ignore an event without data. The type keeps it from the handlers of changes.
-            let cursor = cursor(page.end);
+            let cursor = cursor_at(page.end);
             self.unsent
                 .push(&format!("id: {cursor}\nevent: cursor\ndata: {}\n\n", json!({ "cursor": cursor })));
         }
     }
 }
 
-/// Appends a change as a JSON object on one line.
+/// Appends a change as a JSON object on one line. `options` selects the optional fields. `mark` is the name and the
+/// value of an extra boolean field, such as `ends_transaction`.
 pub(super) fn add_change(
     text: &mut JsonText,
     change: &Change,
@@ -110,8 +114,8 @@ pub(super) fn add_change(
         "{{\"cursor\":\"{cursor}\",\"time\":{time},\"event\":\"{event}\",\"type\":\"{type_name}\",\"version\":\"{version}\",\"expires_at\":{expires_at}"
     ));
 
-    let value = options.fields.values.then_some(("value", &change.value));
-    for (name, bytes) in [("key", &change.key)].into_iter().chain(value) {
+    let value_field = if options.fields.values { Some(("value", &change.value)) } else { None };
+    for (name, bytes) in [("key", &change.key)].into_iter().chain(value_field) {
         text.push(",");
         match bytes {
             Some(bytes) => text.push_field(name, bytes),

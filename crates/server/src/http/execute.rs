@@ -93,7 +93,8 @@ pub(super) async fn run_one(shared: &Shared, job: Job<'_>, words: &[&[u8]]) -> R
     replies.into_iter().next().ok_or_else(|| error_response(&Reply::Nil))
 }
 
-/// Runs `GETV` for a response that cannot show its label, and therefore never returns a write that is not committed.
+/// Runs `GETV`, but never returns a write that is not committed. `GETV` itself may return one, and then ends its reply
+/// with the label `new`. This is for responses that have no place for that label.
 pub(super) async fn get_committed(shared: &Shared, job: Job<'_>, key: &[u8]) -> Result<Reply, ShortResponse> {
     let reply = run_one(shared, job, &[b"GETV", key]).await?;
     let is_pending = matches!(&reply, Reply::Array(parts) if parts.last() == Some(&Reply::bulk("new")));
@@ -101,7 +102,8 @@ pub(super) async fn get_committed(shared: &Shared, job: Job<'_>, key: &[u8]) -> 
         return Ok(reply);
     }
 
-    // The transaction waits for the write, because its other read does.
+    // Read again in a transaction with `PTTL`, whose reply is not used. Unlike `GETV`, that command waits for the
+    // pending write, and so the whole transaction does.
     let job = Job { transaction: Some(TransactionMode::AllOrNothing), ..job };
     let replies = run(shared, job, &[&[b"GETV", key], &[b"PTTL", key]]).await?.unwrap_or_default();
     replies.into_iter().next().ok_or_else(|| error_response(&Reply::Nil))
@@ -137,6 +139,7 @@ pub(super) async fn run(
     session.transaction_mode = job.transaction.unwrap_or(TransactionMode::AllOrNothing);
     session.rules = job.rules.cloned();
     session.as_of = job.as_of;
+    // Clients know a namespace by its name, so the request continues in a copy that replaces it meanwhile.
     session.follows_copies = true;
 
     // Without an account of the job, charge the replies to a new one, because the connection's account may still
@@ -146,6 +149,7 @@ pub(super) async fn run(
     let mut execution = Execution::new(shared, session, &account);
     execution.replies_bytes_max = job.replies_bytes_max;
 
+    // Reserve memory for the replies before any value is read, by an estimate from recently read values.
     let mut reservation = Reservation::new(&shared.memory, &account);
     let expected_bytes = shared.expected.of(&requests);
     if expected_bytes > 0 {
@@ -157,7 +161,7 @@ pub(super) async fn run(
     let begun = crate::base::time::now();
     let mut executed = execute(shared, &mut execution, job, &requests).await;
     trace::waited(execution.waited());
-    // The request gets one entry in the slow log, for all of its commands.
+    // Remove the slow log entries of single commands, because the request gets one entry for all of them.
     measured_work::claim(shared, &requests, begun.elapsed());
 
     if shared.node.pubsub().publishes_writes() {
@@ -187,6 +191,7 @@ async fn execute(
     job: Job<'_>,
     requests: &[Request<'_>],
 ) -> Result<Option<Vec<Reply>>, ShortResponse> {
+    // Tell the watchdog for stalled requests which commands are running, and that the request has made progress.
     trace::with_client(|client| {
         client.progress.set_batch(requests);
         client.progress.activity.advance();
@@ -197,6 +202,7 @@ async fn execute(
         trace::with_client(|client| client.note_aborts(&shared.node, requests, &replies));
         settle(shared, commit).await?;
 
+        // Update the estimate of reply sizes. The requests beyond the size limit of the replies have no reply.
         let answered = requests.get(..replies.len()).unwrap_or(requests);
         shared.expected.learn(answered, replies.iter().map(Reply::value_bytes).sum());
         return Ok(Some(replies));
@@ -239,7 +245,8 @@ pub(super) fn read_failed(error: io::Error) -> ShortResponse {
     ShortResponse::text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
 }
 
-/// Waits until the request's writes are durable. Returns at once if there is no `commit`.
+/// Waits until the request's writes are durable, and records the wait in the node's commit latencies and in the
+/// request's wait times. Returns at once if there is no `commit`.
 pub(super) async fn settle(shared: &Shared, commit: Option<Commit>) -> Result<(), ShortResponse> {
     let Some(commit) = commit else { return Ok(()) };
     let begun = crate::base::time::now();

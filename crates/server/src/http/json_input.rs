@@ -27,6 +27,7 @@ pub(super) fn detect_encoding(body: &[u8]) -> Result<Encoded<'_>, String> {
     let utf16 = |mark: &[u8], read_unit: fn([u8; 2]) -> u16| {
         Ok(Encoded::Utf16(Utf16 { bytes: body.strip_prefix(mark).unwrap_or(body), read_unit }))
     };
+    // The byte-order mark is `ff fe` for little-endian text, and `fe ff` for big-endian text.
     match body {
         [0xff, 0xfe, 0, 0, ..] | [_, 0, 0, 0, ..] | [0, 0, ..] => {
             Err("the body is UTF-32: send JSON as UTF-8".into())
@@ -55,7 +56,7 @@ impl Utf16<'_> {
     /// Returns the length of the text in UTF-8, or `None` if it is not valid UTF-16.
     pub(super) fn utf8_bytes(&self) -> Option<usize> {
         let length: Option<usize> = self.chars().map(|char| char.map(char::len_utf8)).sum();
-        length.filter(|_| self.bytes.len().is_multiple_of(2))
+        if self.bytes.len().is_multiple_of(2) { length } else { None }
     }
 
     /// Converts a valid text, given the result of [`Utf16::utf8_bytes`].
@@ -66,15 +67,16 @@ impl Utf16<'_> {
     }
 }
 
-/// Returns the bytes outside of strings, with their offsets.
+/// Returns the bytes of a JSON text that are outside of its strings, with their offsets. The quotes are left out too.
 fn outside_strings(json: &[u8]) -> impl Iterator<Item = (usize, u8)> {
-    let (mut is_text, mut is_escaped) = (false, false);
+    let mut is_in_string = false;
+    let mut is_escaped = false;
     json.iter().copied().enumerate().filter(move |(_, byte)| {
         match byte {
             _ if is_escaped => is_escaped = false,
-            b'\\' => is_escaped = is_text,
-            b'"' => is_text = !is_text,
-            _ => return !is_text,
+            b'\\' => is_escaped = is_in_string,
+            b'"' => is_in_string = !is_in_string,
+            _ => return !is_in_string,
         }
         false
     })
@@ -99,7 +101,10 @@ pub(super) fn quote_numbers(json: &[u8]) -> serde_json::Result<Option<Vec<u8>>> 
     }
     // Validate the original, so that malformed numbers are refused and errors have the client's positions.
     serde_json::from_slice::<IgnoredAny>(json)?;
-    let (mut quoted, mut copied) = (Vec::with_capacity(json.len() + quotes), 0);
+
+    // The bounds are the start and the end of each number, so a quote is inserted at every one.
+    let mut quoted = Vec::with_capacity(json.len() + quotes);
+    let mut copied = 0;
     for offset in number_bounds(json) {
         quoted.extend_from_slice(json.get(copied..offset).expect_or_default());
         quoted.push(b'"');
@@ -109,9 +114,11 @@ pub(super) fn quote_numbers(json: &[u8]) -> serde_json::Result<Option<Vec<u8>>> 
     Ok(Some(quoted))
 }
 
-/// Returns the start and end offsets of each number that is an item of a list.
+/// Returns the offsets of each number that is an item of a list: alternately its start and its exclusive end. Such a
+/// number follows `[` or `,`, whereas one in an object follows `:`.
 fn number_bounds(json: &[u8]) -> impl Iterator<Item = usize> {
-    let (mut previous, mut is_number) = (b' ', false);
+    let mut previous = b' ';
+    let mut is_number = false;
     outside_strings(json).filter_map(move |(offset, byte)| {
         let was_number = is_number;
         is_number = match byte {

@@ -86,6 +86,8 @@ pub(super) fn log_in(
         return Some(Login { rights: users.rights_by_certificate(names)?, is_open: false, is_new: true });
     }
 
+    // Without usable credentials, try `default` with an empty password. That does not count as a new login, so it is
+    // neither cached nor audited.
     let given = header.and_then(credentials);
     let is_given = given.is_some();
     let (user, password) = given.unwrap_or_else(|| (DEFAULT.to_vec(), Vec::new()));
@@ -105,8 +107,10 @@ fn credentials(header: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
         return None;
     }
 
+    // The decoded text is `user:password`. Splitting it at the colon leaves only the name in `user`.
     let mut user = base64::engine::general_purpose::STANDARD.decode(rest.trim_ascii()).ok()?;
-    let password = user.split_off(memchr::memchr(b':', &user)?).get(1..)?.to_vec();
+    let colon = memchr::memchr(b':', &user)?;
+    let password = user.split_off(colon).get(1..)?.to_vec();
     let user = if user.is_empty() { DEFAULT.to_vec() } else { user };
     Some((user, password))
 }

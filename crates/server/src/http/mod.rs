@@ -66,7 +66,8 @@ const WRITES_WITHIN: Duration = Duration::from_secs(60);
 /// Limit for the headers of a request in bytes.
 const HEADER_BYTES_MAX: usize = 64 * 1024;
 
-/// Serves a connection until either side ends it. `socket` is its descriptor and local address.
+/// Serves an HTTP connection until either side ends it. When the server stops, the current request is still answered.
+/// `socket` is the connection's descriptor and local address.
 pub(crate) async fn serve(
     stream: Stream,
     shared: Arc<Shared>,
@@ -87,10 +88,13 @@ pub(crate) async fn serve(
         let answer = async move {
             let request = request.map(|body| Upload::new(body, &shared.memory, &account));
             let response = answer_and_record(&shared, access, &account, request).await;
+            // Until it has been sent, the body counts as the client's memory, and keeps the request in `CLIENT LIST`.
             RegisteredBody::of(response.map(|body| body.held(Reservation::new(&shared.memory, &account))))
         };
         async move {
-            // This must end on the connection's own thread, which then sends the response before it can stop.
+            // A stopping worker waits for busy connections. The request may move to a pool thread for heavy work, but
+            // this guard must be dropped on the connection's own thread, which then sends the response before it can
+            // stop.
             let _busy = local.begin();
             Ok::<_, Infallible>(kvorum_node::offload::allow(answer).await)
         }
@@ -117,7 +121,8 @@ pub(crate) async fn serve(
 #[derive(Clone)]
 struct Anonymous;
 
-/// Handles a request and records it in the metrics and the logs.
+/// Handles a request and records it in the metrics and the logs. The response to wrong credentials is delayed, to slow
+/// down the guessing of passwords.
 async fn answer_and_record(
     shared: &Arc<Shared>,
     access: ConnectionAuth,
@@ -144,12 +149,14 @@ async fn answer_and_record(
         slow_log::note(shared, &finished, account.peer(), begun.elapsed());
     }
 
+    // A route that needs no credentials serves a request with wrong ones as anonymous, rather than with 401.
     let is_anonymous = response.extensions().get::<Anonymous>().is_some();
     if gives_password && (is_anonymous || response.status() == StatusCode::UNAUTHORIZED) {
         record_failed_login(shared, account.peer());
         tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
     }
 
+    // A write that is answered with 504 may or may not have taken effect.
     if let Some(Unconfirmed(reason)) = response.extensions().get()
         && !matches!(method, Method::GET | Method::HEAD)
     {
@@ -197,10 +204,13 @@ async fn wait_for_users(shared: &Shared, path: &str) -> Result<(), ShortResponse
     let asks_to_stop = path.starts_with("/v1/cluster/nodes/")
         && (path.ends_with("/may-stop") || path.ends_with("/stop-permit"));
 
-    if shows_state
-        || asks_to_stop && has_no_cluster
-        || shared.acl.trust.wait().await && !shared.acl.is_awaited()
-    {
+    if shows_state || asks_to_stop && has_no_cluster {
+        return Ok(());
+    }
+
+    let has_current_users = shared.acl.trust.wait().await;
+    // `is_awaited` holds while the credentials in the settings are still to be applied.
+    if has_current_users && !shared.acl.is_awaited() {
         return Ok(());
     }
     Err(ShortResponse::text(StatusCode::SERVICE_UNAVAILABLE, crate::acl::trust::NO_USERS))
@@ -244,6 +254,7 @@ async fn answer(
         Err(refused) => Err(refused),
     };
     let mut response = answered.unwrap_or_else(|refusal| in_route_format(refusal).into_response());
+    // The caller needs this mark to recognize a wrong password on a route that does not answer it with 401.
     if is_anonymous {
         response.extensions_mut().insert(Anonymous);
     }

@@ -15,7 +15,9 @@ use xxhash_rust::xxh3::Xxh3;
 /// claimed it.
 ///
 /// A claim is a transaction with an idempotency key of its own, which a shard remembers like any other. The
-/// transaction sets a database key and deletes it again, so it leaves no data.
+/// transaction sets a database key and deletes it again, so it leaves no data. The value is a fingerprint of the
+/// namespace, the commands and the `expected` versions of keys, so only a retry of the same request makes the same
+/// claim.
 pub(super) async fn claim(
     shared: &Shared,
     id: Option<&[u8]>,
@@ -49,7 +51,8 @@ pub(super) async fn claim(
     let fingerprint = hasher.digest128().to_le_bytes();
 
     let claimed = [kvorum_model::CLAIM_PREFIX, id].concat();
-    // Database 0 can be a standby while other namespaces accept writes.
+    // Claims go to database 0, so that requests for different namespaces meet there. It can however be a standby while
+    // other namespaces accept writes.
     let zero = shared.node.current(NamespaceId::ZERO);
     let home = if shared.node.is_writable(zero) { zero } else { namespace };
     let job = Job {

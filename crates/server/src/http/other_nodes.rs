@@ -44,7 +44,7 @@ pub(super) fn is_for_cluster(query: &Query) -> Result<bool, ShortResponse> {
     }
 }
 
-/// A parameter that is a number within a range.
+/// Parses the query parameter `name` as a number from `least` to `most`, inclusive. Returns `default` if it is absent.
 pub(super) fn number_within(
     query: &Query,
     name: &str,

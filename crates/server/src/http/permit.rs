@@ -80,6 +80,7 @@ impl Caller<'_> {
         }
 
         let args = Args::new(words);
+        // Subcommands are named like `client|list`, and take precedence.
         let spec = find(&[args.name(), b"|", args.at(1)].concat()).or_else(|| find(args.name()));
         // An unknown command is rejected when it is executed.
         spec.map_or(Ok(()), |spec| self.check_command(namespace, spec, args))
@@ -111,6 +112,7 @@ impl Caller<'_> {
             }
         };
 
+        // No particular key is at fault, so the refusal names the key `*`.
         if is_allowed { Ok(()) } else { Err(self.refuse(spec, &Denied::Key(0, Bytes::from_static(b"*")))) }
     }
 
@@ -191,7 +193,11 @@ impl Caller<'_> {
     }
 
     /// Rejects a request for a route that the user may not use. Routes with keys in the body check those keys
-    /// once the body has been read.
+    /// once the body has been read. Each route needs the permission for a corresponding Redis command, which is not
+    /// executed. `names` are the variable segments of the path, such as the namespace and the key.
+    ///
+    /// It also refuses writes with a read-only session token, and most requests while the node is cut off from its
+    /// cluster and may have missed a change to the user.
     pub(super) fn permit(
         &self,
         to: Handler,
@@ -246,6 +252,7 @@ impl Caller<'_> {
             Handler::Key => on_key(self.named(name(0))?, name(1)),
             Handler::KeyHistory => self.check(self.named(name(0))?, &[b"HISTORY", name(1)]),
             Handler::Changes => self.check(self.named(name(0))?, &[b"CHANGES", b"$"]),
+            // Only the namespace can be checked here, because the commands are in the body.
             Handler::Batch | Handler::Commands => self.named(name(0)).map(drop),
             Handler::Status
             | Handler::History
@@ -257,6 +264,7 @@ impl Caller<'_> {
                 self.check(zero, &[b"NODE", b"REMOVE", name(0)])
             }
             Handler::Upgrade if method == Method::GET => self.check(zero, &[b"INFO"]),
+            // Finalizing an upgrade, like cancelling an operation below, has no command, and borrows this permission.
             Handler::Upgrade => self.check(zero, &[b"NODE", b"REMOVE", b""]),
             Handler::Drain | Handler::StopPermit => self.check(zero, &[b"NODE", b"DRAIN", name(0)]),
             // The slow log and the node's log both reveal what a node is doing, so they need the same
@@ -290,9 +298,10 @@ impl Caller<'_> {
         };
         self.check(NamespaceId::ZERO, &[b"NAMESPACE", command, name])?;
 
-        // One selector must allow both the listing and the namespace.
-        let is_listed = command != b"LIST" || self.rights.may_observe("namespace|list", name);
-        if is_listed { self.check_name(name) } else { Err(self.refuse_namespace()) }
+        // `NAMESPACE LIST` takes no name, so for a read the check above is not enough: the same ACL selector must allow
+        // both the command and the namespace.
+        let is_allowed = command != b"LIST" || self.rights.may_observe("namespace|list", name);
+        if is_allowed { self.check_name(name) } else { Err(self.refuse_namespace()) }
     }
 
     /// Looks up a namespace by name. A name that the user may not use is denied whether or not it exists, so

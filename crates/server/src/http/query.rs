@@ -28,7 +28,8 @@ impl Query {
         let pairs = text.split('&').filter(|pair| !pair.is_empty());
         let decoded = pairs.map(|pair| {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            (decode(name.as_bytes(), true), decode(value.as_bytes(), true))
+            let plus_is_space = true;
+            (decode(name.as_bytes(), plus_is_space), decode(value.as_bytes(), plus_is_space))
         });
         Query(decoded.collect())
     }

@@ -56,6 +56,7 @@ impl Admission {
 
         let caller = Caller { shared, rights, client: &self.client, reads_only: self.reads_only };
         let permitted = caller.permit(*handler, &self.method, names, query);
+        // Other refusals, such as 404 for a dropped namespace, do not mean that a permission was revoked.
         !permitted.is_err_and(|refusal| refusal.status == StatusCode::FORBIDDEN)
     }
 }
@@ -98,12 +99,13 @@ impl Registration {
             target: Arc::clone(target),
         });
 
+        // The list of clients calls `holds` from time to time, and ends the request once its access has been revoked.
         let registered = Arc::clone(&admission);
         shared.clients.begin_request(caller.client, Box::new(move || registered.holds()));
         let registration =
             Registration { _seat: seat, shared: Arc::clone(shared), client: Arc::clone(caller.client) };
 
-        // A revocation since the request was authenticated has not found it in the list.
+        // Check once now, because a revocation between the authentication and the registration has missed the request.
         if !admission.holds() {
             return Err(ShortResponse::text(
                 StatusCode::FORBIDDEN,
@@ -114,13 +116,14 @@ impl Registration {
     }
 }
 
-/// Counts a request towards the limits of its user.
+/// Counts a request towards its user's `max-connections` and `max-requests`, and fails if one has been reached. The
+/// request counts as a connection until the returned seat is dropped. A user without that limit needs no seat.
 fn check_limits(caller: &Caller<'_>, handler: Handler) -> Result<Option<Seat>, kvorum_model::ErrorReply> {
     let usages = &caller.shared.acl.usages;
     let rights = &caller.rights;
 
     let seat = usages.connect(rights.user(), rights.limits)?;
-    // Commands are counted one by one.
+    // The route for commands counts each of them as a request when it executes them.
     if rights.limits.is_set() && !matches!(handler, Handler::Commands) {
         usages.request(rights.user(), rights.limits, crate::base::time::now())?;
     }

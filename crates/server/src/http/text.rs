@@ -45,7 +45,8 @@ impl JsonText {
         }
     }
 
-    /// Appends a field: text as it is, other bytes in base64 with the suffix `_base64`.
+    /// Appends the JSON field `name` with `bytes` as a string. If they are not UTF-8, they are written in base64, and
+    /// the name gets the suffix `_base64`. The value is only queued here, and encoded when the response is read.
     pub(super) fn push_field(&mut self, name: &str, bytes: &Bytes) {
         let is_text = std::str::from_utf8(bytes).is_ok();
         let suffix = if is_text { "" } else { "_base64" };
@@ -59,7 +60,8 @@ impl JsonText {
         self.push("\"");
     }
 
-    /// Appends bytes: as a string, or as an object with base64.
+    /// Appends `bytes` as a JSON string, or as `{"base64": …}` if they are not UTF-8. The value is only queued here,
+    /// and encoded when the response is read.
     pub(super) fn push_bytes(&mut self, bytes: &Bytes) {
         let is_text = std::str::from_utf8(bytes).is_ok();
         self.push(if is_text { "\"" } else { "{\"base64\":\"" });
@@ -92,7 +94,8 @@ impl JsonText {
         response
     }
 
-    /// Encodes and returns the next chunk of the JSON response; `None` at its end.
+    /// Encodes and returns the next chunk of the JSON response; `None` at its end. A long value spans several chunks.
+    /// The memory reservation shrinks to the bytes of values that are still to be encoded.
     pub(super) fn next(&mut self) -> Option<Bytes> {
         let mut text = Vec::new();
         while text.len() < PART_BYTES
@@ -106,6 +109,8 @@ impl JsonText {
                 }
                 JsonPart::Utf8(rest) => {
                     let part = rest.split_to(character_end(rest, PART_BYTES));
+                    // Serializing adds quotes, which are cut off: those around the whole value are in the adjacent
+                    // parts.
                     let escaped = Value::from(String::from_utf8_lossy(&part)).to_string();
                     text.extend_from_slice(escaped.get(1..escaped.len() - 1).expect_or_default().as_bytes());
                     part.len()

@@ -101,6 +101,7 @@ fn parse(header: &[u8]) -> Option<&[u8]> {
     let is_nonzero = |part: &[u8]| part.iter().any(|byte| *byte != b'0');
 
     let is_well_formed = is_hex(version, 2) && is_hex(trace, 32) && is_hex(parent, 16) && is_hex(flags, 2);
+    // The standard allows no further fields in version `00`, and forbids version `ff` and ids of only zeros.
     let has_valid_end = rest.is_empty() || *version != b"00" && rest.starts_with(b"-");
     let has_valid_values = *version != b"ff" && is_nonzero(trace) && is_nonzero(parent);
     (is_well_formed && has_valid_end && has_valid_values).then_some(*trace)

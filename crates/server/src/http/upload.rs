@@ -106,7 +106,8 @@ pub(super) fn must_be_json(headers: &HeaderMap) -> Result<(), ShortResponse> {
     Err(ShortResponse::text(StatusCode::UNSUPPORTED_MEDIA_TYPE, "the content type must be application/json"))
 }
 
-/// The next part of a body; nothing at its end.
+/// Waits for the next piece of a request's body, and returns `None` at its end. Fails with 408 if none arrives in time.
+/// The wait is added to the request's wait times, so that the slow log does not count it.
 pub(super) async fn next_piece<B>(body: &mut B) -> Result<Option<Bytes>, ShortResponse>
 where
     B: hyper::body::Body<Data = Bytes> + Unpin,
@@ -150,7 +151,8 @@ impl Upload {
         Ok(piece.inspect(|piece| self.account.note_moved(piece.len())))
     }
 
-    /// Receives the whole body, up to `limit` bytes; `allowed_by` names the limit in the error.
+    /// Receives the whole body, up to `limit` bytes; `allowed_by` names the limit in the error. It waits for room
+    /// within the clients' memory limit before it allocates the announced length, and again whenever the buffer grows.
     pub(super) async fn collect(
         mut self,
         limit: u64,
@@ -205,6 +207,7 @@ impl ReceivedBody {
             Encoded::Utf8(text) => self.bytes.slice_ref(text),
             Encoded::Utf16(text) => {
                 let length = text.utf8_bytes().ok_or_else(|| bad("the body is not valid UTF-16".into()))?;
+                // Wait for memory. Both encodings are held during the conversion, and only the new one afterwards.
                 self.reservation.memory().room(length as u64).await;
                 self.reservation.set(self.bytes.len() + length);
 
@@ -219,6 +222,7 @@ impl ReceivedBody {
     /// Parses JSON. Many small values need many times the memory of their text, so the reservation
     /// grows first.
     async fn json(mut self, numbers: Numbers) -> Result<Parsed, ShortResponse> {
+        // The size of the parsed form: a copy of the text, and an overhead for each value.
         let bytes = self.bytes.len() + parsed_bytes(&self.bytes);
         let memory = self.reservation.memory();
         if bytes as u64 > memory.single_bytes_max() {
@@ -230,6 +234,7 @@ impl ReceivedBody {
         }
 
         memory.room_to_grow(bytes.saturating_sub(self.bytes.len()) as u64, self.reservation.account()).await;
+        // The text and its parsed form are both held until the text is dropped below.
         self.reservation.set(self.bytes.len() + bytes);
 
         let invalid = |error| ShortResponse::text(StatusCode::BAD_REQUEST, format!("invalid JSON: {error}"));

@@ -68,7 +68,8 @@ pub struct ServeError(#[from] io::Error);
 pub struct Server;
 
 impl Server {
-    /// Binds all listeners. Writes no files.
+    /// Binds all listeners. Writes no files. The settings of the result have the actual addresses, so a requested port
+    /// 0 is replaced by the port that the system has chosen.
     pub fn bind(settings: &ServerSettings) -> Result<Bound, BindError> {
         let mut listeners = Vec::new();
         let mut listen = |address: &mut SocketAddr, setting, endpoint| {
@@ -250,6 +251,8 @@ impl Bound {
         shared.snapshots = self.snapshots;
         let shared = Arc::new(shared);
 
+        // The node calls back for the ACL checks of scripts, and for their commands that only the server can execute.
+        // The references are weak, because the server holds the node.
         let guard_server = Arc::downgrade(&shared);
         let guard = move |rules: &[u8], namespace: &str| {
             Ok(acl::script_guard(guard_server.clone(), rules, namespace))
@@ -260,6 +263,7 @@ impl Bound {
             execute_for_script(&*server.upgrade()?, namespace, command, args)
         });
 
+        // Further callbacks of the node: for queries of other nodes, for slow commands, and for the server's problems.
         http::register_peer_query_handler(&shared);
         measured_work::collect(&shared);
         problems::watch(&shared);
@@ -268,6 +272,7 @@ impl Bound {
             .enable_all()
             .max_blocking_threads(BLOCKING_THREADS_MAX)
             .build()?;
+        // Load the users before any client is served. The result is a task that continues in the background.
         let following = runtime.block_on(credentials::start(&shared)).map_err(io::Error::other)?;
         let _credentials = AbortOnDrop(runtime.spawn(following).abort_handle());
 
@@ -282,8 +287,8 @@ impl Bound {
     }
 }
 
-/// Accepts connections until the server stops. Dropping `threads` ends the worker threads. It passes them to the worker
-/// threads in turn, and owns the server's background tasks, which end when it returns.
+/// Accepts connections until the server stops, and passes them to the worker threads in turn. It also runs the server's
+/// background tasks and its periodic sweep. On return those tasks are aborted, and dropping `threads` ends the workers.
 async fn accept_all(
     shared: &Arc<Shared>,
     listeners: Vec<(TcpListener, Endpoint)>,
@@ -385,7 +390,8 @@ const DENIED: &str = "DENIED Kvorum is running in protected mode because no pass
 
 /// Admits a connection, or refuses it with a reason if it exceeds `maxclients` or is denied by protected
 /// mode. Clients that may be using TLS get the protected mode error after the handshake. An HTTP connection
-/// beyond `maxclients` is accepted for a health check or a scrape.
+/// beyond `maxclients` is accepted for a health check or a scrape. Any other admitted connection takes one of the
+/// `maxclients` slots, which its worker must release.
 fn admit(
     shared: &Shared,
     probes: &mut http::probes::Reserved,

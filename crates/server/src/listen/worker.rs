@@ -72,6 +72,7 @@ pub(crate) fn start_all(
 ) -> io::Result<(Vec<Worker>, Vec<mpsc::Sender<Arrival>>)> {
     let settings = shared.settings();
     let node_threads = shared.node.network_threads();
+    // Only a node without network threads needs new runtimes, each of which gets a thread of its own below.
     let runtime_count = if node_threads.is_empty() { settings.threads.max(1) } else { 0 };
     let runtimes: Vec<Runtime> = (0..runtime_count).map(runtime).collect::<io::Result<_>>()?;
     let handles = node_threads.iter().chain(runtimes.iter().map(Runtime::handle)).cloned();
@@ -99,7 +100,8 @@ fn runtime(number: usize) -> io::Result<Runtime> {
     builder.enable_all().max_blocking_threads(COLD_READERS_MAX).thread_name(format!("cold-{number}")).build()
 }
 
-/// Calls `tidy` periodically, and less often while the thread is idle.
+/// Calls `tidy`, which lets the allocator release this thread's free memory, periodically. The pause doubles, up to a
+/// limit, while no connection of the thread is active, and returns to the shortest one as soon as one is.
 async fn tidy_periodically(tidy: fn(), local: Arc<WorkerState>) {
     let mut pause = TIDY_EVERY;
     loop {
@@ -134,6 +136,7 @@ async fn serve(
             Some(_) = tasks.join_next() => continue,
         };
         let Some(arrival) = arrival else { break };
+        // An HTTP connection beyond `maxclients` has no slot, and may only make a health check or a scrape.
         if arrival.probe_permit.is_some() {
             tasks.spawn(http::probes::serve(arrival, Arc::clone(&shared)));
         } else if let Err(error) = spawn_connection(&shared, &thread, arrival, &mut tasks) {
@@ -148,7 +151,9 @@ async fn serve(
     tasks.shutdown().await;
 }
 
-/// Registers a connection with this thread, and spawns the task that serves its protocol.
+/// Registers a connection with this thread, and spawns the task that does the TLS handshake, if any, and serves its
+/// protocol. The task holds the connection's `maxclients` slot and its fixed memory overhead until it ends. Its handle
+/// is stored, so that the connection can be closed by aborting it. On an error, the caller must release the slot.
 fn spawn_connection(
     shared: &Arc<Shared>,
     thread: &Arc<Thread>,

@@ -23,12 +23,14 @@ impl Memory {
     pub(super) async fn until(&self, is_relieved: impl Fn() -> bool) {
         let mut released_at = time::now();
         while !is_relieved() {
+            // Check again after subscribing, so that a release in between is not missed.
             let relieved = self.relieved.notified();
             if is_relieved() {
                 return;
             }
 
             self.evict_stalled();
+            // A client that still sends or reads will release its memory by itself, so it gets more time.
             let is_progressing = || self.accounts.lock().values().any(|account| account.is_progressing());
             let waited = released_at.elapsed();
             if waited >= SPARED_FOR || (waited >= EVICTION_DELAY && !is_progressing()) {
@@ -41,7 +43,9 @@ impl Memory {
         }
     }
 
-    /// Disconnects stalled clients, the largest first, until their memory suffices for all waiting connections.
+    /// Disconnects stalled clients, the largest first, until their memory suffices for all waiting connections. It
+    /// spares clients with `CLIENT NO-EVICT`. Every waiting connection calls it, so it searches at most once in
+    /// `SEARCH_EVERY`.
     fn evict_stalled(&self) {
         let now = time::now();
         let mut searched_at = self.searched_at.lock();
@@ -79,6 +83,7 @@ impl Memory {
             return;
         }
 
+        // Such a reply releases its memory by itself, which may end the shortage.
         if accounts.values().any(|account| account.is_fetching_reply()) {
             let since = *self.spared_since.lock().get_or_insert(now);
             if now.duration_since(since) < SPARED_FOR {
@@ -99,6 +104,7 @@ impl Memory {
     /// done.
     fn disconnect(&self, account: &Account, why: &str) {
         let Some(task) = account.task.lock().take() else { return };
+        // Restart the pause between two evictions, and the time for which a reply that is being fetched defers one.
         *self.closed_at.lock() = Some(time::now());
         *self.spared_since.lock() = None;
         counters::add(&self.counters.closed_over_limit, 1);

@@ -40,6 +40,7 @@ impl ReplySizeEstimator {
     /// Updates the estimate after replies of `bytes` to `requests`.
     pub(crate) fn learn(&self, requests: &[Request<'_>], bytes: u64) {
         let former = self.value_bytes.load(Relaxed);
+        // An estimate of 0 stands for short values. While the replies stay short, avoid a write to the shared estimate.
         if former == 0 && bytes < VALUE_BYTES_MIN * requests.len() as u64 {
             return;
         }

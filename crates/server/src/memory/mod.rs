@@ -185,7 +185,8 @@ impl Account {
 }
 
 impl Memory {
-    /// Limits connections to `bytes_max` together. `report_usage` receives the used memory.
+    /// Limits connections to `bytes_max` together. `report_usage` receives the used memory. The limit for a
+    /// single connection starts a third higher, which it may reach only while the others use little.
     pub(crate) fn new(
         bytes_max: u64,
         counters: Arc<Counters>,
@@ -296,7 +297,7 @@ impl Memory {
 
     /// Reports the memory use of client connections to the node, which shrinks its caches accordingly, if the
     /// use has crossed a multiple of `REPORT_STEP_BYTES`.
-    fn changed(&self, held_bytes: u64) {
+    fn report_if_changed(&self, held_bytes: u64) {
         let steps = (held_bytes + self.overhead_bytes.load(Relaxed)) / REPORT_STEP_BYTES;
         if self.reported_steps.load(Relaxed) != steps {
             self.reported_steps.store(steps, Relaxed);
@@ -472,7 +473,8 @@ impl Reservation {
     }
 
     /// Resizes the memory reservation to `bytes`. Small amounts count as zero, so changes between them touch
-    /// no shared counter.
+    /// no shared counter. It never waits for room. Growing lists the account among those that a shortage may
+    /// disconnect, and shrinking wakes the connections that wait for memory.
     pub(crate) fn set(&mut self, bytes: usize) {
         let bytes = if bytes < COUNTED_BYTES_MIN { 0 } else { bytes as u64 };
         let former = self.bytes;
@@ -491,14 +493,14 @@ impl Reservation {
                 self.account.stall.lock().restart();
             }
             let held = self.memory.held_bytes.fetch_add(added, SeqCst) + added;
-            self.memory.changed(held);
+            self.memory.report_if_changed(held);
             return;
         }
 
         let released = former - bytes;
         self.account.held_bytes.fetch_sub(released, Relaxed);
         let held = self.memory.held_bytes.fetch_sub(released, SeqCst) - released;
-        self.memory.changed(held);
+        self.memory.report_if_changed(held);
         if self.memory.waiting.load(SeqCst) > 0 {
             self.memory.relieved.notify_waiters();
         }

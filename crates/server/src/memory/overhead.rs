@@ -26,7 +26,7 @@ pub(crate) struct Overhead {
 impl Overhead {
     pub(crate) fn new(memory: &Arc<Memory>, bytes: u64) -> Overhead {
         memory.overhead_bytes.fetch_add(bytes, Relaxed);
-        memory.changed(memory.held_bytes());
+        memory.report_if_changed(memory.held_bytes());
         Overhead { memory: Arc::clone(memory), bytes }
     }
 }
@@ -34,7 +34,7 @@ impl Overhead {
 impl Drop for Overhead {
     fn drop(&mut self) {
         self.memory.overhead_bytes.fetch_sub(self.bytes, Relaxed);
-        self.memory.changed(self.memory.held_bytes());
+        self.memory.report_if_changed(self.memory.held_bytes());
     }
 }
 

@@ -64,11 +64,13 @@ impl Memory {
             Place { memory: self, number }
         };
 
+        // If another request is next, this check also wakes it.
         let is_next = || self.queue.lock().pass_turn(place.number);
         loop {
             while !is_next() {
                 woken.notified().await;
             }
+            // Only the request that is next waits for memory, which may disconnect stalled clients.
             self.until(|| !is_next() || has_room()).await;
             if is_next() && has_room() {
                 return;

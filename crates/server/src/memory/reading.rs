@@ -30,10 +30,12 @@ pub(crate) async fn read(
     let _interest = prefetch.interest();
     prefetch.wait_for_turn().await;
 
+    // Nothing is ever sent: the channel only closes when this future is dropped.
     let (_wanted, mut given_up) = oneshot::channel::<()>();
     let mut reservation = Reservation::new(memory, account);
     let runtime = Handle::current();
     let reading = tokio::task::spawn_blocking(move || {
+        // The callback receives the bytes read so far, and returns whether the read should continue.
         let fetched = prefetch.run_while(&mut |bytes| {
             if bytes < FREE_BYTES {
                 return true;

@@ -15,7 +15,8 @@ pub(crate) struct ResultMemory<'m> {
 }
 
 impl<'m> ResultMemory<'m> {
-    /// Waits until results of `bytes` fit, and charges them to `account`.
+    /// Waits until search results of `bytes` fit, and charges them to `account`. The permits keep all searches together
+    /// within half of the clients' memory; a search that needs more takes all of them, and runs alone.
     pub(crate) async fn reserve(memory: &'m Arc<Memory>, account: &Arc<Account>, bytes: u64) -> Self {
         let bytes_per_permit = (memory.bytes_max / 2).div_ceil(RESULT_PERMITS.into()).max(1);
         let permits = bytes.div_ceil(bytes_per_permit).min(RESULT_PERMITS.into()) as u32;
@@ -24,6 +25,7 @@ impl<'m> ResultMemory<'m> {
 
         let mut reservation = Reservation::new(memory, account);
         reservation.set(bytes as usize);
+        // The client is not held responsible for a reply that is still being produced, when one must be disconnected.
         account.pending_reply_bytes.fetch_add(reservation.bytes() as usize, Relaxed);
         ResultMemory { reservation, _turn: turn }
     }

@@ -42,7 +42,9 @@ impl Account {
         Awaited(self)
     }
 
-    /// Records that the client has sent or read some bytes.
+    /// Records that the client has sent or read some bytes. Once they add up to a sufficient part of the memory that it
+    /// holds, that counts as progress, and restarts the time after which it is considered stalled. A client that holds
+    /// no memory is not tracked.
     pub(crate) fn note_moved(&self, bytes: usize) {
         let held_bytes = self.held_bytes.load(Relaxed);
         if held_bytes > 0 {

@@ -17,7 +17,8 @@ pub(crate) fn used() -> Option<CpuTimes> {
     Some(CpuTimes { cores, own_seconds: user + system, idle_seconds })
 }
 
-/// Returns the number of cores that this process may run on and their total idle time in seconds.
+/// Returns the number of cores that this process may run on and their total idle time in seconds. `stat` and `status`
+/// are the contents of `/proc/stat` and `/proc/self/status`. The latter lists the allowed cores in the form `0-3,8`.
 fn idle_seconds(stat: &str, status: &str) -> Option<(usize, f64)> {
     let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:"))?;
     let range = |part: &str| {

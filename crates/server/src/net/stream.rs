@@ -63,6 +63,7 @@ impl Stream {
             Stream::Plain(socket) => socket,
             Stream::Tls(tls) => tls.inner.get_mut().0,
             Stream::Unix(socket) => {
+                // Registering consumes the socket, so a duplicate takes its place, and remains if that fails.
                 let duplicate = UnixStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
                 if let Ok(moved) =
                     std::mem::replace(socket, duplicate).into_std().and_then(UnixStream::from_std)
@@ -144,6 +145,7 @@ impl TlsStream {
     /// it. After `WouldBlock` the caller must pass the same bytes again, which are not encrypted twice.
     fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let (socket, session) = self.inner.get_mut();
+        // `encrypted` is the length of the plaintext whose record an earlier call could not send completely.
         if self.encrypted == 0 {
             self.encrypted = session.writer().write(bytes.get(..RECORD_BYTES).unwrap_or(bytes))?;
         }
@@ -167,8 +169,9 @@ impl TlsStream {
                     session.reader().consume(length);
                     return Ok(length);
                 }
+                // No decrypted input is buffered, so read from the socket below.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return ended(error).map(|()| 0),
+                Err(error) => return ignore_unexpected_eof(error).map(|()| 0),
             }
 
             session.read_tls(&mut Socket(socket))?;
@@ -192,7 +195,7 @@ impl Drop for TlsStream {
 
 /// Treats a close without `close_notify` as a normal end of input, because many clients omit it. Both
 /// protocols delimit their requests, so truncation cannot be misinterpreted.
-fn ended(error: io::Error) -> io::Result<()> {
+fn ignore_unexpected_eof(error: io::Error) -> io::Result<()> {
     if error.kind() == io::ErrorKind::UnexpectedEof { Ok(()) } else { Err(error) }
 }
 
@@ -220,6 +223,8 @@ impl io::Write for Socket<'_> {
 }
 
 impl AsyncRead for Stream {
+    /// Reads from the socket, through TLS if the connection uses it. A TLS client that closes without `close_notify`,
+    /// as many do, is treated as a normal end of input.
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -228,9 +233,9 @@ impl AsyncRead for Stream {
         match self.get_mut() {
             Stream::Plain(socket) => Pin::new(socket).poll_read(context, room),
             Stream::Unix(socket) => Pin::new(socket).poll_read(context, room),
-            Stream::Tls(tls) => {
-                Pin::new(&mut tls.inner).poll_read(context, room).map(|read| read.or_else(ended))
-            }
+            Stream::Tls(tls) => Pin::new(&mut tls.inner)
+                .poll_read(context, room)
+                .map(|read| read.or_else(ignore_unexpected_eof)),
         }
     }
 }

@@ -108,7 +108,9 @@ impl Cores {
 }
 
 impl Threads {
-    /// Registers the threads. Only the first call has an effect.
+    /// Registers a network thread for each runtime, and returns them. Only the first call sets the threads. With
+    /// `follow_load`, half of them serve connections at first, and a sampler later adjusts that number to the load.
+    /// Otherwise all of them are always active.
     pub(crate) fn begin(&self, runtimes: impl Iterator<Item = Handle>, follow_load: bool) -> &[Arc<Thread>] {
         let thread = |(number, runtime)| Arc::new(Thread { number, runtime, local: Arc::default() });
         let all = self.all.get_or_init(|| runtimes.enumerate().map(thread).collect());
@@ -135,7 +137,8 @@ impl Threads {
     }
 
     /// Returns the thread that a connection should run on. This is `home`, the thread that first received it,
-    /// as long as that thread is active.
+    /// as long as that thread is active. Otherwise the id `client` selects an active one. If a load sample is due, this
+    /// takes it first, which may change the number of active threads.
     pub(crate) fn place(&self, home: usize, client: u64, now: Instant) -> Option<&Arc<Thread>> {
         let all = self.all.get()?;
         if let Some(watch) = self.watch.get() {
@@ -154,6 +157,7 @@ impl Threads {
 
     /// Measures the load since the last sample, and adjusts the number of active threads to it.
     fn sample_load(&self, watch: &LoadSampler, all: &[Arc<Thread>]) {
+        // Another thread may be taking the sample, or may just have taken it.
         let Some(mut last) = watch.last.try_lock() else { return };
         let at = time::now();
         let active = self.active();
@@ -212,6 +216,7 @@ fn wanted(active: usize, all: usize, Load { busy, cores, only_reads }: Load) -> 
     let fits = |count: &usize| {
         let (free, fair) =
             if *count > active { (FREE_TO_BEGIN, FAIR_TO_BEGIN) } else { (FREE_TO_STAY, FAIR_TO_STAY) };
+        // The other threads need a whole core each, and the last one only the fraction `free` or `fair`.
         let others = (count - 1) as f64;
         let has_core =
             |cores: Cores| cores.free() >= others + free || (only_reads && cores.fair() >= others + fair);

@@ -31,7 +31,9 @@ impl Drop for Waiting<'_> {
 }
 
 impl Turns {
-    /// Lets the other ready connections receive their input. Returns whether there were any.
+    /// Lets the other ready connections receive their input before this one executes its own, so that the kernel's code
+    /// and that of the commands do not evict each other from the CPU's caches. Returns whether others were waiting too.
+    /// Does not wait if the input is long, or if too many connections already hold an input buffer while they wait.
     pub(crate) async fn after_receiving(&self, input_bytes: usize) -> bool {
         if input_bytes > INPUT_BYTES_MAX || self.waiting.load(Relaxed) >= WAITING_MAX {
             return false;

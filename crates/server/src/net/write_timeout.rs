@@ -119,7 +119,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
         self.check_timeout(context, done)
     }
 
-    /// Closes the sending side, then discards input for a while.
+    /// Closes the sending side, then discards input until it ends, pauses for `PAUSE_MAX`, or has gone on for
+    /// `LINGER_WITHIN`. Closing a socket with unread input could destroy a response that the client has not read yet.
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.closing.is_none() {
             let done = Pin::new(&mut self.stream).poll_shutdown(context);

@@ -38,7 +38,9 @@ impl BatchTimes {
         BatchTimes::new(requests.len(), measured_work::claim(shared, requests, took), took, waited)
     }
 
-    /// Attributes `took` to `count` commands. `measured` holds the index and the work of some of them, in order.
+    /// Attributes `took`, the duration of a batch, to its `count` commands. `measured` holds the index and the work of
+    /// some of them, in order. Of the remaining time, `waited` counts in full for every command, and the rest is shared
+    /// equally.
     pub(crate) fn new(
         count: usize,
         measured: Vec<(usize, Duration)>,
@@ -47,7 +49,8 @@ impl BatchTimes {
     ) -> BatchTimes {
         let mut rest = took.saturating_sub(measured.iter().map(|(_, work)| *work).sum());
 
-        // A wait for this node's own replica includes the evaluation, which must not count twice.
+        // Limit the waits to the time that is left: one for this node's own replica includes the measured work, which
+        // must not count twice.
         let mut take = |wait: Duration| {
             let wait = wait.min(rest);
             rest -= wait;
@@ -97,6 +100,7 @@ impl BatchTimes {
         }
 
         // All commands were slow. If that is due to their wait, those that may have caused it stand for the others.
+        // After `SUSPECTS_MAX` of those only other commands are added, so that one pipeline does not fill the slow log.
         let mut slow = Vec::new();
         let mut suspects = Vec::new();
         let mut measured = self.measured.iter().peekable();

@@ -84,6 +84,8 @@ struct CommandCounters {
 }
 
 impl Default for CommandStats {
+    /// Creates counters for each command, in the order of the command table, and then for each subcommand. The last of
+    /// the namespaces' counters is shared by all whose id is `NAMESPACES_MAX` or higher.
     fn default() -> CommandStats {
         let new_counters = |spec| CommandCounters {
             spec,
@@ -104,7 +106,8 @@ impl Default for CommandStats {
 }
 
 impl CommandStats {
-    /// Counts requests that took `duration`. Their [latency](CommandStats::latency) is recorded later.
+    /// Counts requests that each took `duration`: calls and failures by command, errors by code, and the reads, writes,
+    /// hits and misses of their namespace. Their [latency](CommandStats::latency) is recorded later.
     pub(crate) fn requests(&self, requests: &[Request<'_>], replies: &[Reply], duration: Duration) {
         // Requests that are executed together all belong to one namespace.
         let Some(namespace) = requests.first().map(|request| request.namespace) else { return };
@@ -119,7 +122,7 @@ impl CommandStats {
             let mut calls = 1;
             let mut failed = self.failed(reply);
             let mut count = |request: &Request<'_>, reply: &Reply| {
-                let (new_hits, new_misses) = found(request, reply);
+                let (new_hits, new_misses) = hits_and_misses(request, reply);
                 hits += new_hits;
                 misses += new_misses;
             };
@@ -152,7 +155,8 @@ impl CommandStats {
         }
     }
 
-    /// Counts single-string reads that took `duration`. `hits` is the number that found their key.
+    /// Counts successful reads of single strings, all in one namespace, that each took `duration`. `hits` is the number
+    /// that found their key. Consecutive calls of a command share one atomic update, and counts of zero need none.
     pub(crate) fn strings(&self, requests: &[Request<'_>], hits: usize, duration: Duration) {
         for alike in requests.chunk_by(|one, next| std::ptr::eq(one.spec, next.spec)) {
             if let Some(first) = alike.first() {
@@ -225,6 +229,7 @@ impl CommandStats {
         stored: &[NamespaceStats],
     ) -> BTreeMap<String, NamespaceCounts> {
         let mut found: BTreeMap<String, NamespaceCounts> = BTreeMap::new();
+        // The namespaces with an id of `NAMESPACES_MAX` or higher share the last counters, and are reported together.
         let shared = self.namespaces.last().map(NamespaceCounters::read).unwrap_or_default();
         if shared.has_operations() {
             found.insert(OTHER_LABEL.to_owned(), shared);
@@ -262,14 +267,14 @@ impl CommandStats {
         self.called().map(|(counters, _)| (counters.spec.name, counters.times.read()))
     }
 
-    /// Counts a reply if it is an error.
+    /// Counts a reply under its error code if it is an error. Returns the number of failed calls, 1 or 0.
     #[inline]
     pub(crate) fn failed(&self, reply: &Reply) -> usize {
         reply.error().map_or(0, |error| self.note_error(error))
     }
 
     /// Counts an error under its code, unless the code is new and `CODES_MAX` are known. Always returns 1, the number
-    /// of failed calls.
+    /// of failed calls. An `UNKNOWN` error is also counted and logged as a write with an unknown outcome.
     #[cold]
     fn note_error(&self, error: &ErrorReply) -> usize {
         if error.code() == Code::Unknown {
@@ -314,7 +319,9 @@ impl CommandStats {
         self.unknown_outcomes.reset();
     }
 
-    /// `LATENCY HISTOGRAM [command …]`: cumulative numbers of calls by duration in microseconds.
+    /// `LATENCY HISTOGRAM [command …]`: cumulative numbers of calls by duration in microseconds. The
+    /// buckets end at powers of two, and empty ones are left out. Without `names` it covers all commands that were
+    /// called.
     pub(crate) fn histogram(&self, names: &[&[u8]]) -> Reply {
         let is_wanted = |counters: &CommandCounters| {
             // The name of a container selects all its subcommands.
@@ -426,19 +433,19 @@ impl NamespaceCounters {
 
 /// Numbers of keys that a read found and did not find.
 #[inline]
-fn found(request: &Request<'_>, reply: &Reply) -> (usize, usize) {
+fn hits_and_misses(request: &Request<'_>, reply: &Reply) -> (usize, usize) {
     match reply {
         // For reads of a single string, the most frequent case, the reply alone shows whether it was a hit or
         // a miss.
         Reply::Bulk(_) if request.spec.reads_string => (1, 0),
         Reply::Nil if request.spec.reads_string => (0, 1),
-        _ => found_of(request, reply),
+        _ => infer_hits_and_misses(request, reply),
     }
 }
 
 /// Infers from the reply to a read how many of its keys exist and how many do not, for `keyspace_hits` and
 /// `keyspace_misses`. Writes and replies that do not tell count as neither.
-fn found_of(request: &Request<'_>, reply: &Reply) -> (usize, usize) {
+fn infer_hits_and_misses(request: &Request<'_>, reply: &Reply) -> (usize, usize) {
     if request.spec.is_write() {
         return (0, 0);
     }
@@ -446,6 +453,7 @@ fn found_of(request: &Request<'_>, reply: &Reply) -> (usize, usize) {
     match reply {
         Reply::Bulk(_) => (keys(), 0),
         Reply::Nil => (0, keys()),
+        // One element for each key, as from `MGET`.
         Reply::Array(all) if keys() == all.len() => {
             let misses = all.iter().filter(|reply| **reply == Reply::Nil).count();
             (all.len() - misses, misses)

@@ -26,7 +26,8 @@ struct Event {
 }
 
 impl Latency {
-    /// Records commands that each took `duration`. Shorter ones than `threshold_ms` do not count.
+    /// Records commands that each took `duration`. Shorter ones than `threshold_ms` do not count. As in Redis, the
+    /// samples go to the event `fast-command` or `command`, depending on the command's flag.
     pub(crate) fn requests(&self, requests: &[Request<'_>], duration: Duration, threshold_ms: u64) {
         let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         if ms < threshold_ms {
@@ -84,7 +85,8 @@ impl Latency {
         Ok(Reply::Verbatim(draw(event, &samples, found.most_ms, crate::base::time::since_epoch().as_secs())))
     }
 
-    /// `LATENCY DOCTOR`.
+    /// Returns the text of `LATENCY DOCTOR`, with a line for each event. An event has one sample for each second with a
+    /// slow command. A `threshold_ms` of 0 means that monitoring is disabled.
     pub(crate) fn doctor(&self, threshold_ms: u64) -> Reply {
         let events = self.0.lock();
         let mut text = String::new();
@@ -148,6 +150,7 @@ fn draw(event: &[u8], samples: &[(u64, u64)], most_ms: u64, now: u64) -> String 
     let mut text = format!("{name} - high {high} ms, low {low} ms (all time high {most_ms} ms)\n");
     let _ = writeln!(text, "{}", "-".repeat(COLUMNS_MAX));
 
+    // The shortest sample gets one row, and the longest all of them.
     let height = |ms: u64| if high == low { ROWS } else { 1 + (ms - low) * (ROWS - 1) / (high - low) };
     for row in (1..=ROWS).rev() {
         let column = |ms: u64| if height(ms) >= row { '#' } else { ' ' };

@@ -53,6 +53,7 @@ pub(crate) fn claim(shared: &Shared, requests: &[Request<'_>], took: Duration) -
         return claimed;
     }
 
+    // Only a measurement that has ended while the batch was running can belong to it. The newest is at the back.
     let now = time::now();
     let is_recent = |measurement: &Measurement| measurement.ended + took >= now;
     if !shared.measured_work.0.lock().back().is_some_and(is_recent) {

@@ -82,7 +82,8 @@ pub(crate) struct Entry {
 
 impl SlowLog {
     /// Records commands of one client's batch, evicting the oldest entries. `slow` holds the index and the duration
-    /// of each, and `waits_of` returns the part spent waiting. Returns the id of the first new entry.
+    /// of each, and `waits_of` returns the part spent waiting. Returns the id of the first new entry, or `None` if
+    /// `slow` is empty. If the client has set a trace id, the slowest command is also written to the node's log.
     pub(crate) fn requests(
         &self,
         requests: &[Request<'_>],
@@ -105,6 +106,7 @@ impl SlowLog {
 
         let mut state = self.kept.lock();
         let first = state.next_id;
+        // Only the last `entries_max` commands would remain in the log. `add` replaces the id 0 with the next one.
         for &(index, took) in slow.iter().rev().take(entries_max).rev() {
             let Some(request) = requests.get(index) else { continue };
             let waited = waits_of(index);
@@ -129,14 +131,17 @@ impl SlowLog {
         Some(first)
     }
 
-    /// Records an evaluation for an unknown client if it was slow. Returns the id of the entry.
+    /// Records that this node took `took` to evaluate a request whose client it does not know, if that is slow enough
+    /// for the log. Returns the id of the entry, with which a connection that records the command itself can remove it.
     pub(crate) fn evaluation(
         &self,
         request: &Request<'_>,
         took: Duration,
         settings: &ServerSettings,
     ) -> Option<i64> {
-        if took < Duration::from_micros(u64::try_from(settings.slow_log_micros).ok()?) {
+        // A negative threshold disables the slow log.
+        let slow_micros = u64::try_from(settings.slow_log_micros).ok()?;
+        if took < Duration::from_micros(slow_micros) {
             return None;
         }
 
@@ -168,6 +173,7 @@ impl SlowLog {
     /// Records an HTTP request if it was slow. `took` excludes the commit on a standalone node. The entry
     /// starts with the word `HTTP` to distinguish it from commands, because `GET` is also a command.
     pub(crate) fn http(&self, request: HttpRequest<'_>, took: Duration, settings: &ServerSettings) {
+        // A negative threshold disables the slow log.
         let Ok(slow_micros) = u64::try_from(settings.slow_log_micros) else { return };
         if took < Duration::from_micros(slow_micros) {
             return;
@@ -206,7 +212,7 @@ impl SlowLog {
         }
     }
 
-    /// `SLOWLOG GET [count]`: the visible entries, newest first.
+    /// Executes `SLOWLOG GET [count]`: returns the visible entries, newest first. A count of -1 returns all of them.
     pub(crate) fn get(
         &self,
         args: Args<'_>,
@@ -267,6 +273,7 @@ fn log_trace(trace: &[u8], what: &str, took: Duration) {
 /// Truncates the arguments as Redis does, with a count of what was omitted.
 fn words_of(args: Args<'_>) -> Vec<Bytes> {
     let all = args.words();
+    // If arguments are omitted, their count takes the last of the `WORDS_MAX` places.
     let shown = if all.len() > WORDS_MAX { WORDS_MAX - 1 } else { all.len() };
     let short = |word: &&[u8]| match word.split_at_checked(WORD_BYTES_MAX) {
         Some((start, rest)) if !rest.is_empty() => {

@@ -132,8 +132,8 @@ impl Attempt {
 }
 
 impl Pipeline {
-    /// Executes a command that may block. If it has to block and `may_defer` is set, the wait is deferred to
-    /// [`wait_deferred`](Pipeline::wait_deferred), after the input buffer has been freed.
+    /// Executes a command that may block, such as `BLPOP` or `XREAD`. If it has to block and `may_defer` is set, the
+    /// wait is deferred to [`wait_deferred`](Pipeline::wait_deferred), after the input buffer has been freed.
     pub(super) async fn pop_or_wait(
         &mut self,
         request: Request<'_>,
@@ -178,7 +178,7 @@ impl Pipeline {
         wire: &mut ClientSocket,
     ) -> io::Result<()> {
         let until = call.timeout.and_then(|timeout| time::now().checked_add(timeout));
-        let mut tries = self.tries(request);
+        let mut tries = self.new_retry_state(request);
 
         // A command with a client's idempotency key may be a retry, which must get its original reply even if
         // other clients are blocked on the key by now.
@@ -186,7 +186,7 @@ impl Pipeline {
             || self.shared().wait_queues.is_free(&wait_kind(request.namespace, call), call.keys)
         {
             let attempt = match self.attempt(request, &mut tries, wire).await {
-                Err(error) if error.kind() == CLIENT_GONE => return self.leave(),
+                Err(error) if error.kind() == CLIENT_GONE => return self.close_without_reply(),
                 attempt => attempt?,
             };
 
@@ -196,11 +196,13 @@ impl Pipeline {
             if !must_wait {
                 return self.reply_with(request, attempt, &tries, wire).await;
             }
+            // The grace period, in which a closed connection is ignored, ends once every key has been tried.
             if !tries.tries_keys_separately {
                 tries.grace_until = None;
             }
         }
 
+        // Copy the arguments, so that the connection needs no input buffer while it waits.
         let words = request.args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect();
         let command = BlockedCommand { spec: request.spec, namespace: request.namespace, words };
         let waiting = PendingWait { command: Arc::new(command), tries, until };
@@ -220,15 +222,18 @@ impl Pipeline {
     }
 
     /// Returns the retry state for a new blocking command, which takes the client's idempotency key if it writes.
-    pub(super) fn tries(&mut self, request: Request<'_>) -> RetryState {
+    /// Without one, a command in a strong namespace of a cluster gets a generated key, so that retrying a pop whose
+    /// reply was lost does not pop again.
+    pub(super) fn new_retry_state(&mut self, request: Request<'_>) -> RetryState {
         let client_request_id = self.session.node.request_id.take_if(|_| request.spec.is_write());
         let has_client_request_id = client_request_id.is_some();
         let shared = self.shared();
         let needs_id = shared.node.is_clustered() && request.namespace.mode() == Mode::Strong;
         let id = client_request_id.or_else(|| needs_id.then(|| shared.request_ids.make()));
 
-        // A command gets no grace period if it may have waited for long before it was read, because its client
-        // may have left long ago. A cluster node can listen for seconds before it serves.
+        // For a grace period, the command is executed even if the client has closed its sending side, as `nc` does.
+        // There is none if the command may have waited for long before it was read, because its client may have left
+        // long ago. A cluster node can listen for seconds before it serves.
         let has_just_started =
             shared.node.is_clustered() && time::now() < shared.started + BACKLOG_READ_WITHIN;
         let grace_until = (!self.was_held_back && !has_just_started).then(|| time::now() + HALF_CLOSE_GRACE);
@@ -274,6 +279,7 @@ impl Pipeline {
             Ok(call) => call,
             Err(error) => return self.answer(Reply::Error(error), wire).await,
         };
+        // `XREADGROUP` first marks its consumer as seen, which fails if the stream or the group is missing.
         if let Some(error) = self.note_consumer(request, &call, wire).await? {
             return self.answer(error, wire).await;
         }
@@ -297,6 +303,7 @@ impl Pipeline {
         let outcome = loop {
             let paused_until = self.session.paused_until(command.spec, args);
             let generation = shared.generation();
+            // For each key, whether this client is next in its queue.
             let turns = membership.turns();
             if paused_until.is_none() {
                 if let Some(command) = command.in_replacement(&shared.node) {
@@ -315,7 +322,7 @@ impl Pipeline {
                         membership.note_served();
                         break outcome;
                     }
-                    Err(error) if error.kind() == CLIENT_GONE => return self.leave(),
+                    Err(error) if error.kind() == CLIENT_GONE => return self.close_without_reply(),
                     Err(error) => return Err(error),
                 }
 
@@ -333,9 +340,10 @@ impl Pipeline {
             client.progress.activity.rest();
             let event = self.until_event(&membership, until, paused_until, &mut tries, wire).await;
             if matches!(event, Event::Gone) {
-                return self.leave();
+                return self.close_without_reply();
             }
 
+            // Take back a parked session. A reply that another connection has produced in it overrides a timeout.
             if let Some((session, delivered)) = membership.waiter.unpark().await {
                 self.session.node = session;
                 if let Some(delivered) = delivered {
@@ -361,7 +369,8 @@ impl Pipeline {
         membership.waiter.park(ParkedSession { command, session, host, generation });
     }
 
-    /// Sends the reply of a command that has been blocked.
+    /// Adds the reply of a command that has been blocked to the output, and records it in the statistics. A temporary
+    /// error interrupts the rest of the pipeline.
     async fn end_wait(
         &mut self,
         request: Request<'_>,
@@ -395,7 +404,9 @@ impl Pipeline {
         let client = &self.session.client;
 
         let pause = tries.pause.take().unwrap_or(RETRY_EVERY);
+        // An unprompted retry is one after `RETRY_EVERY`. If it finds elements, it is counted as a late wake-up.
         tries.is_unprompted = false;
+        // From now on, a client that has closed its sending side counts as gone.
         tries.grace_until = None;
 
         tokio::select! {
@@ -421,7 +432,7 @@ impl Pipeline {
     }
 
     /// Closes the connection because the client has disconnected or the server is stopping.
-    pub(super) fn leave(&mut self) -> io::Result<()> {
+    pub(super) fn close_without_reply(&mut self) -> io::Result<()> {
         self.close();
         Ok(())
     }
@@ -461,7 +472,7 @@ impl Pipeline {
 
         // A pop takes from the first key that has elements, so it needs the lengths of the keys before its last turn.
         let is_pop = matches!(call.value_type, ValueType::List | ValueType::SortedSet);
-        let last_turn = turns.iter().rposition(|is_turn| *is_turn).filter(|_| is_pop);
+        let last_turn = if is_pop { turns.iter().rposition(|is_turn| *is_turn) } else { None };
 
         for (key_index, (key, &is_turn)) in call.keys.iter().zip(turns).enumerate() {
             if is_turn {
@@ -475,6 +486,7 @@ impl Pipeline {
                 continue;
             }
 
+            // Another client is ahead at this key. It is only inspected: for its type at first, or if it has priority.
             let has_priority = last_turn.is_some_and(|last_turn| key_index < last_turn);
             if !is_first && !has_priority {
                 continue;
@@ -512,7 +524,8 @@ impl Pipeline {
     }
 
     /// Returns the outcome if `attempt` ends the wait. The client keeps waiting after a temporary error, after nil, and
-    /// if `is_ignored` is set.
+    /// if `is_ignored` is set, as it is for a key that has changed its type. A temporary error also schedules an early
+    /// retry.
     fn outcome_of(
         &self,
         attempt: Attempt,
@@ -529,6 +542,7 @@ impl Pipeline {
             return None;
         }
 
+        // A wake-up is late if only the periodic retry has ended the wait, and no notification of the write.
         counters::add(&self.shared().counters.late_wakeups, usize::from(tries.is_unprompted));
         Some(Outcome::Attempt(attempt))
     }
@@ -564,6 +578,7 @@ impl Pipeline {
         tries: &mut RetryState,
         wire: &mut ClientSocket,
     ) -> io::Result<Attempt> {
+        // During its grace period, a new command is executed even if the client has closed its sending side.
         if tries.grace_until.is_none() && wire.has_ended().await {
             return Err(CLIENT_GONE.into());
         }
@@ -578,14 +593,16 @@ impl Pipeline {
         let abandon_from =
             (!tries.has_client_request_id).then(|| tries.grace_until.unwrap_or_else(time::now));
 
-        // A read leaves the client's id to the next write.
+        // The session may hold a client's id that a blocking read has left for the next write. It is restored below.
         let unused_id = std::mem::replace(&mut self.session.node.request_id, tries.id.clone());
+        // For client-side caching, the keys are registered before the execution and confirmed after it.
         self.session.note_reads(&[request], self.output.is_publishing());
         let attempt = self.run_or_abandon(request, abandon_from, wire).await;
         self.session.confirm_reads();
         self.session.node.request_id = unused_id;
         let mut attempt = attempt?;
 
+        // The request was forwarded to another node, whose reply did not arrive.
         if self.session.node.has_lost_answer() {
             if tries.has_client_request_id {
                 tries.may_run_later = request.spec.is_write();
@@ -596,9 +613,11 @@ impl Pipeline {
             self.invalidate_after_lost_reply();
         }
 
+        // If the command times out, such a client gets this error rather than nil.
         let keeps_refusal = tries.has_client_request_id && retryable_errors::is_retryable(&attempt.reply);
         tries.refusal = keeps_refusal.then(|| attempt.reply.clone());
 
+        // The guard stays armed only if elements may have been popped.
         let is_refused = attempt.reply.is_error() && !pop_guard::is_unknown(&attempt.reply);
         match guard {
             Some(guard) if attempt.is_nil() || is_refused => guard.disarm(),
@@ -616,8 +635,8 @@ impl Pipeline {
         self.run_or_abandon(request, None, wire).await
     }
 
-    /// Like [`run_one`](Pipeline::run_one), but from `abandon_from` on it stops waiting for other nodes when
-    /// the client disconnects, and fails with [`CLIENT_GONE`].
+    /// Executes one request without adding its reply to the output. From the time `abandon_from` on, if there is one,
+    /// it stops waiting for other nodes when the client disconnects, and fails with [`CLIENT_GONE`].
     async fn run_or_abandon(
         &mut self,
         request: Request<'_>,
@@ -635,7 +654,8 @@ impl Pipeline {
         Ok(Attempt { reply, commit, begun, waited: caller.waited(), guard: None })
     }
 
-    /// Adds the reply of a blocking command's final attempt to the connection's output.
+    /// Adds the reply of a blocking command's final attempt to the connection's output. If the command is a write, a
+    /// temporary error also interrupts the rest of the pipeline.
     async fn reply_with(
         &mut self,
         request: Request<'_>,
@@ -666,7 +686,10 @@ impl Pipeline {
         tries: &RetryState,
         wire: &mut ClientSocket,
     ) -> io::Result<()> {
-        self.count(requests, attempt.begun, attempt.waited, tries.id.is_some());
+        // Under an idempotency key, even a generated one, the reply may be the stored one of an earlier attempt.
+        let has_request_id = tries.id.is_some();
+        self.filter_and_record(requests, attempt.begun, attempt.waited, has_request_id);
+
         self.reserve_reply(wire).await?;
         let bytes = self.append(requests, attempt.commit);
         if !requests.is_empty() {

@@ -37,7 +37,7 @@ fn data_commands<'p, 'r>(
 }
 
 /// Executes a request if it is a `PUBLISH`.
-fn published(node: &Node, request: &Request<'_>) -> Option<Reply> {
+fn execute_if_publish(node: &Node, request: &Request<'_>) -> Option<Reply> {
     let Run::Session(command) = request.spec.run else { return None };
     Some(publish(node.pubsub(), command, request.args).unwrap_or_else(Reply::Error))
 }
@@ -120,6 +120,7 @@ impl Pipeline {
         let namespace = self.session.namespace;
         for (index, args) in commands.enumerate() {
             let Ok(spec) = resolve(args) else { break };
+            // A block is `MULTI`, then data commands within one database or `PUBLISH`, and then `EXEC`.
             let is_expected = match spec.run {
                 Run::Data(_) => index > 0 && cross_database_spec(spec, args).is_none(),
                 _ if index == 0 => is_multi(spec),
@@ -139,6 +140,7 @@ impl Pipeline {
             }
         }
 
+        // There is no such block, so its commands take the ordinary path.
         pending.truncate(start);
         0
     }
@@ -159,7 +161,7 @@ impl Pipeline {
             {
                 match &refusal {
                     Some(interruption) => self.replies.push(Reply::Error(interruption.error())),
-                    None => self.replies.extend(published(node, request)),
+                    None => self.replies.extend(execute_if_publish(node, request)),
                 }
                 continue;
             }
@@ -174,10 +176,11 @@ impl Pipeline {
                 self.replies.push(reply);
                 continue;
             };
+            // The `OK` for `MULTI`, and for the commands of a failed block, are placeholders for `gather_replies`.
             let (replies, exec) = match transaction_replies(reply, data_commands(commands).count()) {
                 Ok(replies) => {
                     let mut replies = replies.into_iter();
-                    let reply = |request| published(node, request).or_else(|| replies.next());
+                    let reply = |request| execute_if_publish(node, request).or_else(|| replies.next());
                     (commands.iter().filter_map(reply).collect(), Reply::Ok)
                 }
                 Err(error) => (vec![Reply::Ok; commands.len()], Reply::Error(error)),

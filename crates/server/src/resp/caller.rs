@@ -48,6 +48,8 @@ impl Caller for ConnectionCaller<'_> {
         &mut self.pipeline.session.node
     }
 
+    /// Performs a disk read for the command, and adds its duration to the waits. Fails with [`CLIENT_GONE`] if the
+    /// client has disconnected meanwhile and `abandon_from` has passed, so that the command is not executed for nobody.
     async fn fetch(&mut self, prefetch: Prefetch) -> io::Result<Fetched> {
         let (fetched, took) = self.pipeline.fetch(prefetch, self.wire).await?;
         self.disk_time += took;
@@ -95,19 +97,20 @@ impl Pipeline {
 
         let shared = Arc::clone(&self.session.shared);
         let namespace = self.session.namespace;
+        // The watched keys are taken out for the call, because `caller` borrows the whole pipeline.
         let mut watched = std::mem::take(&mut self.session.watched);
         let mut caller = ConnectionCaller::new(self, wire);
         let outcome = shared.node.run_watch(&mut caller, namespace, args.from(1), &mut watched).await;
         self.session.watched = watched;
 
         let reply = outcome?.map_or_else(Reply::Error, |()| Reply::Ok);
-        // A transaction that follows would run without its condition.
+        // Without the interruption, a transaction that follows would run without its condition.
         self.note_failure(&reply);
         Ok(reply)
     }
 
     /// Executes `EXEC`: runs the queued transaction, adds its reply to the output, where it waits for the commit, and
-    /// serves the clients that are blocked on the written keys.
+    /// serves the clients that are blocked on the written keys. A temporary error interrupts the rest of the pipeline.
     pub(super) async fn exec(&mut self, wire: &mut ClientSocket) -> io::Result<()> {
         let queue = match self.session.take_queue() {
             Ok(queue) => queue,
@@ -118,6 +121,7 @@ impl Pipeline {
             }
         };
 
+        // For client-side caching, the keys to be read are registered before the execution and confirmed after it.
         self.session.note_queue_reads(&queue, self.output.is_publishing());
         let begun = time::now();
         let mut caller = ConnectionCaller::new(self, wire);
@@ -131,6 +135,7 @@ impl Pipeline {
             self.output.publish(invalidation);
         }
 
+        // The transaction may contain `AUTH`, which must not be a faster way to guess passwords.
         session::pause_after_failed_logins(&reply).await;
         self.replies.push(reply);
         self.reserve_reply(wire).await?;

@@ -71,6 +71,7 @@ pub(crate) async fn serve(
             thread,
         };
 
+        // `offload::allow` lets heavy work move to a pool thread. A `JoinSet` aborts its task if this one is aborted.
         let moved = if is_home {
             offload::allow(context.serve(connection, wire)).await
         } else {
@@ -111,6 +112,7 @@ impl ThreadContext {
             // neither exits before the replies are sent.
             let is_away = thread.number != home.number;
             let busy = (thread.local.begin(), is_away.then(|| home.local.begin()));
+            // Let the thread's other ready connections receive first, so that all execute their commands together.
             let has_others = thread.local.turns.after_receiving(received).await;
             let now = time::now();
             client.begin(now);
@@ -119,6 +121,7 @@ impl ThreadContext {
             // Allocating first lets the compiler build it in place.
             let serving = Box::write(Box::new_uninit(), connection.serve_batch(&mut wire, has_others));
             let served = Box::into_pin(serving).await;
+            // Return from the pool thread for heavy work, unless a command with very many arguments is still arriving.
             if connection.parser.incomplete_words() < offload::WORDS_MIN {
                 offload::end().await;
             }
@@ -129,6 +132,8 @@ impl ThreadContext {
             if connection.pipeline.is_closing() || (is_stopping && !wire.has_buffered_input()) {
                 let sent = wire.finish().await;
                 drop(busy);
+                // A refused client may still be sending. Closing at once would reset the connection and lose the
+                // replies.
                 if sent.is_ok() && connection.is_refused {
                     drop(connection);
                     wire.linger().await;
@@ -194,12 +199,13 @@ impl Connection {
             }
         }
 
-        // The wait for a commit lets the others execute too.
+        // Let the other connections execute before any of them sends. A wait for a commit has that effect anyway.
         if has_others && !self.pipeline.output.awaits_commit() {
             give_way().await;
         }
 
         self.pipeline.flush(wire).await?;
+        // The watchdog for stalled requests expects no more progress from this client.
         self.pipeline.session.client.progress.activity.rest();
 
         // A subscriber must not wait here, because it also has to wait for messages.
@@ -230,7 +236,7 @@ impl Connection {
                 Ok(Ok(received @ 1..)) => {
                     bytes += received;
                     self.serve_input(wire).await?;
-                    // The pipeline may have corrected its context.
+                    // A later command may have made up for the failed one, such as a `SELECT` that succeeds.
                     if !self.is_refusing() {
                         return Ok(());
                     }
@@ -244,6 +250,7 @@ impl Connection {
                 // A busy shared connection looks like an endless pipeline, and would be closed again and again. But
                 // it leaves the server waiting, which a pipeline does only on a slow network.
                 Err(_) if idle_time >= REST_INTERVAL / 2 && self.pipeline.has_lasting_refusal() => break,
+                // The interval has ended with enough input for the pipeline to continue, so the next one begins.
                 Err(_) => {
                     bytes = 0;
                     bytes_to_continue = REST_BYTES;
@@ -270,6 +277,7 @@ impl Connection {
             let limits = Limits { bulk_bytes_max, authenticated: self.pipeline.is_authenticated() };
             let parsed = self.parser.parse(self.input.unused(), limits, &mut self.batch);
 
+            // With very many arguments, continue on a pool thread, so as not to delay this thread's other connections.
             if self.batch.spans().len().max(self.parser.incomplete_words()) >= offload::WORDS_MIN {
                 offload::begin().await;
                 self.parser.shrink();
@@ -291,7 +299,8 @@ impl Connection {
                 break;
             }
             if let Some(error) = parsed.error {
-                // The command was parsed under the limits for clients that have not logged in.
+                // If an earlier command of this batch has logged in, parse the failed one again under the higher
+                // limits.
                 let has_logged_in = !limits.authenticated && self.pipeline.is_authenticated();
                 if has_logged_in && parsed.consumed > 0 && self.input.unused().starts_with(b"*") {
                     continue;
@@ -316,7 +325,8 @@ impl Connection {
         self.input.settle(self.parser.announced_bytes(), wire).await
     }
 
-    /// Refuses the command that is being received if it is too long to be buffered.
+    /// Closes the connection with an error if the command that is being received is too long to be buffered: either by
+    /// itself, or, if it needs more than a pooled buffer, together with the commands that are queued for `EXEC`.
     fn check_incomplete_command(&mut self) {
         let bytes = self.parser.announced_bytes().max(self.input.unused().len()) as u64;
         if bytes == 0 {

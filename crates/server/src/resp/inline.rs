@@ -7,7 +7,8 @@
 pub(crate) struct Unbalanced;
 
 /// Calls `word(start, end)` for each argument of `line`, in order. Escapes are resolved in place,
-/// which is possible because no escape is shorter than its meaning.
+/// which is possible because no escape is shorter than its meaning. Fails if a quote is not closed, or is followed by
+/// something other than a space.
 pub(crate) fn split(line: &mut [u8], mut word: impl FnMut(usize, usize)) -> Result<(), Unbalanced> {
     let mut read = 0;
     loop {
@@ -22,6 +23,8 @@ pub(crate) fn split(line: &mut [u8], mut word: impl FnMut(usize, usize)) -> Resu
         let mut write = read;
         let mut quote = None;
         while let Some(&byte) = line.get(read) {
+            // The byte to add to the argument, which is `None` for a quote, and the number of input bytes that it
+            // takes.
             let (decoded, consumed) = match (quote, byte) {
                 (None, _) if is_space(byte) || byte == 0 => break,
                 (None, b'"' | b'\'') => {

@@ -69,7 +69,8 @@ impl Input {
         Ok(())
     }
 
-    /// Allocates a buffer of `room` bytes that starts with the unconsumed input.
+    /// Allocates a buffer of `room` bytes that starts with the unconsumed input. One of the standard size comes from
+    /// the pool and is not charged to the connection. A larger one is, and first waits for room under the memory limit.
     async fn allocate_replacement(&mut self, room: usize, wire: &mut ClientSocket) -> io::Result<Vec<u8>> {
         let mut replacement = if room > INPUT_BYTES {
             wire.set_used(MemoryUse::Input, self.buffer.len());

@@ -24,6 +24,7 @@ impl Pipeline {
     /// with `reply_by_pages` and executes the later ones again. Does nothing if one of the later requests is
     /// a write.
     pub(super) fn take_too_large_error(&mut self, requests: &[Request<'_>]) -> Option<Reply> {
+        // A suppressed reply is never sent, so it needs no pages.
         if self.output.is_muted() {
             return None;
         }
@@ -46,8 +47,8 @@ impl Pipeline {
     }
 
     /// Performs the disk reads that a request is blocked on, or serves it page by page. Returns whether the
-    /// request now has its reply.
-    pub(super) async fn unblock(
+    /// request now has its reply. If not, the session has the data, and the caller must execute the request again.
+    pub(super) async fn fetch_or_page(
         &mut self,
         request: &Request<'_>,
         prefetch: Prefetch,
@@ -88,6 +89,7 @@ impl Pipeline {
         };
         let took = begun.elapsed();
 
+        // Earlier replies go first, and no page may be sent before the writes that it shows are durable.
         self.flush(wire).await?;
         if let Some(commit) = read.commit()
             && let Err(error) = commit.durable().await
@@ -120,6 +122,7 @@ impl Pipeline {
             let begun = time::now();
             let (page, rest) = match read.next_page().await {
                 Ok(next) => next,
+                // Nothing has been sent yet, so the error can be the reply.
                 Err(error) if count.is_some() => {
                     self.answer(error.reply(), wire).await?;
                     return Ok(took);
@@ -139,6 +142,7 @@ impl Pipeline {
                 return Ok(took);
             }
 
+            // Wait until the client has read this page, so that only one is in memory at a time.
             self.output.send(wire)?;
             wire.finish().await?;
         }

@@ -9,7 +9,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 impl Pipeline {
-    /// Records the duration of the `executed` requests, whose replies are in `self.replies`.
+    /// Records the `executed` requests, whose replies are in `self.replies`, in the command statistics and the slow
+    /// log. They took `took` together, including `waited`. Their latencies stay with the output, which adds the wait
+    /// for the commit. It also reports progress to the watchdog for stalled requests, and counts scripts that a limit
+    /// has aborted.
     fn measure(&mut self, executed: &[Request<'_>], took: Duration, waited: Waited) {
         if executed.is_empty() {
             return;
@@ -20,6 +23,7 @@ impl Pipeline {
         session.client.note_aborts(&session.shared.node, executed, replies);
 
         let mut times = BatchTimes::of(&session.shared, executed, took, waited);
+        // A disk read before this batch was made for its first request.
         times.set_first_read(std::mem::take(&mut self.disk_time));
 
         times.for_each(|range, time_per_request| {
@@ -33,7 +37,8 @@ impl Pipeline {
 
     /// Completes the requests whose replies are in `self.replies`: removes the keys that the user may not see, records
     /// the durations and wait times, and queues the invalidations of client-side caches that the replies do not carry.
-    pub(super) fn count(
+    /// Under an idempotency key (`has_client_request_id`), a reply may be a stored one, which carries none.
+    pub(super) fn filter_and_record(
         &mut self,
         requests: &[Request<'_>],
         begun: Instant,

@@ -206,7 +206,9 @@ impl Output {
         }
     }
 
-    /// Serializes a reply. The parts of a long array are freed as they are written.
+    /// Serializes a reply, and queues the pub/sub messages and invalidations that it carries. While replies are
+    /// suppressed, only those are queued. The output is cut into pieces of about `PIECE_BYTES`, so that it is never
+    /// copied to a larger buffer, and the parts of a long array are freed as they are written.
     fn write(&mut self, mut reply: Reply, protocol: Protocol) {
         if self.is_muted {
             let mut messages = Vec::new();
@@ -227,6 +229,8 @@ impl Output {
                 self.write_length(&reply, count, protocol);
                 self.write_items(reply, protocol);
             }
+            // `Strings` packs many strings into one buffer. Long ones become ordinary replies, which can be cut into
+            // pieces.
             Reply::Strings(ref strings) if strings.container() == Container::Scores => {
                 if strings.value_bytes() < PIECE_BYTES as u64 {
                     writer::write(&mut self.buffer, &reply, protocol);
@@ -285,7 +289,7 @@ impl Output {
         }
     }
 
-    /// Serializes the items of an array, a set, a map or a list of pairs.
+    /// Serializes the items of an array, a set, a map or a list of pairs, without the header of the collection.
     fn write_items(&mut self, collection: Reply, protocol: Protocol) {
         match collection {
             Reply::Array(items) | Reply::Set(items) => {
@@ -371,9 +375,11 @@ impl Output {
             self.dependent.clear();
         }
 
+        // Any latencies that are still pending belong to commands that have waited for no commit.
         self.latencies.record(&shared.command_stats, Duration::ZERO);
         self.first_slow_id = None;
 
+        // The clients that are blocked on the written keys have already been woken above.
         self.publishing_bytes = 0;
         self.woken_count = 0;
         for (_, message) in self.publishing.drain(..) {
@@ -416,12 +422,14 @@ impl Output {
             wire.send_piece(piece)?;
         }
 
+        // The socket hands the buffer back if it has sent all of it, so that it can return to the thread's pool.
         if !self.buffer.is_empty()
-            && let Some(sent) = wire.send(std::mem::take(&mut self.buffer))?
+            && let Some(sent_buffer) = wire.send(std::mem::take(&mut self.buffer))?
         {
-            self.local.return_output(sent);
+            self.local.return_output(sent_buffer);
         }
 
+        // The socket accounts for the memory of whatever it has queued.
         wire.set_used(MemoryUse::Reply, 0);
         Ok(())
     }
@@ -436,6 +444,7 @@ impl Output {
         self.publishing
             .retain(|(offset, message)| !is_dependent(*offset) || message.audience == Audience::Caches);
 
+        // Rebuild the output, with one error for each reply in the byte ranges that depend on the commit.
         let error_reply = Reply::Error(error.error_reply());
         self.finish_piece();
         let old_output = self.pieces.concat();

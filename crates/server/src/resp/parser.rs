@@ -194,6 +194,7 @@ impl Parser {
                 Ok(Step::Complete(end)) => consumed = end,
                 Ok(Step::Incomplete) => break,
                 Err(error) => {
+                    // Drop the arguments of the invalid command. The commands before it are still executed.
                     let complete_words = batch.complete_words();
                     batch.spans.truncate(complete_words);
                     return Parsed { consumed, more: false, error: Some(error) };
@@ -204,7 +205,8 @@ impl Parser {
         Parsed { consumed, more: false, error: None }
     }
 
-    /// Parses or resumes the multibulk command that begins at `base`.
+    /// Parses or resumes the multibulk command (`*N`, then N times `$length` and a value) that begins at `base`, and
+    /// adds it to `batch`. If the input ends within it, the progress is saved, so that no byte is parsed twice.
     fn multibulk(
         &mut self,
         input: &[u8],
@@ -240,6 +242,7 @@ impl Parser {
                     None => return Ok(self.suspend(batch, base, position, missing_words, None)),
                 },
             };
+            // The value is followed by `\r\n`.
             if input.len() - position < length + 2 {
                 return Ok(self.suspend(batch, base, position, missing_words, Some(length)));
             }
@@ -256,7 +259,8 @@ impl Parser {
     }
 
     /// Saves the parser's progress within an incomplete command, so that parsing resumes there when more
-    /// input arrives.
+    /// input arrives. The command's arguments so far move out of `batch`. Positions are saved relative to its start,
+    /// `base`, because the input before it will have been consumed. Always returns `Step::Incomplete`.
     fn suspend(
         &mut self,
         batch: &mut Batch,
@@ -293,7 +297,8 @@ fn parse_count(input: &[u8], position: usize, kind: LineKind) -> Result<Option<(
     }
 }
 
-/// The slow path of [`parse_count`], for the lines that [`short_count`] does not accept.
+/// The slow path of [`parse_count`], for the lines that [`short_count`] does not accept. Parses the count after the
+/// type byte at `position`, and returns it with the position after its line, or `None` while the line is incomplete.
 #[cold]
 fn any_count(input: &[u8], position: usize, kind: LineKind) -> Result<Option<(i64, usize)>, ProtocolError> {
     let rest = input.get(position + 1..).unwrap_or_default();
@@ -395,6 +400,7 @@ fn integer(text: &[u8]) -> Option<i64> {
         _ => {}
     }
 
+    // A negative number is accumulated downwards, because `i64::MIN` has no positive counterpart.
     let mut value: i64 = 0;
     for digit in digits {
         let digit = i64::from(digit.checked_sub(b'0').filter(|digit| *digit <= 9)?);
@@ -404,7 +410,8 @@ fn integer(text: &[u8]) -> Option<i64> {
     Some(value)
 }
 
-/// Parses the inline command that begins at `base`, if its line is complete.
+/// Parses the inline command (a line of words, as typed in telnet) that begins at `base`, and adds it to `batch` if its
+/// line is complete. `input` is mutable because escapes in quoted words are resolved in place.
 fn inline_command(input: &mut [u8], base: usize, batch: &mut Batch) -> Result<Step, ProtocolError> {
     let rest = input.get(base..).expect_or_default();
     let Some(length) = memchr(b'\n', rest.get(..=LINE_BYTES_MAX).unwrap_or(rest)) else {

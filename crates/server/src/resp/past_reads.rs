@@ -21,10 +21,12 @@ impl Pipeline {
 
             let session = &self.session;
             let begun = time::now();
+            // The node may answer only the leading requests, and the loop passes it the rest again.
             self.replies = session.shared.node.read_past(moment, session.node.rules.as_ref(), requests).await;
             let rest = requests.get(self.replies.len()..).expect_or_default();
 
-            self.count(requests, begun, Waited::default(), false);
+            let has_request_id = false;
+            self.filter_and_record(requests, begun, Waited::default(), has_request_id);
             self.reserve_reply(wire).await?;
             self.append(requests, None);
             self.send_if_long(wire).await?;

@@ -69,6 +69,8 @@ impl Drop for Pipeline {
 }
 
 impl Pipeline {
+    /// Creates the pipeline of a new connection. `chunk`, the number of commands that are executed as one batch, starts
+    /// lower in a cluster, where the length of replies from other nodes is not known in advance.
     pub(crate) fn new(shared: Arc<Shared>, local: Arc<WorkerState>, client: Arc<Client>) -> Pipeline {
         let client_id = client.id;
         let chunk = if shared.node.is_clustered() { CHUNK_START_CLUSTERED } else { CHUNK_START };
@@ -136,6 +138,7 @@ impl Pipeline {
         let words: Vec<&[u8]> = batch.spans().iter().map(word).collect();
         let mut pending: Vec<Request<'_>> = Vec::with_capacity(batch.len());
 
+        // No command may be authorized while the node's copy of the ACL users may be out of date.
         self.was_held_back = self.session.needs_users();
         if self.was_held_back {
             let commands: Vec<Args<'_>> = batch.commands(&words).collect();
@@ -145,7 +148,8 @@ impl Pipeline {
         let is_observed = self.session.shared.is_observed();
         let mut commands = batch.commands(&words).peekable();
         while let Some(args) = commands.next() {
-            // `MULTI` has no arguments. If it begins a small block, that is added to `pending` and skipped here.
+            // A command without arguments may be `MULTI`. If it begins a small transaction, all `count` commands of
+            // that join `pending`, to be forwarded together, and the `count - 1` after this one are skipped here.
             if args.len() == 1
                 && let count @ 2.. =
                     self.defer_block(std::iter::once(args).chain(commands.clone()), &mut pending)
@@ -154,6 +158,7 @@ impl Pipeline {
                 continue;
             }
 
+            // `CLIENT PAUSE`, `MONITOR` or a switch of a namespace is active, which may delay or show the command.
             if is_observed {
                 self.observe(args, &mut pending, wire).await?;
             }
@@ -170,12 +175,14 @@ impl Pipeline {
                 Admitted::Request(request) if self.session.node.as_of.is_some() => pending.push(request),
                 Admitted::Request(request) if BlockingCall::waits(request.spec, request.args) => {
                     self.execute(&mut pending, wire).await?;
+                    // Repetitions of a pop may run together. The last command can wait after its input has been freed.
                     let is_last = commands.peek().is_none();
                     if is_last || is_quiet || !self.pop_repeatedly(request, &mut commands, wire).await? {
                         self.pop_or_wait(request, is_last && !is_quiet, wire).await?;
                     }
                 }
                 Admitted::Request(request) => pending.push(request),
+                // In a cluster, `PUBLISH` may wait among the data commands, so that it does not split their batch.
                 Admitted::Own(spec, args)
                     if !pending.is_empty() && self.defers_publish(spec) && !wire.is_memory_scarce() =>
                 {
@@ -237,15 +244,19 @@ impl Pipeline {
             let refused = Box::pin(self.refuse_leading(pending, wire)).await?;
             pending.drain(..refused);
         }
+        // With `ASOF` all requests read the past. This empties `pending`, so the loop below has nothing left to do.
         if let Some(moment) = self.session.node.as_of {
             Box::pin(self.execute_in_past(moment, &std::mem::take(pending), wire)).await?;
         }
 
+        // For client-side caching, the keys to be read are registered now, and confirmed at the end.
         self.session.note_reads(pending, self.output.is_publishing());
         let has_client_request_id = self.session.node.request_id.is_some();
         // In a cluster, `pending` may also hold `PUBLISH` and whole transactions from `MULTI` to `EXEC`.
         let has_deferred = self.session.shared.node.is_clustered() && blocks::has_deferred(pending);
         let mut done = 0;
+        // Whether the requests are forwarded in several batches, so that a client must not repeat them all after an
+        // error.
         let mut is_split = false;
 
         while done < pending.len() {
@@ -269,6 +280,7 @@ impl Pipeline {
                 }
                 is_resuming = false;
 
+                // Leading reads of single strings, such as `GET`, have a fast path.
                 let (strings, strings_bytes) = self.read_strings(rest).await;
                 if strings > 0 {
                     done += strings;
@@ -285,14 +297,15 @@ impl Pipeline {
                 }
                 reply_bytes += self.append(rest, progress.commit);
 
+                // The next request needs either another node (`elsewhere`) or the disk (`blocked`).
                 if progress.elsewhere {
                     let rest = self.until_refused(pending.get(done..chunk_end).expect_or_default());
                     let (served, bytes) =
-                        self.serve(rest, has_client_request_id, &mut is_split, wire).await?;
+                        self.forward(rest, has_client_request_id, &mut is_split, wire).await?;
                     done += served;
                     reply_bytes += bytes;
                 } else if let (Some(prefetch), Some(blocked)) = (progress.blocked, pending.get(done)) {
-                    is_resuming = !self.unblock(blocked, prefetch, wire).await?;
+                    is_resuming = !self.fetch_or_page(blocked, prefetch, wire).await?;
                     done += usize::from(!is_resuming);
                 }
                 self.send_if_long(wire).await?;
@@ -330,7 +343,7 @@ impl Pipeline {
         if progress.is_interrupted {
             self.note_failures(requests);
         }
-        self.count(requests, begun, Waited::default(), has_client_request_id);
+        self.filter_and_record(requests, begun, Waited::default(), has_client_request_id);
         (requests, progress)
     }
 
@@ -343,13 +356,14 @@ impl Pipeline {
     /// Executes requests on the nodes that own their keys. Returns the number of requests that got a reply
     /// and the length of the replies in bytes. Sets `is_split` if the pipeline has to be forwarded in several
     /// batches.
-    async fn serve(
+    async fn forward(
         &mut self,
         requests: &[Request<'_>],
         has_client_request_id: bool,
         is_split: &mut bool,
         wire: &mut ClientSocket,
     ) -> io::Result<(usize, usize)> {
+        // An idempotency key for forwarded writes, where one is needed, may cover only the leading requests.
         let batch_length = self.session.shared.assign_request_id(&mut self.session.node, requests);
         *is_split |= batch_length < requests.len();
         let requests = requests.get(..batch_length).unwrap_or(requests);
@@ -367,15 +381,18 @@ impl Pipeline {
 
         self.invalidate_after_lost_reply();
         let refused = self.take_too_large_error(forwarded);
+        // A client must not repeat a whole pipeline some of whose writes were executed.
         retryable_errors::mask_retryable_errors(forwarded, &mut self.replies, *is_split);
         self.note_failures(forwarded);
 
+        // The statistics need one reply for each request. Only afterwards do a block's replies move into that of
+        // `EXEC`.
         if blocks.is_some() {
             self.spread_replies(requests, forwarded);
         }
         let served = self.replies.len();
         let waited = self.session.node.waited();
-        self.count(requests, begun, waited, has_client_request_id);
+        self.filter_and_record(requests, begun, waited, has_client_request_id);
         if blocks.is_some() {
             blocks::gather_replies(requests, &mut self.replies);
         }
@@ -400,7 +417,8 @@ impl Pipeline {
     }
 
     /// Moves the collected replies to the output, and returns their length in bytes. They answer the leading
-    /// entries of `requests`.
+    /// entries of `requests`, and are sent only once `commit` is durable. It also serves the clients that are blocked
+    /// on the written keys, and updates the estimate of reply sizes.
     pub(super) fn append(&mut self, requests: &[Request<'_>], commit: Option<Commit>) -> usize {
         let answered = requests.get(..self.replies.len()).unwrap_or(requests);
         let bytes = self.output.append(&mut self.replies, commit, self.session.protocol);
@@ -423,9 +441,11 @@ impl Pipeline {
         wire: &mut ClientSocket,
     ) -> io::Result<()> {
         let begun = time::now();
+        // The command may be refused, for example because an earlier write has failed for a temporary reason.
         let refusal = self.session.refusal_of(&admitted, args, &mut self.refusal);
         let admitted = refusal.map_or(admitted, Admitted::Refused);
 
+        // A command that the session executes itself first does what it needs from other nodes or the disk.
         let own_command = if let Admitted::Own(spec, args) = &admitted { Some((*spec, *args)) } else { None };
         let admitted = match own_command {
             Some((spec, args)) => {
@@ -445,6 +465,7 @@ impl Pipeline {
         let reply = match admitted {
             Admitted::Refused(error) => Reply::Error(error),
             Admitted::Queued => Reply::Simple("QUEUED".into()),
+            // The session has already marked the connection as closing.
             Admitted::Hostile => {
                 tracing::warn!(
                     event = "client_closed",
@@ -487,11 +508,13 @@ impl Pipeline {
 
         session::pause_after_failed_logins(&reply).await;
 
+        // Later commands may rely on this one, as on a `SELECT`, so the session tracks whether it has failed.
         self.session.note_context(args, &reply);
         let command_stats = &self.session.shared.command_stats;
         match own_command {
             Some((spec, _)) => command_stats.command(spec, &reply, begun.elapsed()),
             None => {
+                // This counts the reply only if it is an error.
                 command_stats.failed(&reply);
             }
         }
@@ -499,7 +522,9 @@ impl Pipeline {
         self.answer(reply, wire).await
     }
 
-    /// Sends the earlier replies, and then executes a command that may wait.
+    /// Sends the earlier replies, and then executes a command of the session that may wait for long, and returns its
+    /// reply. The commands that receive `until_ended` give up when the client disconnects. If one of the others is a
+    /// write and fails for a temporary reason, it interrupts the rest of the pipeline.
     async fn wait_for(
         &mut self,
         spec: &'static CommandSpec,

@@ -60,6 +60,7 @@ impl Pipeline {
             self.session.node.request_id = None;
         }
 
+        // As in any failed transaction, `MULTI` gets `OK`, its commands get `QUEUED`, and only `EXEC` keeps the error.
         let mut replies = vec![Reply::Error(interruption.error()); count];
         gather_replies(refused, &mut replies);
         for reply in replies {

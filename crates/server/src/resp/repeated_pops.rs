@@ -37,12 +37,14 @@ impl Pipeline {
         self.session.client.facts.lock().last_command = request.spec.name;
         let (spec, words) = as_block_of_pops(pop, count);
         let block = Request { spec, args: Args::new(&words), ..request };
-        let mut tries = self.tries(request);
+        let mut tries = self.new_retry_state(request);
         let mut attempt = match Box::pin(self.attempt(block, &mut tries, wire)).await {
-            Err(error) if error.kind() == CLIENT_GONE => return self.leave().map(|()| true),
+            Err(error) if error.kind() == CLIENT_GONE => return self.close_without_reply().map(|()| true),
             attempt => attempt?,
         };
 
+        // Take out the events and invalidations that the replies carry, so that the replies can be matched by their
+        // kind.
         let mut messages = Vec::new();
         attempt.reply.take_messages(&mut messages);
         let mut replies = match std::mem::replace(&mut attempt.reply, Reply::Nil) {

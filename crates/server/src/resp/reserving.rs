@@ -37,7 +37,7 @@ async fn until_unwanted(interest: &RunInterest, wire: &mut ClientSocket) {
 
 impl Pipeline {
     /// Reserves memory for the expected replies to `requests`. If it has to wait, unsent replies go
-    /// out first.
+    /// out first. Short replies get no reservation, and wait only while memory is scarce.
     pub(super) async fn make_room(
         &mut self,
         requests: &[Request<'_>],
@@ -109,6 +109,8 @@ impl Pipeline {
             }
         };
 
+        // Charge the data to the connection before the read's own reservation is released, so that it is always
+        // counted.
         let fetched_bytes = usize::try_from(fetched.value_bytes()).unwrap_or(usize::MAX);
         self.pending_reply_bytes = self.pending_reply_bytes.max(fetched_bytes);
         wire.set_used(MemoryUse::PendingReply, self.pending_reply_bytes);

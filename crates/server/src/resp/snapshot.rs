@@ -9,7 +9,8 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 impl Pipeline {
-    /// Sends a snapshot, and then closes the connection, as Redis does.
+    /// Executes `SYNC`: sends a snapshot in the format of Redis, and then closes the connection, as Redis does. Each
+    /// page of the file is read only when the client has taken the previous one.
     pub(super) async fn send_snapshot(
         &mut self,
         spec: &'static CommandSpec,
@@ -17,6 +18,7 @@ impl Pipeline {
     ) -> io::Result<()> {
         self.flush(wire).await?;
         wire.finish().await?;
+        // A snapshot takes long by design, so the watchdog for stalled requests must expect no progress.
         self.session.client.progress.activity.rest();
 
         let file = match self.session.create_snapshot(spec).await {

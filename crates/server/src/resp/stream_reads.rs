@@ -39,6 +39,7 @@ impl Pipeline {
                 return Ok(Err(attempt.reply));
             }
 
+            // An empty or missing stream gets the lowest id, so that its first entry counts as new.
             if let Some(word) = words.get_mut(word_index) {
                 *word = id_of(&attempt.reply).cloned().unwrap_or_else(|| Bytes::from_static(b"0-0"));
             }
@@ -64,7 +65,8 @@ impl Pipeline {
             // Discard the `keymiss` event of this internal read.
             reply.take_messages(&mut Vec::new());
 
-            // `PTTL` returns -2 for a missing key, and -1 for one that does not expire.
+            // `PTTL` returns -2 for a missing key, and -1 for one that does not expire. The extra millisecond makes
+            // sure that the key has expired by then.
             let left = match reply {
                 Reply::Integer(-2) => Duration::ZERO,
                 Reply::Integer(ms @ 0..) => Duration::from_millis(ms.unsigned_abs() + 1),
@@ -76,7 +78,8 @@ impl Pipeline {
     }
 
     /// Records that the consumer of an `XREADGROUP` is reading its streams, because blocking by itself leaves
-    /// no trace. Returns an error reply if a stream or its group is missing.
+    /// no trace. It does so with an `XCLAIM` that claims nothing, and does nothing for other blocking commands. Returns
+    /// an error reply if a stream or its group is missing, or a key has another type.
     pub(super) async fn note_consumer(
         &mut self,
         request: Request<'_>,

@@ -8,7 +8,8 @@ use kvorum_node::{Request, StringsRead, Waited};
 
 impl Pipeline {
     /// Serves the leading requests that each read a single string, such as `GET`, on a fast path. Returns how
-    /// many were served and the length of their replies in bytes.
+    /// many were served and the length of their replies in bytes. The values are serialized directly into the output,
+    /// without building a `Reply`. The caller executes the other requests in the ordinary way.
     pub(super) async fn read_strings(&mut self, requests: &[Request<'_>]) -> (usize, usize) {
         let Some(first) = requests.first().filter(|first| first.spec.reads_string) else { return (0, 0) };
         let Pipeline { session, output, .. } = self;
@@ -28,6 +29,7 @@ impl Pipeline {
 
         let mut read = node.read_strings(&mut session.node, requests, output.buffer(), &form);
         counters::add(&output.local().string_reads, read.answered);
+        // That call serves only a standalone node. In a cluster, the fast path needs this node to be the keys' leader.
         if read.answered == 0 && node.is_clustered() {
             read = node.read_strings_as_leader(&mut session.node, requests, output.buffer(), &form).await;
             waited = session.node.waited();

@@ -28,6 +28,7 @@ impl Pipeline {
             if !wire.has_unsent() {
                 self.send_messages(&mailbox, wire)?;
             }
+            // While the client has not read the earlier output, new messages stay in the mailbox, whose limits apply.
             if wire.has_unsent() && !wire.has_buffered_input() {
                 wire.wait_for_subscriber(POLL_INTERVAL).await?;
                 mailbox.check_limits();
@@ -47,7 +48,8 @@ impl Pipeline {
             return input.receive(wire).await;
         }
 
-        // Another connection may redirect its invalidations to this one at any time.
+        // The client has asked for no messages, but with RESP3 another connection may redirect its invalidations to
+        // this one at any time.
         let mailbox = Arc::clone(self.session.client.mailbox(&self.shared().memory));
         loop {
             tokio::select! {
@@ -87,12 +89,12 @@ impl Pipeline {
         let (publication, pattern) = match message {
             Message::Published(publication, pattern) => (publication, pattern),
             Message::Line(line) => {
-                let is_muted = self.output.mute(false);
+                let was_muted = self.output.mute(false);
                 self.add(Reply::Simple(line.to_string().into()));
-                self.output.mute(is_muted);
+                self.output.mute(was_muted);
                 return;
             }
-            Message::Written(key) => return self.add_written(key),
+            Message::Written(key) => return self.add_invalidation(key),
             Message::RedirectClosed(id) => {
                 let id = Reply::Integer(i64::try_from(id).unwrap_or(i64::MAX));
                 return self.add_push([Reply::text("tracking-redir-broken"), id]);
@@ -114,7 +116,7 @@ impl Pipeline {
     }
 
     /// Sends an invalidation for a key, or for all keys.
-    fn add_written(&mut self, key: Option<Bytes>) {
+    fn add_invalidation(&mut self, key: Option<Bytes>) {
         let keys = key.map_or(Reply::NilArray, |key| Reply::Array(vec![Reply::Bulk(key)]));
         match self.session.protocol {
             Protocol::Three => self.add_push([Reply::text("invalidate"), keys]),
@@ -163,11 +165,11 @@ impl Pipeline {
     /// Adds a push message, or for RESP2 an array.
     fn add_push<const N: usize>(&mut self, parts: [Reply; N]) {
         // `CLIENT REPLY OFF` does not suppress push messages.
-        let is_muted = self.output.mute(false);
+        let was_muted = self.output.mute(false);
         self.output.begin_push(N, self.session.protocol);
         for part in parts {
             self.add(part);
         }
-        self.output.mute(is_muted);
+        self.output.mute(was_muted);
     }
 }

@@ -104,6 +104,7 @@ impl<B: Buf> Pieces<B> {
         if !piece.has_remaining() {
             self.pieces.pop_front();
         }
+        // Free the queue's own allocation too, so that an idle connection keeps none.
         if self.pieces.is_empty() {
             self.pieces = VecDeque::new();
         }
@@ -268,7 +269,7 @@ impl ClientSocket {
     }
 
     /// Sends as much as the client takes at once, unless other bytes are queued. Returns the number
-    /// of sent bytes.
+    /// of sent bytes. The traffic counters get all of `bytes` at once, because the caller queues the rest.
     fn try_send(&mut self, bytes: &[u8]) -> io::Result<usize> {
         counters::add(&self.memory().counters().output_bytes, bytes.len());
         self.reservation.account().add_sent(bytes.len());
@@ -326,8 +327,9 @@ impl ClientSocket {
     }
 
     /// Waits until a subscriber has read everything or sent something, but no longer than `within`.
-    /// A subscriber that does not read is not disconnected here, because its messages have a limit
-    /// of their own.
+    /// This wait does not count as a stall, because the subscriber's messages have a limit of their own. But if it
+    /// times out while memory is scarce, the client that uses the most memory, which may be this one, can be
+    /// disconnected.
     pub(super) async fn wait_for_subscriber(&mut self, within: Duration) -> io::Result<()> {
         self.excused_at = Some(crate::base::time::now());
         match timeout(within, self.until_more()).await {
@@ -345,6 +347,7 @@ impl ClientSocket {
     /// arrives in the meantime is buffered.
     pub(super) async fn until_ended(&mut self) {
         while !self.ended {
+            // Buffer no more than this. The socket then stays readable, so its end has to be polled for.
             if self.ahead.bytes >= INPUT_BYTES {
                 if self.stream.has_end().await {
                     return;
@@ -387,8 +390,10 @@ impl ClientSocket {
             Interest::READABLE | Interest::WRITABLE
         };
 
+        // A full connection receives nothing, and its client may be waiting for just that, so the timeout is shorter.
         let timeout = if is_full && !self.ended { FULL_FOR } else { STALLED_AFTER };
         let mut until = self.idle_since() + timeout;
+        // While memory is scarce, wake up early, so that `check_stalled` can disconnect its largest user.
         if is_scarce {
             until = until.min(crate::base::time::now() + EVICTION_DELAY);
         }
@@ -461,7 +466,8 @@ impl ClientSocket {
         Ok(())
     }
 
-    /// Reads up to one buffer of available input from the socket, and queues it for later execution.
+    /// Reads up to one buffer of available input from the socket, and queues it for later execution. It never waits,
+    /// and sets `ended` if the client has closed its side. Received bytes count as progress of the client.
     fn receive_ahead(&mut self) -> io::Result<()> {
         // Fill the last piece if it has room. Otherwise put it back, and start a new one.
         let mut piece = match self.ahead.pieces.pop_back() {
@@ -500,6 +506,8 @@ impl ClientSocket {
         if self.ahead.bytes == 0 {
             let read = Pin::new(&mut self.stream).poll_read(context, room);
 
+            // A client that holds memory while the server waits for its input may be disconnected as stalled. The
+            // account is told only of changes.
             let awaits_input = read.is_pending() && self.held_bytes() > 0;
             if std::mem::replace(&mut self.awaits_input, awaits_input) != awaits_input {
                 self.reservation.account().set_awaited(awaits_input);

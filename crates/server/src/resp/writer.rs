@@ -10,13 +10,14 @@ pub(crate) fn string_form(protocol: Protocol) -> StringEncoding {
     StringEncoding { begin: |out, bytes| length(out, b'$', bytes), end: b"\r\n", none }
 }
 
-/// Appends `reply` to `out`.
+/// Appends `reply` to `out`, serialized in RESP2 or RESP3. Messages that the reply carries for publication are ignored.
 pub(crate) fn write(out: &mut Vec<u8>, reply: &Reply, protocol: Protocol) {
     let is_resp3 = protocol == Protocol::Three;
     match reply {
         Reply::Ok => out.extend_from_slice(b"+OK\r\n"),
         Reply::Simple(text) => line(out, b'+', text.as_bytes()),
         Reply::Error(error) => line(out, b'-', error.text().as_bytes()),
+        // Small integers share the fast path for the lengths in headers.
         Reply::Integer(number @ 0..1000) => length(out, b':', *number as usize),
         Reply::Integer(number) => prefixed(out, b':', *number),
         Reply::Bulk(bytes) => bulk(out, bytes),

@@ -31,7 +31,8 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// Executes `SENTINEL subcommand …`.
+    /// Executes `SENTINEL subcommand …` from this view of the cluster. Subcommands that would change something are
+    /// refused. All but `HELP` and `MYID` fail with `NOQUORUM` while the view may be out of date.
     pub(super) fn sentinel(&self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let subcommand = args.get(1).ok_or_else(|| ErrorReply::wrong_arity("sentinel"))?;
         let subcommand =
@@ -80,7 +81,7 @@ impl Directory {
                 Reply::Array(service.replicas(&self.state).map(replica).collect())
             }
             _ => {
-                // The remaining subcommand is `CKQUORUM`.
+                // The remaining subcommand is `CKQUORUM`. The caller has already refused it if there is no majority.
                 let usable = self.state.nodes.iter().filter(|node| node.is_running).count();
                 let text =
                     format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached");
@@ -133,7 +134,7 @@ impl Directory {
         self.state.nodes.iter().filter_map(|node| Some((node, Address::parse(node.sentinel.as_deref()?))))
     }
 
-    /// Describes the primary of a service, as `SENTINEL MASTER` does.
+    /// Describes the primary of a service, as `SENTINEL MASTER` does. The constant fields only imitate Redis' reply.
     fn master(&self, service: &Service) -> Reply {
         let epoch = service.epoch.to_string();
         let others = self.other_sentinels().count().to_string();

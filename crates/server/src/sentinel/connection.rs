@@ -40,7 +40,8 @@ struct Connection {
     output: Vec<u8>,
 }
 
-/// Serves a client until either side closes the connection.
+/// Serves a client of the Sentinel listener until either side closes the connection: executes its commands, and sends
+/// it the events, such as a change of primary, that it has subscribed to. `reservation` accounts for the input buffer.
 pub(crate) async fn serve(
     stream: Stream,
     shared: Arc<Shared>,
@@ -83,9 +84,11 @@ pub(crate) async fn serve(
 }
 
 impl Connection {
-    /// Executes the complete commands of `input`, and removes them from it.
+    /// Executes the complete commands of `input`, and removes them from it. Invalid input, or a command that is too
+    /// long, gets an error and closes the connection.
     async fn execute_input(&mut self, input: &mut Vec<u8>, parser: &mut Parser) -> io::Result<()> {
         self.session.client.begin(time::now());
+        // Commands are short here in any case, so the parser's lower limits before a login are not needed.
         let limits = Limits { bulk_bytes_max: COMMAND_BYTES_MAX as u64, authenticated: true };
 
         loop {
@@ -155,7 +158,8 @@ impl Connection {
         self.send_if_long().await
     }
 
-    /// Executes a command and queues its reply. The caller queues the reply for an error.
+    /// Executes a command and queues its reply. The caller queues the reply for an error. Besides `SENTINEL`, `ROLE`
+    /// and `INFO`, this listener has only subscriptions to its events, `PING`, and some commands about the connection.
     async fn dispatch(&mut self, args: Args<'_>) -> Result<(), ErrorReply> {
         use SessionCommand as C;
         let is = |name: &str| args.name().eq_ignore_ascii_case(name.as_bytes());
@@ -163,6 +167,7 @@ impl Connection {
         if is("sentinel") || is("role") || is("info") {
             self.session.permit_sentinel()?;
             let shared = &self.session.shared;
+            // This waits briefly for a successor if a primary has just been lost.
             let state = shared.sentinel_failover.reachable_primaries(&shared.node).await;
             let directory = self.directory(state);
 
@@ -189,6 +194,7 @@ impl Connection {
                     self.push(push);
                 }
             }
+            // As in Redis, a subscriber on RESP2 gets the reply to `PING` in the form of a message.
             Run::Answer(_)
                 if is("ping") && self.subscriptions.len() > 0 && self.session.protocol == Protocol::Two =>
             {

@@ -67,6 +67,8 @@ impl Announced {
         let mut events = Vec::new();
         let before = std::mem::take(&mut self.primaries);
         for service in services {
+            // Clients may know either the announced primary, or this node if it has named itself in place of a lost
+            // one.
             let announced = before.get(&service.name).cloned();
             let stand_in =
                 if stood_in_for.contains(&service.namespace) { with_own_node(&service, state) } else { None };
@@ -80,6 +82,7 @@ impl Announced {
                 self.down.insert((old.name.clone(), old.primary.id.clone()), old);
             }
 
+            // Announce the replicas that have gone down or come back.
             let has_changed = |node: &SentinelNode| is_usable(node) != self.usable.contains(&node.id);
             let changed = service.replicas(state).filter(|(node, _)| has_changed(node));
             events.extend(changed.map(|(node, address)| about_replica(&service, node, &address)));
@@ -96,6 +99,7 @@ impl Announced {
         }
 
         self.usable = state.nodes.iter().filter(|node| is_usable(node)).map(|node| node.id.clone()).collect();
+        // An old primary stays down until it is usable again, or until its node or its service no longer exists.
         self.down.retain(|(name, id), old| {
             let is_back = self.usable.contains(id);
             if is_back {
@@ -145,27 +149,28 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
 
     let site = shared.site();
     let mut announced = Announced::default();
-    let mut current_at = None;
+    let mut had_majority_at = None;
     loop {
         let state = shared.node.primaries();
         let was_lost = shared.sentinel_failover.has_lost_primary();
         shared.sentinel_failover.observe(&state);
 
         if state.is_current {
-            current_at = Some(time::now());
+            had_majority_at = Some(time::now());
             let services = services::list(&site, &state, &shared.settings(), Ipv4Addr::LOCALHOST.into());
             let events =
                 announced.update(services, &state, &shared.sentinel_failover.end_standing_in(&state));
 
             if !events.is_empty() {
-                // ioredis 5 never reconnects if it gets `+switch-master` while it is still connecting.
+                // After a loss, clients have just been told the new primary. Give them time to connect, because ioredis
+                // 5 never reconnects if it gets `+switch-master` while it is still connecting.
                 if was_lost {
                     tokio::time::sleep(AFTER_REPLIES).await;
                 }
                 // Sending fails only if no client is connected.
                 let _ = shared.sentinel_events.0.send(events.into());
             }
-        } else if current_at.take_if(|at| at.elapsed() >= ISOLATED_MAX).is_some() {
+        } else if had_majority_at.take_if(|at| at.elapsed() >= ISOLATED_MAX).is_some() {
             disconnect_clients(&shared);
         }
 
@@ -174,7 +179,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
 }
 
 /// Closes the connections that this node can no longer serve. Most clients ask a sentinel again only when
-/// their connection breaks.
+/// their connection breaks. Those in a leaderless namespace stay, because it needs no majority.
 fn disconnect_clients(shared: &Shared) {
     let mut clients = shared.clients.list();
     clients.retain(|client| {

@@ -23,7 +23,8 @@ impl Subscriptions {
         self.channels.len() + self.patterns.len()
     }
 
-    /// Executes `SUBSCRIBE`, `UNSUBSCRIBE` or their forms for patterns, and returns the confirmations.
+    /// Executes `SUBSCRIBE`, `UNSUBSCRIBE` or their forms for patterns, and returns the confirmations. As in Redis,
+    /// unsubscribing without `names` ends all subscriptions of that kind, and confirms a nil name if there are none.
     pub(super) fn change(
         &mut self,
         command: SessionCommand,

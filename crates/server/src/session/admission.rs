@@ -35,10 +35,12 @@ pub(crate) enum Admitted<'a> {
 
 impl Session {
     /// Looks up a command, checks its arguments and permissions, and decides who executes it. The
-    /// order of the checks is that of Redis.
+    /// order of the checks is that of Redis. A refusal makes an open transaction fail at `EXEC`. Within a transaction,
+    /// the command is usually queued here. A flush is written to the audit log as soon as it is admitted.
     pub(crate) fn admit<'a>(&mut self, args: Args<'a>) -> Admitted<'a> {
         let spec = match resolve(args) {
             Ok(spec) => spec,
+            // A malicious page may make a browser send HTTP to this port, with commands in the body.
             Err(_) if is_http(args.name()) => {
                 self.closing = true;
                 return Admitted::Hostile;
@@ -79,6 +81,7 @@ impl Session {
         {
             return self.reject(args, error);
         }
+        // An earlier command of the pipeline on which this one relies, such as `SELECT`, may have failed.
         if let Err(error) = self.check_context(spec) {
             return self.reject(args, error);
         }
@@ -118,12 +121,15 @@ impl Session {
         let waits =
             matches!(spec.run, Run::Session(command) if is_waiting(command) || is_subscribing(command));
         if waits || spec.flags.has(Flags::NO_MULTI) {
-            return self.refuse(ErrorReply::new("ERR Command not allowed inside a transaction"));
+            return self.refuse_and_fail_transaction(ErrorReply::new(
+                "ERR Command not allowed inside a transaction",
+            ));
         }
 
         match spec.run {
             Run::Session(Exec) => return Admitted::Exec,
             Run::Session(Multi | Discard | Quit | Reset) => return Admitted::Own(spec, args),
+            // As in Redis, this error leaves the transaction intact.
             Run::Session(Watch) => {
                 return Admitted::Refused(ErrorReply::new("ERR WATCH inside MULTI is not allowed"));
             }
@@ -144,12 +150,12 @@ impl Session {
                 self.client.facts.lock().queued = Some(queue.len());
                 Admitted::Queued
             }
-            Err(error) => self.refuse(error),
+            Err(error) => self.refuse_and_fail_transaction(error),
         }
     }
 
     /// Refuses a command; an open transaction will fail because of it.
-    fn refuse<'a>(&mut self, error: ErrorReply) -> Admitted<'a> {
+    fn refuse_and_fail_transaction<'a>(&mut self, error: ErrorReply) -> Admitted<'a> {
         if let Some(queue) = &mut self.queue {
             queue.mark_aborted();
         }
@@ -160,10 +166,11 @@ impl Session {
     #[cold]
     fn reject<'a>(&mut self, args: Args<'_>, error: ErrorReply) -> Admitted<'a> {
         self.shared.command_stats.rejected(args);
-        self.refuse(error)
+        self.refuse_and_fail_transaction(error)
     }
 
-    /// Returns whether a command can write to a namespace other than the selected one.
+    /// Returns whether a command can write to a namespace other than the selected one. For `EXEC` the queued commands
+    /// decide; a `SELECT` among them counts, because the commands after it use another namespace.
     fn uses_other_namespaces(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
         let names_others = |spec: &CommandSpec, args: Args<'_>| {
             use SessionCommand::{Move, Select};

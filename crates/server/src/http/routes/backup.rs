@@ -16,7 +16,8 @@ use hyper::{Response, StatusCode};
 use kvorum_node::backup::Held;
 
 /// Creates a backup and streams it. The body lists the hashes of the files that the client already has, whose contents
-/// are left out. The status is 409 while another backup of this node is in progress.
+/// are left out. With `partial=true`, shards without a leader are left out too, instead of failing the backup. The
+/// status is 409 while another backup of this node is in progress.
 pub(crate) async fn take(
     shared: &Shared,
     query: &Query,

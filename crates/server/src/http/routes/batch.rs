@@ -76,6 +76,7 @@ pub(crate) async fn batch(
     for _ in 0..TRIES_MAX {
         let job = Job { expected: &expected, request_id, ..Job::atomically(namespace, consistency) };
         if let Some(replies) = run(shared, job, &commands).await? {
+            // Charge the replies to the connection, and hold the response back while clients exceed their memory limit.
             let bytes = replies.iter().map(Reply::value_bytes).sum::<u64>();
             reservation.set(usize::try_from(bytes).unwrap_or(usize::MAX));
             reservation.memory().wait_below_limit(reservation.account()).await;
@@ -141,7 +142,8 @@ fn results(
     Ok(text.into_response(reservation))
 }
 
-/// Appends the result of one operation as a JSON object.
+/// Appends the result of one operation as a JSON object. The kind of reply identifies the operation: a `put` returns
+/// the new version, a `delete` a count, and a `get` an array with the value (nil for an absent key) and the version.
 fn add_result(to: &mut JsonText, operation: &Operation, reply: &Reply) -> Result<(), ShortResponse> {
     match reply {
         Reply::Bulk(version) => to.push(&json!({ "version": text(version) }).to_string()),

@@ -67,7 +67,8 @@ fn add_list(
     text.push("]}\n");
 }
 
-/// Lists the changes of one key.
+/// Responds with the history of one key as JSON. The cursor in the parameter `before` restricts it to earlier changes.
+/// `reservation` accounts for the memory of the changes.
 pub(crate) async fn of_key(
     shared: &Shared,
     namespace: NamespaceId,
@@ -133,8 +134,10 @@ pub(crate) async fn feed(
     } else {
         feed.read(shared).await
     };
+    // A stream is opened during an outage too, and retries the read itself.
     if is_stream && page.as_ref().err().is_none_or(is_outage) {
-        // After an outage, the present would be later than the writes that the client makes once it has the response.
+        // The failed read has not fixed where `Now` is. Resolved after the outage, it would skip the writes that the
+        // client makes once it has the response, so start at the time of the request instead.
         if page.is_err() && feed.from == HistoryPoint::Now {
             feed.from = HistoryPoint::Time(requested_ms);
         }

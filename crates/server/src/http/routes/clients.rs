@@ -15,7 +15,8 @@ use std::sync::atomic::Ordering::Relaxed;
 const LIMIT_MAX: u64 = 10_000;
 const LIMIT_DEFAULT: u64 = 1000;
 
-/// `GET /v1/clients?limit=N&scope=node|cluster`.
+/// Handles `GET /v1/clients?limit=N&scope=node|cluster`: lists up to `limit` clients, this node's first. In the
+/// response, `total` counts the omitted clients too, and `silent` names the nodes that did not respond.
 pub(crate) async fn list(shared: &Shared, query: &Query) -> Result<Response<Body>, ShortResponse> {
     let limit = number_within(query, "limit", 1, LIMIT_MAX, LIMIT_DEFAULT)?;
 
@@ -34,7 +35,7 @@ pub(crate) async fn list(shared: &Shared, query: &Query) -> Result<Response<Body
     Ok(ShortResponse::json(StatusCode::OK, &response_body).into_response())
 }
 
-/// Returns this node's connections, oldest first, and their total number.
+/// Returns up to `limit` of this node's connections and running HTTP requests, oldest first, and their total number.
 pub(crate) fn own(shared: &Shared, limit: usize) -> Value {
     let all = shared.clients.with_requests();
     let now = crate::base::time::now();
@@ -62,7 +63,8 @@ pub(crate) fn own(shared: &Shared, limit: usize) -> Value {
     json!({ "clients": all.iter().take(limit).map(row).collect::<Vec<_>>(), "total": all.len() })
 }
 
-/// `DELETE /v1/clients/{id}?node=NAME`.
+/// Handles `DELETE /v1/clients/{id}?node=NAME`: disconnects a client of the named node, by default of this one. The
+/// status is 404 if there is no such client.
 pub(crate) async fn disconnect(
     shared: &Shared,
     id: &[u8],
@@ -71,8 +73,8 @@ pub(crate) async fn disconnect(
     let no_client = || ShortResponse::text(StatusCode::NOT_FOUND, "there is no such client");
     let id = kvorum_model::parse_u64(id).ok_or_else(no_client)?;
 
-    let node = query.get("node").map(text).filter(|name| Some(name.as_str()) != shared.node.name());
-    let is_gone = match node {
+    let other_node = query.get("node").map(text).filter(|name| Some(name.as_str()) != shared.node.name());
+    let was_disconnected = match other_node {
         None => disconnect_here(shared, id),
         Some(name) => {
             let question = json!({ "ask": "disconnect", "id": id });
@@ -80,7 +82,7 @@ pub(crate) async fn disconnect(
         }
     };
 
-    if !is_gone {
+    if !was_disconnected {
         return Err(no_client());
     }
     Ok(ShortResponse::json(StatusCode::OK, &json!({ "disconnected": id })).into_response())

@@ -14,7 +14,7 @@ pub(crate) fn status(shared: &Shared) -> Result<Response<Body>, ShortResponse> {
     json(serde_json::to_value(shared.node.cluster_status().ok_or_else(standalone_error)?))
 }
 
-/// `GET /v1/cluster/verify`: compares the replicas of all shards.
+/// Handles `GET /v1/cluster/verify`: compares the replicas of all shards. The status is 404 on a standalone node.
 pub(crate) async fn verify(shared: &Shared) -> Result<Response<Body>, ShortResponse> {
     if !shared.node.is_clustered() {
         return Err(standalone_error());
@@ -31,39 +31,42 @@ pub(crate) async fn verify(shared: &Shared) -> Result<Response<Body>, ShortRespo
 /// `DELETE /v1/cluster/nodes/{name}`.
 pub(crate) async fn remove(caller: &Caller<'_>, name: &[u8]) -> Result<Response<Body>, ShortResponse> {
     let nodes = caller.shared.node.nodes();
-    let name = name_of(caller.shared, name)?;
+    let name = decode_node_name(caller.shared, name)?;
     removal(audited(caller, "node_removed", &name, nodes.remove(&name)).await)
 }
 
 /// `DELETE /v1/cluster/nodes/{name}/force`.
 pub(crate) async fn remove_lost(caller: &Caller<'_>, name: &[u8]) -> Result<Response<Body>, ShortResponse> {
     let nodes = caller.shared.node.nodes();
-    let name = name_of(caller.shared, name)?;
+    let name = decode_node_name(caller.shared, name)?;
     removal(audited(caller, "node_removed", &name, nodes.remove_lost(&name)).await)
 }
 
-/// `POST`, `DELETE /v1/cluster/nodes/{name}/drain`.
+/// Handles `/v1/cluster/nodes/{name}/drain`: `POST` begins to drain the node, and `DELETE` ends that. Both are audited
+/// as the same event, and respond with the node's status.
 pub(crate) async fn drain(
     caller: &Caller<'_>,
     name: &[u8],
     method: &Method,
 ) -> Result<Response<Body>, ShortResponse> {
     let nodes = caller.shared.node.nodes();
-    let name = name_of(caller.shared, name)?;
+    let name = decode_node_name(caller.shared, name)?;
 
     let change = async {
         if method == Method::POST { nodes.drain(&name).await } else { nodes.end_drain(&name).await }
     };
-    node(audited(caller, "node_drained", &name, change).await)
+    node_status_response(audited(caller, "node_drained", &name, change).await)
 }
 
 /// `GET /v1/cluster/nodes/{name}/may-stop`: 200 if the node may be stopped, otherwise 409 with the reasons.
 pub(crate) async fn may_stop(shared: &Shared, name: &[u8]) -> Result<Response<Body>, ShortResponse> {
-    shared.node.may_restart(&name_of(shared, name)?).await.map_err(|error| ShortResponse::of(&error))?;
+    let name = decode_node_name(shared, name)?;
+    shared.node.may_restart(&name).await.map_err(|error| ShortResponse::of(&error))?;
     json(Ok(serde_json::json!({ "may_stop": true })))
 }
 
 /// `/v1/cluster/nodes/{name}/stop-permit`: `POST` requests the permission to stop, and `DELETE` gives it back.
+/// Only one node at a time gets it. `terminating=true` says that the node is going to be stopped in any case.
 pub(crate) async fn stop_permit(
     caller: &Caller<'_>,
     name: &[u8],
@@ -71,7 +74,7 @@ pub(crate) async fn stop_permit(
     method: &Method,
 ) -> Result<Response<Body>, ShortResponse> {
     let node = &caller.shared.node;
-    let name = name_of(caller.shared, name)?;
+    let name = decode_node_name(caller.shared, name)?;
     if method == Method::DELETE {
         node.nodes().cancel_stop(&name).await.map_err(|error| ShortResponse::of(&error))?;
         return json(Ok(serde_json::json!({ "lease_seconds": null, "note": null })));
@@ -82,14 +85,15 @@ pub(crate) async fn stop_permit(
     json(serde_json::to_value(requested.map_err(|error| ShortResponse::of(&error))?))
 }
 
-/// `/v1/cluster/recover`: `GET` describes the recovery, and `POST` carries it out.
+/// Handles `/v1/cluster/recover`, which lets the surviving nodes continue without those that the parameter `lost`
+/// lists, separated by commas. `GET` only describes the recovery, and `POST` carries it out.
 pub(crate) async fn recover(
     caller: &Caller<'_>,
     query: &Query,
     method: &Method,
 ) -> Result<Response<Body>, ShortResponse> {
     let nodes = caller.shared.node.nodes();
-    let names = name_of(caller.shared, query.get("lost").unwrap_or_default())?;
+    let names = decode_node_name(caller.shared, query.get("lost").unwrap_or_default())?;
     let lost: Vec<String> = names.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
 
     let recovery = if method == Method::POST {
@@ -124,7 +128,7 @@ fn audited<T>(
 }
 
 /// Decodes the name of a node. Fails on a standalone node.
-fn name_of(shared: &Shared, name: &[u8]) -> Result<String, ShortResponse> {
+fn decode_node_name(shared: &Shared, name: &[u8]) -> Result<String, ShortResponse> {
     if !shared.node.is_clustered() {
         return Err(standalone_error());
     }
@@ -140,7 +144,7 @@ fn removal(outcome: Result<Removal, Error>) -> Result<Response<Body>, ShortRespo
     Ok(answer)
 }
 
-fn node(outcome: Result<NodeStatus, Error>) -> Result<Response<Body>, ShortResponse> {
+fn node_status_response(outcome: Result<NodeStatus, Error>) -> Result<Response<Body>, ShortResponse> {
     json(serde_json::to_value(outcome.map_err(|error| ShortResponse::of(&error))?))
 }
 

@@ -19,6 +19,7 @@ static LIST: LazyLock<(Value, String)> = LazyLock::new(|| {
     (list, tag)
 });
 
+/// Describes a command for `/v1/commands`. The name of a subcommand, such as `client|list`, becomes `CLIENT LIST`.
 fn row(spec: &CommandSpec) -> Value {
     let name = spec.name.to_ascii_uppercase().replace('|', " ");
     let words = std::iter::once(name.clone()).chain(spec.arguments.iter().map(Argument::syntax));
@@ -32,7 +33,7 @@ fn row(spec: &CommandSpec) -> Value {
     })
 }
 
-/// `GET /v1/commands`.
+/// Handles `GET /v1/commands`: responds with the list of commands, or with 304 if the client has its current ETag.
 pub(crate) fn answer(headers: &HeaderMap) -> Response<Body> {
     let (list, tag) = &*LIST;
     let is_known = headers.get(IF_NONE_MATCH).is_some_and(|known| known == tag.as_str());

@@ -73,11 +73,12 @@ pub(crate) async fn commands(
     trace::waited(running.execution.waited());
     outcome?;
 
+    // The last command is then `EXEC`, which returns a nil array if the watched key has another version.
     if condition.is_some() && matches!(running.replies.last(), Some(Reply::NilArray)) {
         let text = "the key does not have the expected version; no command was executed";
         return Err(ShortResponse::text(StatusCode::PRECONDITION_FAILED, text));
     }
-    Ok(running.answer())
+    Ok(running.into_response())
 }
 
 /// Returns the key and the version that a request is conditional on. Such a request must be exactly one
@@ -137,6 +138,7 @@ fn permit(
             _ => caller.check_command(namespace, spec, args)?,
         }
 
+        // The commands after `SELECT` are checked in the namespace in which they will run.
         if matches!(spec.run, Run::Session(SessionCommand::Select)) {
             namespace = caller.shared.node.namespace(args.at(1)).unwrap_or(namespace);
         }
@@ -200,11 +202,13 @@ impl Running<'_> {
             match self.execution.session.admit(Args::new(words)) {
                 Admitted::Request(_) => pending.push(words),
                 admitted => {
-                    self.execute(namespace, &mut pending).await?;
+                    // The session handles this command itself. The pending ones go first, to keep the order.
+                    self.execute_pending(namespace, &mut pending).await?;
                     if self.is_full {
                         break;
                     }
 
+                    // It may be refused, for example because an earlier write has failed for a temporary reason.
                     let refusal = self.execution.session.refusal_of(
                         &admitted,
                         Args::new(words),
@@ -215,6 +219,8 @@ impl Running<'_> {
                     let reply = self.step(step, Args::new(words)).await?;
                     session::pause_after_failed_logins(&reply).await;
 
+                    // Later commands may rely on this one, as on a `SELECT`, so the session tracks whether it has
+                    // failed.
                     self.execution.session.note_context(Args::new(words), &reply);
                     self.add(reply);
                 }
@@ -224,8 +230,10 @@ impl Running<'_> {
                 break;
             }
         }
-        self.execute(self.execution.session.namespace, &mut pending).await?;
+        self.execute_pending(self.execution.session.namespace, &mut pending).await?;
 
+        // Commands are left without a reply if the session has ended or the replies have reached their size limit. If
+        // the session ended with an error that allows a retry, their error allows one too.
         let has_ended = self.execution.session.closing;
         let text = if has_ended && self.replies.last().is_some_and(is_retryable) {
             "UNAVAILABLE not executed: the session has ended"
@@ -242,12 +250,12 @@ impl Running<'_> {
     /// Executes the pending data commands. It adds their replies, and empties `pending`. After a write has failed for a
     /// temporary reason, the commands that this interruption forbids are refused. Those beyond the size limit of the
     /// replies get no reply.
-    async fn execute(
+    async fn execute_pending(
         &mut self,
         namespace: NamespaceId,
         pending: &mut Vec<&[&[u8]]>,
     ) -> Result<(), ShortResponse> {
-        // An interruption may refuse some commands and let others run.
+        // During an interruption the commands run one at a time, because it may refuse some and let others run.
         let chunk_len = if self.interruption.is_some() { 1 } else { usize::MAX };
         for pending in std::mem::take(pending).chunks(chunk_len) {
             if self.is_full {
@@ -278,9 +286,12 @@ impl Running<'_> {
                 ..job
             };
             let mut replies = run(self.shared, job, pending).await?;
-            // The node also counts what is removed from the replies later, such as hidden keys.
+            // Missing replies mean that the node has reached the size limit. `add` may not notice that, because the
+            // node also counts what is removed from the replies below, such as hidden keys.
             self.is_full |= replies.as_ref().is_some_and(|replies| replies.len() < pending.len());
 
+            // Remove the keys that the user may not see, and begin an interruption at the first write that has failed
+            // for a temporary reason.
             for (words, reply) in pending.iter().zip(replies.iter_mut().flatten()) {
                 let args = Args::new(words);
                 if let Ok(spec) = resolve(args) {
@@ -301,7 +312,8 @@ impl Running<'_> {
         Ok(())
     }
 
-    /// Publishes the messages that a reply carries, and adds it to the response.
+    /// Publishes the messages that a reply carries, and adds it to the response. It also records a write whose outcome
+    /// is unknown, reserves the reply's memory, and sets `is_full` once the replies exceed the limit for one client.
     fn add(&mut self, mut reply: Reply) {
         publish_messages(self.shared, &mut self.execution.session.node, std::slice::from_mut(&mut reply));
         if let Some(error) = reply.error().filter(|error| error.code() == Code::Unknown) {
@@ -314,13 +326,16 @@ impl Running<'_> {
         self.replies.push(reply);
     }
 
-    /// Executes a command that the session handles itself, and returns its reply.
+    /// Executes a command that the session handles itself, and returns its reply. Commands that need a lasting
+    /// connection are refused. A write that fails for a temporary reason sets `interruption`, which refuses later
+    /// commands.
     async fn step(&mut self, step: Step, args: Args<'_>) -> Result<Reply, ShortResponse> {
         let spec = match step {
             Step::Answered(reply) => return Ok(reply),
             Step::Exec => return self.exec().await,
             Step::Own(spec) => spec,
         };
+        // First do what the command needs from other nodes or the disk.
         if let Err(error) = self.execution.session.prepare(spec, args).await {
             return Ok(Reply::Error(error));
         }
@@ -345,7 +360,8 @@ impl Running<'_> {
         })
     }
 
-    /// Executes the commands since `MULTI` as a transaction.
+    /// Executes the commands since `MULTI` as a transaction, and waits until its writes are durable. If it fails for a
+    /// temporary reason, `interruption` is set, which refuses later commands.
     async fn exec(&mut self) -> Result<Reply, ShortResponse> {
         let queue = match self.execution.session.take_queue() {
             Ok(queue) => queue,
@@ -358,18 +374,19 @@ impl Running<'_> {
 
         let begun = crate::base::time::now();
         let executed = session::run_queue(&mut self.execution, &queue).await.map_err(read_failed)?;
-        // The request gets one entry in the slow log, for all of its commands.
+        // Remove the slow log entries of single commands, because the request gets one entry for all of them.
         measured_work::claim(self.shared, &requests, begun.elapsed());
         self.execution.session.note_failure(&executed.reply, &mut self.interruption);
 
         let settled = settle(self.shared, executed.commit).await;
+        // Client-side caches are invalidated even if the commit has failed, because the writes may have happened.
         if let Some(invalidation) = executed.invalidation {
             self.shared.publish(invalidation, None);
         }
         settled.map(|()| executed.reply)
     }
 
-    fn answer(self) -> Response<Body> {
+    fn into_response(self) -> Response<Body> {
         let mut text = JsonText::default();
         text.push("{\"replies\":");
         add_all(&mut text, self.replies);
@@ -387,6 +404,8 @@ enum Step {
 }
 
 impl Step {
+    /// Chooses the action for a command by how the session has admitted it. Data commands (`Request`) never get here,
+    /// because the caller collects them for the node.
     fn of(admitted: Admitted<'_>) -> Step {
         let refused = |text: &'static str| Step::Answered(Reply::Error(ErrorReply::new(text)));
         match admitted {
@@ -412,7 +431,9 @@ fn add_all(to: &mut JsonText, replies: Vec<Reply>) {
     to.push("]");
 }
 
-/// Appends a reply as JSON. A map becomes a list of pairs, because its keys may be any bytes.
+/// Appends a reply as JSON. A map becomes a list of pairs, because its keys may be any bytes. Integers that JSON
+/// parsers might round, and infinite numbers, are written as text. A reply that differs by protocol takes its RESP2
+/// form.
 fn add(to: &mut JsonText, reply: Reply) {
     let text = |text: &str| Value::from(text).to_string();
     match reply {

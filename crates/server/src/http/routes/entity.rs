@@ -89,6 +89,7 @@ pub(crate) fn parameter<'q>(query: &'q Query, name: &str) -> Result<&'q [u8], Sh
 /// An optional parameter that must be a positive number.
 pub(crate) fn number(query: &Query, name: &str) -> Result<Option<u32>, ShortResponse> {
     let Some(value) = query.get(name) else { return Ok(None) };
+    // `parse` alone would accept a leading `+`.
     let is_digits = value.iter().all(u8::is_ascii_digit);
     let number = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
     match number {

@@ -87,8 +87,9 @@ async fn read(
     caller.shared.node.folders(namespace, query).await.map_err(|error| error_response(&Reply::Error(error)))
 }
 
-/// Returns the entries of a page, and where the next one begins. That position is the name of a key, so a page from
-/// which entries are hidden is filled up, and ends at a visible one.
+/// Returns the entries of a page that the user may see, and the position at which the next page begins. That position
+/// is the name of a key, and must not reveal a hidden one. For a user who may not see all keys, the page is therefore
+/// filled up from further reads, and the position is the one directly after its last entry.
 async fn visible_page(
     caller: &Caller<'_>,
     namespace: NamespaceId,
@@ -99,6 +100,8 @@ async fn visible_page(
         return Ok((page.entries, page.next));
     };
 
+    // The ranges are sorted prefixes that cover all visible keys. Each read skips ahead to the first one that the
+    // position has not passed yet.
     let ranges = starts.ranges(&wanted.prefix);
     let mut entries = Vec::new();
     let mut query = FolderQuery { entries_max: wanted.entries_max.max(LISTED as u32), ..wanted.clone() };
@@ -108,7 +111,8 @@ async fn visible_page(
         let page = read(caller, namespace, &query).await?;
 
         for entry in page.entries {
-            let (is_visible, end) = match &entry {
+            // The first possible key after a key is the same one with a zero byte appended.
+            let (is_visible, after_entry) = match &entry {
                 FolderEntry::Key(key, _) => (caller.sees(namespace, key), Some([key, &[0][..]].concat())),
                 FolderEntry::Folder(name) => {
                     (has_visible_key(caller, namespace, name, &wanted.from).await?, end_of_prefix(name))
@@ -118,7 +122,7 @@ async fn visible_page(
                 entries.push(entry);
             }
             if entries.len() >= wanted.entries_max as usize {
-                return Ok((entries, end.map(Bytes::from)));
+                return Ok((entries, after_entry.map(Bytes::from)));
             }
         }
 
@@ -138,6 +142,7 @@ async fn has_visible_key(
 ) -> Result<bool, ShortResponse> {
     let KeyVisibility::Some(starts) = caller.visibility_under(namespace, folder) else { return Ok(true) };
 
+    // Only keys with these prefixes can be visible, but not all of them need be, so they are read page by page.
     for prefix in starts.ranges(folder) {
         let mut next = Some(from.clone());
         while let Some(from) = next {
@@ -167,11 +172,12 @@ async fn detailed(
     job: Job<'_>,
     keys: &[(Bytes, Option<KeyMetadata>)],
 ) -> Result<Vec<Value>, ShortResponse> {
-    let is_available = job.namespace.mode() == Mode::Available;
+    // A strong namespace lists all details except the size. A leaderless one needs two commands for each key.
+    let is_leaderless = job.namespace.mode() == Mode::Available;
     let words: Vec<Vec<&[u8]>> = keys
         .iter()
         .flat_map(|(key, _)| {
-            if is_available {
+            if is_leaderless {
                 vec![vec![&b"GETV"[..], key], vec![&b"PTTL"[..], key]]
             } else {
                 vec![vec![&b"MEMORY"[..], b"USAGE", key]]
@@ -181,19 +187,20 @@ async fn detailed(
     let commands: Vec<&[&[u8]]> = words.iter().map(Vec::as_slice).collect();
 
     let now_ms = caller.shared.node.now_ms();
-    let replies_per_key = if is_available { 2 } else { 1 };
+    let replies_per_key = if is_leaderless { 2 } else { 1 };
     let row = |((key, facts), replies): (&(Bytes, Option<KeyMetadata>), &[Reply])| {
         let mut row = Map::new();
         row.insert("key".into(), value_of(key));
         let details = match facts {
-            Some(facts) if !is_available => of_facts(facts, now_ms, replies),
+            Some(facts) if !is_leaderless => of_facts(facts, now_ms, replies),
             _ => of_replies(key, replies),
         };
         row.extend(details.as_object().cloned().unwrap_or_default());
         Value::Object(row)
     };
 
-    // `GETV` returns the whole value, so the replies become rows step by step.
+    // `GETV` returns the whole value, so each run stops at a size limit, and its replies become rows and are freed. If
+    // it stops between the replies for one key, the first of them stays in `replies`.
     let job = Job { replies_bytes_max: Some(DETAILS_STEP_BYTES), ..job };
     let mut rows = Vec::with_capacity(keys.len());
     let mut replies = Vec::new();
@@ -229,7 +236,7 @@ fn of_facts(facts: &KeyMetadata, now_ms: u64, replies: &[Reply]) -> Value {
 }
 
 /// Builds the listing entry (type, size, time to live and version) of a key in a leaderless namespace, where
-/// every value is a string.
+/// every value is a string. `replies` are those of `GETV` and `PTTL`. A key that no longer exists gets version 0.
 fn of_replies(key: &[u8], replies: &[Reply]) -> Value {
     let (value, version) = match replies.first() {
         Some(Reply::Array(parts)) => match parts.as_slice() {

@@ -20,7 +20,8 @@ pub(crate) fn measures(shared: &Shared, head: &Parts) -> Response<Body> {
     response
 }
 
-/// Handles a health check. `tells_why` is whether the user may see why the node is not ready.
+/// Handles a health check. `/healthz` always succeeds, `/readyz` needs the node to be ready, and `/primaryz` also needs
+/// the namespace to accept writes. `tells_why` is whether the user may see why the node is not ready.
 pub(crate) fn about(shared: &Shared, uri: &Uri, tells_why: bool) -> Response<Body> {
     let trouble = if uri.path() == "/healthz" { None } else { shared.trouble() };
     match trouble {

@@ -13,7 +13,9 @@ use serde_json::{Map, Value, json};
 /// The default and maximum number of minutes returned.
 const MINUTES_MAX: u64 = 60;
 
-/// `GET /v1/status/history?minutes=M&series=A,B&scope=node|cluster`.
+/// Handles `GET /v1/status/history?minutes=M&series=A,B&scope=node|cluster`: responds with the time series of this
+/// node's metrics, or those of every node. Without `series` it returns all. A node that does not respond is listed with
+/// its error.
 pub(crate) async fn answer(shared: &Shared, query: &Query) -> Result<Response<Body>, ShortResponse> {
     let minutes = number_within(query, "minutes", 1, MINUTES_MAX, MINUTES_MAX)?;
     let series = match query.get("series") {
@@ -32,6 +34,7 @@ pub(crate) async fn answer(shared: &Shared, query: &Query) -> Result<Response<Bo
     Ok(ShortResponse::json(StatusCode::OK, &json!({ "nodes": nodes })).into_response())
 }
 
+/// Returns `name` as a JSON string if it is that of a time series, and otherwise a 400 that lists the valid names.
 fn series_named(name: &[u8]) -> Result<Value, ShortResponse> {
     let known = SERIES.iter().find(|series| series.name.as_bytes() == name);
     known.map(|series| series.name.into()).ok_or_else(|| {
@@ -45,7 +48,8 @@ fn series_named(name: &[u8]) -> Result<Value, ShortResponse> {
     })
 }
 
-/// Returns this node's history. `series` is an array of series names; any other value selects all series.
+/// Returns the time series of this node's metrics for the last `minutes`, with one point for each `history_step`.
+/// `series` is an array of series names; any other value selects all series.
 pub(crate) fn own(shared: &Shared, minutes: u64, series: &Value) -> Value {
     let step_ms = shared.settings().history_step.as_millis().max(1);
     let points = usize::try_from(u128::from(minutes) * 60_000 / step_ms).unwrap_or(POINTS_MAX);

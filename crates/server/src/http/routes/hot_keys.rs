@@ -24,6 +24,7 @@ pub(crate) async fn answer(caller: &Caller<'_>, query: &Query) -> Result<Respons
             .ok_or_else(|| refused(&format!("limit must be a number from 1 to {KEYS_MAX}")))?,
     };
 
+    // A restricted user needs more than `limit` keys from the node, because `seen_by` removes the hidden ones.
     let asked = asked_for(rights, limit);
     let response_body = match query.get("scope") {
         None | Some(b"node") => json!({ "keys": rows(seen_by(rights, node, node.hot_keys(asked), limit)) }),
@@ -37,6 +38,7 @@ pub(crate) async fn answer(caller: &Caller<'_>, query: &Query) -> Result<Respons
     Ok(ShortResponse::json(StatusCode::OK, &response_body).into_response())
 }
 
+/// Converts hot keys to JSON objects. A key that is not UTF-8 goes into the field `key_base64` instead of `key`.
 fn rows(keys: Vec<HotKeyRow>) -> Vec<Value> {
     let row = |row: HotKeyRow| {
         let mut fields = Map::new();

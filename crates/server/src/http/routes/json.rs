@@ -22,7 +22,8 @@ use kvorum_model::{Code, Reply};
 use kvorum_node::{Consistency, NamespaceId};
 use serde_json::{Map, json};
 
-/// `GET /get?key=K`.
+/// Handles `GET /get?key=K`: responds with the key, its committed value and its version in database 0, or with 404.
+/// `reservation` accounts for the memory of a long value while it is sent.
 pub(crate) async fn get(
     shared: &Shared,
     query: &Query,
@@ -36,6 +37,7 @@ pub(crate) async fn get(
     let [Reply::Bulk(value), Reply::Bulk(version), ..] = parts.as_slice() else {
         return Err(ShortResponse::json(StatusCode::NOT_FOUND, &json!({"error": "not_found"})));
     };
+
     let mut answer = JsonText::default();
     answer.push("{");
     answer.push_field("key", &Bytes::copy_from_slice(key));
@@ -68,28 +70,31 @@ pub(crate) async fn set(
     let id = id.as_deref();
     let body = collect_long(shared, body).await?.into_utf8().await?;
     let entries = strings::read(&body)?;
+
     if let Some(returned) = WriteBackEntry::of(&entries)? {
         caller.check(NamespaceId::ZERO, &[b"SET", &returned.key, b""])?;
         return write_back(shared, id, &returned).await;
     }
+
     for key in entries.keys() {
         caller.check(NamespaceId::ZERO, &[b"SET", key.as_bytes(), b""])?;
     }
     let commands: Vec<_> =
         entries.iter().map(|(key, value)| [&b"SETV"[..], key.as_bytes(), value.as_bytes()]).collect();
     let commands: Vec<_> = commands.iter().map(<[_; 3]>::as_slice).collect();
+
     let database = database(shared);
     let mut shards = entries.keys().map(|key| database.index_of(key.as_bytes()));
     let first = shards.next();
     // Set the keys in one transaction if they share a shard, the node is standalone, or an idempotency key
     // covers the request. Otherwise each key is set separately.
     let atomically = id.is_some() || shared.node.is_standalone() || shards.all(|shard| Some(shard) == first);
-    let whole = Job { request_id: id, ..Job::atomically(database, Consistency::default()) };
+    let transaction = Job { request_id: id, ..Job::atomically(database, Consistency::default()) };
+
     // Reserve the idempotency key, if any, for these commands. That fails if a different request has used it.
     claim(shared, id, database, &commands, &[]).await?;
-    let replies = run(shared, if atomically { whole } else { job_in_database_zero(shared) }, &commands)
-        .await?
-        .unwrap_or_default();
+    let job = if atomically { transaction } else { job_in_database_zero(shared) };
+    let replies = run(shared, job, &commands).await?.unwrap_or_default();
 
     let mut versions = Map::new();
     let mut errors = Map::new();
@@ -97,7 +102,7 @@ pub(crate) async fn set(
         match reply {
             Reply::Bulk(version) => versions.insert(key.clone(), text(version).into()),
             Reply::Error(error) if !atomically => {
-                // The status is 200, so the record that follows a 504 is not made.
+                // Unknown outcomes are usually recorded for responses with the status 504, but this one will have 200.
                 if error.code() == Code::Unknown {
                     shared.command_stats.unknown_outcomes.record(1, error.text(), &trace::current());
                 }
@@ -106,15 +111,17 @@ pub(crate) async fn set(
             other => return Err(error_response(other)),
         };
     }
-    let answer = match errors.is_empty() {
-        true => json!({ "versions": versions }),
-        false => json!({ "versions": versions, "errors": errors }),
+
+    let answer = if errors.is_empty() {
+        json!({ "versions": versions })
+    } else {
+        json!({ "versions": versions, "errors": errors })
     };
     Ok(ShortResponse::json(StatusCode::OK, &answer).into_response())
 }
 
 /// Handles a `POST /set` whose body is an earlier response of `GET /get` with a changed value. Writes only if
-/// the key still has the version in that response.
+/// the key still has the version in that response. `id` is the request's idempotency key.
 async fn write_back(
     shared: &Shared,
     id: Option<&[u8]>,
@@ -130,7 +137,7 @@ async fn write_back(
     }
 }
 
-/// `DELETE /del?key=K`.
+/// Handles `DELETE /del?key=K`: deletes the key in database 0, and responds with the number of deleted keys.
 pub(crate) async fn delete(
     shared: &Shared,
     headers: &HeaderMap,

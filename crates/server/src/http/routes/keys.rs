@@ -35,7 +35,8 @@ const LABEL: HeaderName = HeaderName::from_static("kvorum-label");
 const LISTED_KEYS: u64 = 1000;
 const LISTED_KEYS_MAX: u64 = 10_000;
 
-/// `GET`, `PUT`, `DELETE /v1/ns/{namespace}/keys/{key}`.
+/// Handles `/v1/ns/{namespace}/keys/{key}`: `GET` reads the key, with `at` in an earlier state, `PUT` sets it to the
+/// body, and `DELETE` deletes it. All honour `If-Match` and `If-None-Match`, whose entity tags are versions of the key.
 pub(crate) async fn one(
     caller: &Caller<'_>,
     namespace: NamespaceId,
@@ -133,6 +134,7 @@ async fn get(
         response.headers_mut().insert(TTL, HeaderValue::from(*ms));
     }
 
+    // The label of a stale read is `stale:` and its age in milliseconds, which gets a header of its own.
     let (word, age) = match label.strip_prefix(b"stale:") {
         Some(age) => (&b"stale"[..], Some(age)),
         None => (&label[..], None),
@@ -146,8 +148,8 @@ async fn get(
     Ok(tagged(response, &version))
 }
 
-/// `GET /v1/ns/{namespace}/keys?prefix=P&cursor=C&limit=N`: lists shard by shard, sorted within
-/// each.
+/// Handles `GET /v1/ns/{namespace}/keys?prefix=P&cursor=C&limit=N`: responds with one page of a `SCAN` for the keys
+/// that the user may see, and the next cursor, which is null at the end. It lists shard by shard, sorted within each.
 pub(crate) async fn list(
     caller: &Caller<'_>,
     namespace: NamespaceId,
@@ -176,6 +178,7 @@ pub(crate) async fn list(
     let reply = if caller.visibility_under(namespace, prefix) == KeyVisibility::All {
         run_one(caller.shared, job, &words).await?
     } else {
+        // The cursor of a plain `SCAN` could reveal keys that are hidden from the user.
         let mut session = Session::new();
         session.consistency = job.consistency;
         session.as_of = job.as_of;

@@ -24,7 +24,8 @@ pub(crate) async fn answer(shared: &Shared, query: &Query) -> Result<Response<Bo
     Ok(ShortResponse::json(StatusCode::OK, &json!({ "lines": lines })).into_response())
 }
 
-/// Returns this node's log lines, newest first.
+/// Returns up to `limit` of this node's log lines, newest first. Each is an object that also has the line's structured
+/// fields.
 pub(crate) fn own(shared: &Shared, limit: usize) -> Value {
     let lines = shared.log.newest(limit).into_iter().map(|(time, line)| {
         let mut row = Map::new();

@@ -150,8 +150,8 @@ static ROUTES: &[Route] = &[
 /// route and the namespace for `CLIENT LIST`.
 async fn admit(caller: &Caller<'_>, head: &Parts) -> Result<Target, ShortResponse> {
     let path = head.uri.path();
-    let (route, names) = find(path).ok_or_else(|| no_such(path))?;
-    route.takes(&head.method)?;
+    let (route, names) = find(path).ok_or_else(|| unknown_path_response(path))?;
+    route.check_method(&head.method)?;
     let query = match route.parameters {
         Some(known) => Query::of(&head.uri, known)?,
         None => Query::default(),
@@ -167,6 +167,8 @@ async fn admit(caller: &Caller<'_>, head: &Parts) -> Result<Target, ShortRespons
     }
 
     caller.permit(route.to, &head.method, &names, &query)?;
+
+    // These writes would be executed again when retried, so they must not seem to accept an `Idempotency-Key`.
     let cannot_honour_request_id = matches!(
         (route.to, &head.method),
         (Handler::Entity, &Method::PUT) | (Handler::Entity | Handler::Namespace, &Method::DELETE)
@@ -219,7 +221,8 @@ pub(super) async fn answer(
         shared.memory.admission().await;
     }
 
-    // Feeds and the routes for administration take long by design.
+    // Let the watchdog for stalled requests expect progress from those that work on keys, until `rest` below. Feeds and
+    // the routes for administration take long by design.
     if (reads_data || matches!(path, "/set" | "/del"))
         && !matches!(target.handler, Handler::Changes | Handler::Namespace)
     {
@@ -230,13 +233,15 @@ pub(super) async fn answer(
     let mut response = handle(shared, &caller, &head, &target, body).await?;
     client.progress.activity.rest();
 
+    // The response takes over the registration, so that the request stays listed while its body is sent.
     if let Some(registration) = registration {
         response.extensions_mut().insert(registration);
     }
     Ok(response)
 }
 
-/// Calls the handler of the route.
+/// Calls the handler of the route, for a request whose permission has been checked. `names` are the variable segments
+/// of the path, such as the namespace and then the key.
 async fn handle(
     shared: &Arc<Shared>,
     caller: &Caller<'_>,
@@ -294,6 +299,7 @@ async fn handle(
         }
         Handler::Document => Ok(openapi_document()),
         Handler::Metrics => {
+            // Update the key counts that the metrics report.
             crate::status::info::count_keys(shared).await;
             Ok(measures(shared, head))
         }
@@ -324,7 +330,7 @@ fn find(path: &str) -> Option<(&'static Route, Vec<Vec<u8>>)> {
 
 /// Returns the error response for an unknown path, which lists the known paths. The status is 404, except in
 /// the entity API, whose clients would take that for an absent key.
-fn no_such(path: &str) -> ShortResponse {
+fn unknown_path_response(path: &str) -> ShortResponse {
     let status = if path.starts_with("/v0/") { StatusCode::BAD_REQUEST } else { StatusCode::NOT_FOUND };
     let paths: Vec<_> = ROUTES.iter().map(|route| route.path).collect();
     ShortResponse::text(status, format!("there is no such path; valid paths: {}", paths.join(", ")))
@@ -341,7 +347,9 @@ impl Route {
         })
     }
 
-    /// The decoded variable segments, if the path matches.
+    /// Returns the percent-decoded variable segments of `path`, or `None` if it does not match this route. A variable
+    /// such as `{name}` matches one segment that is not empty. Only `{key}` may take the rest of the path, with its
+    /// slashes.
     fn names_in(&self, path: &str) -> Option<Vec<Vec<u8>>> {
         let mut parts = path.splitn(self.path.split('/').count(), '/');
         let mut names = Vec::new();
@@ -361,8 +369,8 @@ impl Route {
         Some(names)
     }
 
-    /// Refuses other methods with 405.
-    fn takes(&self, method: &Method) -> Result<(), ShortResponse> {
+    /// Refuses a method that the route does not have with 405, and lists the valid ones. `GET` implies `HEAD`.
+    fn check_method(&self, method: &Method) -> Result<(), ShortResponse> {
         if self.methods.contains(&method.as_str()) {
             return Ok(());
         }

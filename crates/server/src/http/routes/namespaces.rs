@@ -26,7 +26,7 @@ pub(crate) fn list(caller: &Caller<'_>) -> Response<Body> {
 
 /// The namespace of this name, or 404.
 pub(crate) fn named(shared: &Shared, name: &[u8]) -> Result<NamespaceId, ShortResponse> {
-    shared.node.namespace(name).ok_or_else(|| of(&Error::NoNamespace(text(name))))
+    shared.node.namespace(name).ok_or_else(|| response_to(&Error::NoNamespace(text(name))))
 }
 
 /// Handles `/v1/ns/{namespace}`: `GET` describes the namespace, `DELETE` drops it, and `PUT` creates it or changes its
@@ -44,11 +44,11 @@ pub(crate) async fn one(
 
     if head.method == Method::DELETE {
         let event = caller.event("namespace_dropped").with("namespace", name.as_bytes());
-        shared.audit.change(event, namespaces.drop(name)).await.map_err(|error| of(&error))?;
+        shared.audit.change(event, namespaces.drop(name)).await.map_err(|error| response_to(&error))?;
         return Ok(ShortResponse::json(StatusCode::OK, &json!({ "dropped": name })).into_response());
     }
     if head.method == Method::GET {
-        let known = known.ok_or_else(|| of(&Error::NoNamespace(name.clone())))?;
+        let known = known.ok_or_else(|| response_to(&Error::NoNamespace(name.clone())))?;
         return Ok(ShortResponse::json(StatusCode::OK, &object(&known)).into_response());
     }
 
@@ -63,6 +63,7 @@ pub(crate) async fn one(
     };
 
     let conditions = Conditions::of(&head.headers)?;
+    // Namespaces have no versions, so the conditions get a placeholder that only says whether this one exists.
     let version = |known: Option<&NamespaceInfo>| if known.is_some() { UNTAGGED } else { 0 };
     let is_matched = conditions.satisfies_if_match(version(known.as_ref()));
     // A numbered database always exists. If its mode or number of shards differs, try to recreate it, unless
@@ -93,16 +94,16 @@ pub(crate) async fn one(
             // For a numbered database the route has checked only the permission for `NAMESPACE SET`, which
             // does not allow creating it.
             caller.check(NamespaceId::ZERO, &[b"NAMESPACE", b"CREATE", name.as_bytes()])?;
-            let settings = NamespaceSettings::from_changes(&changes).map_err(|error| of(&error))?;
+            let settings = NamespaceSettings::from_changes(&changes).map_err(|error| response_to(&error))?;
             let event = caller.event("namespace_created").with("namespace", name.as_bytes());
             (StatusCode::CREATED, shared.audit.change(event, namespaces.create(name, settings)).await)
         }
     };
-    let info = info.map_err(|error| of(&error))?;
+    let info = info.map_err(|error| response_to(&error))?;
     Ok(ShortResponse::json(status, &object(&info)).into_response())
 }
 
-/// A namespace with its settings.
+/// Describes a namespace as a JSON object with its name and its settings. Counts become numbers, the rest stays text.
 fn object(info: &NamespaceInfo) -> Value {
     let mut object = Map::new();
     object.insert("name".into(), info.name.clone().into());
@@ -114,7 +115,8 @@ fn object(info: &NamespaceInfo) -> Value {
     Value::Object(object)
 }
 
-/// The settings in a request; an empty body changes nothing.
+/// Parses the settings in the JSON body of a request. An empty object changes nothing. The field `name` is ignored, so
+/// that a client can send back the description that `GET` returns.
 fn changes(body: &Value) -> Result<Vec<NamespaceChange>, ShortResponse> {
     let bad = |text: String| ShortResponse::text(StatusCode::BAD_REQUEST, text);
     let object = body.as_object().ok_or_else(|| bad("the body must be an object of settings".into()))?;
@@ -125,12 +127,12 @@ fn changes(body: &Value) -> Result<Vec<NamespaceChange>, ShortResponse> {
             Value::Number(number) => number.to_string(),
             _ => return Err(bad(format!("{word} must be a string or a number"))),
         };
-        NamespaceChange::parse(word, &text).map_err(|error| of(&error))
+        NamespaceChange::parse(word, &text).map_err(|error| response_to(&error))
     };
     object.iter().filter(|(word, _)| *word != "name").map(change).collect()
 }
 
-fn of(error: &Error) -> ShortResponse {
+fn response_to(error: &Error) -> ShortResponse {
     ShortResponse::of(error)
 }
 

@@ -17,7 +17,8 @@ pub(crate) fn kind_named(word: &[u8]) -> Result<OperationKind, String> {
     })
 }
 
-/// Cancels the operations of one kind on the node in the query, or on all nodes.
+/// Cancels the long operations of the kind that `word` names, on the node in the query or on all nodes. Responds with
+/// their number, and with the nodes that did not respond (`silent`).
 pub(crate) async fn cancel(
     caller: &Caller<'_>,
     word: &[u8],
@@ -30,6 +31,7 @@ pub(crate) async fn cancel(
     caller.audit_action("operation_cancelled", "object", word);
 
     let (counts, silent) = match node.as_deref() {
+        // The removal of a node is a state in the cluster map, which this node can change without asking another.
         node if kind == OperationKind::Removal => {
             (vec![cancel_removals(shared, node).await?.into()], Vec::new())
         }
@@ -52,7 +54,7 @@ pub(crate) async fn cancel(
 /// Cancels the removal of the node `only`, or of all nodes that are leaving, and returns their number. No other node
 /// has to be asked, because a removal is a state in the cluster map, which any node can change.
 async fn cancel_removals(shared: &Shared, only: Option<&str>) -> Result<usize, ShortResponse> {
-    // The removal may just have been requested through another node.
+    // This refreshes the cluster map, in which the removal may just have been requested through another node.
     shared.node.namespaces().refresh().await.map_err(|error| ShortResponse::of(&error))?;
 
     let mut nodes = shared.node.cluster_summary().map(|status| status.nodes).unwrap_or_default();

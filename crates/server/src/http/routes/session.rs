@@ -15,7 +15,8 @@ use hyper::http::request::Parts;
 use hyper::{Method, Response, StatusCode};
 use serde_json::{Value, json};
 
-/// `GET`, `POST`, `DELETE /v1/session`.
+/// Handles `/v1/session`: `POST` logs in and issues a token, `GET` describes the login, and `DELETE` revokes the
+/// request's token and ends the running requests that use it.
 pub(crate) async fn answer(
     caller: &Caller<'_>,
     head: &Parts,
@@ -67,6 +68,7 @@ struct LoginRequest {
 }
 
 impl LoginRequest {
+    /// Parses the JSON body of a login. Absent fields mean the user `default`, an empty password and read-only access.
     fn of(body: &Value) -> Result<LoginRequest, ShortResponse> {
         let bad = |text: String| ShortResponse::text(StatusCode::BAD_REQUEST, text);
         let fields = body.as_object().ok_or_else(|| bad("the body must be an object".into()))?;
@@ -112,11 +114,13 @@ async fn begin(
     }
 
     let rights = table.log_in(&settings, user.as_bytes(), password.as_bytes());
+    // The token is tied to the user's current passwords, and stops being valid when they change.
     let passwords = table.passwords(&settings, user.as_bytes());
     let Some((rights, passwords)) = rights.zip(passwords) else {
         return Err(ShortResponse::text(StatusCode::UNAUTHORIZED, "invalid user name or password"));
     };
 
+    // A node that is cut off from its cluster may have missed a change to this user.
     if shared.acl.is_stale(rights.user()) {
         return Err(ShortResponse::text(StatusCode::SERVICE_UNAVAILABLE, crate::acl::STALE_USERS));
     }

@@ -22,7 +22,8 @@ use std::time::Duration;
 /// The default number of entries returned.
 const LIMIT_DEFAULT: u64 = 128;
 
-/// `GET /v1/slowlog?limit=N&scope=node|cluster`.
+/// Handles `GET /v1/slowlog?limit=N&scope=node|cluster`: responds with the newest slow log entries whose namespace and
+/// keys the user may see. `silent` names the nodes that did not respond.
 pub(crate) async fn answer(caller: &Caller<'_>, query: &Query) -> Result<Response<Body>, ShortResponse> {
     let shared = caller.shared;
     let limit = number_within(query, "limit", 1, ENTRIES_MAX as u64, LIMIT_DEFAULT)?;

@@ -46,7 +46,8 @@ pub(crate) async fn answer(shared: &Shared, query: &Query) -> Result<Response<Bo
     Ok(ShortResponse::json(StatusCode::OK, &status).into_response())
 }
 
-/// Returns the status of this node.
+/// Returns the status of this node. Reading the latest metrics also marks them as requested, which lets the background
+/// task count the keys again.
 pub(crate) fn own(shared: &Shared) -> Value {
     let node = &shared.node;
     let (problems, cluster) = node.problems_and_cluster();
@@ -54,6 +55,7 @@ pub(crate) fn own(shared: &Shared) -> Value {
     let measures = node.measures();
     let store = &measures.store;
     let settings = shared.settings();
+    // The most recent value of a time series in the history of the node's metrics.
     let now = |name: &str| number(last(&latest, name));
 
     json!({
@@ -126,7 +128,9 @@ fn namespaces(shared: &Shared, cluster: Option<&ClusterStatus>, latest: &LatestP
 
     let row = |stats: &NamespaceStats| {
         let lookups = lookups.get(&stats.name);
+        // The census is the last count of the keys, if there has been one.
         let keys = stats.census.map_or(stats.keys_estimate, |census| census.keys);
+        // Replicas store the same keys, so each node reports only a fraction, and the nodes' numbers add up.
         let part = cluster.map_or(1.0, |cluster| own_part(shared, cluster, stats));
         let rates = latest.namespaces.get(&stats.name);
         json!({

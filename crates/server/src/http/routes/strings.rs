@@ -16,11 +16,12 @@ type Entries = BTreeMap<String, String>;
 /// the meantime.
 const KEYS_MAX: usize = OPERATIONS_MAX;
 
-/// Parses a body, and stops at the first error.
+/// Parses the body of `POST /set`, a JSON object of strings, and stops at the first error.
 pub(crate) fn read(body: &[u8]) -> Result<Entries, ShortResponse> {
     let mut entries = Entries::new();
     let mut json = serde_json::Deserializer::from_slice(body);
     let parsed = Reading(&mut entries).deserialize(&mut json).and_then(|()| json.end());
+    // Too many keys also make the parser fail. This is checked first, so that they get 413 rather than 400.
     if entries.len() > KEYS_MAX {
         let text = format!("at most {KEYS_MAX} keys can be set at once: send the others in further requests");
         return Err(ShortResponse::text(StatusCode::PAYLOAD_TOO_LARGE, text));
@@ -76,6 +77,7 @@ impl WriteBackEntry<'_> {
     /// Interprets a body as a `GET /get` response that is written back. Returns `None` if it has another
     /// form, in which case its fields are keys to set.
     pub(crate) fn of(entries: &Entries) -> Result<Option<WriteBackEntry<'_>>, ShortResponse> {
+        // Such a response has exactly three fields: the key, the value and the version.
         let (Some(version), 3) = (entries.get("version"), entries.len()) else { return Ok(None) };
         let (Some((name, key)), Some((_, value))) = (field(entries, "key")?, field(entries, "value")?) else {
             return Ok(None);

@@ -47,6 +47,7 @@ impl Write<'_> {
             return self.change(change, write_condition).await?.map_err(|version| conflict(&version));
         }
 
+        // The command would contain the version that was read, so a retry could be another command under the same key.
         if self.id.is_some() {
             let text = "with an Idempotency-Key, a condition must be a single version or *";
             return Err(ShortResponse::text(StatusCode::BAD_REQUEST, text));
@@ -76,7 +77,8 @@ impl Write<'_> {
         ))
     }
 
-    /// Applies the change. Returns the reply, or the key's current version if it is not the required one.
+    /// Applies the change with a single command that also checks `write_condition`. The inner result is the reply, or
+    /// the key's current version if the condition does not hold. The outer error is the response to any other failure.
     async fn change(
         &self,
         change: &Change<'_>,
@@ -112,6 +114,7 @@ impl Write<'_> {
             Reply::Nil | Reply::Integer(0) if write_condition == WriteCondition::Exists => {
                 Ok(Err("0".to_owned()))
             }
+            // The message of a `CONFLICT` error is the key's current version.
             Reply::Error(error) if error.code() == Code::Conflict => Ok(Err(error.message().to_owned())),
             error @ Reply::Error(_) => Err(error_response(&error)),
             reply => Ok(Ok(reply)),

@@ -27,8 +27,11 @@ const REASON_WITHIN: Duration = Duration::from_secs(5);
 /// The error message for a connection without TLS.
 const PLAIN: &str = "this port accepts only TLS connections: redis-cli --tls, or an address that begins with rediss:// or https://";
 
-/// Prepares an accepted connection. `None`: it was refused or has ended. `denied`: the reason for
-/// refusing the client whatever it sends.
+/// Completes the TLS handshake of an accepted connection, if the server and the client both use TLS, and returns the
+/// stream. Returns `None` if the handshake fails or the client is refused, as a plaintext one is if TLS is required.
+///
+/// `denied` is a reason for refusing the client in any case, which it can read only after the handshake. Where no TLS
+/// is possible, the listener has already refused such a client.
 pub(crate) async fn open(
     stream: Stream,
     peer: SocketAddr,

@@ -25,7 +25,8 @@ pub(crate) fn file_in_use(shared: &Shared, file: fn(&TlsSettings) -> &Path) -> S
 }
 
 /// Loads and validates the TLS certificate and key files named in the `CONFIG SET` arguments `pairs`, without
-/// applying them. Returns `None` if there is nothing to change.
+/// applying them. Each pair is the name of one of these two settings and a path; a file that is not named stays the
+/// same. Returns `None` if there is nothing to change.
 pub(crate) async fn check(
     shared: &Shared,
     pairs: &[&[&[u8]; 2]],

@@ -84,6 +84,8 @@ impl FromFiles for ClientTls {
         let certificates = read_certificates(&settings.certificate_file)?;
         let key = read_key(&settings.key_file)?;
         let authorities = settings.authority_file.as_deref().map(read_authorities).transpose()?;
+
+        // The configuration expires with the first of its certificates, including those of the authorities.
         let authority_ends = authorities.as_ref().and_then(|(_, ends)| *ends);
         let earliest_end = ends(&certificates).min().into_iter().chain(authority_ends).min();
 
@@ -91,20 +93,20 @@ impl FromFiles for ClientTls {
             format!("cannot use {} and its key: {error}", settings.certificate_file.display())
         };
         let provider = Arc::new(crypto_provider());
-        let verifier = |is_needed: bool| -> Result<Arc<dyn ClientCertVerifier>, String> {
+        let verifier = |needs_certificate: bool| -> Result<Arc<dyn ClientCertVerifier>, String> {
             let Some((roots, _)) = &authorities else { return Ok(WebPkiClientVerifier::no_client_auth()) };
             let roots = Arc::new(roots.clone());
             let builder = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));
-            let builder = if is_needed { builder } else { builder.allow_unauthenticated() };
+            let builder = if needs_certificate { builder } else { builder.allow_unauthenticated() };
             builder.build().map_err(|error| unusable(&error)).map(|verifier| verifier as _)
         };
 
         let identity = pair_with_key(&certificates, &key).map_err(|error| unusable(&error))?;
-        let config = |is_needed: bool| -> Result<ServerConfig, String> {
+        let config = |needs_certificate: bool| -> Result<ServerConfig, String> {
             Ok(ServerConfig::builder_with_provider(Arc::clone(&provider))
                 .with_safe_default_protocol_versions()
                 .map_err(|error| unusable(&error))?
-                .with_client_cert_verifier(verifier(is_needed)?)
+                .with_client_cert_verifier(verifier(needs_certificate)?)
                 .with_cert_resolver(Arc::clone(&identity) as _))
         };
 

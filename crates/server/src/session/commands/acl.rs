@@ -31,7 +31,9 @@ impl Session {
         })
     }
 
-    /// `ACL DRYRUN user command [argument …]`.
+    /// Executes `ACL DRYRUN user command [argument …]`, which checks whether a user may run a command in the selected
+    /// namespace, without running it. The reply is `OK` or a text with the reason for the denial, which is not an
+    /// error.
     fn dry_run(&self, table: &UserTable, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let shown = |word: &[u8]| String::from_utf8_lossy(word.get(..128).unwrap_or(word)).into_owned();
         let Some(rights) = table.rights(args.at(2)) else {
@@ -114,6 +116,7 @@ impl Session {
                     "ERR a limit for the user default could lock out its administrators: create another user",
                 ));
             }
+            // The result is the users to store, each with its new rules, and a value for the caller.
             Ok(([(Text::of(name), Some(Text::of(&user.text())))].into(), ()))
         };
 
@@ -135,6 +138,7 @@ impl Session {
 
         let deletes_own_user = names.iter().any(|name| self.login.rights.user() == *name);
         self.client.postpone_acl_disconnect();
+        // A row without rules (`None`) deletes its user. The closure runs again if the users change concurrently.
         let deletion = renewal::change(&self.shared, |table| {
             let known = names.iter().filter(|name| table.rights(name).is_some());
             let rows: std::collections::BTreeMap<_, _> = known.map(|name| (Text::of(name), None)).collect();
@@ -143,6 +147,7 @@ impl Session {
         });
         let deleted = deletion.await;
         self.closing |= self.client.take_acl_disconnect();
+
         let deleted = deleted.inspect_err(|error| {
             // It is not known which of the users existed, and unknown names must not be logged.
             self.shared.audit.add_unless_refused(self.event("user_deleted").with("object", "*"), Some(error));
@@ -155,7 +160,8 @@ impl Session {
         Ok(Reply::count(deleted.len()))
     }
 
-    /// `ACL LOAD` and `ACL SAVE`.
+    /// Executes `ACL LOAD`, which loads the users from the ACL file, or `ACL SAVE`, which writes them to it. If loading
+    /// takes this connection's own access away, the connection closes only after its reply.
     async fn load_or_save(&mut self, command: SessionCommand) -> Result<Reply, ErrorReply> {
         let settings = self.shared.settings();
         if settings.has_users_in_configuration {
@@ -191,7 +197,7 @@ impl Session {
     }
 }
 
-/// `ACL GENPASS [bits]`.
+/// Executes `ACL GENPASS [bits]`: returns a random password in hexadecimal, with the bits rounded up to whole digits.
 fn new_password(args: Args<'_>) -> Result<Reply, ErrorReply> {
     let bits = match args.from(2) {
         [] => PASSWORD_BITS,

@@ -34,7 +34,8 @@ fn role(endpoint: Endpoint, settings: &ServerSettings, offset: i64) -> Reply {
 }
 
 impl Session {
-    /// Executes an administrative command.
+    /// Executes an administrative command that never waits, such as those of `CLIENT`, `SLOWLOG`, `LATENCY` and
+    /// `MEMORY`.
     pub(crate) fn administer(
         &mut self,
         command: SessionCommand,
@@ -65,7 +66,8 @@ impl Session {
             C::ClientCaching => return self.set_caching(args.at(2)),
             C::ClientGetRedir => Reply::Integer(self.redirect()),
             C::ReplConf => self.configure_snapshot(args)?,
-            // Dropping the earlier registration would also remove the new one, which has the same id.
+            // A repeated `MONITOR` changes nothing: dropping the earlier registration would also remove a new one,
+            // which has the same id.
             C::Monitor if self.watching.is_some() => Reply::Ok,
             C::Monitor => {
                 let mailbox = self.client.mailbox(&shared.memory).clone();
@@ -74,6 +76,7 @@ impl Session {
                 Reply::Ok
             }
             C::Role => {
+                // The storage engine's sequence number stands in for Redis' replication offset.
                 let offset =
                     shared.node.stats().engine.into_iter().find(|(name, _)| *name == "visible_sequence");
                 let offset = offset.map_or(0, |(_, sequence)| i64::try_from(sequence).unwrap_or(i64::MAX));
@@ -112,7 +115,8 @@ impl Session {
         })
     }
 
-    /// `CLIENT REPLY ON | OFF | SKIP`. Only `ON` has a reply.
+    /// Executes `CLIENT REPLY ON | OFF | SKIP`. Only `ON` has a reply. `SKIP` suppresses the reply to the next command,
+    /// and has no effect while replies are off, because it would turn them on again afterwards.
     pub(crate) fn set_replies(&mut self, word: &[u8]) -> Result<Option<Reply>, ErrorReply> {
         let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
         self.replies = match () {
@@ -125,7 +129,8 @@ impl Session {
         Ok((self.replies == Replies::On).then_some(Reply::Ok))
     }
 
-    /// `CLIENT PAUSE milliseconds [WRITE | ALL]`.
+    /// Executes `CLIENT PAUSE milliseconds [WRITE | ALL]`, which delays the writes or all commands of this node's
+    /// clients. A longer time than `PAUSE_MS_MAX` is shortened to it.
     fn pause_clients(&self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let only_writes = match args.from(3) {
             [] => false,
@@ -143,7 +148,8 @@ impl Session {
         Ok(Reply::Ok)
     }
 
-    /// `CLIENT KILL address` and `CLIENT KILL filter value …`.
+    /// Executes `CLIENT KILL`. The form with just an address replies `OK` or an error, and may close this very
+    /// connection. The form with filters returns the number of closed connections, and by default skips this one.
     fn kill_clients(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         if let [address] = args.from(2) {
             let address = Filter::address(address);
@@ -184,6 +190,7 @@ impl Session {
             });
         }
 
+        // A negative threshold disables the slow log.
         let threshold = Duration::from_micros(u64::try_from(self.settings.slow_log_micros).ok()?);
         let slow = times.slow(requests, threshold);
         self.shared.slow_log.requests(
@@ -280,6 +287,7 @@ impl Filter {
                 }
                 filter.user = Some(Bytes::copy_from_slice(value));
             } else if is("TYPE") {
+                // The inner value is whether a client must be a subscriber. The types of replication match no client.
                 filter.subscribers = Some(match () {
                     () if value_is("normal") => Some(false),
                     () if value_is("pubsub") => Some(true),

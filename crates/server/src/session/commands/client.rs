@@ -56,7 +56,8 @@ impl Session {
         Ok(Reply::Ok)
     }
 
-    /// `CLIENT SETINFO LIB-NAME | LIB-VER text`.
+    /// Executes `CLIENT SETINFO LIB-NAME | LIB-VER text`, which stores the name or the version of the client's library
+    /// for `CLIENT LIST`.
     pub(crate) fn set_client_info(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let attribute = args.at(2);
         let text = args.at(3);
@@ -107,7 +108,8 @@ impl Session {
         Ok(Reply::Ok)
     }
 
-    /// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`.
+    /// Executes `CLIENT UNBLOCK id [TIMEOUT | ERROR]`, which ends another client's blocking command as if it had timed
+    /// out, or with an error. Replies 1 if that client was blocked, and otherwise 0.
     pub(crate) fn unblock_client(&self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let how = match args.from(3) {
             [] => Unblock::Timeout,
@@ -143,6 +145,7 @@ impl Session {
                     return Err(ErrorReply::new(format!("ERR Unknown client type '{shown}'")));
                 }
 
+                // The types of replication are accepted, but match no client.
                 let wants_normal = is(b"normal");
                 let wants_subscribers = is(b"pubsub");
                 Box::new(move |client| if client.is_subscriber() { wants_subscribers } else { wants_normal })

@@ -32,7 +32,9 @@ impl Session {
         }
     }
 
-    /// `CLUSTER …`, `ASKING`, `READONLY`, `READWRITE`.
+    /// Executes the `CLUSTER` subcommands that never wait, and `ASKING`, `READONLY` and `READWRITE`. Only the listener
+    /// for Redis Cluster clients allows them. `READONLY` lets followers serve the connection's reads, and `READWRITE`
+    /// returns to the namespace's setting.
     pub(crate) fn cluster(&mut self, command: SessionCommand, args: Args<'_>) -> Result<Reply, ErrorReply> {
         use SessionCommand as C;
         if self.client.endpoint != Endpoint::RespCluster {
@@ -52,12 +54,14 @@ impl Session {
             }
             C::ClusterKeySlot => Reply::Integer(slot(args.at(2)).into()),
             C::ClusterMyId => {
+                // The first node is this one.
                 let nodes = topology().nodes;
                 Reply::bulk(nodes.first().map(|node| node.id.as_str()).unwrap_or_default())
             }
             C::ClusterInfo => Reply::Verbatim(info(&topology())),
             C::ClusterNodes => Reply::Verbatim(nodes(&topology())),
             C::ClusterSlots => slot_ranges(&topology()),
+            // The remaining command is `CLUSTER SHARDS`.
             _ => shards(&topology()),
         })
     }

@@ -23,6 +23,7 @@ impl Session {
         let mut pairs: Vec<_> = node_entries.map(|entry| (entry.name, (entry.get)(&self.shared))).collect();
         pairs.retain(|(name, value)| *name != PASSWORD || (is_open && value.is_empty()));
 
+        // Some settings, including `EVENTS`, belong to a namespace rather than the node. Insert them in order of name.
         for (name, value) in self.settings_of_namespaces().into_iter().filter(|(name, _)| matches(name)) {
             let index = pairs.iter().take_while(|(other, _)| *other < name).count();
             pairs.insert(index, (name, value));
@@ -30,7 +31,8 @@ impl Session {
         Reply::Map(pairs.into_iter().map(|(name, value)| (Reply::text(name), Reply::bulk(value))).collect())
     }
 
-    /// Returns the settings that belong to a namespace, if the user may use that namespace.
+    /// Returns the settings that belong to a namespace, each only if the user may use that namespace: `maxmemory` and
+    /// its policy of the selected one, and `notify-keyspace-events`, which usually is that of database 0.
     fn settings_of_namespaces(&self) -> Vec<(&'static str, String)> {
         let may_see = |namespace: &str| self.login.rights.may_observe("config|get", namespace.as_bytes());
         let mut pairs = Vec::new();
@@ -88,6 +90,7 @@ impl Session {
             return Err(failed(name, "duplicate parameter"));
         }
 
+        // Validate the events, the limits and the TLS files before anything is changed.
         let parse_classes = |[_, letters]: &&[&[u8]; 2]| {
             let classes = std::str::from_utf8(letters).ok().and_then(EventClasses::parse);
             classes.ok_or_else(|| failed(EVENTS, "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."))
@@ -124,9 +127,7 @@ impl Session {
 
         if let Some(classes) = classes {
             let namespace = self.namespace_of_events("config|set");
-            let changed =
-                self.shared.node.namespaces().set(&namespace, vec![NamespaceChange::Events(classes)]).await;
-            changed?;
+            self.shared.node.namespaces().set(&namespace, vec![NamespaceChange::Events(classes)]).await?;
             self.note_setting(EVENTS, classes.to_string());
         }
         self.set_limits(limits).await?;
@@ -237,6 +238,7 @@ impl Session {
             return Err(ErrorReply::wrong_arity("config|set"));
         }
 
+        // A memory limit is accepted only if it would change nothing, because a change would have to wait.
         let mut changes = Vec::with_capacity(pairs.len());
         if let Some((name, _)) = self.limit_changes(&pairs.iter().collect::<Vec<_>>())?.first() {
             return Err(failed(name, "not possible inside MULTI"));
@@ -268,6 +270,7 @@ impl Session {
 
         let had_password = self.shared.settings().requirepass.is_some();
         self.shared.change(|settings| {
+            // A setter may return a new durability for the node, which is applied only once all setters have succeeded.
             let mut apply_after = Vec::new();
             for (entry, value) in &changes {
                 let text = std::str::from_utf8(value)
@@ -281,7 +284,7 @@ impl Session {
             Ok::<_, ErrorReply>(())
         })?;
 
-        // A new password revokes tokens, possibly that of this request.
+        // A new password revokes tokens, possibly that of this request, which then closes only after its reply.
         self.client.postpone_acl_disconnect();
         self.shared.end_revoked_logins();
         self.closing |= self.client.take_acl_disconnect();

@@ -139,8 +139,10 @@ impl Session {
         let closing = self.closing;
         *self = Session { closing, ..fresh };
         self.client.empty_mailbox();
+        // This turns `CLIENT NO-EVICT` off.
         self.client.account().spare(false);
 
+        // The client's entry for `CLIENT LIST` outlives the session, so it is reset separately.
         let mut facts = self.client.facts.lock();
         facts.name.clear();
         facts.trace.clear();
@@ -162,8 +164,11 @@ impl Session {
             return Ok(());
         }
 
-        // A write that was acknowledged after the snapshot would be missing from it.
-        self.shared.pause.begin(SAVE_TIME_MAX, true);
+        // Pause writes, because one that was acknowledged after the snapshot would be missing from it. The pause ends
+        // only if the save fails, and the server therefore keeps running.
+        let only_writes = true;
+        self.shared.pause.begin(SAVE_TIME_MAX, only_writes);
+
         self.shared.audit.add(self.event("backup"));
         let Reply::Error(error) = super::save::save(&self.shared).await else { return Ok(()) };
         self.shared.pause.end();
@@ -185,7 +190,8 @@ impl Session {
 /// The longest time for which `SHUTDOWN SAVE` delays writes.
 const SAVE_TIME_MAX: std::time::Duration = std::time::Duration::from_hours(24);
 
-/// Parses `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`, and returns whether it has `SAVE`.
+/// Parses `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`, and returns whether it has `SAVE`. `NOW` and `FORCE` make
+/// no difference. `ABORT` always fails, because there is never a pending shutdown to abort.
 fn asks_to_save(args: Args<'_>) -> Result<bool, ErrorReply> {
     let is = |option: &[u8], name: &str| option.eq_ignore_ascii_case(name.as_bytes());
     let mut save = false;

@@ -8,6 +8,10 @@ use kvorum_node::{Libraries, LibraryRow, Node, RestorePolicy, SentTo};
 
 /// `FUNCTION LOAD [REPLACE] code`, `FUNCTION DELETE name`, `FUNCTION FLUSH [ASYNC | SYNC]`,
 /// `FUNCTION RESTORE payload [FLUSH | APPEND | REPLACE]`.
+///
+/// Each changes the libraries on all nodes. A Redis Cluster client sends the same command to every primary, so the node
+/// is told which kind of client this is. A user who is restricted to some namespaces is recorded as the owner of a
+/// library.
 pub(crate) async fn change(
     node: &Node,
     endpoint: Endpoint,
@@ -38,6 +42,7 @@ pub(crate) async fn change(
             let owner = owner(rights, "function|restore");
             node.restore_libraries(Bytes::copy_from_slice(args.at(2)), policy, owner, sent_to).await?;
         }
+        // The remaining command is `FUNCTION FLUSH`, whose option makes no difference.
         _ => {
             match args.from(2) {
                 [] => {}
@@ -131,7 +136,8 @@ fn library(name: &str, row: &LibraryRow, with_code: bool) -> Reply {
     Reply::Map(pairs)
 }
 
-/// `FUNCTION STATS`.
+/// Executes `FUNCTION STATS`: describes the function that is running on this node, if any, and counts the libraries and
+/// their functions. A running `EVAL` script is not reported.
 pub(crate) fn stats(node: &Node) -> Reply {
     let running = node.running_script().filter(|code| code.is_function).map_or(Reply::Nil, |code| {
         let duration = i64::try_from(code.duration_ms()).unwrap_or(i64::MAX);

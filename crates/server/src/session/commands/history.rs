@@ -20,7 +20,8 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    /// Parses `words`, given the default and the maximum of `COUNT`.
+    /// Parses the options of `HISTORY` or `CHANGES` in `words`, given the default and the maximum of `COUNT`. It
+    /// accepts those of both commands, so each caller must refuse the ones that it does not have.
     fn parse(words: &[&'a [u8]], (count, count_max): (usize, usize)) -> Result<Options<'a>, ErrorReply> {
         let changes = ChangeOptions { count, ..ChangeOptions::default() };
         let mut options = Options { changes, before: None, prefix: None, block_ms: None };
@@ -61,7 +62,8 @@ fn map(fields: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
     Reply::Map(fields.into_iter().map(|(name, value)| (Reply::text(name), value)).collect())
 }
 
-/// Builds the reply that lists the changes of a page, with the optional fields that `options` asks for.
+/// Builds the reply that lists the changes of a page, with the optional fields that `options` asks for. `cursor`
+/// encodes a position as a cursor. A change may also get a flag: `ends_transaction`, or `shortened` at the page's end.
 fn list(page: &ChangePage, cursor: impl Fn(Position) -> String, options: ChangeOptions) -> Reply {
     let describe = |(index, change): (usize, &Change)| {
         let (event, type_name) = names_of(change);
@@ -185,6 +187,7 @@ impl Session {
             return Err(ErrorReply::syntax());
         };
 
+        // `BLOCK 0` waits without a timeout.
         let give_up = async {
             match block_ms {
                 None | Some(0) => gone.await,

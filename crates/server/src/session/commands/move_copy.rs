@@ -23,8 +23,10 @@ pub(crate) async fn move_key(session: &mut Session, args: Args<'_>) -> Result<Re
     transfer(session, id, args, key, (to, key), mode).await
 }
 
-/// `COPY source destination DB db [REPLACE]`.
+/// Executes `COPY source destination DB db [REPLACE]`, which copies a key of the selected database to the database
+/// `db`.
 pub(crate) async fn copy_key(session: &mut Session, args: Args<'_>) -> Result<Reply, ErrorReply> {
+    // The idempotency key is used up even if the arguments are invalid, so that it cannot apply to a later write.
     let id = session.node.request_id.take();
 
     let mut to = session.namespace;
@@ -93,6 +95,7 @@ impl Transfer<'_> {
 
         let mut node = kvorum_node::Session::new();
         node.consistency = session.node.consistency;
+        // Clients know a namespace by its name, so the command continues in a copy that replaces it meanwhile.
         node.follows_copies = true;
 
         Transfer {
@@ -129,10 +132,11 @@ impl Transfer<'_> {
             return Ok(Reply::Integer(i64::from(is_copied)));
         }
 
+        // The node holds the value in memory several times, so only a limited size is copied at once.
         let shared = self.shared;
         let _turn = shared.memory.turn_to_copy(self.size_of(from).await?).await;
 
-        // In this mode the node completes `RESTORE` from the preceding replies.
+        // In this mode the node fills in the expiry time and the value of `RESTORE` from the preceding replies.
         self.execution.session.transaction_mode = TransactionMode::Transfer;
         let restore = [&[b"RESTORE", target_key, b"0", b"", b"ABSTTL"], option].concat();
         let commands: [(_, &[&[u8]]); 5] = [
@@ -148,6 +152,7 @@ impl Transfer<'_> {
             return Ok(Reply::Integer(0));
         }
 
+        // The keyspace events of the internal commands were dropped, so publish those of `MOVE` or `COPY` instead.
         if mode.moves {
             self.notify("move_from", from);
         }
@@ -155,7 +160,8 @@ impl Transfer<'_> {
         Ok(Reply::Integer(1))
     }
 
-    /// Returns the approximate size of a value in bytes.
+    /// Returns the approximate size of a value in bytes, or 0 if the key is missing. Of the command's errors, only
+    /// those that allow a retry are returned.
     async fn size_of(&mut self, (namespace, key): DatabaseKey<'_>) -> Result<u64, ErrorReply> {
         let words = [&b"MEMORY"[..], b"USAGE", key];
         let request = [Request::resolve(namespace, &words)?];

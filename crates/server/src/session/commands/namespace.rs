@@ -67,6 +67,7 @@ impl Session {
         let mut pairs = Vec::new();
         if let Some(read) = effective.read {
             pairs.push((Reply::text("read"), Reply::text(read.word())));
+            // Also report the age of the connection's last stale reads, and its upper bound.
             if read == ReadMode::Stale {
                 let number = |number: u64| Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX));
                 pairs.push((Reply::text("age-ms"), number(self.node.age_ms)));

@@ -4,7 +4,8 @@ use crate::session::Session;
 use kvorum_model::{Args, ErrorReply, Reply, SessionCommand};
 
 impl Session {
-    /// `NODE DRAIN name [END]` and `NODE REMOVE name [FORCE]`. Returns the state of the node.
+    /// Executes `NODE DRAIN name [END]` or `NODE REMOVE name [FORCE]`, audits it, and returns the state of the node.
+    /// `END` ends a drain. `FORCE` removes a node that is permanently lost at once, without transferring its data.
     pub(crate) async fn change_node(
         &mut self,
         command: SessionCommand,

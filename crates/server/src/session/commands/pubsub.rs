@@ -115,6 +115,7 @@ impl Subscriptions {
             confirmations.push(Confirmation { kind, name: Some(name), count: self.count(topic) });
         }
 
+        // As in Redis, unsubscribing from everything is confirmed, without a name, even if there was no subscription.
         if confirmations.is_empty() {
             confirmations.push(Confirmation { kind, name: None, count: self.count(topic) });
         }
@@ -159,19 +160,19 @@ impl Subscriptions {
 
         self.names(topic).insert(name.clone());
         self.node.pubsub().subscribe(topic, name, self.id, Arc::clone(&self.receiver) as _);
-        self.changed(bytes);
+        self.report_subscriptions(bytes);
         Ok(())
     }
 
     fn remove(&mut self, topic: Topic, name: &Bytes) {
         if self.names(topic).remove(name) {
             self.node.pubsub().unsubscribe(topic, name, self.id);
-            self.changed(self.name_bytes.saturating_sub(name.len() + NAME_OVERHEAD_BYTES));
+            self.report_subscriptions(self.name_bytes.saturating_sub(name.len() + NAME_OVERHEAD_BYTES));
         }
     }
 
     /// Reports the size and the number of the subscriptions to the mailbox and to the client's counters.
-    fn changed(&mut self, name_bytes: usize) {
+    fn report_subscriptions(&mut self, name_bytes: usize) {
         self.name_bytes = name_bytes;
         self.receiver.mailbox.set_name_bytes(name_bytes);
         for (count, names) in self.receiver.client.subscriptions.iter().zip(&self.names) {
@@ -187,7 +188,7 @@ impl Drop for Subscriptions {
                 self.node.pubsub().unsubscribe(topic, &name, self.id);
             }
         }
-        self.changed(0);
+        self.report_subscriptions(0);
     }
 }
 
@@ -233,7 +234,8 @@ pub(crate) fn publish(pubsub: &PubSub, command: SessionCommand, args: Args<'_>) 
     Ok(Reply::Integer(receivers).publishing(messages))
 }
 
-/// `PUBSUB …`. Cluster clients add up the replies of all nodes, so they get only this node's subscriptions.
+/// Executes a `PUBSUB` subcommand, which lists channels or counts subscribers or patterns in the whole cluster. Redis
+/// Cluster clients add up the replies of all nodes, so they get only this node's subscriptions.
 pub(crate) fn introspect(
     pubsub: &PubSub,
     endpoint: Endpoint,

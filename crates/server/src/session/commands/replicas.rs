@@ -72,6 +72,7 @@ impl Session {
         };
 
         let node = &self.shared.node;
+        // `held` says who has the writes: the leader or standalone node, and how many other replicas.
         let is_endless = wanted.within.is_none();
         let held = tokio::select! {
             held = node.held(&self.node, wanted.held, wanted.within) => held,

@@ -37,7 +37,8 @@ impl Session {
         result.unwrap_or_else(Reply::Error)
     }
 
-    /// Executes one of the `FT` commands.
+    /// Executes one of the `FT` commands, which create, list, search, describe or drop indexes. The user must be
+    /// allowed to read all keys under the prefixes of the index, because counts and scores would reveal them.
     pub(crate) async fn search_command(
         &mut self,
         command: SessionCommand,
@@ -47,9 +48,10 @@ impl Session {
         if self.node.as_of.is_some() {
             return Err(ErrorReply::new("ERR a search needs the present: return to it with ASOF NOW"));
         }
-        if args.words().iter().map(|word| word.len() + ARGUMENT_OVERHEAD_BYTES).sum::<usize>()
-            > ARGUMENT_BYTES_MAX
-        {
+
+        let argument_bytes: usize =
+            args.words().iter().map(|word| word.len() + ARGUMENT_OVERHEAD_BYTES).sum();
+        if argument_bytes > ARGUMENT_BYTES_MAX {
             return Err(ErrorReply::new(format!(
                 "ERR the arguments have more than {ARGUMENT_BYTES_MAX} bytes"
             )));
@@ -63,6 +65,7 @@ impl Session {
 
         let node = &self.shared.node;
         let found = match command {
+            // This lookup needs a majority, because the definition decides which keys are deleted.
             SessionCommand::IndexDrop => node.namespaces().index_to_drop(self.namespace, args.at(1)).await,
             _ => node.namespaces().index(self.namespace, args.at(1)).await,
         };
@@ -102,6 +105,8 @@ impl Session {
         found.await.map_err(|_| timed_out())?
     }
 
+    /// Runs a search, and returns its results with the memory that is reserved for them.
+    ///
     /// The size of the results is unknown beforehand, so the search is repeated with more memory if they do not fit. The
     /// first run reserves none: it has no results while it waits for its turn, and only a few searches run at once.
     async fn find_with_growing_memory(

@@ -42,7 +42,8 @@ impl Session {
         Ok(())
     }
 
-    /// Deletes those keys that a search finds, which excludes other types and values that do not fit the schema.
+    /// Deletes those of `keys` that are documents of the index. A search decides that, because keys of other types and
+    /// values that do not fit the schema must stay. The user needs the permission for `UNLINK` on them.
     async fn delete_documents_among(
         &mut self,
         keys: &[&[u8]],
@@ -69,7 +70,8 @@ impl Session {
         let unlink: Vec<&[u8]> =
             std::iter::once(&b"UNLINK"[..]).chain(documents.iter().map(|key| &key[..])).collect();
         let args = Args::new(&unlink);
-        let permitted = self.check_rights(resolve(args)?, args, self.namespace, false);
+        let is_exec = false;
+        let permitted = self.check_rights(resolve(args)?, args, self.namespace, is_exec);
         permitted.map_err(|error| ErrorReply::new(format!("NOPERM {error}")))?;
         self.run_alone(&unlink, kvorum_node::Session::new()).await.map(drop)
     }
@@ -89,6 +91,7 @@ impl Session {
     pub(crate) async fn flush_with_indexes(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let mut session = kvorum_node::Session::new();
         session.request_id = self.node.request_id.take();
+        // For a Redis Cluster client, the flush covers only the shards that this node leads.
         session.own_shards = self.node.own_shards;
         self.run_alone(args.words(), session).await?;
 
@@ -101,28 +104,39 @@ impl Session {
         Ok(Reply::Ok)
     }
 
-    /// Executes a command, waits until it is durable, and publishes its events.
+    /// Executes a data command in `session`, a node session of its own, with the connection's consistency options.
+    /// Waits until it is durable, and publishes its events and cache invalidations. Its writes count for the
+    /// connection's `WAIT`. An error reply is returned as `Err`.
     async fn run_alone(
         &mut self,
         words: &[&[u8]],
         mut session: kvorum_node::Session,
     ) -> Result<Reply, ErrorReply> {
         session.consistency = self.node.consistency;
+        // Clients know a namespace by its name, so the command continues in a copy that replaces it meanwhile.
         session.follows_copies = true;
 
         let requests = [Request::resolve(self.namespace, words)?];
         let mut execution = Execution::new(&self.shared, session, self.client.account());
         let outcome = self.shared.node.run(&mut execution, &requests).await;
         self.node.written.include(&execution.session.written);
+
         let (mut replies, commit) = outcome.map_err(|error| ErrorReply::new(format!("ERR {error}")))?;
         if let Some(commit) = commit {
             commit.durable().await?;
         }
 
-        let mut messages = crate::session::invalidations(&self.shared, &requests, &replies, false);
-        replies.iter_mut().for_each(|reply| reply.take_messages(&mut messages));
+        // Only a flush runs here under an idempotency key, and that invalidates all keys in any case.
+        let has_request_id = false;
+        let mut messages = crate::session::invalidations(&self.shared, &requests, &replies, has_request_id);
+        for reply in &mut replies {
+            reply.take_messages(&mut messages);
+        }
         messages.extend(lost_invalidations(&self.shared, &mut execution.session));
-        messages.into_iter().for_each(|message| self.shared.publish(message, None));
+        for message in messages {
+            self.shared.publish(message, None);
+        }
+
         match replies.pop() {
             Some(Reply::Error(error)) => Err(error),
             reply => Ok(reply.unwrap_or(Reply::Nil)),

@@ -9,7 +9,8 @@ const NO_REPLICAS: &str =
     "ERR a Redis replica cannot follow Kvorum; for a snapshot, use `redis-cli --rdb` of Redis 6.2 or later";
 
 impl Session {
-    /// `REPLCONF option value …`.
+    /// Executes `REPLCONF option value …` as far as `redis-cli --rdb` needs it: `rdb-only 1` allows a later `SYNC`, and
+    /// `capa` is ignored. Other options are refused, because a Redis replica cannot follow this server.
     pub(crate) fn configure_snapshot(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let (pairs, []) = args.from(1).as_chunks::<2>() else { return Err(ErrorReply::syntax()) };
         for [option, value] in pairs {
@@ -22,7 +23,9 @@ impl Session {
         Ok(Reply::Ok)
     }
 
-    /// Creates the file with which `SYNC` replies.
+    /// Creates the file with which `SYNC` replies, a snapshot in the format of Redis, and audits it as a backup. The
+    /// client must have sent `REPLCONF rdb-only 1`, because a real replica would wait in vain for the writes after the
+    /// snapshot.
     pub(crate) async fn create_snapshot(&self, spec: &'static CommandSpec) -> Result<File, ErrorReply> {
         if !self.login.rights.may_read_everything(spec) {
             return Err(ErrorReply::new(

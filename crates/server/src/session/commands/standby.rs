@@ -64,6 +64,7 @@ fn text_or_nil(text: Option<String>) -> Reply {
     text.map_or(Reply::Nil, Reply::bulk)
 }
 
+/// Builds the reply to `STANDBY STATUS`, which describes the link between a source and its standbys.
 fn describe(status: LinkStatus) -> Reply {
     map([
         ("role", Reply::text(status.role)),
@@ -91,7 +92,9 @@ fn describe_verification(verification: Verification) -> Reply {
 }
 
 impl Session {
-    /// Executes `STANDBY`. `gone` resolves when the client has disconnected.
+    /// Executes `STANDBY`, which manages asynchronous replication to another cluster. A standby sends `READ` and
+    /// `USERS` to its source; `CLUSTER` acts on the link of the whole cluster, and the other subcommands on that of the
+    /// selected namespace. `gone` resolves when the client has disconnected.
     pub(crate) async fn standby(
         &mut self,
         args: Args<'_>,
@@ -119,7 +122,9 @@ impl Session {
     async fn act_on_namespace(&mut self, site: &Site, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let action = Action::parse(args.from(1)).ok_or_else(ErrorReply::syntax)?;
         if matches!(action, Action::Verify { .. }) {
-            self.check_reads_all_keys(args, false)?;
+            // Its reply names the keys that differ.
+            let in_all_namespaces = false;
+            self.check_reads_all_keys(args, in_all_namespaces)?;
         }
         if !matches!(action, Action::Status) {
             site.check_is_own_link(self.namespace, action.creates_link()).await?;
@@ -136,6 +141,7 @@ impl Session {
             return self.act(site, holder, action, args).await;
         }
 
+        // The cluster has no link yet, so it is a primary without standbys.
         if matches!(action, Action::Status) {
             return Ok(describe(LinkStatus {
                 role: "primary",
@@ -170,7 +176,7 @@ impl Session {
         let done = match action {
             Action::Status => {
                 let mut status = site.status(holder).await?;
-                // The notes name other namespaces.
+                // The notes name other namespaces, which a restricted user must not learn of.
                 if !self.login.rights.may_observe_all(resolve(args)?.name) {
                     status.notes.clear();
                 }

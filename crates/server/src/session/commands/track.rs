@@ -11,6 +11,9 @@ use std::sync::Arc;
 impl Session {
     /// Executes `CLIENT TRACKING ON | OFF …`. The reply is sent once the other nodes know that they must
     /// notify this node of written keys.
+    ///
+    /// With tracking, the client gets an invalidation when a key that it has read is written or, with `BCAST`, any key
+    /// with one of its prefixes. A repeated `ON` changes the options, and adds to the prefixes.
     pub(crate) async fn track(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let options = Options::parse(args.from(3))?;
         let redirect = match options.redirect {
@@ -53,6 +56,8 @@ impl Session {
         let id = client.id;
         let no_loop = options.no_loop;
         let redirect_id = redirect.as_ref().map_or(0, |target| target.id);
+        // The mode is recorded three times: for `CLIENT LIST`, in the table that sends invalidations, and in the
+        // session.
         client.facts.lock().tracking = Some((options.broadcast, redirect_id));
         let tracker = Tracker { client, redirect: redirect.clone(), prefixes: prefixes.clone(), no_loop };
         shared.tracking_table.begin(&shared.node, tracker);
@@ -88,7 +93,8 @@ impl Session {
         Ok(Reply::Ok)
     }
 
-    /// `CLIENT CACHING YES | NO`.
+    /// Executes `CLIENT CACHING YES | NO`, which reverses the default for the next command or transaction: `YES` has
+    /// its keys tracked in the mode `OPTIN`, and `NO` leaves them untracked in the mode `OPTOUT`.
     pub(crate) fn set_caching(&mut self, word: &[u8]) -> Result<Reply, ErrorReply> {
         let tracking = self.tracking.as_mut().ok_or_else(|| {
             ErrorReply::new(
@@ -126,7 +132,8 @@ impl Session {
         tracking.redirect.as_ref().map_or(0, |to| i64::try_from(to.id).unwrap_or(i64::MAX))
     }
 
-    /// `CLIENT TRACKINGINFO`.
+    /// Returns the reply to `CLIENT TRACKINGINFO`: the options of the connection's client-side caching. It has prefixes
+    /// only in broadcast mode, and `has_override` is set by `CLIENT CACHING`.
     pub(crate) fn tracking_info(&self) -> Reply {
         let mut flags = Vec::new();
         let mut prefixes = Vec::new();
@@ -197,10 +204,11 @@ impl Session {
             let keys = || request.spec.keys_of(request.args);
             let consistency =
                 self.shared.node.effective_consistency(request.namespace, &self.node.consistency);
-            let is_newest = request.namespace.mode() == Mode::Strong
+            let reads_newest_value = request.namespace.mode() == Mode::Strong
                 && consistency.is_ok_and(|consistency| consistency.read != Some(ReadMode::Stale));
-            if is_newest {
+            if reads_newest_value {
                 self.shared.tracking_table.read(Reader { id: tracking.id, follows_write }, keys());
+                // Over another connection, an invalidation can overtake the value. `confirm_reads` then repeats it.
                 if tracking.redirect.is_some() {
                     tracking.reading.extend(keys().map(Bytes::copy_from_slice));
                 }

@@ -36,8 +36,9 @@ where
     let shared = Arc::clone(&session.shared);
     let requests = session.requests(queue, &words);
     let watched = std::mem::take(&mut session.watched);
-    let has_client_id = session.node.request_id.is_some();
+    let has_idempotency_key = session.node.request_id.is_some();
 
+    // Tell the watchdog for stalled requests which commands are running, and that the client has made progress.
     session.client.progress.set_batch(&requests);
     session.client.progress.activity.advance();
 
@@ -50,6 +51,9 @@ where
     let held =
         if queue.asks_for_replicas() { shared.node.held_now(&session.node).await } else { Held::default() };
     let Transaction { outcome, commit } = shared.node.run_transaction(caller, &requests, &watched).await?;
+
+    // The session's own commands run in `merge_replies`, which cannot wait. So first count the keys for a queued `INFO`
+    // or `MEMORY STATS`, and repeat a queued `SCRIPT LOAD` or `SCRIPT FLUSH` on the other nodes.
     if matches!(outcome, TransactionOutcome::Done(_)) {
         for (command, words) in
             queue.commands.iter().zip(&words).filter(|(queued, _)| queued.denied.is_none())
@@ -59,6 +63,7 @@ where
         }
     }
 
+    // Count the scripts that a limit has aborted.
     let session = caller.as_mut();
     match &outcome {
         TransactionOutcome::Done(replies) => session.client.note_aborts(&shared.node, &requests, replies),
@@ -72,13 +77,15 @@ where
         TransactionOutcome::Changed => Reply::NilArray,
         TransactionOutcome::Error(error) => Reply::Error(error),
     };
+    // Later commands of the pipeline may rely on a queued one, such as `SELECT`, that has now had no effect.
     if !is_done {
         session.note_abandoned(queue, &reply);
     }
 
     // In these cases the replies may lack the invalidations of some written keys, so all client-side caches are
-    // invalidated.
-    let is_incomplete = session.node.lost_answer() || has_client_id || reply.is_error() || queue.flushes();
+    // invalidated. Under an idempotency key, for example, they may be the stored ones of an earlier attempt.
+    let is_incomplete =
+        session.node.lost_answer() || has_idempotency_key || reply.is_error() || queue.flushes();
     let invalidation =
         (is_incomplete && shared.node.pubsub().publishes_writes()).then(Publication::any_written);
     Ok(Executed { reply, commit, invalidation })
@@ -141,6 +148,7 @@ impl Session {
 
     /// Ends `MULTI` and returns the queue, or the error of `EXEC`.
     pub(crate) fn take_queue(&mut self) -> Result<Queue, ErrorReply> {
+        // A `MULTI` or `WATCH` that has failed earlier in the pipeline makes this transaction fail too.
         let failed_beginning = self.take_failed_beginning();
         let Some(mut queue) = self.leave_multi() else {
             return Err(ErrorReply::new("ERR EXEC without MULTI"));
@@ -187,6 +195,7 @@ impl Session {
 
     /// Returns the error of a queued `SELECT` that would fail and leave other commands in the wrong namespace.
     fn failing_select(&self, queue: &Queue) -> Option<ErrorReply> {
+        // No command of the transaction follows the last one, so that may fail.
         let (_last, commands) = queue.commands.split_last()?;
         for command in commands {
             if let (Run::Session(SessionCommand::Select), [_, name]) = (command.spec.run, &command.words[..])
@@ -205,12 +214,15 @@ impl Session {
         for command in &mut queue.commands {
             let words: Vec<&[u8]> = command.words.iter().map(Bytes::as_ref).collect();
             let args = Args::new(&words);
-            command.denied = self.check_rights(command.spec, args, namespace, true).err().map(|reason| {
+            let is_exec = true;
+            command.denied = self.check_rights(command.spec, args, namespace, is_exec).err().map(|reason| {
                 ErrorReply::new(format!(
                     "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This command is no longer \
                      allowed for the following reason: {reason}"
                 ))
             });
+
+            // The commands after `SELECT` are checked in the namespace in which they will run.
             if matches!(command.spec.run, Run::Session(SessionCommand::Select)) && command.denied.is_none() {
                 namespace = self.find_namespace(args.at(1)).unwrap_or(namespace);
             }
@@ -237,6 +249,7 @@ impl Session {
 
             let reply = match command.spec.run {
                 Run::Data(_) | Run::Keyspace(_) => {
+                    // The node has already executed it. Only the keys that the user may not see remain to be removed.
                     let mut reply = replies.next();
                     let args = Args::new(words);
                     let request = Request { namespace: self.namespace, spec: command.spec, args };
@@ -258,6 +271,7 @@ impl Session {
             merged.push(reply.unwrap_or(Reply::Nil));
         }
 
+        // Later commands of the pipeline may rely on these, as on a `SELECT`, so the session tracks which have failed.
         for (words, reply) in words.iter().zip(&merged) {
             self.note_context(Args::new(words), reply);
         }
@@ -278,6 +292,7 @@ impl Session {
         let exec = kvorum_model::lookup(b"exec")?;
         stats.call(exec, reply, took);
         latencies.add(exec, 1, took);
+        // Any other reply means that the transaction has failed as a whole, so only `EXEC` is counted.
         let Reply::Array(replies) = reply else { return None };
 
         let mut count = |spec, reply, duration| {
@@ -299,6 +314,7 @@ impl Session {
         let words = queue.words();
         let requests = self.requests(queue, &words);
         let times = BatchTimes::of(&self.shared, &requests, took, waited);
+        // Expand the ranges of equal durations to one duration for each data command.
         let mut durations = Vec::with_capacity(requests.len());
         times.for_each(|range, duration| durations.resize(range.end, duration));
 
@@ -312,7 +328,9 @@ impl Session {
         self.note_latency(&requests, &times)
     }
 
-    /// Calls [`Session::note_reads`] for the commands of a transaction, honouring a queued `CLIENT CACHING`.
+    /// Registers the keys that a transaction will read for client-side caching, as [`Session::note_reads`] does, before
+    /// it is executed. A queued `CLIENT CACHING` therefore takes effect here already. `follows_write` is whether
+    /// invalidations for the client's earlier writes may still be unpublished.
     pub(crate) fn note_queue_reads(&mut self, queue: &Queue, mut follows_write: bool) {
         if self.tracking.is_none() {
             return;
@@ -333,7 +351,8 @@ impl Session {
         }
     }
 
-    /// The data commands of the queue, each in the namespace that the preceding `SELECT`s choose.
+    /// Returns the data commands of the queue, each in the namespace that the preceding `SELECT`s choose. Commands that
+    /// the user may no longer run are left out. `words` are the arguments of all queued commands, from `Queue::words`.
     pub(crate) fn requests<'w>(&self, queue: &Queue, words: &'w [Vec<&'w [u8]>]) -> Vec<Request<'w>> {
         let mut namespace = self.namespace;
         let mut requests = Vec::with_capacity(queue.commands.len());
