@@ -108,12 +108,14 @@ impl Node {
     /// Like [`Node::open`], but with the given file system, clock and seed. If the store is damaged or rolled back and
     /// the node has peers, blocks until they can do without it, sets it aside, and opens a new one.
     pub fn open_with(settings: NodeSettings, parts: NodeParts) -> Result<Node> {
+        // If this node has founded a second cluster by mistake, its last run has asked to set the store aside.
         rejoin::resume(&*parts.storage.fs, &settings)?;
 
         let Some(replacement) = Replacement::of(&*parts.storage.fs, &settings) else {
             return Node::open_once(settings, parts);
         };
 
+        // Finish a replacement of the store that was interrupted, or that the last run has requested.
         replacement.resume()?;
         match Node::open_once(settings.clone(), parts.clone()) {
             Err(Error::Unusable(why)) => replacement.run(&why)?,
@@ -338,11 +340,15 @@ impl Node {
         let request_id = session.request_id.clone();
         let first_reply = replies.len();
 
+        // A namespace may have been replaced by a new copy of it, to which its requests are redirected.
         let requests = &*self.in_copies(session, requests);
+        // The scripts and scans of a restricted user are rewritten to carry that user's access rules.
         let progress = match RestrictedRequests::of(rules.as_ref(), requests) {
             Some(restricted) => execute(local, session, &restricted.requests(requests), replies, &guard),
             None => execute(local, session, requests, replies, &guard),
         };
+
+        // If such a replacement has happened meanwhile, the requests from the index `from` on have had no effect.
         let Some(from) = self.repeat_from(session, requests, &replies[first_reply..]) else {
             return progress;
         };
@@ -367,8 +373,9 @@ impl Node {
         read_strings(&self.inner.local, session, requests, buffer, form, &guard)
     }
 
-    /// Executes `requests` atomically and in isolation, as one durable batch, unless a watched key has
-    /// changed.
+    /// Executes `requests` atomically and in isolation, as one durable batch, unless a watched key has changed. Returns
+    /// `Step::Elsewhere` unless the node is in standalone mode, and `Step::Blocked` if data must first be read from the
+    /// disk.
     pub fn transaction(
         &self,
         session: &mut Session,
@@ -376,10 +383,12 @@ impl Node {
         watched: &Watched,
     ) -> Step<Transaction> {
         let Some(guard) = self.inner.standalone() else {
+            // Drop the prefetched data: it is valid only in standalone mode.
             session.resume(Fetched::default());
             return Step::Elsewhere;
         };
 
+        // The scripts and scans of a restricted user are rewritten to carry that user's access rules.
         let rules = session.rules.clone();
         let restricted = RestrictedRequests::of(rules.as_ref(), requests);
         let restricted = restricted.as_ref().map(|restricted| restricted.requests(requests));
@@ -387,8 +396,9 @@ impl Node {
         transaction(&self.inner.local, session, requests, watched, &guard)
     }
 
-    /// Adds `keys` to `watched` with their current versions, in standalone mode and without blocking on the
-    /// disk. Fails if a key cannot be read.
+    /// Adds `keys` to `watched` with their current versions, in standalone mode and without blocking on the disk.
+    /// Returns `Step::Elsewhere` if the namespace is not served in standalone mode, and `Step::Blocked` if a key must
+    /// first be read from the disk. Fails if a key cannot be read.
     pub fn watch(
         &self,
         session: &mut Session,
@@ -399,16 +409,16 @@ impl Node {
         let entry = self.inner.namespaces.get(namespace.id());
         let guard = self.inner.standalone().filter(|guard| entry.is_none_or(|entry| guard.covers(entry)));
         let Some(guard) = guard else {
+            // Drop the prefetched data: it is valid only in standalone mode.
             session.resume(Fetched::default());
             return Step::Elsewhere;
         };
 
         match kvorum_execute::standalone::watch(&self.inner.local, session, namespace, keys, watched, &guard)
-            .transpose()
         {
-            Some(Ok(prefetch)) => Step::Blocked(prefetch),
-            Some(Err(error)) => Step::Done(Err(error)),
-            None => Step::Done(Ok(())),
+            Ok(Some(prefetch)) => Step::Blocked(prefetch),
+            Ok(None) => Step::Done(Ok(())),
+            Err(error) => Step::Done(Err(error)),
         }
     }
 
@@ -469,6 +479,7 @@ impl Node {
         let inner = &*self.inner;
         let mut batch = Batch::new();
         inner.system.put_time(&mut batch, inner.time.now());
+        // Hybrid timestamps resume above the stored bound after a restart, so store the lowest valid one.
         inner.system.put_stamp_bound(&mut batch, inner.hybrid.tight_bound());
         inner.write_with_retry(&batch, Durability::Synced)?.wait()?;
 

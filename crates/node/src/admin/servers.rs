@@ -58,7 +58,7 @@ impl Node {
     pub async fn ask_servers(&self, question: &[u8]) -> Vec<NodeAnswer> {
         let Some(cluster) = self.inner.cluster.get() else { return Vec::new() };
         let stores = others(cluster);
-        let body = body(question);
+        let body = encode_question(question);
         let asked = stores.iter().map(|store| -> Boxed<'_, _> { Box::pin(ask(cluster, *store, &body)) });
         let answers = join(asked.collect()).await;
 
@@ -71,11 +71,12 @@ impl Node {
     pub async fn ask_server(&self, node: &str, question: &[u8]) -> Option<Result<Bytes, String>> {
         let cluster = self.inner.cluster.get()?;
         let store = others(cluster).into_iter().find(|store| cluster.control.name(*store) == node)?;
-        Some(ask(cluster, store, &body(question)).await)
+        Some(ask(cluster, store, &encode_question(question)).await)
     }
 }
 
-fn body(question: &[u8]) -> Bytes {
+/// Returns the body of the peer call that carries `question`.
+fn encode_question(question: &[u8]) -> Bytes {
     [&[QUESTION], question].concat().into()
 }
 

@@ -94,7 +94,7 @@ impl Node {
         }
     }
 
-    /// Returns the statistics for `INFO` and `/metrics`.
+    /// Returns the statistics for `INFO` and `/metrics`. Namespaces that have no trees on this node are left out.
     pub fn stats(&self) -> NodeStats {
         let inner = &*self.inner;
         let used = inner.namespaces.all().filter(|namespace| inner.trees(namespace.id()).next().is_some());
@@ -127,14 +127,14 @@ impl Node {
             expired_keys: inner.timings.expired.all(),
             evicted_keys: inner.namespaces.evicted.load(Relaxed),
             orphans_purged: inner.orphans.purged(),
-            engine: engine(&store),
+            engine: engine_figures(&store),
             available: inner.cluster.get().map(|cluster| cluster.available.figures()).unwrap_or_default(),
         }
     }
 }
 
 /// Returns the storage engine's statistics by name, for `/metrics`.
-fn engine(stats: &StoreStats) -> Vec<(&'static str, u64)> {
+fn engine_figures(stats: &StoreStats) -> Vec<(&'static str, u64)> {
     let mut figures = vec![
         ("trees", stats.trees),
         ("entries", stats.entries),

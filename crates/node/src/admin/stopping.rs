@@ -28,6 +28,7 @@ impl Node {
     /// # Errors
     /// [`Error::NoNode`]; [`Error::NotNow`] with the reasons why it may not stop.
     pub async fn may_restart(&self, name: &str) -> Result<()> {
+        // Nothing can depend on a node that has had no contact with its cluster since it started.
         if self.own_control(name).is_some_and(Control::has_never_reached_cluster) {
             return Ok(());
         }
@@ -42,21 +43,26 @@ impl Node {
     /// # Errors
     /// As [`Node::may_restart`]; [`Error::Unknown`] if the control plane does not reply in time.
     pub async fn request_stop(&self, name: &str, is_terminating: bool) -> Result<StopPermission> {
-        let own = self.own_control(name);
+        let own_control = self.own_control(name);
         if is_terminating {
             let elsewhere = || {
                 Error::Invalid(format!("a request for the terminating node {name} must be sent to that node"))
             };
-            if own.ok_or_else(elsewhere)?.announce_termination() {
+            let are_all_terminating = own_control.ok_or_else(elsewhere)?.announce_termination();
+            if are_all_terminating {
                 return Ok(StopPermission::unreserved("no other node is staying"));
             }
         }
-        if own.is_some_and(Control::has_never_reached_cluster) {
+
+        // Nothing can depend on a node that has had no contact with its cluster since it started.
+        if own_control.is_some_and(Control::has_never_reached_cluster) {
             return Ok(StopPermission::unreserved("it has not reached its cluster"));
         }
 
         self.check_could_return(name)?;
-        if self.nodes().reserve_stop(name).await? {
+        // A refusal is an error. `false` means that the node may stop, but that the cluster version has no leases yet.
+        let is_reserved = self.nodes().reserve_stop(name).await?;
+        if is_reserved {
             return Ok(StopPermission { lease_seconds: Some(STOP_LEASE_SECONDS), note: None });
         }
         Ok(StopPermission::unreserved("until the upgrade is finalized, another node can get the same answer"))

@@ -61,7 +61,7 @@ impl Node {
         match self.inner.cluster.get() {
             Some(cluster) => of_cluster(cluster, self.current(NamespaceId::ZERO), own_address),
             None => {
-                let node = node(store_id(self.inner.store_id), own_address, true);
+                let node = topology_node(store_id(self.inner.store_id), own_address, true);
                 let slots = SlotRange { first: 0, last: SLOTS - 1, leader: Some(0), is_served: true };
                 Topology { nodes: vec![node], slots: vec![slots], version: 1 }
             }
@@ -104,7 +104,7 @@ pub(super) fn node_id(store: StoreId) -> String {
     format!("{:0<40}", format!("{:016x}", store.0))
 }
 
-fn node(store: StoreId, address: &str, is_up: bool) -> TopologyNode {
+fn topology_node(store: StoreId, address: &str, is_up: bool) -> TopologyNode {
     let address = (!address.is_empty()).then(|| address.to_owned());
     TopologyNode { id: node_id(store), address, is_up }
 }
@@ -117,24 +117,25 @@ fn primary(map: &Map, shard: ShardId) -> Option<StoreId> {
 }
 
 /// Returns the nodes of a cluster and the slots that each leads in `zero`, the namespace of database 0. Neighbouring
-/// shards with the same leader and the same availability form one range of slots.
+/// shards with the same leader and the same availability form one range of slots. A shard counts as served if its
+/// group has a confirmed leader, and this node reaches that leader and a majority of the replicas.
 fn of_cluster(cluster: &Cluster, zero: NamespaceId, own_address: &str) -> Topology {
     let map = cluster.control.map();
     let others =
         map.nodes.iter().filter(|(store, row)| **store != cluster.me && row.state != NodeState::Left);
 
     let mut stores = vec![cluster.me];
-    let mut nodes = vec![node(cluster.me, own_address, true)];
+    let mut nodes = vec![topology_node(cluster.me, own_address, true)];
     for (store, row) in others {
         stores.push(*store);
         // Without a majority the map cannot record that a node is down, so the connection counts too.
         let is_up = row.state != NodeState::Down && cluster.transport.is_up(*store);
-        nodes.push(node(*store, &row.info.resp_cluster, is_up));
+        nodes.push(topology_node(*store, &row.info.resp_cluster, is_up));
     }
 
     let mut slots: Vec<SlotRange> = Vec::new();
     for shard in ShardId::all_of(zero) {
-        let led = map.group_of(shard).map(|(_, row)| row).filter(|row| row.is_led());
+        let group_with_leader = map.group_of(shard).map(|(_, row)| row).filter(|row| row.is_led());
         let leader = primary(&map, shard).and_then(|leader| stores.iter().position(|store| *store == leader));
         let (first, last) = slots_of(zero, shard);
 
@@ -144,7 +145,7 @@ fn of_cluster(cluster: &Cluster, zero: NamespaceId, own_address: &str) -> Topolo
         let has_majority = |row: &GroupRow| {
             row.acting().as_slice().iter().filter(is_reached).count() >= row.acting().majority()
         };
-        let is_served = leader.is_some_and(is_up) && led.is_some_and(has_majority);
+        let is_served = leader.is_some_and(is_up) && group_with_leader.is_some_and(has_majority);
 
         match slots.last_mut() {
             Some(previous) if (previous.leader, previous.is_served) == (leader, is_served) => {

@@ -42,6 +42,7 @@ impl Node {
         })?;
 
         let mut maps = cluster.control.changes();
+        // A timeout is not an error: the result then shows that finalizing continues.
         let _ = tokio::time::timeout(RECORDED_WITHIN, maps.wait_for(|map| map.finalized >= NEWEST)).await;
         Ok(self.upgrade())
     }

@@ -91,6 +91,7 @@ impl Node {
         let mut local_changes = known.changed.subscribe();
         let mut maps = self.control().map(Control::changes);
         loop {
+            // Mark the current values as seen before reading the users, so that any later change ends the wait below.
             local_changes.borrow_and_update();
             if let Some(maps) = &mut maps {
                 maps.borrow_and_update();
@@ -101,11 +102,13 @@ impl Node {
                 return users;
             }
 
-            let ended = match &mut maps {
+            // In a cluster the users change with the cluster map, and otherwise in this node's store.
+            let is_channel_closed = match &mut maps {
                 Some(maps) => maps.changed().await.is_err(),
                 None => local_changes.changed().await.is_err(),
             };
-            if ended {
+            if is_channel_closed {
+                // No further change can arrive, and looping would spin.
                 std::future::pending::<()>().await;
             }
         }
@@ -120,7 +123,7 @@ impl Node {
         };
 
         let seen = change.seen;
-        let (is_applied, version) = match control.change_users(change).await {
+        let (is_applied, awaited_version) = match control.change_users(change).await {
             Ok(Some(version)) => (true, version),
             // The change was based on outdated users. The caller retries, which helps only once this node has
             // a newer version.
@@ -130,7 +133,7 @@ impl Node {
         };
 
         let mut maps = control.changes();
-        let follow = maps.wait_for(|map| map.users.version >= version);
+        let follow = maps.wait_for(|map| map.users.version >= awaited_version);
         // Ignore a timeout: the control plane has decided, whether or not this node's map shows it in time.
         let _ = tokio::time::timeout(FOLLOW_WITHIN, follow).await;
         Ok(is_applied)

@@ -79,23 +79,28 @@ impl Node {
             self.namespaces().refresh().await?;
             let verifier = Verifier { node: self, cluster, map: cluster.control.map() };
 
-            let mut available = Vec::new();
+            // The cluster map lists only the strong shards. Those of an available (leaderless) namespace are in use if
+            // any node has ever stored data in it.
+            let mut available_shards = Vec::new();
             for namespace in self.namespaces().list().iter().filter(|info| info.id.mode() == Mode::Available)
             {
                 // This node's own trees prove nothing, because it may have an empty disk.
                 let statuses = verifier.statuses(namespace.id.id()).await;
                 if statuses.iter().any(|(_, status)| !status.is_unused) {
-                    available.extend(ShardId::all_of(namespace.id));
+                    available_shards.extend(ShardId::all_of(namespace.id));
                 }
             }
 
             let strong = verifier.map.shards().map(|(shard, _)| (shard, Mode::Strong));
-            let all = strong.chain(available.into_iter().map(|shard| (shard, Mode::Available)));
-            let mut checks: Vec<ShardCheck> = all.map(|(shard, mode)| ShardCheck::at(shard, mode)).collect();
+            let all = strong.chain(available_shards.into_iter().map(|shard| (shard, Mode::Available)));
+            let mut checks: Vec<ShardCheck> = all.map(|(shard, mode)| ShardCheck::new(shard, mode)).collect();
 
             let operation = self.operations().begin(OperationKind::Verify, "all replicas");
             let mut done = 0;
             let total = checks.len() as u64;
+
+            // A comparison sets `is_over` once its result is final. The other shards are compared again in the next
+            // round, and keep their latest result when the rounds run out.
             for round in 0..ROUNDS {
                 if checks.iter().all(|check| check.is_over) {
                     break;
@@ -136,7 +141,7 @@ struct ShardCheck {
 }
 
 impl ShardCheck {
-    fn at(shard: ShardId, mode: Mode) -> ShardCheck {
+    fn new(shard: ShardId, mode: Mode) -> ShardCheck {
         ShardCheck { shard, mode, latest: None, is_over: false, differ: None, unchanged: None }
     }
 }
@@ -156,7 +161,8 @@ struct Verifier<'n> {
 }
 
 impl Verifier<'_> {
-    /// Waits for as long as a replica of the shard takes at `verify_rate`, judging by the local shards of its namespace.
+    /// Throttles the verification: waits for as long as reading one replica of the shard takes at `verify_rate`. Fails
+    /// if the operation is cancelled.
     async fn pace(&self, shard: ShardId, operation: &Operation) -> Result<()> {
         let inner = &self.node.inner;
         let trees = inner
@@ -171,6 +177,7 @@ impl Verifier<'_> {
         let (count, bytes) =
             sizes.filter(|bytes| *bytes > 0).fold((0, 0), |(count, sum), bytes| (count + 1, sum + bytes));
 
+        // Sleep in short steps, so that a cancellation or a change of the rate takes effect promptly.
         let begun = tokio::time::Instant::now();
         loop {
             // This fails if the operation has been cancelled.
@@ -187,12 +194,13 @@ impl Verifier<'_> {
     /// Compares the replicas of a shard, unless the operation is cancelled first.
     async fn compare(&self, check: &mut ShardCheck, operation: &Operation) -> Result<VerifiedShard> {
         let mut comparison: Boxed<'_, _> = match check.mode {
-            Mode::Strong => Box::pin(self.strong(check)),
-            Mode::Available => Box::pin(self.available(check)),
+            Mode::Strong => Box::pin(self.compare_strong(check)),
+            Mode::Available => Box::pin(self.compare_available(check)),
         };
         loop {
             match tokio::time::timeout(PAUSE, &mut comparison).await {
                 Ok(verified) => return Ok(verified),
+                // The comparison is still running. A pause of zero only checks for a cancellation.
                 Err(_) => operation.pause(Duration::ZERO)?,
             }
         }
@@ -202,6 +210,8 @@ impl Verifier<'_> {
         &self.cluster.available
     }
 
+    /// Builds the result for a shard that is stored on `stores`. `equal` is `None` if equality could not be determined,
+    /// and `detail` says why, or where the replicas differ.
     fn verified(
         &self,
         shard: ShardId,
@@ -237,7 +247,12 @@ impl Verifier<'_> {
 
     /// Returns the result for a shard whose reachable replicas are all equal. Equality is reported as unknown
     /// if `unreachable` lists any replica.
-    fn same(&self, shard: ShardId, stores: &[StoreId], unreachable: &[StoreId]) -> VerifiedShard {
+    fn without_difference(
+        &self,
+        shard: ShardId,
+        stores: &[StoreId],
+        unreachable: &[StoreId],
+    ) -> VerifiedShard {
         if unreachable.is_empty() {
             return self.verified(shard, stores, Some(true), String::new());
         }
@@ -248,7 +263,7 @@ impl Verifier<'_> {
 
     /// Compares the replicas of a strong shard at the same version. Sets `check.is_over` unless some reachable replica
     /// could not be read at that version, in which case the result is unknown and the caller tries again.
-    async fn strong(&self, check: &mut ShardCheck) -> VerifiedShard {
+    async fn compare_strong(&self, check: &mut ShardCheck) -> VerifiedShard {
         let shard = check.shard;
         let members = self.map.group_of(shard).map(|(_, row)| row.members().as_slice().to_vec());
         let members = members.unwrap_or_default();
@@ -263,7 +278,7 @@ impl Verifier<'_> {
         let mut silent = BTreeSet::new();
         for replica in &reachable {
             match self.applied_at(shard, *replica).await {
-                Some(checkpoint) => newest = newest.max(checkpoint),
+                Some(applied) => newest = newest.max(applied),
                 None => drop(silent.insert(*replica)),
             }
         }
@@ -285,8 +300,9 @@ impl Verifier<'_> {
             return self.verified(shard, &members, None, detail);
         }
 
-        if digests.values().collect::<BTreeSet<_>>().len() <= 1 {
-            return self.same(shard, &members, &unreachable);
+        let are_all_equal = digests.values().collect::<BTreeSet<_>>().len() <= 1;
+        if are_all_equal {
+            return self.without_difference(shard, &members, &unreachable);
         }
 
         let describe = |(store, digest): (&StoreId, &u64)| format!("{} {digest:016x}", self.name(*store));
@@ -294,12 +310,14 @@ impl Verifier<'_> {
         self.verified(shard, &members, Some(false), format!("at {newest}: {}", all.join(", ")))
     }
 
+    /// Returns the applied index of the shard's replica on `store`, or `None` if that node does not answer.
     async fn applied_at(&self, shard: ShardId, store: StoreId) -> Option<u64> {
         let (applied, _) = self.replica(shard, store, None, 0).await?;
         Some(applied)
     }
 
-    /// Waits briefly for all of `stores` to apply a version, and returns whether they have.
+    /// Waits briefly for all of `stores` to apply a version. Returns `false` if one is still behind after
+    /// `CATCH_UP_CHECKS` checks in all. A node that does not answer is not waited for.
     async fn await_version(&self, shard: ShardId, stores: &[StoreId], version: u64) -> bool {
         let mut checks = 0;
         for store in stores {
@@ -317,6 +335,7 @@ impl Verifier<'_> {
     /// Returns the digests of the replicas that can be read at a version. They all begin at once, because a replica that
     /// is being written to keeps that version only for a few seconds.
     async fn digests_at(&self, shard: ShardId, stores: &[StoreId], version: u64) -> BTreeMap<StoreId, u64> {
+        // Keys that expire soon are left out on all replicas, because some may already have dropped them.
         let expired_ms = self.node.now_ms().saturating_add(EXPIRES_SOON_MS);
         let ask = |&store| -> Boxed<'_, _> {
             Box::pin(async move {
@@ -364,7 +383,7 @@ impl Verifier<'_> {
     /// Runs one round of comparing a shard of an available namespace: each pair of reachable nodes is compared on the
     /// slots that both should store. A difference counts only if every round has seen it, and one of the two digests
     /// has never changed. Leaves `check.is_over` unset if another round is needed.
-    async fn available(&self, check: &mut ShardCheck) -> VerifiedShard {
+    async fn compare_available(&self, check: &mut ShardCheck) -> VerifiedShard {
         let shard = check.shard;
         let placement = self.service().placement();
         let stores: Vec<StoreId> = placement.stores().collect();
@@ -395,10 +414,10 @@ impl Verifier<'_> {
             let mut fetching = self.statuses(shard.namespace).await;
             fetching.retain(|(_, status)| !status.is_complete && !status.is_unused);
             if fetching.is_empty() || !unreachable.is_empty() {
-                return self.same(shard, &stores, &unreachable);
+                return self.without_difference(shard, &stores, &unreachable);
             }
-            // What is being fetched must be compared again.
-            *check = ShardCheck::at(shard, Mode::Available);
+            // What is being fetched must be compared again, so start afresh, with `is_over` unset.
+            *check = ShardCheck::new(shard, Mode::Available);
             let detail =
                 format!("still fetching entries: {}", self.names(fetching.iter().map(|(store, _)| store)));
             return self.verified(shard, &stores, None, detail);
@@ -436,6 +455,8 @@ impl Verifier<'_> {
         with: StoreId,
         now_ms: u64,
     ) -> Option<BTreeSet<(u16, u64)>> {
+        // Live digests cover only the values that clients would read at `now_ms`, so they do not depend on how far a
+        // replica has purged its tombstones. Older cluster versions lack that request.
         let request = if Feature::LiveDigests.is_in(self.node.inner.cluster_version()) {
             ReplicaRequest::LiveDigests { index, peer: with, now_ms }
         } else {

@@ -54,6 +54,7 @@ impl Entity {
             return self.get_of_cluster(service, id, quorum).await;
         }
 
+        // Without a cluster, this node is the only replica.
         quorum.check(NODES)?;
         let Some(tree) = self.tree(id) else { return Ok(None) };
 
@@ -69,12 +70,14 @@ impl Entity {
 
         let Some(found) = found else { return Ok(None) };
         let (entry, depends_on) = if found.expires_at.is_some() {
+            // Finding the entry expired persists the time, which may block.
             let entity = self.clone();
-            blocking(move || entity.entry(found)).await?
+            blocking(move || entity.live_entry(found)).await?
         } else {
-            self.entry(found)?
+            self.live_entry(found)?
         };
 
+        // The client must not see a write before it is as durable as the namespace requires.
         self.await_durable(depends_on).await?;
         Ok(entry)
     }
@@ -103,7 +106,7 @@ impl Entity {
         let start = user_key(start);
         let end = end.map_or_else(|| USER_KEYS_END.to_vec(), user_key);
         let sources = blocking(move || Sources::open(&node, &start, &end)).await?;
-        Ok(self.ranging(Source::Node(sources)))
+        Ok(self.range_over(Source::Node(sources)))
     }
 
     /// Like [`Entity::range`], but over the whole cluster: yields each key's newest entry on any node at the time it is
@@ -125,12 +128,13 @@ impl Entity {
         let range = KeyRange { namespace, from, is_first: true, end, keys: None };
         let mut merged = MergedRange::begin(&self.node.inner.host, service, copies, range);
 
+        // An empty first piece means that the range is already exhausted.
         let ahead = merged.next().await?.into_iter();
         let source = (ahead.len() > 0).then_some(Source::Cluster(merged));
         Ok(Range { entity: self.clone(), source, ahead })
     }
 
-    fn ranging(&self, source: Source) -> Range {
+    fn range_over(&self, source: Source) -> Range {
         Range { entity: self.clone(), source: Some(source), ahead: Vec::new().into_iter() }
     }
 
@@ -141,7 +145,7 @@ impl Entity {
     /// Returns the entry unless it is deleted or expired, and the log sequence that must be durable before that result
     /// is sent. May block if the entry has an expiry: once that has passed, the time is persisted so that it stays
     /// expired.
-    fn entry(&self, found: Found) -> Result<(Option<Entry>, Sequence)> {
+    fn live_entry(&self, found: Found) -> Result<(Option<Entry>, Sequence)> {
         let inner = &*self.node.inner;
         let now = inner.hybrid.expiry_ms(inner.time.now());
         match expired_since(found.expires_at, now) {
@@ -172,6 +176,7 @@ impl Entity {
             }
         };
 
+        // Only a put counts towards `max-size`, so a delete succeeds in a full namespace too.
         if let Some(value) = value
             && let Some(namespace_entry) = inner.namespaces.get(NamespaceId::ENTITY.id())
         {
@@ -187,6 +192,7 @@ impl Entity {
         if !inner.has_trees(NamespaceId::ENTITY) {
             self.prepare(Work::Trees(NamespaceId::ENTITY)).await?;
         }
+        // Versions are hybrid timestamps, which must stay below a persisted bound. Raise it if they come close.
         if !inner.hybrid.is_bounded(inner.time.now()) {
             self.prepare(Work::StampBound).await?;
         }
@@ -199,6 +205,7 @@ impl Entity {
         loop {
             match self.write_now(id, value) {
                 Err(Error::Busy { retry_after }) if waited < CAPACITY_WAIT_MAX => {
+                    // The write buffers are full. Wait until they have capacity, and try again.
                     waited += retry_after;
                     self.prepare(Work::Capacity(retry_after)).await?;
                 }
@@ -268,9 +275,11 @@ impl Entity {
         // `base` is the version that this write is based on. Entries found to be newer than it are concurrent
         // writes.
         let base = service.base(namespace, id, ack, from).await?;
+        // The replica count that is stored with the entry may exceed `from` if the cluster still has too few nodes.
         let from = stored_from(&self.node, NamespaceId::ENTITY, quorum, from);
 
         for tries_left in (0..TRIES).rev() {
+            // Timestamps must stay below a persisted bound. Raise it if they come close.
             if !inner.hybrid.is_bounded(inner.time.now()) {
                 self.prepare(Work::StampBound).await?;
             }
@@ -305,6 +314,7 @@ impl Entity {
         // Assign the version and write under the shard's latch, so that no older version of a key is written
         // after a newer one.
         let mut writer = local_shard.latch();
+        // Any disk read of this key that is in progress becomes outdated.
         writer.pending_reads.written(id);
         let version = inner.hybrid.stamp(inner.time.now());
         with_user_key(id, |key| match value {
@@ -354,6 +364,7 @@ impl Range {
             return Some(Ok(entry));
         }
 
+        // The source is put back only if it may have more entries.
         let piece = match self.source.take()? {
             Source::Node(sources) => self.piece_of_node(sources).await,
             Source::Cluster(mut merged) => merged.next().await.inspect(|entries| {
@@ -371,6 +382,8 @@ impl Range {
         self.ahead.next().map(Ok)
     }
 
+    /// Reads the next entries from this node's trees, and waits until they are durable. Stores the sources in
+    /// `self.source`, unless they are exhausted.
     async fn piece_of_node(&mut self, sources: Sources) -> Result<Vec<(Bytes, Bytes)>> {
         let entity = self.entity.clone();
         let (entries, sources, depends_on) = blocking(move || sources.read(&entity)).await?;
@@ -419,8 +432,8 @@ impl Sources {
 
         while entries.len() < AHEAD_ENTRIES_MAX && bytes < AHEAD_BYTES_MAX {
             let Some((key, found)) = self.next()? else { return Ok((entries, None, depends_on)) };
-            let (entry, dependencies) = entity.entry(found)?;
-            depends_on = depends_on.max(dependencies);
+            let (entry, entry_depends_on) = entity.live_entry(found)?;
+            depends_on = depends_on.max(entry_depends_on);
             if let Some(entry) = entry {
                 bytes += key.len() + entry.value.len();
                 // Strip the byte that marks a user key in the tree.
@@ -430,7 +443,7 @@ impl Sources {
         Ok((entries, Some(self), depends_on))
     }
 
-    /// Removes and returns the entry with the smallest key.
+    /// Removes and returns the entry with the smallest key among the next entries of all trees, and advances its tree.
     fn next(&mut self) -> Result<Option<(Bytes, Found)>> {
         let smallest =
             self.heads.iter().enumerate().min_by(|(_, (key, ..)), (_, (other_key, ..))| key.cmp(other_key));
@@ -438,8 +451,8 @@ impl Sources {
 
         let (key, found, mut range) = self.heads.swap_remove(index);
         if let Some(entry) = range.next() {
-            let (key, found) = entry?;
-            self.heads.push((key, found, range));
+            let (next_key, next_found) = entry?;
+            self.heads.push((next_key, next_found, range));
         }
         Ok(Some((key, found)))
     }

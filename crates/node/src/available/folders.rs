@@ -27,22 +27,31 @@ pub(crate) async fn folders(
 ) -> Result<FolderPage> {
     let copies = copies(node, service, namespace.id(), Quorum::default())?;
     let end = end_of_prefix(&query.prefix).map(Bytes::from);
-    let keys = if query.delimiter.is_empty() {
+    // With a delimiter, all but the first key of a folder are skipped, so only a few are requested at a time.
+    let keys_per_request = if query.delimiter.is_empty() {
         u16::try_from(query.entries_max).unwrap_or(KEYS_MAX).min(KEYS_MAX)
     } else {
         KEYS_BEFORE_A_FOLDER
     };
 
     let mut page = FolderPage { next: Some(query.start()), ..FolderPage::default() };
+    // Each round reads up to the first folder and sets `page.next` past it, which skips the folder's other keys. At the
+    // end of the range, `page.next` stays `None`.
     while let Some(from) = page.next.take() {
         if end.as_ref().is_some_and(|end| from >= *end) {
             break;
         }
 
-        let range =
-            KeyRange { namespace: namespace.id(), from, is_first: true, end: end.clone(), keys: Some(keys) };
+        let range = KeyRange {
+            namespace: namespace.id(),
+            from,
+            is_first: true,
+            end: end.clone(),
+            keys: Some(keys_per_request),
+        };
         let merged = MergedRange::begin(&node.inner.host, service, copies, range);
-        if add_until_folder(merged, query, &mut page).await? {
+        let must_end_page = add_until_folder(merged, query, &mut page).await?;
+        if must_end_page {
             break;
         }
     }
@@ -64,7 +73,8 @@ async fn add_until_folder(
 
         for (key, value) in piece {
             page.looked_at += 1;
-            if value.is_none() {
+            let is_deleted_or_expired = value.is_none();
+            if is_deleted_or_expired {
                 if page.looked_at >= GONE_MAX {
                     page.next = Some(behind(&key));
                     return Ok(true);

@@ -53,6 +53,7 @@ impl Host for LocalHost {
         namespace.map_or(Durability::Synced, |namespace| namespace.durability(asked, self.0.durability()))
     }
 
+    /// Returns the trees of a namespace, after creating them if it has none yet. Blocks.
     fn trees(self: Arc<Self>, namespace: NamespaceId) -> Result<Vec<Tree>> {
         if !self.0.has_trees(namespace) {
             let prepared = Prefetch::new(&self.0, Work::Trees(namespace), Fetched::default()).run();

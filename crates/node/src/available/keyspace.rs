@@ -62,7 +62,7 @@ pub(crate) async fn keyspace(
 
 impl Keys<'_> {
     /// Starts a merged read of the keys with `prefix`, beginning at `from` if `is_first` and otherwise after
-    /// it.
+    /// it. About `page_keys` keys are requested from each node at a time.
     fn read(&self, from: Bytes, is_first: bool, prefix: &[u8], page_keys: u16) -> MergedRange {
         let (from, is_first) =
             if prefix > &from[..] { (Bytes::copy_from_slice(prefix), true) } else { (from, is_first) };
@@ -196,6 +196,7 @@ impl Keys<'_> {
             }
         }
 
+        // If there is no live key from the drawn one on, the second pass wraps around to the smallest key.
         for from in [drawn, Bytes::new()] {
             let mut found = None;
             let merged = self.read(from, true, b"", PAGE_KEYS_MIN);

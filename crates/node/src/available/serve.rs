@@ -108,6 +108,8 @@ impl<'n> QuorumRequest<'n> {
     async fn run(self, request: &Request<'_>) -> Reply {
         let done = match request.spec.run {
             Run::Data(_) if request.spec.name.eq_ignore_ascii_case("conflicts") => {
+                // `CONFLICTS` needs the siblings of its key (concurrent writes that have lost), which the normal
+                // evaluation does not read. So the access is recorded for the hot-key statistics here.
                 let inner = &*self.node.inner;
                 inner.accesses.note(inner.time.now(), (request.namespace, request.spec, request.args), || 0);
                 self.conflicts(request.args.at(1)).await
@@ -124,6 +126,7 @@ impl<'n> QuorumRequest<'n> {
         };
 
         kvorum_catalog::reach!("path/available");
+        // This changes the reply only in a test that plants a bug on purpose.
         self.node.inner.mutation.apply(ExecutionPath::Available, done.unwrap_or_else(Reply::Error))
     }
 
@@ -154,7 +157,8 @@ impl<'n> QuorumRequest<'n> {
         loop {
             let (reply, writes) = self.evaluate_reading(run, request, &mut bases).await?;
 
-            // The reads may have advanced the clock, so its bound is checked after the writes have their versions.
+            // Versions must stay below a persisted bound, above which the clock resumes after a restart. The reads may
+            // have advanced the clock, so that bound is checked after the writes have their versions.
             if !writes.is_empty() && !inner.hybrid.is_bounded(inner.time.now()) {
                 let node = self.node.clone();
                 let raised = blocking(move || node.inner.raise_stamp_bound()).await;
@@ -185,6 +189,7 @@ impl<'n> QuorumRequest<'n> {
         let namespace_entry = self.node.inner.namespaces.get(self.namespace.id());
         let keeps_siblings = namespace_entry.is_some_and(|namespace_entry| namespace_entry.keeps_siblings());
 
+        // Even a write that does not read its keys needs their current versions, as its bases.
         if keeps_siblings && request.spec.is_write() {
             self.read(request, &mut known).await?;
         }
@@ -207,7 +212,9 @@ impl<'n> QuorumRequest<'n> {
         }
     }
 
-    /// Evaluates a command on the `known` entries, and returns its reply and the entries to write.
+    /// Evaluates a command on the `known` entries, and returns its reply and the entries to write. Fails with
+    /// `Stop::WouldRead` if the command needs a key that has not been read yet. In `known`, `None` stands for a key
+    /// that has no entry on the replicas.
     fn evaluate(
         self,
         run: DataFn,
@@ -252,7 +259,8 @@ impl<'n> QuorumRequest<'n> {
     }
 
     /// Reads from the replicas all keys of a request that are not in `known` yet, and adds their entries to
-    /// it.
+    /// it. Fails if no key is left to read, because the command then needs one that it does not declare, and if the
+    /// values exceed the limit on a reply.
     async fn read<'r>(
         self,
         request: &Request<'r>,
@@ -287,6 +295,7 @@ impl<'n> QuorumRequest<'n> {
                 return Err(ErrorReply::long_reply(bytes_max));
             }
 
+            // An expired value is counted in the statistics of expired keys.
             if let Some(Entry { version, expires_at, value: Some(_), .. }) = entry
                 && expired_since(expires_at, now_ms).is_some()
             {
@@ -297,7 +306,8 @@ impl<'n> QuorumRequest<'n> {
         Ok(())
     }
 
-    /// Returns the newest entry that the replicas have for a key. Without `needs_value`, its value is emptied at once.
+    /// Returns the newest entry that the replicas have for a key. Without `needs_value`, its value is replaced with an
+    /// empty one, which frees the memory but still shows that the key exists.
     async fn read_entry(self, key: &[u8], needs_value: bool) -> Result<Option<Entry>, ErrorReply> {
         let read = Operation::Read { from: self.from };
         let mut entry = match self.coordinate(Bytes::copy_from_slice(key), read).await {

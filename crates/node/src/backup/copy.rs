@@ -86,6 +86,8 @@ impl Filling {
             }
         }
 
+        // Copy every later version up to the view. The entries that a later clear of the tree has deleted are included,
+        // so that the copy has the same history.
         if base < view.at {
             let delta = from.delta(base, view)?.with_cleared();
             for version in delta.clears() {

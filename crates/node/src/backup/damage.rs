@@ -29,8 +29,9 @@ pub(super) fn refusal(damage: &dyn std::fmt::Display) -> Error {
     Error::Storage(format!("{damage}; {ADVICE}"))
 }
 
-/// Turns the files of one store in `dir` into a store without damage. `listed` has the names of all of them. Returns the
-/// trees that have lost data, or `None` if the store's manifest is lost, without which no file can be used.
+/// Turns the files of one store in `dir` into a store without damage. `listed` has the names of all of them. A tree
+/// with a `damaged` file is emptied, or with `OnDamage::Salvage` keeps its readable entries. Returns the trees that
+/// have lost data, or `None` if the store's manifest is lost, without which no file can be used.
 pub(super) fn remove_damage(
     parts: &NodeParts,
     dir: &Path,
@@ -60,6 +61,7 @@ pub(super) fn remove_damage(
         trees.iter().filter(|(_, files)| is_affected(files)).map(|(name, _)| name.as_str()).collect();
 
     if on_damage == OnDamage::Salvage && !affected.is_empty() {
+        // This empties no tree. It only restores `FORMAT`, `CURRENT` and the manifest.
         empty_trees(dir, &[], &parts.storage)?;
         replace_with_salvaged(parts, dir)?;
     } else {

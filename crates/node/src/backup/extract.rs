@@ -23,16 +23,18 @@ pub(super) struct Source<'s> {
 
 impl Source<'_> {
     /// Creates the store of a backup that is not that of a cluster. `advance` receives the sizes of the pieces read.
+    /// Returns what has been found damaged. Fails if the store's manifest is lost, or if the system tree is damaged and
+    /// the options do not ask for a salvage.
     pub(super) fn extract_whole(&self, to: &Path, advance: &mut dyn FnMut(u64)) -> Result<Damage> {
         let mut damage = Damage::default();
-        let Some(trees) = self.extract("", to, &mut damage, advance)? else {
+        let Some(damaged_trees) = self.extract("", to, &mut damage, advance)? else {
             return Err(Error::Storage(
                 "the list of the store's files is damaged or missing: restore another backup".to_owned(),
             ));
         };
 
-        damage.shards = trees.iter().filter_map(|tree| shard_of_tree(tree)).collect();
-        damage.has_system = trees.iter().any(|tree| tree == SYSTEM_TREE);
+        damage.shards = damaged_trees.iter().filter_map(|tree| shard_of_tree(tree)).collect();
+        damage.has_system = damaged_trees.iter().any(|tree| tree == SYSTEM_TREE);
         if damage.has_system && self.options.on_damage != OnDamage::Salvage {
             return Err(Error::Storage(
                 "the settings of the namespaces, the users and the functions are damaged: restore another backup, or take what is left of them with --restore-damaged salvage".to_owned(),
@@ -92,6 +94,7 @@ impl Source<'_> {
             self.may_link && is_immutable && fs.hard_link(&join(self.files, &file.name), path).is_ok();
         let mut output = if is_linked { None } else { Some(Output::create(fs, path)?) };
 
+        // A write error is kept apart, because the result of `verify_file` would not distinguish it from damage.
         let mut written = Ok(());
         let verified = verify_file(fs, self.files, file, &mut |piece| {
             advance(piece.len() as u64);

@@ -37,6 +37,8 @@ impl Progress {
 /// Fails if `data` belongs to a backup. Serving it would modify the backup and reuse the id of the original
 /// store.
 pub(crate) fn refuse_backup(fs: &dyn Fs, data: &Path) -> Result<()> {
+    // `data` may be the backup's directory, or the subdirectory with its files, which lies beside the manifest
+    // (`PAGE`).
     let is_files_dir = data.file_name().is_some_and(|name| name.to_string_lossy().starts_with(FILES));
     let beside = if is_files_dir { data.parent().map(|parent| parent.join(PAGE)) } else { None };
 

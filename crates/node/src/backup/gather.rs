@@ -97,7 +97,7 @@ pub(super) fn gather(
     cluster: &Arc<Cluster>,
     allow_partial: bool,
 ) -> Result<Option<(Page, ClusterBackup)>> {
-    wait(gather_with_retries(node, cluster, allow_partial))?
+    block_on(gather_with_retries(node, cluster, allow_partial))?
 }
 
 /// Repeats attempts at a backup of the cluster until one succeeds or `backup_retry_ms` has passed. Returns its manifest
@@ -114,7 +114,7 @@ async fn gather_with_retries(
         let backup = node.inner.fs.random();
         let node = node.clone();
         let cluster = Arc::clone(cluster);
-        let gathered = ClusterBackup {
+        let attempt = ClusterBackup {
             node,
             cluster,
             backup,
@@ -128,11 +128,12 @@ async fn gather_with_retries(
 
         // A shard that is only electing a leader should not be left out, so the first attempts need all data.
         let is_partial = allow_partial && begun.elapsed() >= retry_for / 4;
-        match gathered.fill(is_partial).await {
+        match attempt.run_attempt(is_partial).await {
             Ok(done) => return Ok(Some(done)),
             Err(AttemptFailure::InFlight) if begun.elapsed() >= CONFLICT_RETRY_FOR => return Ok(None),
             Err(AttemptFailure::InFlight) => {}
             Err(AttemptFailure::Refused(error)) => return Err(error),
+            // If a partial backup is allowed, give up only after an attempt at one has failed.
             Err(AttemptFailure::Transient(why))
                 if begun.elapsed() >= retry_for && is_partial == allow_partial =>
             {
@@ -147,7 +148,7 @@ async fn gather_with_retries(
 }
 
 /// Runs a future to completion on this thread, which must be allowed to block.
-fn wait<T>(future: impl Future<Output = T>) -> Result<T> {
+fn block_on<T>(future: impl Future<Output = T>) -> Result<T> {
     Ok(new_runtime()?.block_on(future))
 }
 
@@ -160,22 +161,22 @@ impl ClusterBackup {
     /// Runs one attempt at the backup: enlists the nodes, fixes one moment across all strong shards, and has each node
     /// checkpoint its share. Returns the backup's manifest, and this handle for reading the files. With `is_partial`,
     /// data that cannot be reached is left out.
-    async fn fill(mut self, is_partial: bool) -> AttemptResult<(Page, ClusterBackup)> {
+    async fn run_attempt(mut self, is_partial: bool) -> AttemptResult<(Page, ClusterBackup)> {
         let map = self.cluster.control.map();
-        let (absent, namespaces) = self.begin(&map).await?;
+        let (absent, used_available) = self.begin(&map).await?;
         // A restore to a moment relies on the cut having every write up to this time.
         let taken_ms = self.node.inner.time.now();
         let marked = self.mark().await?;
 
         // Reload the map, so that the backup includes namespaces that were created while it was starting.
         let map = self.cluster.control.map();
-        let mut by_store: BTreeMap<StoreId, Vec<ShardId>> = BTreeMap::new();
+        let mut shards_by_leader: BTreeMap<StoreId, Vec<ShardId>> = BTreeMap::new();
         let mut without_leader: BTreeMap<u16, Vec<u16>> = BTreeMap::new();
         for shard in
             &map.shards().map(|(shard, _)| shard).chain(marked.keys().copied()).collect::<BTreeSet<_>>()
         {
             match marked.get(shard).copied().flatten() {
-                Some((_, store)) => by_store.entry(store).or_default().push(*shard),
+                Some((_, leader)) => shards_by_leader.entry(leader).or_default().push(*shard),
                 None if is_partial => without_leader.entry(shard.namespace).or_default().push(shard.index),
                 None => {
                     let index = shard.index;
@@ -188,9 +189,12 @@ impl ClusterBackup {
         }
 
         let mut missing = describe_shards(&map, &without_leader);
-        let taken = self.take(&map, &by_store, &namespaces).await?;
-        let of_used = namespaces.iter().map(|namespace| Self::check_available(&map, *namespace, &taken));
-        let unused = map.available_namespaces().filter(|namespace| !namespaces.contains(namespace));
+        let taken = self.take_checkpoints(&map, &shards_by_leader, &used_available).await?;
+
+        // Available (leaderless) namespaces are copied from every node. Check that enough nodes have contributed to
+        // those in use, and that the others cannot have data on the absent nodes alone.
+        let of_used = used_available.iter().map(|namespace| Self::check_available(&map, *namespace, &taken));
+        let unused = map.available_namespaces().filter(|namespace| !used_available.contains(namespace));
         let of_unused = unused.map(|namespace| self.check_unused(&map, namespace));
         for checked in of_used.chain(of_unused) {
             match checked {
@@ -199,12 +203,13 @@ impl ClusterBackup {
             }
         }
 
-        let page = self.merge(&map, taken, absent, missing, taken_ms).await?;
+        let page = self.merge_manifests(&map, taken, absent, missing, taken_ms).await?;
         Ok((page, self))
     }
 
-    /// Asks all nodes to participate. Returns the names of the absent nodes and the available namespaces in
-    /// use.
+    /// Asks all nodes to participate, starts the heartbeats to them, and records those that agree in `self.stores`.
+    /// Returns the names of the absent nodes and the available (leaderless) namespaces in use. Fails if a node has a
+    /// newer cluster map than `map`, is busy with another backup, or does not support cluster backups.
     async fn begin(&mut self, map: &Map) -> AttemptResult<(Vec<String>, Vec<u16>)> {
         let stays = |(store, row): (&StoreId, &kvorum_control::NodeRow)| {
             (row.state != NodeState::Left).then_some(*store)
@@ -222,7 +227,7 @@ impl ClusterBackup {
             match result {
                 CallResult::Answer(bytes) => {
                     self.stores.insert(store);
-                    let begun: BeginResponse = read(&bytes)?;
+                    let begun: BeginResponse = decode_response(&bytes)?;
                     if begun.map > map.version {
                         return Err(AttemptFailure::Transient("the cluster map is changing".to_owned()));
                     }
@@ -247,11 +252,11 @@ impl ClusterBackup {
     /// and its leader. A shard has `None` if no leader could mark it.
     async fn mark(&self) -> AttemptResult<BTreeMap<ShardId, Option<(u64, StoreId)>>> {
         reach!("backup/marked");
-        self.of_all(&BackupRequest::Pause, PAUSED_WITHIN).await?;
+        self.ask_participants(&BackupRequest::Pause, PAUSED_WITHIN).await?;
 
         let mut marked: BTreeMap<ShardId, Option<(u64, StoreId)>> = BTreeMap::new();
-        for (store, bytes) in self.of_all(&BackupRequest::Mark, MARKED_WITHIN).await? {
-            for (shard, op) in read::<Vec<(ShardId, Option<u64>)>>(&bytes)? {
+        for (store, bytes) in self.ask_participants(&BackupRequest::Mark, MARKED_WITHIN).await? {
+            for (shard, op) in decode_response::<Vec<(ShardId, Option<u64>)>>(&bytes)? {
                 let newest = marked.entry(shard).or_default();
                 // If two nodes claim to lead a shard, the higher op id is that of the later leader.
                 *newest = (*newest).max(op.map(|op| (op, store)));
@@ -261,7 +266,7 @@ impl ClusterBackup {
     }
 
     /// Asks the nodes for their checkpoints: of the shards in `by_store`, and of the available `namespaces`.
-    async fn take(
+    async fn take_checkpoints(
         &self,
         map: &Map,
         by_store: &BTreeMap<StoreId, Vec<ShardId>>,
@@ -277,7 +282,7 @@ impl ClusterBackup {
         let mut taken = Vec::new();
         for (store, result) in self.ask_all(asked, TAKEN_WITHIN).await {
             match result {
-                CallResult::Answer(bytes) => taken.push((store, read(&bytes)?)),
+                CallResult::Answer(bytes) => taken.push((store, decode_response(&bytes)?)),
                 CallResult::Refused(why) => {
                     return Err(AttemptFailure::Transient(format!("{}: {why}", name(map, store))));
                 }
@@ -329,7 +334,9 @@ impl ClusterBackup {
     /// trees at its first request, so that is unknown if the absent nodes could have acknowledged a write alone.
     fn check_unused(&self, map: &Map, namespace: u16) -> AttemptResult<()> {
         let is_absent = |store: StoreId| !self.stores.contains(&store);
-        // Every cluster has `entity` and most never use it. Two absent nodes must not prevent all their backups.
+        // Every cluster has `entity` and most never use it. Two absent nodes must not prevent all their backups, so for
+        // `entity` it is enough that every key has one replica among the participants. Any other namespace needs so
+        // many that every write acknowledged by the default quorum would have reached one.
         let is_unused = if namespace == NamespaceId::ENTITY.id() {
             map.has_replica_without(namespace, is_absent)
         } else {
@@ -348,8 +355,10 @@ impl ClusterBackup {
         )))
     }
 
-    /// Merges the manifests of all nodes' checkpoints into the manifest of the backup.
-    async fn merge(
+    /// Fetches the manifests of all nodes' checkpoints and merges them into the manifest of the backup, which also has
+    /// the namespaces, functions and users of `map`. Each file's name is prefixed with the number of its node, which is
+    /// that node's index in `self.contributors`.
+    async fn merge_manifests(
         &mut self,
         map: &Map,
         taken: Vec<(StoreId, TakeResponse)>,
@@ -391,6 +400,7 @@ impl ClusterBackup {
         Ok(Page {
             store_id: map.cluster.to_string(),
             epoch,
+            // A cluster has no single log sequence.
             sequence: 0,
             taken_ms,
             program: env!("CARGO_PKG_VERSION").to_owned(),
@@ -420,7 +430,11 @@ impl ClusterBackup {
     }
 
     /// Sends a request to all participants. Fails unless all of them respond.
-    async fn of_all(&self, ask: &BackupRequest, within: Duration) -> AttemptResult<Vec<(StoreId, Bytes)>> {
+    async fn ask_participants(
+        &self,
+        ask: &BackupRequest,
+        within: Duration,
+    ) -> AttemptResult<Vec<(StoreId, Bytes)>> {
         let asked = self.stores.iter().map(|store| (*store, ask.clone())).collect();
         let results = self.ask_all(asked, within).await;
         let answer = |(store, result): (StoreId, CallResult)| match result {
@@ -457,13 +471,14 @@ impl ClusterBackup {
         within: Duration,
     ) -> impl Future<Output = CallResult> + Send + use<> {
         let asked = BackupCall::new(self.backup, ask);
-        let node = (store == self.cluster.me).then(|| self.node.clone());
-        let call = node.is_none().then(|| {
+        // Exactly one of these two is set. They are prepared here, so that the future does not borrow `self`.
+        let local_node = (store == self.cluster.me).then(|| self.node.clone());
+        let remote_call = local_node.is_none().then(|| {
             self.cluster.transport.call(store, Lane::Data(0), Channel::Shard, asked.encode(), within)
         });
 
         async move {
-            match (node, call) {
+            match (local_node, remote_call) {
                 (Some(node), _) => match handle_request(node, store, asked).await {
                     Ok(bytes) => CallResult::Answer(bytes),
                     Err(error) => CallResult::Refused(error.to_string()),
@@ -500,7 +515,7 @@ impl ClusterBackup {
     /// Tells the node that holds a damaged file to look for damage now. Blocks.
     pub(super) fn request_scrub(&self, name: &str) -> Result<()> {
         let (store, _) = self.locate(name)?;
-        wait(self.ask(store, BackupRequest::Scrub, ENDED_WITHIN)).map(drop)
+        block_on(self.ask(store, BackupRequest::Scrub, ENDED_WITHIN)).map(drop)
     }
 
     /// Reads a piece of one of the backup's files from the node that holds it. The piece may continue with the `following`
@@ -511,8 +526,10 @@ impl ClusterBackup {
             following.iter().map(|name| self.locate(name).map(|(_, inside)| format!("{FILES}/{inside}")));
         let following = following.collect::<Result<_>>()?;
 
+        // All reads share one runtime, because a new one for each would cost more than reading a small file.
         let runtime = self.reading.take().map_or_else(new_runtime, Ok)?;
         let piece = runtime.block_on(async {
+            // A node releases its checkpoint if it sees no progress, as it would while those of other nodes are read.
             if self.keep_alive_at.elapsed() >= KEEP_ALIVE_EVERY {
                 self.keep_alive_at = Instant::now();
                 let asked = self.stores.iter().map(|store| (*store, BackupRequest::Stay)).collect();
@@ -557,7 +574,7 @@ impl Drop for ClusterBackup {
         }
 
         let wait_for_all = move || {
-            wait(async move {
+            block_on(async move {
                 for reply in replies {
                     reply.await;
                 }
@@ -574,7 +591,7 @@ impl Drop for ClusterBackup {
     }
 }
 
-fn read<T: DeserializeOwned>(bytes: &[u8]) -> AttemptResult<T> {
+fn decode_response<T: DeserializeOwned>(bytes: &[u8]) -> AttemptResult<T> {
     serde_json::from_slice(bytes)
         .map_err(|error| AttemptFailure::Transient(format!("malformed response: {error}")))
 }

@@ -37,6 +37,7 @@ impl Heartbeats {
         let body = BackupCall::new(backup, BackupRequest::Alive).encode();
 
         let send = async move {
+            // Dropping the sender completes `ended`, so each timeout means that the backup is still running.
             while tokio::time::timeout(INTERVAL, &mut ended).await.is_err() {
                 let call = |store: &StoreId| {
                     cluster.transport.call(*store, Lane::Data(0), Channel::Shard, body.clone(), INTERVAL)

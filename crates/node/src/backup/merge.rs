@@ -21,7 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// Merges the backups of a cluster's nodes into a new store in `dir`, which has no store id yet. Needs
-/// additional disk space for one node's files. Blocks.
+/// additional disk space for one node's files. `given` is the part of the manifest that describes the cluster, and
+/// `advance` receives the sizes of the pieces read. Returns what has been found damaged. Blocks.
 pub(super) fn merge(
     from: &Source<'_>,
     given: &Parts,
@@ -37,7 +38,7 @@ pub(super) fn merge(
         let affected = from.extract(&format!("{number}/"), &work, &mut damage, advance)?;
         // `affected` names the trees that have lost data. `None` means that all files of this node are unusable.
         if affected.is_some() {
-            target.read(&open_store(from.parts, &work)?, node, &namespaces)?;
+            target.copy_node(&open_store(from.parts, &work)?, node, &namespaces)?;
         }
         remove_all(&*from.parts.storage.fs, &work)?;
 
@@ -64,6 +65,7 @@ pub(super) fn merge(
 
     system.put_version(&mut filling.batch, given.version);
     filling.write()?;
+    // Write the remaining metadata of the new store durably.
     system.describe(&filling.store, from.page.epoch, bound, &given.namespaces, &functions, &users)?;
     filling.close()?;
     Ok(damage)
@@ -77,6 +79,7 @@ struct MergeTarget {
 
 impl MergeTarget {
     /// Creates the trees of all namespaces that hold data. A namespace has either all of its trees or none.
+    /// Returns those namespaces by their number.
     fn make_trees(&self, given: &Parts) -> Result<BTreeMap<u16, NamespaceId>> {
         let trees = given.nodes.iter().flat_map(|node| &node.trees);
         let used: BTreeSet<u16> = trees.map(|tree| tree.shard.namespace).collect();
@@ -95,10 +98,16 @@ impl MergeTarget {
     }
 
     /// Copies the trees of one node from the store `part`, and closes that store.
-    fn read(&mut self, part: &Store, node: &NodePart, namespaces: &BTreeMap<u16, NamespaceId>) -> Result<()> {
+    fn copy_node(
+        &mut self,
+        part: &Store,
+        node: &NodePart,
+        namespaces: &BTreeMap<u16, NamespaceId>,
+    ) -> Result<()> {
         // The copied entries may be readable only by releases that support the source's format.
         self.filling.store.raise_format(part.format())?;
         for tree in &node.trees {
+            // `namespaces` lacks those that were dropped while the backup was taken.
             let Some(namespace) = namespaces.get(&tree.shard.namespace) else { continue };
 
             let name = tree_name(tree.shard);

@@ -31,8 +31,9 @@ pub(super) fn go_back(
 
     let mut filling = Filling::open(parts, dir)?;
     let stamp = Stamp::last_of(time_ms);
-    let mut unchanged = Vec::new();
+    let mut in_later_state = Vec::new();
     let mut namespaces = trees_by_namespace(&filling, damaged)?;
+    // The namespace that holds the link to a standby or source cluster has no keys that could go back.
     let link_holder = interrupt_cluster_link(&filling)?;
     namespaces.retain(|name, _| options.is_wanted(name) && Some(name) != link_holder.as_ref());
 
@@ -46,13 +47,13 @@ pub(super) fn go_back(
         // A shard's horizon is the oldest moment that its history has. The result is `None` if any shard has no
         // history.
         match windows.into_iter().flatten().map(|window| window.horizon).max() {
-            None => unchanged.push(name),
-            // The namespace was probably created later.
+            None => in_later_state.push(name),
+            // The namespace was probably created later, so it goes back to the empty state at which its history begins.
             Some(horizon) if horizon > stamp && was_empty(&filling, &trees, horizon)? => {
                 for tree in &trees {
                     replace_with_past(&mut filling, tree, horizon)?;
                 }
-                unchanged.push(name);
+                in_later_state.push(name);
             }
             Some(horizon) if horizon > stamp => {
                 let oldest = time_text(horizon.time_ms());
@@ -75,7 +76,7 @@ pub(super) fn go_back(
             "its history begins later, or no namespace has the setting `history`".to_owned(),
         ));
     }
-    Ok(unchanged)
+    Ok(in_later_state)
 }
 
 /// Finds the namespace that holds the link between this cluster and its standby or source, and durably counts a
@@ -150,7 +151,8 @@ fn replace_with_past(filling: &mut Filling, tree: &Tree, stamp: Stamp) -> Result
 
     let state = history.state_at(stamp)?;
     let other_name = format!("{name}~past");
-    // These records have no stamps, so they could describe commits that are undone.
+    // The records of requests and transactions are left out. They have no stamps, so they could describe commits that
+    // are undone.
     let selection =
         Selection { view: state.view(&snapshot), omitted: &[KeyKind::Request, KeyKind::Transaction] };
 

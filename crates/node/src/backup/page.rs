@@ -163,6 +163,7 @@ impl Page {
 
         let mut total_bytes: u64 = 0;
         loop {
+            // The `end` line has the hash of the lines above it, so the hash is taken before the next line is read.
             let hash = lines.hasher.finish();
             let line = lines.next()?;
             match line.split_once(' ') {
@@ -180,7 +181,7 @@ impl Page {
                     return Ok(page);
                 }
                 _ => match &mut page.parts {
-                    Some(parts) if page.files.is_empty() => parts.take(&line)?,
+                    Some(parts) if page.files.is_empty() => parts.parse_line(&line)?,
                     _ => return Err(wrong(format!("an unknown line: {line:?}"))),
                 },
             }
@@ -210,6 +211,7 @@ fn parse_file(rest: &str, of_cluster: bool) -> io::Result<BackupFile> {
 
     let in_store = match name.split_once('/') {
         Some((node, name)) if of_cluster && number(node).is_ok() => name,
+        // The first component is not a node's number. The empty name is rejected below.
         Some(_) if of_cluster => "",
         _ => name,
     };
@@ -244,6 +246,8 @@ struct Lines<'i> {
 }
 
 impl Lines<'_> {
+    /// Returns the next line without its line feed, and adds it to the hash. Fails if the input ends within the line,
+    /// if the line or the whole manifest is too long, or if the line is not UTF-8.
     fn next(&mut self) -> io::Result<String> {
         let mut line = Vec::new();
         (&mut *self.input).take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;

@@ -105,7 +105,8 @@ pub(crate) async fn answer(node: Node, from: StoreId, body: Bytes) -> Result<Byt
     handle_request(node, from, asked).await.map_err(|error| error.to_string())
 }
 
-/// Executes a request from the node `from`, which may be this one.
+/// Executes one step of a cluster backup for its coordinator, the node `from`, which may be this one. Returns the
+/// encoded response. Any request but `Begin` and `End` fails unless this node takes part in that backup.
 pub(super) async fn handle_request(
     node: Node,
     from: StoreId,
@@ -117,8 +118,9 @@ pub(super) async fn handle_request(
 
     if !matches!(ask, BackupRequest::Begin | BackupRequest::End) {
         let now = inner.clock.monotonic();
-        inner.part(backup, |part| {
+        inner.with_participation(backup, |part| {
             // Any request shows that the coordinator is alive, but a heartbeat does not count as progress.
+            // `silent_rounds` stays `None` if no heartbeats are expected.
             part.silent_rounds = part.silent_rounds.and(Some(0));
             if !matches!(ask, BackupRequest::Alive) {
                 part.touched = now;
@@ -143,18 +145,19 @@ pub(super) async fn handle_request(
         BackupRequest::Mark => {
             let marked = cluster.mark_shards(inner.time.now()).await;
             let marks = marked.iter().filter_map(|(shard, op)| Some((*shard, (*op)?))).collect();
-            inner.part(backup, |part| part.marks = marks)?;
+            inner.with_participation(backup, |part| part.marks = marks)?;
             let versions: Vec<_> = marked.iter().map(|(shard, op)| (*shard, op.map(OpId::version))).collect();
             json(&versions)
         }
         BackupRequest::Take { shards, namespaces } => {
             let node = node.clone();
-            json(&blocking(move || take(&node, backup, &shards, &namespaces)).await?)
+            json(&blocking(move || take_checkpoint(&node, backup, &shards, &namespaces)).await?)
         }
         BackupRequest::Read { name, offset, following } => {
-            let slot = inner.part(backup, |part| Arc::clone(&part.slot))?;
+            let slot = inner.with_participation(backup, |part| Arc::clone(&part.slot))?;
             blocking(move || slot.read(&name, offset, &following)).await
         }
+        // These only keep the backup alive, which has been recorded above.
         BackupRequest::Stay | BackupRequest::Alive => Ok(Bytes::new()),
         BackupRequest::Scrub => {
             inner.wants_scrub.store(true, std::sync::atomic::Ordering::Relaxed);
@@ -194,6 +197,7 @@ impl Inner {
         let slot = slot.ok_or_else(|| Error::NotNow(BACKUP_RUNS.to_owned()))?;
 
         let touched = self.clock.monotonic();
+        // Silence is counted only for another node that sends heartbeats.
         let silent_rounds = (sends_heartbeats && taker != cluster.me).then_some(0);
         let part = Participation {
             backup,
@@ -213,7 +217,9 @@ impl Inner {
         self.part.lock().take_if(|part| part.backup == backup);
     }
 
-    fn part<T>(&self, backup: u64, work: impl FnOnce(&mut Participation) -> T) -> Result<T> {
+    /// Calls `work` with this node's state for `backup`, under its lock. Fails unless the node takes part in that
+    /// backup.
+    fn with_participation<T>(&self, backup: u64, work: impl FnOnce(&mut Participation) -> T) -> Result<T> {
         let mut part = self.part.lock();
         let part = part.as_mut().filter(|part| part.backup == backup);
         let part =
@@ -254,12 +260,13 @@ impl Inner {
 /// Creates the checkpoint that this node contributes to a cluster backup. Blocks for the duration of a flush. It has
 /// the strong `shards` up to their marks (the log positions that were fixed for the backup), and this node's data of
 /// the available `namespaces`. Fails if a shard has moved since it was marked.
-fn take(node: &Node, backup: u64, shards: &[ShardId], namespaces: &[u16]) -> Result<TakeResponse> {
+fn take_checkpoint(node: &Node, backup: u64, shards: &[ShardId], namespaces: &[u16]) -> Result<TakeResponse> {
     reach!("backup/part-taken");
     let inner = &*node.inner;
     let cluster =
         inner.cluster.get().ok_or_else(|| Error::Invalid("this node is not part of a cluster".into()))?;
-    let (slot, marks) = inner.part(backup, |part| (Arc::clone(&part.slot), part.marks.clone()))?;
+    let (slot, marks) =
+        inner.with_participation(backup, |part| (Arc::clone(&part.slot), part.marks.clone()))?;
 
     let moved = |shard: &ShardId| {
         Error::NotNow(format!("shard {} of namespace {} has moved meanwhile", shard.index, shard.namespace))
@@ -268,12 +275,14 @@ fn take(node: &Node, backup: u64, shards: &[ShardId], namespaces: &[u16]) -> Res
     for shard in shards {
         let mark = marks.get(shard).ok_or_else(|| moved(shard))?;
         let tree = cluster.with_replica(*shard, |replica, _, _| replica.tree(*shard).cloned()).flatten();
-        trees.push(of_tree(*shard, mark.version(), tree.ok_or_else(|| moved(shard))?));
+        trees.push(tree_with_part(*shard, mark.version(), tree.ok_or_else(|| moved(shard))?));
     }
 
     let whole = add_available(node, cluster, namespaces, &mut trees)?;
-    // A coordinator of release 0.3.0 would not notice that shards are left out.
-    let may_omit = inner.part(backup, |part| part.silent_rounds.is_some() || part.taker == cluster.me)?;
+    // Leave out the damaged trees of available namespaces, which follow the strong ones in `trees`. A coordinator of
+    // release 0.3.0, which is recognized by sending no heartbeats, would not notice that shards are left out.
+    let may_omit =
+        inner.with_participation(backup, |part| part.silent_rounds.is_some() || part.taker == cluster.me)?;
     let damaged = trees.extract_if(shards.len().., |(tree, _)| may_omit && tree.damage().is_some());
     let damaged = damaged.map(|(_, part)| part.shard).collect();
 
@@ -285,7 +294,7 @@ fn take(node: &Node, backup: u64, shards: &[ShardId], namespaces: &[u16]) -> Res
         cluster.with_replica(**shard, |replica, _, _| replica.release_history(mark)) == Some(true)
     };
     // Count instead of short-circuiting, because every shard must release the old versions that it retained for
-    // the backup.
+    // the backup. A shard counts only if it was still readable as of its mark.
     let released = shards.iter().filter(release_history).count();
     // A tree with another name than before has been replaced during the checkpoint.
     let renamed = trees.iter().find(|(tree, part)| *tree.name() != *part.tree);
@@ -294,6 +303,7 @@ fn take(node: &Node, backup: u64, shards: &[ShardId], namespaces: &[u16]) -> Res
         return Err(moved(&shard));
     }
 
+    // A restore derives its epoch from this one, which must therefore cover the epochs of all op ids in the backup.
     let epochs = shards.iter().filter_map(|shard| marks.get(shard)).map(|mark| mark.epoch().get().into());
     page.epoch = epochs.chain([page.epoch]).max().unwrap_or_default();
 
@@ -303,12 +313,13 @@ fn take(node: &Node, backup: u64, shards: &[ShardId], namespaces: &[u16]) -> Res
     Ok(TakeResponse { page_bytes: text.len() as u64, trees, whole, damaged })
 }
 
-fn of_tree(shard: ShardId, upto: u64, tree: Tree) -> (Tree, TreePart) {
+fn tree_with_part(shard: ShardId, upto: u64, tree: Tree) -> (Tree, TreePart) {
     let name = tree.name().to_string();
     (tree, TreePart { shard, upto, tree: name })
 }
 
-/// Adds the node's trees of these available namespaces. Returns the namespaces whose local data is complete.
+/// Adds to `trees` the node's trees of these available (leaderless) namespaces, with no limit on their versions.
+/// Returns the namespaces whose local data is complete.
 fn add_available(
     node: &Node,
     cluster: &Cluster,
@@ -332,7 +343,7 @@ fn add_available(
         let Some(stored) = node.inner.namespaces.get(*namespace) else { continue };
         trees.extend(node.inner.trees(stored.id()).map(|(shard, tree)| {
             debug_assert_eq!(*tree.name(), *tree_name(shard));
-            of_tree(shard, u64::MAX, tree.clone())
+            tree_with_part(shard, u64::MAX, tree.clone())
         }));
     }
 

@@ -63,6 +63,7 @@ pub(crate) struct TreePart {
 }
 
 impl Parts {
+    /// Appends to `text` the manifest lines that only a cluster backup has. `parse_line` reads them back.
     pub(super) fn add_text(&self, text: &mut String) {
         // Release 0.2.0 refuses a backup with this line, and can restore one without it.
         if self.version > kvorum_catalog::version::OLDEST {
@@ -70,11 +71,11 @@ impl Parts {
         }
 
         for (id, row) in &self.namespaces {
-            text.push_str(&format!("namespace {id} {}\n", text_of(&row.encode())));
+            text.push_str(&format!("namespace {id} {}\n", encode_hex(&row.encode())));
         }
         for (word, bytes) in [("functions", &self.functions), ("users", &self.users)] {
             for piece in bytes.chunks(LINE_BYTES) {
-                text.push_str(&format!("{word} {}\n", text_of(piece)));
+                text.push_str(&format!("{word} {}\n", encode_hex(piece)));
             }
         }
 
@@ -88,35 +89,36 @@ impl Parts {
         for name in &self.absent {
             text.push_str(&format!("absent {}\n", escape_controls(name)));
         }
+        // Missing data is written as `absent` lines too, because earlier releases reject a new kind of line.
         for data in &self.missing {
             text.push_str(&format!("absent {MISSING_DATA}{}\n", escape_controls(data)));
         }
     }
 
-    /// Parses one of the manifest lines that only a cluster backup has. Fails if the line is of an unknown
-    /// kind.
-    pub(super) fn take(&mut self, line: &str) -> io::Result<()> {
+    /// Parses one of the manifest lines that only a cluster backup has, and adds its contents to `self`. A `tree` line
+    /// belongs to the last `node` line. Fails if the line is malformed or of an unknown kind.
+    pub(super) fn parse_line(&mut self, line: &str) -> io::Result<()> {
         let unknown = || wrong(format!("an unknown line: {line:?}"));
         let (word, rest) = line.split_once(' ').ok_or_else(unknown)?;
 
         match word {
             "namespace" => {
                 let (id, row) = rest.split_once(' ').ok_or_else(unknown)?;
-                let row = Row::decode(&bytes_of(row).ok_or_else(unknown)?);
+                let row = Row::decode(&decode_hex(row).ok_or_else(unknown)?);
                 let row = row.map_err(|lacks| wrong(format!("namespace {id} lacks {lacks}")))?;
-                self.namespaces.insert(small(id)?, row);
+                self.namespaces.insert(parse_u16(id)?, row);
             }
-            "version" => match small(rest)? {
+            "version" => match parse_u16(rest)? {
                 version @ ..=kvorum_catalog::version::NEWEST => self.version = version,
                 version => return Err(wrong(format!("cluster version {version} needs a newer release"))),
             },
-            "functions" => self.functions.extend(bytes_of(rest).ok_or_else(unknown)?),
-            "users" => self.users.extend(bytes_of(rest).ok_or_else(unknown)?),
+            "functions" => self.functions.extend(decode_hex(rest).ok_or_else(unknown)?),
+            "users" => self.users.extend(decode_hex(rest).ok_or_else(unknown)?),
             "node" => self.nodes.push(NodePart { name: rest.to_owned(), trees: Vec::new() }),
             "tree" => {
                 let mut words = rest.splitn(4, ' ');
                 let mut next = || words.next().ok_or_else(unknown);
-                let shard = ShardId { namespace: small(next()?)?, index: small(next()?)? };
+                let shard = ShardId { namespace: parse_u16(next()?)?, index: parse_u16(next()?)? };
                 let upto = number(next()?)?;
                 let tree = next()?.to_owned();
                 let node = self.nodes.last_mut().ok_or_else(unknown)?;
@@ -140,15 +142,15 @@ fn escape_controls(name: &str) -> String {
         .collect()
 }
 
-fn small(text: &str) -> io::Result<u16> {
+fn parse_u16(text: &str) -> io::Result<u16> {
     u16::try_from(number(text)?).map_err(|_| wrong(format!("{text} is too large")))
 }
 
-fn text_of(bytes: &[u8]) -> String {
+fn encode_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn bytes_of(text: &str) -> Option<Vec<u8>> {
+fn decode_hex(text: &str) -> Option<Vec<u8>> {
     let pair = |offset: usize| u8::from_str_radix(text.get(offset..offset + 2)?, 16).ok();
     (0..text.len()).step_by(2).map(pair).collect()
 }

@@ -66,7 +66,8 @@ impl Held {
     }
 }
 
-/// Inspects the target directory of a backup. Fails unless it is missing, empty or holds an earlier backup.
+/// Returns the files of the earlier backup in `target`, which the next backup need not transfer. Only their lengths are
+/// checked. Fails unless the directory is missing, empty or holds an earlier backup.
 pub fn held(fs: &dyn Fs, target: &Path) -> Result<Held> {
     if !is_backup(fs, target)? {
         ensure_empty(fs, target)?;
@@ -101,6 +102,7 @@ pub fn receive(
     let unfinished = unfinished_name(fs, target)?;
     // Passing `Err` as the handler makes every defect in the stream fatal.
     let received = receive_into(fs, stream, &unfinished, held, &Err, progress).and_then(|page| {
+        // `held` has a store id only if `target` holds an earlier backup.
         match held.store_id {
             Some(_) => replace_earlier_backup(fs, &unfinished, target, &page)?,
             None => {
@@ -205,12 +207,15 @@ fn download(
                 &mut advance,
             )?,
             Err(reason) => {
+                // An empty file stands in for the missing one, so that a restore that accepts damage can link it and
+                // then finds it damaged.
                 Output::create(fs, &path)?.finish()?;
                 Err(Error::Storage(reason))
             }
         };
 
         match received {
+            // An unavailable source is not damage, because the file itself may be intact.
             Err(error) if source.has_failed() => return Err(error),
             Err(error) if !options.reads_past_damage() => {
                 return Err(refusal(&format_args!(
@@ -224,7 +229,8 @@ fn download(
     Ok(held)
 }
 
-/// Creates the store of a backup stream in `copy`.
+/// Creates the store of a backup stream in `copy`, by way of a temporary directory beside it. `held` supplies the files
+/// that the stream omits. Returns the backup's manifest and what has been found damaged.
 fn receive_store(
     parts: &NodeParts,
     stream: &mut dyn Read,
@@ -252,7 +258,9 @@ fn receive_store(
     Ok((page, damage))
 }
 
-/// Moves a backup into the directory of an earlier one, which stays intact until the new one is complete.
+/// Moves a backup into the directory of an earlier one, which stays intact until the new one is complete: the files get
+/// a directory with a new name, and renaming the manifest then switches to them atomically. The old files are removed
+/// last.
 fn replace_earlier_backup(fs: &dyn Fs, from: &Path, target: &Path, page: &Page) -> Result<()> {
     let sync = |dir: &Path| fs.sync_dir(dir).map_err(|error| failed("sync", dir, error));
     let rename = |from: &Path, to: &Path| fs.rename(from, to).map_err(|error| failed("rename", from, error));
@@ -281,7 +289,8 @@ fn unfinished_name(fs: &dyn Fs, target: &Path) -> Result<PathBuf> {
     Ok(parent_of(target).join(name))
 }
 
-/// Writes a stream into `dir`. If a file is damaged or incomplete, `on_defect` decides whether to go on.
+/// Writes a stream into `dir` as a backup, and returns its manifest. The files that the stream omits are linked from
+/// `held`. If a file is damaged or incomplete, `on_defect` decides whether to go on.
 fn receive_into(
     fs: &dyn Fs,
     stream: &mut dyn Read,
@@ -307,6 +316,7 @@ fn receive_into(
 
     let mut advance = Progress::counter(page.sent_bytes(), progress);
     for file in &mut page.files {
+        // The flag is cleared, because it describes only the stream and must not be in the stored manifest.
         if std::mem::take(&mut file.held) {
             link_file(fs, held, &root, file)?;
             continue;

@@ -69,7 +69,8 @@ pub fn restore(
     let page = read_page(fs, source)?;
     let files = files_dir(fs, source, &page)?;
     restore_with(parts, data, options, |copy| {
-        // The files of a cluster are only read, but those of a single store become the new one.
+        // The files of a cluster are only read, so hard links suffice. Those of a single store become the new one, and
+        // are copied.
         let source = Source { parts, page: &page, files: &files, options, may_link: page.parts.is_some() };
         let damage = build(&source, copy, progress)?;
         Ok((page, damage))
@@ -110,10 +111,12 @@ pub(super) fn restore_with(
         ensure_empty(fs, data)?;
     }
 
-    let restored = fill(parts, data, |copy| {
+    let restored = install_store(parts, data, |copy| {
         let (page, damage) = make_copy(copy)?;
-        let is_data = |file: &&BackupFile| file.name.contains("tables/");
-        let mut tables = page.files.iter().filter(is_data).peekable();
+
+        // If all tables are damaged, omitting the damaged shards would restore nothing.
+        let is_table = |file: &&BackupFile| file.name.contains("tables/");
+        let mut tables = page.files.iter().filter(is_table).peekable();
         if options.on_damage == OnDamage::Omit
             && tables.peek().is_some()
             && tables.all(|file| damage.files.contains(file))
@@ -185,7 +188,8 @@ pub fn create_store(parts: &NodeParts, data: &Path, make: impl FnOnce(&Path) -> 
     }
     remove_unfinished(fs, data)?;
 
-    let created = fill(parts, data, |copy| make(copy).map(|()| ((), BTreeSet::new())));
+    // The empty set says that no shard lacks any data.
+    let created = install_store(parts, data, |copy| make(copy).map(|()| ((), BTreeSet::new())));
     if created.is_err() && is_unfinished(fs, data)? {
         remove_unfinished(fs, data)?;
     }
@@ -249,6 +253,7 @@ fn remove_unfinished(fs: &dyn Fs, data: &Path) -> Result<()> {
         fs.sync_dir(data).map_err(|error| failed("sync", data, error))?;
     }
 
+    // Downloads are kept, so that the next restore need not fetch them again.
     let work = data.join(WORK);
     if list(fs, &work.join(DOWNLOADS))?.is_empty() {
         return remove_all(fs, &work);
@@ -262,7 +267,7 @@ fn remove_unfinished(fs: &dyn Fs, data: &Path) -> Result<()> {
 /// Lets `make_copy` create a store in a working directory, gives that store a new id and epoch, and moves it into
 /// `data`. `make_copy` returns a value that is passed on, and the shards that lack some of their data, whose histories
 /// are ended.
-fn fill<T>(
+fn install_store<T>(
     parts: &NodeParts,
     data: &Path,
     make_copy: impl FnOnce(&Path) -> Result<(T, BTreeSet<ShardId>)>,
@@ -294,7 +299,8 @@ struct NewIdentity {
 }
 
 /// Gives the store in `copy` a new id and epoch, and writes a checkpoint of it to `target`. A checkpoint has
-/// no log, so its first start can put the log wherever its settings say.
+/// no log, so its first start can put the log wherever its settings say. The histories of the `incomplete` shards are
+/// ended, and all histories if the store was that of one node of a cluster.
 fn copy_with_new_identity(
     parts: &NodeParts,
     copy: &Path,
@@ -333,6 +339,7 @@ fn end_histories(store: &Store, epoch: u64, may_be_incomplete: impl Fn(ShardId) 
     let shards = names.iter().filter(|name| shard_of_tree(name).is_some_and(&may_be_incomplete));
     for tree in shards.filter_map(|name| store.find_tree(name)) {
         if Window::read(&tree, &View::newest())?.is_some() {
+            // The first op id of the new epoch is higher than any version that the shard has.
             batch.delete(&tree, Window::KEY, op_id(epoch, 1), Attributes::default());
         }
     }
@@ -343,6 +350,7 @@ fn end_histories(store: &Store, epoch: u64, may_be_incomplete: impl Fn(ShardId) 
     Ok(())
 }
 
+/// Opens the store in `dir` for a step of a restore: with little memory and without background threads.
 pub(super) fn open_store(parts: &NodeParts, dir: &Path) -> Result<Store> {
     let mut settings = store_settings();
     settings.memory_bytes = MEMORY_BYTES;
@@ -377,11 +385,12 @@ fn move_up(fs: &dyn Fs, from: &Path, to: &Path) -> Result<()> {
     for entry in entries {
         let old = from.join(&entry.name);
         let new = to.join(&entry.name);
-        if rank(&entry.name) == 2 {
+        // These syncs make the order survive a crash.
+        if entry.name == FORMAT {
             fs.sync_dir(to).map_err(|error| failed("sync", to, error))?;
         }
         fs.rename(&old, &new).map_err(|error| failed("rename", &old, error))?;
-        if rank(&entry.name) == 0 {
+        if entry.name == "CURRENT" {
             fs.sync_dir(to).map_err(|error| failed("sync", to, error))?;
         }
     }

@@ -29,7 +29,8 @@ impl Node {
         saved.map(|_| true)
     }
 
-    /// Like [`Node::save_with`], but runs on a separate thread.
+    /// Like [`Node::save_with`], but runs on a separate thread. Returns `true` as soon as that has started, and `false`
+    /// if a checkpoint is already running.
     pub fn save_in_background_with(
         &self,
         last_step: impl FnOnce(&Node) -> Result<()> + Send + 'static,
@@ -64,6 +65,7 @@ fn save(inner: &Inner) -> Result<Page> {
 
     let fs = &*inner.saves.fs;
     let checkpoints = inner.saves.data.join(CHECKPOINTS);
+    // The time is the checkpoint's name, so it is advanced until the name is unused.
     let mut time_ms = inner.time.now();
     while fs
         .exists(&checkpoints.join(time_ms.to_string()))

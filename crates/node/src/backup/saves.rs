@@ -82,8 +82,8 @@ pub struct SaveStats {
 }
 
 impl CheckpointTracker {
-    /// Finds the last checkpoint and removes unfinished ones that a killed process left behind. The store
-    /// must be locked.
+    /// Finds the times of the last checkpoint and of the last backup that was sent. Removes what a killed process has
+    /// left behind of checkpoints, backup streams and a restore. The store must be locked.
     pub(crate) fn open(fs: Arc<dyn Fs>, data: &Path, clock: Arc<dyn Clock>) -> Result<CheckpointTracker> {
         for unfinished in [STREAMS, WORK] {
             remove_all(&*fs, &data.join(unfinished))?;
@@ -144,6 +144,8 @@ impl CheckpointTracker {
     pub(crate) fn stats(&self, visible: u64) -> SaveStats {
         let verified_ms = self.verification.lock().as_ref().and_then(|verification| verification.oldest_ms);
         let state = self.state.lock();
+        // If backups are scheduled, a local checkpoint does not count as a success, because it would hide their
+        // failure.
         let last_checkpoint_ms =
             if self.is_scheduled.load(Relaxed) { None } else { state.last_checkpoint_ms };
 

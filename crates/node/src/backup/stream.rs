@@ -122,7 +122,8 @@ impl Node {
         let hasher = Hasher::new();
 
         let weak_source = Arc::downgrade(&source);
-        // A read that holds the lock notices the cancellation itself.
+        // A cancellation drops the source at once, which releases its checkpoints. A read that holds the lock notices
+        // the cancellation itself.
         operation.on_cancel(move || drop(weak_source.upgrade().and_then(|source| source.try_lock()?.take())));
 
         let mut backup = Backup {
@@ -156,7 +157,8 @@ impl Backup {
     }
 
     /// Returns the next piece of the stream, or `None` at its end. The first piece is the manifest; each
-    /// later one is at most 256 KiB. Reads from the disk or from other nodes.
+    /// later one is at most 256 KiB. Reads from the disk or from other nodes, and then sleeps to keep to the rate limit
+    /// for backups. Fails if the backup has been cancelled.
     pub fn next_piece(&mut self) -> Result<Option<Bytes>> {
         let Some(piece) = self.read()? else { return Ok(None) };
         self.left_bytes = self.left_bytes.saturating_sub(piece.len() as u64);
@@ -197,6 +199,7 @@ impl Backup {
         let following: Vec<_> = following.iter().map(|(_, file)| file.name.as_str()).collect();
         let piece = source.read(&first.name, self.offset, &following)?;
         if piece.is_empty() {
+            // The file is shorter than the manifest says.
             source.request_scrub(&self.node, &first.name)?;
             let expected = format!("{} bytes", first.bytes);
             return Err(damaged(first.name.as_ref(), self.offset, expected, "its end"));
@@ -231,8 +234,9 @@ impl Backup {
     }
 }
 
-/// Returns the leading files that are read together: the first from `offset` on, and those of its directory that fit into
-/// the piece whole. Small namespaces would otherwise cost a round trip for each of their files.
+/// Returns the leading files that are read together: the first from `offset` on, and those of its directory that fit
+/// into the piece whole. Small namespaces would otherwise cost a round trip for each of their files. Each file comes
+/// with its index in the manifest.
 fn files_of_piece<'p>(
     mut unsent: impl Iterator<Item = (usize, &'p BackupFile)>,
     offset: u64,

@@ -43,6 +43,7 @@ impl ChangedElements {
             }
 
             keys.retain(|key| owner(key).is_some_and(|owner| sizes.get(owner).is_some()));
+            // `advance` takes the keys from the end.
             keys.reverse();
             return Ok(ChangedElements { keys });
         }
@@ -51,7 +52,9 @@ impl ChangedElements {
         Ok(ChangedElements { keys: Vec::new() })
     }
 
-    /// Applies changes to `sizes` until the budget is used up. Returns whether none is left. Blocks.
+    /// Updates the collections' totals in `sizes`, by replacing the size of each changed element in the `former` view
+    /// with that in the `current` one. Returns `true` when all are done, and `false` if the budget is used up, in which
+    /// case the next call continues. Blocks.
     pub(super) fn advance(
         &mut self,
         tree: &Tree,
@@ -61,6 +64,7 @@ impl ChangedElements {
         budget: &mut Budget,
     ) -> Result<bool> {
         while let Some(collection) = self.keys.last().and_then(|key| owner(key)) {
+            // An element that a purge marker covers stays readable until it is compacted, but counts as absent.
             let mut purged = PurgeFilter::of_collection(tree, current, collection.as_bytes())?;
             while let Some(key) = self.keys.pop_if(|key| owner(key) == Some(collection)) {
                 let mut size_in = |view: &View<'_>| -> Result<u64> {

@@ -22,7 +22,8 @@ impl ElementSizes {
         self.0.get(&collection).copied()
     }
 
-    /// Remembers a size if it is among the largest.
+    /// Remembers the size of a collection, unless it is below `BYTES_MIN`. If that exceeds `COLLECTIONS_MAX`, the
+    /// smallest collection is forgotten.
     pub(super) fn offer(&mut self, collection: Incarnation, bytes: u64) {
         if bytes >= BYTES_MIN {
             self.0.insert(collection, bytes);

@@ -69,7 +69,8 @@ impl Evictor {
         Evictor { local, namespace, scope: None, counts: Counts::default(), state: State::default() }
     }
 
-    /// Does a bounded amount of work. Blocks.
+    /// Does a bounded amount of work on measuring the namespace or choosing keys to evict, and returns what the caller
+    /// has to do next. Blocks.
     ///
     /// # Errors
     /// Fails if the store cannot be read. The next step then begins a new measurement.
@@ -78,6 +79,8 @@ impl Evictor {
         let Some(namespace) = local.namespaces.get(self.namespace.id()) else { return Ok(EvictionStep::End) };
         let Some(scope) = Scope::of(local, namespace) else { return Ok(EvictionStep::End) };
 
+        // The scope consists of the namespace's limit and policy, and the shards that this node stores and leads. Any
+        // change invalidates the plan, but the shards' counts stay valid if only the shards have changed.
         if self.scope.as_ref() != Some(&scope) {
             let rules = |scope: &Scope| (scope.namespace, scope.policy, scope.bytes_max);
             if self.scope.as_ref().map(rules) != Some(rules(&scope)) {
@@ -97,7 +100,8 @@ impl Evictor {
         Ok(if is_current { step } else { EvictionStep::Continue })
     }
 
-    /// Records the reply to the command of `victims`, or `None` if the command has failed.
+    /// Records the reply to the command of `victims`, or `None` if the command has failed. The keys that it has deleted
+    /// are counted as evicted, their space is released, and they reduce the excess that is still to be evicted.
     pub fn record(&mut self, victims: &Victims, reply: Option<&Reply>) {
         let Some((namespace, reply)) = self.local.namespaces.get(self.namespace.id()).zip(reply) else {
             // The keys may or may not have been deleted, so the size is unknown.
@@ -110,6 +114,7 @@ impl Evictor {
         namespace.release_space(bytes);
 
         let state = &mut self.state;
+        // Oversized keys are evicted in addition to the plan's excess, so they do not reduce it.
         if victims.is_excess {
             state.plan.excess = state.plan.excess.saturating_sub(bytes);
         }
@@ -151,11 +156,14 @@ impl State {
                 let victims = self.search.advance(local, namespace, scope, self.plan.excess)?;
                 return Ok(victims.map_or(EvictionStep::Continue, EvictionStep::Evict));
             }
+
+            // The search has ended with an excess left, so measure again: after a pause, if it has evicted nothing.
             self.forget_plan();
             return Ok(if self.fruitless_rounds > 0 { EvictionStep::Pause } else { EvictionStep::Continue });
         }
 
-        if self.balance_at_start.is_none() {
+        let is_measuring = self.balance_at_start.is_some();
+        if !is_measuring {
             let now = local.clock.monotonic();
             // The balance is the number of bytes that may still be written before writers wait.
             let balance = namespace.balance();
@@ -168,34 +176,44 @@ impl State {
             counts.begin_measurement(local, scope);
         }
 
-        if !counts.advance(local, scope)? {
-            return Ok(EvictionStep::Continue);
+        let is_complete = counts.advance(local, scope)?;
+        if is_complete {
+            self.adopt_measurement(counts, local, namespace, scope);
         }
-        self.adopt(counts, local, namespace, scope);
         Ok(EvictionStep::Continue)
     }
 
     /// Turns a complete measurement into a new plan: starts a search for victims if there is an excess, and tells the
     /// namespace how much may be written until the next measurement.
-    fn adopt(&mut self, counts: &Counts, local: &LocalStore, namespace: &Namespace, scope: &Scope) {
+    fn adopt_measurement(
+        &mut self,
+        counts: &Counts,
+        local: &LocalStore,
+        namespace: &Namespace,
+        scope: &Scope,
+    ) {
         let sizes = counts.sizes(scope);
         self.measured_at = Some(local.clock.monotonic());
         self.plan = Plan::of(scope, sizes);
         self.oversized = counts.oversized(scope);
 
         if self.plan.excess > 0 {
+            // Victims must normally have been idle for a minimum time, which is recorded with the present moment. After
+            // several rounds without an eviction that is dropped, because the candidates keep being used.
             let uses_idle_times = self.fruitless_rounds < FRUITLESS_ROUNDS_MAX;
             let idle_min = uses_idle_times
                 .then(|| (counts.idle_ms_of(local, scope, self.plan.candidates_fraction), local.time.now()));
             self.search.renew(scope, idle_min);
         }
 
+        // A round counts as fruitless until `Evictor::record` sees an evicted key.
         self.fruitless_rounds =
             if self.plan.excess > 0 { self.fruitless_rounds.saturating_add(1) } else { 0 };
 
         // With space to spare, the next measurement can credit the writes that have only replaced other data.
         let has_space = self.plan.total < scope.target_bytes();
-        namespace.eviction.note_progress(has_space || sizes.evictable + sizes.led_oversized > 0);
+        let can_make_room = has_space || sizes.evictable + sizes.led_oversized > 0;
+        namespace.eviction.note_progress(can_make_room);
         namespace.eviction.set_wake_below(self.plan.measure_below);
 
         let balance = self.balance_at_start.take().unwrap_or_else(|| namespace.balance());

@@ -35,12 +35,15 @@ pub(super) struct Counts {
 }
 
 impl Counts {
-    /// Begins a measurement. Of the shards whose periodic recount is due, only one is read in full.
+    /// Begins a measurement, by marking the counts of all shards in `scope` as outdated. Discards the counts of other
+    /// shards, and those that an abandoned measurement has left unfinished. Of the shards whose periodic recount is
+    /// due, only one is read in full.
     pub(super) fn begin_measurement(&mut self, local: &LocalStore, scope: &Scope) {
         self.outdated = scope.shards.iter().map(|shard| shard.id).collect();
         self.of_shards.retain(|id, count| self.outdated.contains(id) && !count.has_work());
 
         let now = local.clock.monotonic();
+        // A shard without a count is read in full.
         if let Some((&id, _)) = self.of_shards.iter().find(|(_, count)| count.wants_recount(now)) {
             self.of_shards.remove(&id);
         }
@@ -57,6 +60,7 @@ impl Counts {
         let now = local.clock.monotonic();
         let mut counted: Vec<_> =
             self.of_shards.iter().filter(|(_, count)| !count.is_reading_all()).collect();
+        // Unfinished updates come first, and then the oldest counts.
         counted.sort_by_key(|(_, count)| (!count.has_work(), count.taken_at));
 
         // While new shards are still being read in full, the other counts are only kept from falling far behind. After
@@ -78,7 +82,8 @@ impl Counts {
         Ok(self.outdated.is_empty() && self.of_shards.values().all(|count| !count.has_work()))
     }
 
-    /// Reads all keys of the shards without a count, one shard at a time. Returns whether none is left.
+    /// Reads all keys of the shards without a count, one shard at a time, until the budget of a step is used up.
+    /// Returns whether all shards have been read. Shards without a tree are left out of the measurement.
     fn count_new_shards(&mut self, local: &LocalStore, scope: &Scope) -> Result<bool> {
         let mut budget = Budget::of_step();
         for shard in &scope.shards {
@@ -112,8 +117,10 @@ impl Counts {
         let (Some(count), Some(tree)) = (self.of_shards.get_mut(&id), local.tree(id)) else { return Ok(()) };
 
         if !count.has_work() {
-            // A shard that changes faster than it can be updated is read only once more for this measurement.
-            if !count.begin_update(local, tree)? {
+            // If the changes are unknown or too many, all keys are read again. That still counts as this update, so a
+            // shard that changes faster than it can be updated is read only once more for this measurement.
+            let has_found_changes = count.begin_update(local, tree)?;
+            if !has_found_changes {
                 *count = ShardCount::new(local, scope, tree);
             }
             if is_final {
@@ -161,6 +168,7 @@ impl Counts {
         let now_ms = local.time.now();
         let sample =
             self.of_scope(scope).filter(|(_, is_led)| *is_led).flat_map(|(count, _)| count.tally.sample());
+        // Each sampled key becomes its idle time and the number of keys that it stands for, with the idlest first.
         let mut sample: Vec<_> = sample.map(|(hash, keys)| (last_uses.idle_ms(hash, now_ms), keys)).collect();
         sample.sort_unstable_by(|one, other| other.cmp(one));
 

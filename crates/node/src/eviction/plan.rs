@@ -38,7 +38,7 @@ impl Plan {
         let total = ratio(sizes.all as f64, stored_part);
         let limit = scope.bytes_max as f64;
 
-        // This node's share of all evictions, and below that its share of all writes.
+        // `evicted_part` is this node's share of all evictions, and `written_part` its share of all writes.
         let evicted_part = ratio(sizes.led_evictable as f64, sizes.evictable as f64) * stored_part;
         let written_part = match scope.led_shards() {
             // This node only coordinates transactions across groups, whose leaders charge them again.
@@ -46,12 +46,15 @@ impl Plan {
             led => ratio(led as f64, f64::from(scope.all_shards)).max(evicted_part),
         };
 
-        // Above the limit, the balance is negative by as much as this node's own evictions can make up for.
+        // The balance is what this node may still write. Above the limit, it is negative by as much as this node's own
+        // evictions can make up for.
         let is_own_debt = total > limit && sizes.evictable > 0;
         let balance = (limit - total) * if is_own_debt { evicted_part } else { written_part };
         let excess = (total - scope.target_bytes() as f64).max(0.0) * evicted_part;
 
         Plan {
+            // Oversized keys would not fit even into the empty cache. They take space until they are evicted, but no
+            // other key has to make room for them, so they are not part of the excess.
             total: total as u64 + sizes.led_oversized,
             balance: (balance - sizes.led_oversized as f64) as i64,
             excess: excess as u64,

@@ -29,7 +29,8 @@ pub(super) struct LocalShard {
 }
 
 impl Scope {
-    /// Returns the current scope, or `None` if the namespace does not evict. Takes latches.
+    /// Returns the current scope: the namespace's policy and limit, and the shards that this node stores and leads.
+    /// Returns `None` if the namespace does not evict, or has been dropped. Takes latches.
     pub(super) fn of(local: &LocalStore, namespace: &Namespace) -> Option<Scope> {
         let (policy, bytes_max) = active_eviction(&namespace.settings())?;
         if namespace.is_dropped() {
@@ -39,6 +40,7 @@ impl Scope {
         let is_standalone = local.standalone().is_some();
         let shards = namespace.shards().filter_map(|(id, _)| {
             if is_standalone {
+                // A standalone node executes the writes of all shards, as if they formed one group that it leads.
                 return Some(LocalShard { id, led_group: Some(0) });
             }
             local.namespaces.read_replica(id, |replica| LocalShard {

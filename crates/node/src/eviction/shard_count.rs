@@ -73,7 +73,7 @@ impl Visitor for Adder<'_> {
 }
 
 impl ShardCount {
-    /// Begins to read all keys.
+    /// Returns an empty count at a snapshot of the present. `advance` then reads all keys of that snapshot.
     pub(super) fn new(local: &LocalStore, scope: &Scope, tree: &Tree) -> ShardCount {
         let taken_at = local.clock.monotonic();
         ShardCount {
@@ -104,7 +104,9 @@ impl ShardCount {
         is_allowed && (self.tally.is_outdated() || may_have_drifted)
     }
 
-    /// Begins to catch up with the current state. Returns `false` if all keys must be read instead. Blocks.
+    /// Takes a new snapshot, and lists the keys and elements that differ from the last one, for `advance` to apply to
+    /// the tally. Returns `false` if the changes are unknown or too many, so that all keys must be read instead.
+    /// Blocks.
     pub(super) fn begin_update(&mut self, local: &LocalStore, tree: &Tree) -> Result<bool> {
         debug_assert!(!self.has_work());
         self.taken_at = local.clock.monotonic();
@@ -114,10 +116,12 @@ impl ShardCount {
             return Ok(false);
         };
 
+        // `Changes::advance` takes the keys from the end.
         keys.reverse();
         self.has_changed |= !keys.is_empty();
         self.tally.pass_time(local.time.now());
 
+        // Removing a key's former state from the tally needs the sizes that its collection had in the former snapshot.
         let former_sizes = self.sizes.clone();
         let elements = ChangedElements::between(tree, &former, &snapshot, &mut self.sizes)?;
         let changes =
@@ -126,7 +130,8 @@ impl ShardCount {
         Ok(true)
     }
 
-    /// Continues the work until it is done or the budget is used up. Blocks.
+    /// Continues to bring the tally up to date with its snapshot, by reading either the changed keys or all keys, until
+    /// that is done or the budget is used up. Blocks.
     pub(super) fn advance(
         &mut self,
         local: &LocalStore,
@@ -144,6 +149,7 @@ impl ShardCount {
             Some(Work::All(walk)) => {
                 let is_done =
                     walk.advance(tree, &view, tally.counted_from_ms(), budget, &mut Adder { scope, tally })?;
+                // These times decide when all keys are read again.
                 self.counted_at = local.clock.monotonic();
                 self.count_took = self.counted_at.saturating_sub(self.taken_at);
                 is_done
@@ -170,6 +176,7 @@ impl Changes {
         budget: &mut Budget,
     ) -> Result<bool> {
         let former = View::newest().of(self.former.snapshot());
+        // The sizes of the large collections are brought up to date first, because the lookups below use them.
         if !self.elements.advance(tree, &former, current, sizes, budget)? {
             return Ok(false);
         }
@@ -183,6 +190,7 @@ impl Changes {
             let ControlFlow::Break(info) = found else { return Ok(false) };
 
             if let Some(info) = info {
+                // The first byte of a tree key marks it as a user key.
                 if self.is_removed {
                     tally.add(scope, &tree_key[1..], info);
                 } else {

@@ -100,7 +100,8 @@ impl Tally {
             || self.sample_bits > 0 && self.sample.len() < self.sample_max / 16
     }
 
-    /// Removes the keys that have expired, or are about to.
+    /// Removes the keys that have expired at `now_ms`, or expire within the same period of `EXPIRY_PERIOD_MS`, so that
+    /// expired keys never cause an eviction.
     pub(super) fn pass_time(&mut self, now_ms: u64) {
         let from_ms = period_of(now_ms) + EXPIRY_PERIOD_MS;
         if from_ms <= self.counted_from_ms {
@@ -120,7 +121,7 @@ impl Tally {
     /// Counts a key: in the total size, in the period in which it expires, and in the random sample if it is evictable
     /// and its hash qualifies. A key that would not fit even into the empty cache is only listed as oversized.
     pub(super) fn add(&mut self, scope: &Scope, key: &[u8], info: KeyInfo) {
-        let Some(size) = size_of(scope, info) else {
+        let Some(size) = size_unless_oversized(scope, info) else {
             self.oversized.insert(key.to_vec(), info);
             return;
         };
@@ -147,7 +148,7 @@ impl Tally {
 
     /// Removes a key that was added with the same `info`. That must happen before it is added again.
     pub(super) fn remove(&mut self, scope: &Scope, key: &[u8], info: KeyInfo) {
-        let Some(size) = size_of(scope, info) else {
+        let Some(size) = size_unless_oversized(scope, info) else {
             self.oversized.remove(key);
             return;
         };
@@ -163,14 +164,15 @@ impl Tally {
         }
 
         let hash = KeyHash::of(scope.namespace.id(), key);
-        if hash.leading_zeros() >= self.sample_bits {
+        let may_be_sampled = hash.leading_zeros() >= self.sample_bits;
+        if may_be_sampled {
             self.sample.remove(&hash);
         }
     }
 }
 
 /// Returns the size of a key, or `None` if it is oversized.
-fn size_of(scope: &Scope, info: KeyInfo) -> Option<Size> {
+fn size_unless_oversized(scope: &Scope, info: KeyInfo) -> Option<Size> {
     let evictable = if scope.may_evict(info.has_expiry) { info.bytes } else { 0 };
     (evictable <= scope.target_bytes()).then_some(Size { all: info.bytes, evictable })
 }

@@ -119,6 +119,8 @@ impl Search {
 
         while !self.is_exhausted() {
             let shard = scope.shards.get(self.shard);
+            // `group` is `None` for a shard that this node does not lead, which is skipped. A walk that stops before
+            // the end of its shard has enough keys or has used up the budget, and continues in the next call.
             let group = shard.and_then(|shard| shard.led_group);
             if group.is_some()
                 && let Some(shard) = shard
@@ -132,6 +134,7 @@ impl Search {
             self.walk = Walk::default();
             self.shards_left -= 1;
 
+            // The keys of one eviction command must all be in one replica group.
             let next_group = scope.shards.get(self.shard).and_then(|shard| shard.led_group);
             if !picker.keys.is_empty() && next_group != group {
                 break;
@@ -155,6 +158,7 @@ impl Visitor for Picker<'_> {
         (self.is_victim)(key, has_expiry)
     }
 
+    /// Takes a key as a victim. Pauses the walk once the wanted bytes are reached, or the eviction command is full.
     fn visit(&mut self, key: &[u8], info: KeyInfo) -> ControlFlow<()> {
         self.keys.push(Victim::new(key, info));
         self.key_bytes += key.len();

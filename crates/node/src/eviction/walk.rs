@@ -92,8 +92,8 @@ struct Collection {
 }
 
 impl Walk {
-    /// Continues until the visitor pauses or the budget is used up. Returns whether the end of the shard was
-    /// reached. Keys that have expired at `now_ms` are skipped. Blocks.
+    /// Passes the next keys of the shard with their sizes to the visitor, until it pauses or the budget is used up.
+    /// Returns whether the end of the shard was reached. Keys that have expired at `now_ms` are skipped. Blocks.
     pub(super) fn advance(
         &mut self,
         tree: &Tree,
@@ -103,6 +103,8 @@ impl Walk {
         visitor: &mut impl Visitor,
     ) -> Result<bool> {
         while !budget.is_used_up() {
+            // `visit_keys` stops at a key whose elements are stored separately, and leaves it in `self.collection`.
+            // That key is visited only after the sizes of all its elements have been added up.
             let Some(collection) = &mut self.collection else {
                 let is_at_end = self.visit_keys(tree, view, now_ms, budget, visitor)?;
                 if self.collection.is_none() {
@@ -111,10 +113,12 @@ impl Walk {
                 continue;
             };
 
-            if collection.add_elements(tree, view, budget)? {
+            let has_all_elements = collection.add_elements(tree, view, budget)?;
+            if has_all_elements {
                 let info = collection.total();
                 self.collection = None;
-                if visitor.visit(self.last.get(1..).expect_or_default(), info).is_break() {
+                let key = self.last.get(1..).expect_or_default();
+                if visitor.visit(key, info).is_break() {
                     break;
                 }
             }
@@ -187,6 +191,7 @@ impl KeyLookup {
                 } else if collection.add_elements(tree, view, budget)? {
                     sizes.offer(collection.incarnation, collection.element_bytes);
                 } else {
+                    // Elements are left, because the budget is used up.
                     continue;
                 }
                 return Ok(ControlFlow::Break(self.collection.take().map(|collection| collection.total())));
@@ -224,7 +229,8 @@ impl Collection {
         KeyInfo { bytes: self.info.bytes + self.element_bytes, ..self.info }
     }
 
-    /// Adds the sizes of further elements, and returns whether the last one was reached.
+    /// Adds the sizes of further elements, and returns whether the last one was reached. If the budget is used up
+    /// first, the next call continues after `self.last`.
     fn add_elements(&mut self, tree: &Tree, view: &View<'_>, budget: &mut Budget) -> Result<bool> {
         // Trimmed parts of lists and streams stay readable until they are compacted.
         let mut purged = PurgeFilter::of_collection(tree, view, self.incarnation.as_bytes())?;

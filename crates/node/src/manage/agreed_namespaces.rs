@@ -63,14 +63,16 @@ impl Namespaces {
             _ => return Err(Error::Exists(name.to_owned())),
         };
 
-        self.follow(control, id, |map| map.namespaces.contains_key(&id)).await?;
+        self.await_applied(control, id, |map| map.namespaces.contains_key(&id)).await?;
         let created = self.node.inner.namespaces.get(id);
         created
             .map(info)
             .ok_or_else(|| Error::Unknown(format!("{name} was created, but this node does not know it yet")))
     }
 
-    /// Replaces a numbered database with an empty one on all nodes. See [`Namespaces::recreate_database`].
+    /// Replaces a numbered database with an empty one on all nodes. New `settings` require that it has not been used.
+    /// Without them it keeps its own, except that it loses its search indexes and gets `link` as its relation to a
+    /// standby. Fails with `Error::Unknown` if a majority of one of the old database's groups may still serve it.
     pub(super) async fn agree_on_database(
         &self,
         control: &Control,
@@ -96,7 +98,7 @@ impl Namespaces {
             return Err(Error::Unknown(format!("the control plane returned no result for {name}")));
         };
 
-        let behind = self.follow(control, id, |map| map.namespaces.contains_key(&id)).await?;
+        let behind = self.await_applied(control, id, |map| map.namespaces.contains_key(&id)).await?;
         check_stopped(&before, name, &behind)?;
         let created = self.node.inner.namespaces.get(id);
         created
@@ -121,11 +123,12 @@ impl Namespaces {
         };
         let (id, ..) = self.agree_by_name(control, name, change).await?;
 
+        // The map has the changes once applying them again would make no difference.
         let is_set = |map: &Map| {
             let row = map.namespaces.get(&id);
             row.is_none_or(|row| row.settings.with(&changes).ok().as_ref() == Some(&row.settings))
         };
-        self.follow(control, id, is_set).await?;
+        self.await_applied(control, id, is_set).await?;
 
         let known = self.node.inner.namespaces.get(id);
         known
@@ -137,8 +140,9 @@ impl Namespaces {
     pub(super) async fn agree_on_drop(&self, control: &Control, name: &str) -> Result<()> {
         let (id, before, _) =
             self.agree_by_name(control, name, |id, _| Ok(Change::DropNamespace { id })).await?;
-        let behind =
-            self.follow(control, id, |map| map.namespaces.get(&id).is_none_or(|row| row.dropped)).await?;
+        let behind = self
+            .await_applied(control, id, |map| map.namespaces.get(&id).is_none_or(|row| row.dropped))
+            .await?;
         check_stopped(&before, name, &behind)
     }
 
@@ -158,6 +162,8 @@ impl Namespaces {
             let (id, settings) = found.ok_or_else(|| Error::NoNamespace(name.to_owned()))?;
 
             let mut change = derive(id, &settings)?;
+            // The control plane answers a conditional change with `Outdated` if the namespace has changed meanwhile. In
+            // an older cluster version, only a refusal can reveal that.
             let is_conditional = Feature::ConditionalChanges.is_in(before.cluster_version());
             if is_conditional {
                 change =
@@ -178,16 +184,16 @@ impl Namespaces {
         }
     }
 
-    /// Waits until this node's map satisfies `has_change` and its namespace table matches the map, and then
-    /// for the other running nodes, because the client's next command may reach any of them. Returns the nodes
-    /// that have not confirmed the change.
-    pub(super) async fn follow(
+    /// Waits until this node's map satisfies `has_change` and its table has the namespace `id` as in that map, and then
+    /// a limited time for the other running nodes, because the client's next command may reach any of them. Returns the
+    /// nodes that have not confirmed the change.
+    pub(super) async fn await_applied(
         &self,
         control: &Control,
         id: u16,
         mut has_change: impl FnMut(&Map) -> bool,
     ) -> Result<Vec<StoreId>> {
-        let follow = async {
+        let applied_here = async {
             let mut maps = control.changes();
             // An error means that the node is shutting down, in which case the timeout expires.
             let _ = maps.wait_for(|map| has_change(map)).await;
@@ -198,7 +204,7 @@ impl Namespaces {
         };
 
         let late = |_| Error::Unknown("the change was made, but this node has not applied it yet".to_owned());
-        tokio::time::timeout(FOLLOW_WITHIN, follow).await.map_err(late)?;
+        tokio::time::timeout(FOLLOW_WITHIN, applied_here).await.map_err(late)?;
 
         let version = control.map().version;
         let others = async {

@@ -79,6 +79,7 @@ impl Namespaces {
         self.refresh_for_change().await?;
         let is_handing_over =
             |holder: NamespaceInfo| matches!(holder.settings.link().role, Role::HandingOver { .. });
+        // A switch exchanges the roles of the primary and its standby.
         if self.cluster_link().is_some_and(is_handing_over) {
             return Err(Error::TryAgain("users cannot be changed during a switch".to_owned()));
         }
@@ -131,6 +132,7 @@ impl Namespaces {
         if changes.iter().any(NamespaceChange::is_copied_to_standby) {
             self.check_is_not_active_link(name)?;
         }
+        // The other checks do not apply to a standby's own tasks, which only repeat the changes of their source.
         let Some(before) = self.get(name.as_bytes()).filter(|_| !self.is_follower) else { return Ok(()) };
 
         let evicts = |change: &NamespaceChange| matches!(change, NamespaceChange::Eviction(policy) if !policy.is_off());

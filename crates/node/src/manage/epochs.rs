@@ -59,7 +59,8 @@ impl Namespaces {
     }
 
     /// Makes all further writes of a namespace that is in use get epochs above `least`. An epoch that must rise for that
-    /// rises by another `margin`.
+    /// rises by another `margin`. In a cluster, fails with `Error::TryAgain` unless all groups of the namespace have a
+    /// leader in such an epoch within `LED_WITHIN`.
     pub async fn raise_epochs(&self, id: NamespaceId, least: u64, margin: u64) -> Result<()> {
         // The number comes from another cluster, and must not use up the epochs of this one.
         let above = u32::try_from(least.saturating_add(margin))

@@ -23,7 +23,9 @@ const FOLLOW_WITHIN: Duration = Duration::from_secs(2);
 const CHECK_EVERY: Duration = Duration::from_millis(10);
 
 impl Node {
-    /// Loads a library durably on all nodes, and returns its name. See [`LibraryRow::owner`] for `owner`.
+    /// Loads a library durably on all nodes, and returns its name. See [`LibraryRow::owner`] for `owner`. `replaces`
+    /// allows replacing a library of the same name, and `sent_to` says whether the client sends this command to all
+    /// primaries.
     ///
     /// # Errors
     /// Fails with Redis' error text if the source is invalid, or if the name of the library or of one of its
@@ -179,6 +181,7 @@ impl Node {
         // The change is committed. A node that does not respond now will learn of it before it leads any
         // shard.
         let _ = tokio::time::timeout(FOLLOW_WITHIN, follow).await;
+        // Record that this node has reported success, so that it does not mistake a repetition for a broadcast copy.
         self.inner.scripts.functions.acknowledge(&change);
         Ok(())
     }

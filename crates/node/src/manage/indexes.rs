@@ -88,7 +88,9 @@ impl Namespaces {
         self.change_indexes(namespace, |_| Ok(Indexes::default())).await
     }
 
-    /// Replaces the indexes atomically, so that concurrent changes of different indexes all take effect.
+    /// Replaces the index definitions of a namespace with the result of `edit`. That is atomic, so that concurrent
+    /// changes of different indexes all take effect. Fails if this cluster is a standby, or if a switch to its standby
+    /// may have overtaken the change.
     async fn change_indexes(
         &self,
         namespace: NamespaceId,
@@ -110,7 +112,8 @@ impl Namespaces {
                 Error::Unknown(format!("the change was made, but this node has not applied it: {error}"))
             };
             self.refresh_for_change().await.map_err(unknown)?;
-            self.follow(&cluster.control, id, |_| true).await?;
+            // The refresh has brought the change into this node's map, so what is left is to wait for the other nodes.
+            self.await_applied(&cluster.control, id, |_| true).await?;
         } else {
             let node = self.node.clone();
             blocking(move || node.inner.derive_namespace(&name, |_, old| changes(old))).await?;

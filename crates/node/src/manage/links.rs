@@ -120,6 +120,7 @@ impl Namespaces {
         let revisions = [old, new].map(|info| info.settings.link().revision);
         let [old_revision, new_revision] = revisions;
         let revision = old_revision.max(new_revision) + 1;
+        // `first_id` is the id of the first namespace in the chain of replacements.
         let first_id = old.settings.link().first_id.or(Some(old.id.id()));
         let link = Some(Box::new(Link { revision, first_id, ..link }));
 

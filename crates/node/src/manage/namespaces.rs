@@ -99,17 +99,20 @@ impl Namespaces {
         settings: NamespaceSettings,
     ) -> Boxed<'f, Result<NamespaceInfo>> {
         Box::pin(async move {
+            // A standby cluster copies its namespaces from its primary. So this fails on a standby, and the last step
+            // fails if a switch of the two has overtaken the change.
             self.begin_copied_change().await?;
             let info = self.store_new(name, self.with_link_to_cluster(settings)).await?;
             // With a standby cluster, the namespace accepts writes only once its history has started.
-            let info = self.follow_history(info, false).await?;
+            let info = self.start_or_stop_history(info, false).await?;
             self.await_first_role(info.id).await;
             self.confirm_copied_change().await.map(|()| info)
         })
     }
 
-    /// Waits until a namespace has a history, or none, as its new settings say.
-    async fn follow_history(&self, info: NamespaceInfo, had_history: bool) -> Result<NamespaceInfo> {
+    /// Starts or discards the history of a namespace, as its new settings say, and returns `info`. `had_history` says
+    /// whether it had one before.
+    async fn start_or_stop_history(&self, info: NamespaceInfo, had_history: bool) -> Result<NamespaceInfo> {
         if had_history || info.settings.history_ms > 0 {
             Box::pin(self.node.apply_history_setting(info.id)).await?;
         }
@@ -157,6 +160,8 @@ impl Namespaces {
         changes: Vec<NamespaceChange>,
     ) -> Boxed<'f, Result<NamespaceInfo>> {
         Box::pin(async move {
+            // A standby cluster copies some settings from its primary. Changing those fails on a standby, and if a
+            // switch of the two has overtaken the change.
             let is_copied = changes.iter().any(NamespaceChange::is_copied_to_standby);
             if is_copied {
                 self.begin_copied_change().await?;
@@ -171,7 +176,9 @@ impl Namespaces {
         })
     }
 
-    /// Like [`Namespaces::set`], but fails if the name no longer belongs to `expected_id`.
+    /// Like [`Namespaces::set`], but fails if the name no longer belongs to `expected_id`, and makes none of the checks
+    /// that concern a standby. If the setting `history` changes, the history is started or discarded before this
+    /// returns.
     pub(super) async fn set_unless_replaced(
         &self,
         name: &str,
@@ -183,7 +190,7 @@ impl Namespaces {
         let had_history = self.get(name.as_bytes()).is_some_and(|info| info.settings.history_ms > 0);
 
         let info = self.store_changes(name, expected_id, changes).await?;
-        if sets_history { self.follow_history(info, had_history).await } else { Ok(info) }
+        if sets_history { self.start_or_stop_history(info, had_history).await } else { Ok(info) }
     }
 
     /// Durably changes the settings of a namespace: in a cluster through the control plane, and otherwise in the store.
@@ -272,6 +279,7 @@ impl Namespaces {
         name: &str,
         settings: Option<NamespaceSettings>,
     ) -> Result<NamespaceInfo> {
+        // If this cluster has a standby, the empty database begins in the same role as a new namespace.
         let link = self
             .get(name.as_bytes())
             .and_then(|old| self.with_link_to_cluster(NamespaceSettings { link: None, ..old.settings }).link);
@@ -304,7 +312,8 @@ impl Namespaces {
     async fn remove(&self, name: &str) -> Result<()> {
         if self.get(name.as_bytes()).is_some_and(|info| info.id.number().is_some()) {
             let emptied = self.recreate_database(name, None).await?;
-            let emptied = self.follow_history(emptied, false).await?;
+            // As after a creation: with a standby cluster, it accepts writes only once its history has started.
+            let emptied = self.start_or_stop_history(emptied, false).await?;
             self.await_first_role(emptied.id).await;
             return Ok(());
         }

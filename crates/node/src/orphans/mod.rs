@@ -88,14 +88,16 @@ impl OrphanSweep {
     pub(crate) fn step(&self, local: &LocalStore, cluster: Option<&Arc<Cluster>>) -> Result<()> {
         // This node may have received large collections through replication without ever creating one. They
         // require the same on-disk format version as locally written ones, so raise it now.
-        if !local.supports_elements() && collections(local).next().is_some() {
+        if !local.supports_elements() && shards_with_owner_records(local).next().is_some() {
             local.enable_elements()?;
         }
 
         let now = local.clock.monotonic();
         let mut round = self.round.lock();
         if round.next.is_none() {
-            // Each retry of an aborted script may leave a whole staged collection behind.
+            // No sweep is in progress. The next begins `ROUND` after the last, or at once if a long command has staged
+            // a collection, that is, stored it in advance. Each retry of an aborted script may leave a whole staged
+            // collection behind.
             let is_urgent = local.long_commands.has_staged.swap(false, Relaxed) || local.settings.stress;
             if !is_urgent && round.began.is_some_and(|began| now.saturating_sub(began) < ROUND) {
                 return Ok(());
@@ -103,11 +105,14 @@ impl OrphanSweep {
             round.began = Some(now);
         }
 
-        let records: u64 = collections(local).map(|(_, tree)| tree.entries_with(OWNER)).sum();
+        // Each large collection has one owner record. They are spread over at most about `STEPS` steps.
+        let records: u64 = shards_with_owner_records(local).map(|(_, tree)| tree.entries_with(OWNER)).sum();
         self.sweep(&mut round, (records / STEPS).max(STEP_RECORDS_MIN), local, cluster)
     }
 
-    /// Continues the sweep for unreferenced collection elements, checking up to `records` collections.
+    /// Continues the sweep for unreferenced collection elements, checking up to `records` collections. Purges the
+    /// orphans that it finds, and queues the hashes with expired fields for cleanup. Leaves the position at which to
+    /// resume in `round.next`, which is `None` once all shards are done.
     fn sweep(
         &self,
         round: &mut Round,
@@ -118,7 +123,7 @@ impl OrphanSweep {
         let (resume_shard, after) = round.next.take().unzip();
         let mut after = after.flatten();
 
-        for (shard, tree) in collections(local) {
+        for (shard, tree) in shards_with_owner_records(local) {
             if resume_shard.is_some_and(|resume_shard| shard < resume_shard) {
                 continue;
             }
@@ -126,6 +131,7 @@ impl OrphanSweep {
                 after = None;
             }
 
+            // Only the shard's leader, or a standalone node, purges it. That may change between two pages.
             while is_responsible(local, cluster, shard) {
                 if records == 0 {
                     round.next = Some((shard, after));
@@ -162,7 +168,7 @@ impl OrphanSweep {
 
 /// Returns, in order, the shards that contain owner records. Every collection that is stored as one entry per
 /// element has such a record, which maps its id back to its key.
-fn collections(local: &LocalStore) -> impl Iterator<Item = (ShardId, &Tree)> {
+fn shards_with_owner_records(local: &LocalStore) -> impl Iterator<Item = (ShardId, &Tree)> {
     let strong = local.namespaces.all().filter(|namespace| namespace.id().mode() == Mode::Strong);
     let mut shards: Vec<_> = strong.flat_map(|namespace| local.trees(namespace.id())).collect();
     shards.retain(|(_, tree)| tree.entries_with(OWNER) > 0);

@@ -35,12 +35,15 @@ pub(super) struct Expiry {
 }
 
 impl Expiry {
-    /// `visible_ms` is the earliest time at which a client can still read the shard.
+    /// Returns the times before which keys, and fields of hashes, count as expired for the sweep. Keys get a grace
+    /// period, because replies that read them may still be in flight. `visible_ms` is the earliest time at which a
+    /// client can still read the shard.
     pub(super) fn new(local: &LocalStore, namespace: u16, visible_ms: u64) -> Expiry {
         let visible_ms = local.namespaces.discard_time(namespace, visible_ms);
         let trusted = local.time.trusted();
 
         // `REAP` removes all fields that have expired by the plain clock, so that clock must be trusted right now.
+        // Otherwise the time 0 keeps any field from counting as expired.
         let is_trusted = trusted.without_margin_ms() >= visible_ms;
         Expiry {
             keys: trusted.at_most(visible_ms.saturating_sub(EXPIRED_FOR_MS)),
@@ -105,6 +108,7 @@ impl OwnerRecord {
         }
 
         let Some(found) = (lookups.value)(&metadata)? else { return Ok(None) };
+        // The key may hold another collection by now, whose elements have another id (incarnation).
         let Some(found) = found.filter(|found| names(&found.value, self.incarnation())) else {
             return Ok(Some(CollectionState::IsOrphan));
         };
@@ -162,7 +166,7 @@ pub(super) fn find_orphans(
     let mut with_due_fields = Vec::new();
     for owned in page {
         match owned.fate(expiry, &lookups)? {
-            Some(CollectionState::IsOrphan) => orphans.extend(confirm(tree, &view, owned)?),
+            Some(CollectionState::IsOrphan) => orphans.extend(confirm_by_scan(tree, &view, owned)?),
             Some(CollectionState::HasDueFields) => with_due_fields.push(owned.owner),
             Some(CollectionState::Live) | None => {}
         }
@@ -178,8 +182,9 @@ fn with_expired_keys(tree: &Tree) -> Tree {
 
 /// Confirms with a scan that no key refers to a collection's elements. Unlike a lookup, a scan merges all
 /// tables, and relies neither on Bloom filters nor on the flags that tell a lookup whether an older table may
-/// hold a higher version.
-fn confirm(tree: &Tree, view: &View<'_>, owned: OwnerRecord) -> Result<Option<Orphan>> {
+/// hold a higher version. Returns the orphan, or `None` if the scan and a lookup disagree, in which case nothing may be
+/// purged.
+fn confirm_by_scan(tree: &Tree, view: &View<'_>, owned: OwnerRecord) -> Result<Option<Orphan>> {
     let metadata = user_key(&owned.owner);
     let looked_up = tree.version_of(&metadata, view)?;
 
@@ -205,7 +210,7 @@ fn confirm(tree: &Tree, view: &View<'_>, owned: OwnerRecord) -> Result<Option<Or
         return Ok(None);
     }
 
-    let entries = elements(tree, owned.incarnation())?;
+    let entries = count_element_entries(tree, owned.incarnation())?;
     Ok(Some(Orphan { owned, entries }))
 }
 
@@ -228,6 +233,7 @@ pub(super) fn is_still_orphan(
 ) -> Result<bool> {
     let tree = with_expired_keys(tree);
     let view = View::newest();
+    // A lookup returns `Ok(None)` if it has no reliable result now. The collection is then left for the next sweep.
     let lookups = Lookups {
         version: &|key| match tree.version_of_cached(key, &view)? {
             Cached::Ready(Some(found)) if !is_final(found.version) => Ok(None),
@@ -249,7 +255,7 @@ pub(super) fn is_still_orphan(
 
 /// Returns the number of entries stored under the collection id `incarnation`, or `UNCOUNTED` if the scan reaches its
 /// limit. An element can have several entries.
-fn elements(tree: &Tree, incarnation: &[u8]) -> Result<u64> {
+fn count_element_entries(tree: &Tree, incarnation: &[u8]) -> Result<u64> {
     let first = key(KeyKind::Element, incarnation);
     let end = end_of_prefix(&first).unwrap_or_default();
     let limit = ScanLimit { entries: COUNTED_MAX, ..ScanLimit::NONE };

@@ -26,6 +26,7 @@ pub(super) fn purge(
     orphans: &[Orphan],
 ) -> Result<u64> {
     match (local.standalone(), cluster) {
+        // The guard keeps the node in standalone mode during the write.
         (Some(_guard), _) => purge_standalone(local, shard, orphans),
         (None, Some(cluster)) => purge_as_leader(local, cluster, shard, orphans),
         (None, None) => Ok(0),
@@ -44,7 +45,9 @@ fn purge_standalone(local: &LocalStore, shard: ShardId, orphans: &[Orphan]) -> R
     }
 
     let now_ms = local.time.now();
-    let confirmed = still_orphans(local, shard, tree, orphans, now_ms, writer.window, &|_| true)?;
+    // Without replication, no write can be rolled back.
+    let is_final = |_: u64| true;
+    let confirmed = still_orphans(local, shard, tree, orphans, now_ms, writer.window, &is_final)?;
     if confirmed.is_empty() {
         return Ok(0);
     }
@@ -63,14 +66,16 @@ fn purge_standalone(local: &LocalStore, shard: ShardId, orphans: &[Orphan]) -> R
     local.system.put_time(&mut batch, now_ms);
     match local.store.write(&batch, local.durability()) {
         Ok(commit) => {
+            // The op id is now used for good, and the stored time is known to be at this log sequence.
             writer.taken(commit.sequence());
             writer.close();
             local.time.note(now_ms, commit.sequence());
             Ok(confirmed.len() as u64)
         }
         Err(error) => {
+            // The op id can be used again.
             writer.refused();
-            refused(error)
+            ignore_if_transient(error)
         }
     }
 }
@@ -83,10 +88,11 @@ fn purge_as_leader(
     shard: ShardId,
     orphans: &[Orphan],
 ) -> Result<u64> {
+    // A full disk may still accept writes that remove data. If it does not, the next sweep tries again.
     match FullDisk::admission(&local.store) {
         Ok(Some(full)) if full.check(SpaceUse::Removes).is_err() => return Ok(0),
         Ok(_) => {}
-        Err(error) => return refused(error),
+        Err(error) => return ignore_if_transient(error),
     }
 
     let purged = cluster.with_replica(shard, |replica, now, out| {
@@ -146,6 +152,7 @@ fn still_orphans<'o>(
 
     let mut confirmed = Vec::new();
     for orphan in orphans {
+        // A long command stores a large result in advance, and only later publishes it under its key.
         let may_be_published = local.long_commands.holds.may_publish(shard, &orphan.owned.owner);
         if !may_be_published && is_still_orphan(tree, orphan, expiry, is_final)? {
             confirmed.push(orphan);
@@ -161,7 +168,7 @@ fn marker(orphan: &Orphan) -> (Vec<u8>, Vec<u8>) {
 
 /// Treats a transient write error as nothing having been purged, because the next periodic sweep finds the
 /// same unreferenced collections again.
-fn refused(error: EngineError) -> Result<u64> {
+fn ignore_if_transient(error: EngineError) -> Result<u64> {
     match error {
         EngineError::Busy { .. } | EngineError::DiskFull { .. } => Ok(0),
         error => Err(error.into()),

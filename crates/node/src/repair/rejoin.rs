@@ -27,7 +27,9 @@ pub(crate) fn request(local: &LocalStore, claim: &Claim) -> Result<()> {
     Ok(())
 }
 
-/// Sets the store aside if the last run has requested that. Blocks.
+/// Sets the store aside if the last run has found that it had founded a second cluster, or finishes such a move that
+/// was interrupted. The new store then joins the cluster whose addresses that run has left in the file `REQUEST`.
+/// Blocks.
 pub(crate) fn resume(fs: &dyn Fs, settings: &NodeSettings) -> Result<()> {
     let dir = &settings.data_dir;
     let directory = StoreDirectory { fs, settings };

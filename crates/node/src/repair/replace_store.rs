@@ -53,6 +53,8 @@ impl<'a> Replacement<'a> {
         if self.wait_for_permission(why, REQUEST_TRIES)? {
             return self.set_aside();
         }
+
+        // The cluster still depends on this store, so the node goes on serving from it.
         self.fs.remove(&request).map_err(|error| failed("remove", &request, error))
     }
 
@@ -63,6 +65,7 @@ impl<'a> Replacement<'a> {
     }
 
     /// Asks the other nodes up to `tries` times whether they can do without this store. Returns whether they can.
+    /// `why` is the reason for the replacement, for the log.
     fn wait_for_permission(&self, why: &str, tries: usize) -> Result<bool> {
         let inquirer = Inquirer::start(self.cluster)?;
         let mut logged_obstacle = String::new();

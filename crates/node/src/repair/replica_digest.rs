@@ -20,6 +20,7 @@ pub(crate) fn replica_digest(
     expired_ms: u64,
 ) -> Result<(u64, Option<u64>)> {
     let gone = || Error::Storage("this node has no readable replica of the shard".into());
+    // The replica of a group is guarded by the latch of its first shard.
     if let Some((_, first)) = local.namespaces.first_of_group(shard) {
         let until = kvorum_catalog::boot_time::now().after_micros(HISTORY_KEPT_MICROS);
         if let Some(replica) = &mut first.latch().replica {
@@ -31,19 +32,20 @@ pub(crate) fn replica_digest(
         let tree = replica.tree(shard).filter(|_| replica.is_readable())?;
         Some((replica.applied().op.version(), tree.clone()))
     });
-    let (checkpoint, tree) = readable.flatten().ok_or_else(gone)?;
+    let (applied_index, tree) = readable.flatten().ok_or_else(gone)?;
 
-    let Some(version) = version.filter(|version| *version <= checkpoint) else {
-        return Ok((checkpoint, None));
+    let Some(version) = version.filter(|version| *version <= applied_index) else {
+        return Ok((applied_index, None));
     };
     // The salt is meant to differ between nodes, so that the same defect does not give equal digests.
     let salt = local.epoch ^ u64::from(local.store_id[0]);
-    Ok((checkpoint, tree_digest(&tree, version, expired_ms, salt)?))
+    Ok((applied_index, tree_digest(&tree, version, expired_ms, salt)?))
 }
 
 /// Returns the digest of a tree's data at `version`, or `None` if the history does not reach back that
 /// far. An entry on which a lookup and the scan disagree is hashed again with `salt`, so that two replicas
-/// with the same defect still differ.
+/// with the same defect still differ. The digest covers keys and versions, and leaves out the entries that are deleted
+/// or purged, or expire by `expired_ms`.
 fn tree_digest(tree: &Tree, version: u64, expired_ms: u64, salt: u64) -> Result<Option<u64>> {
     let view = View::at(version);
     let range = match tree.range(.., &view, Direction::Forward) {

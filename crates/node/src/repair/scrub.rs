@@ -32,7 +32,8 @@ impl Scrubber {
         Scrubber { clock: Arc::clone(clock), operations, every, due }
     }
 
-    /// Scrubs the store if that is due or `is_requested`. Blocks until it is done or the node stops.
+    /// Reads all files of the store at a limited rate to find damage, if that is due or `is_requested`. A rate of 0
+    /// turns scrubbing off. Blocks until it is done or cancelled, or the node stops, which `pause` reports.
     pub(crate) fn run_if_due(&mut self, store: &Store, pause: &Pause, is_requested: bool) {
         if self.operations.rates().scrub == 0 || !is_requested && self.clock.monotonic() < self.due {
             return;

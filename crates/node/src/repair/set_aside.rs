@@ -54,6 +54,7 @@ impl StoreDirectory<'_> {
         let _lock = self.fs.lock(&lock).map_err(|error| failed("lock", &lock, error))?;
 
         self.begin_move(dir, to)?;
+        // A log outside the data directory is set aside within its own directory.
         if let Some(wal_dir) = self.settings.wal_dir.as_deref()
             && !wal_dir.starts_with(dir)
         {

@@ -114,6 +114,7 @@ impl Node {
         // To keep their order, all later requests run again too.
         let can_repeat = |(index, request): (usize, &Request<'_>)| match replies.get(index) {
             Some(reply) => had_no_effect(request, reply),
+            // A write without a reply may still have run in some groups, if the session has partial replies.
             None => !request.spec.is_write() || !session.has_partial_replies(),
         };
         session.follows_copies && requests.iter().enumerate().skip(from).all(can_repeat)
@@ -189,6 +190,9 @@ impl Node {
     /// Executes requests wherever their keys are, and returns their replies in order once they may be sent.
     /// Returns at least one reply, but fewer than there are requests if the replies are large, or after an
     /// [interruption](Node::interruption). In that case, send them and call again with the requests that may still run.
+    ///
+    /// Requests that have failed without an effect are repeated if a new copy has replaced their namespace, or its role
+    /// as a primary or standby is changing.
     pub fn serve<'f>(
         &'f self,
         session: &'f mut Session,
@@ -200,6 +204,7 @@ impl Node {
 
             // Each further pass needs another replacement, or a pause.
             loop {
+                // Serving consumes the idempotency key, so it is saved for a repetition.
                 let request_id = session.request_id.clone();
                 let rest = self.in_copies(session, &requests[replies.len()..]);
                 // Nested calls get `rest`, in which they find nothing to replace.
@@ -231,6 +236,7 @@ impl Node {
                     from = Some(first);
                 }
 
+                // The requests from the index `from` on run again, so their replies are dropped.
                 served.truncate(from.unwrap_or(served.len()));
                 if replies.is_empty() {
                     replies = served;

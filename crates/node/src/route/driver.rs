@@ -85,10 +85,12 @@ impl Node {
 
             self.run_standalone(caller, &requests[..end], &mut replies, &mut commit, &mut limit).await?;
             if replies.len() == before {
+                // The next request cannot run in standalone mode, so it goes to the leaders of its keys.
                 let batch = limit.next_batch(self, caller.session(), &requests[before..end]);
                 replies.extend(caller.forward(self, batch).await?);
             }
             if is_beyond_limit {
+                // Reads have no effect, so their replies can be replaced with an error.
                 discard_reads(requests, &mut replies, before);
             }
 
@@ -104,13 +106,15 @@ impl Node {
     }
 
     /// Executes `requests` atomically, wherever their keys are, unless a watched key has changed. The
-    /// transaction consumes the session's idempotency key, even if it is refused.
+    /// transaction consumes the session's idempotency key, even if it is refused. If it fails without an effect, it is
+    /// repeated when a new copy has replaced one of its namespaces, or their role as a primary or standby is changing.
     pub async fn run_transaction<C: Caller>(
         &self,
         caller: &mut C,
         requests: &[Request<'_>],
         watched: &Watched,
     ) -> Result<Transaction, C::Error> {
+        // A large transaction would hold up a network thread.
         if requests.len() >= offload::COMMANDS_MIN {
             offload::begin().await;
         }
@@ -123,6 +127,7 @@ impl Node {
         // Each further pass needs another replacement, or a pause.
         let mut map_wait = MapWait::default();
         loop {
+            // The attempt consumes the idempotency key, so it is saved for a repetition.
             let request_id = caller.session().request_id.clone();
             let requests = self.in_copies(caller.session(), requests);
             let done = self.try_transaction(caller, &requests, watched).await?;
@@ -168,7 +173,9 @@ impl Node {
         Ok(done)
     }
 
-    /// Adds `keys` to `watched` with their current state. The inner result is the reply to `WATCH`.
+    /// Adds `keys` to `watched` with their current state. The inner result is the reply to `WATCH`. The keys are
+    /// watched in standalone mode if possible, and otherwise at their leaders. If that fails because a new copy has
+    /// replaced the namespace, it is repeated in that copy.
     pub async fn run_watch<C: Caller>(
         &self,
         caller: &mut C,
@@ -271,8 +278,10 @@ impl Caller for Session {
         self
     }
 
+    /// Runs a disk read, or other blocking work, on a blocking thread, and records the time as a wait for reads.
     async fn fetch(&mut self, mut prefetch: Prefetch) -> Result<Fetched, Error> {
         let begun = now();
+        // If this future is dropped, this guard stops a long command that runs for it.
         let _interest = prefetch.interest();
         prefetch.wait_for_turn().await;
 

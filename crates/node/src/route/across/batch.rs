@@ -43,11 +43,12 @@ pub(super) fn start_batches(node: &Node) {
             let batch =
                 Batch { router, groups: &groups, id: None, time_ms: 0, expired_ms: 0, evaluated_at: now() };
 
+            // `renew_locks` never ends, so it runs for as long as the batch does.
             tokio::select! {
                 () = batch.run(tasks, &running) => {}
                 () = renew_locks(router, &groups) => {}
             }
-            running.end();
+            running.end_and_start_waiting();
         });
         tokio::spawn(offload::allow(run));
     }
@@ -60,7 +61,8 @@ struct Running {
 }
 
 impl Running {
-    fn end(&self) {
+    /// Reports that the batch holds no more locks, and starts the batches that have waited for it.
+    fn end_and_start_waiting(&self) {
         self.node.inner.across.end(self.number);
         start_batches(&self.node);
     }
@@ -159,6 +161,7 @@ fn groups_of(layout: &Layout, tasks: &[Queued]) -> Vec<Group> {
     }
 
     let group = |mut lock: LockRequest| {
+        // Entries that do not come with the grant are queried during the evaluation.
         lock.reads.truncate(READS_MAX);
         lock.reads.sort_unstable();
         lock.reads.dedup();
@@ -197,6 +200,7 @@ impl Batch<'_> {
     async fn run(mut self, mut tasks: Vec<Queued>, running: &Running) {
         let node = self.router.node;
         let is_long = tasks.iter().any(|queued| queued.sharing == Sharing::Long);
+        // The permit limits the number of long commands that run across groups at a time.
         let _permit =
             if is_long { node.inner.long_commands.slots.across_groups.acquire().await.ok() } else { None };
 
@@ -213,13 +217,13 @@ impl Batch<'_> {
                 Step::Evaluate => {
                     // A client may have left while the batch waited for its locks.
                     tasks.retain(|queued| !queued.reply.is_closed());
-                    self.confirm_databases(&mut tasks).await;
+                    self.update_flushed_databases(&mut tasks).await;
                     results = self.evaluate(&mut coordinator, &tasks, is_long).await;
                 }
                 _ => {
                     // The locks are gone by now, so the batches that wait for them can start.
                     if step == Step::Forget {
-                        running.end();
+                        running.end_and_start_waiting();
                     }
 
                     let steps = coordinator.round().iter().map(|(index, step)| -> Boxed<'_, _> {
@@ -231,7 +235,7 @@ impl Batch<'_> {
             }
 
             let next = coordinator.round().last().map(|(_, step)| *step);
-            mark_step(next);
+            mark_for_simulation(next);
 
             let is_resolved = || {
                 coordinator.prepared().iter().all(|index| self.groups[*index].state.lock().stored.is_some())
@@ -253,9 +257,10 @@ impl Batch<'_> {
         }
     }
 
-    /// Adds the databases that have come into use since a `FLUSHALL` chose its locks, so that its evaluation defers
-    /// it until it has theirs too. If there are none, the flush takes effect on all keys of this moment.
-    async fn confirm_databases(&self, tasks: &mut Vec<Queued>) {
+    /// Adds the databases that have come into use since a `FLUSHALL` chose its locks, so that its evaluation defers it
+    /// until it has theirs too. If there are none, the flush takes effect on all keys of this moment. If the databases
+    /// in use cannot be determined, the flushes are refused and removed from `tasks`.
+    async fn update_flushed_databases(&self, tasks: &mut Vec<Queued>) {
         let is_flush = |queued: &Queued| !queued.task.databases().is_empty();
         if !tasks.iter().any(is_flush) {
             return;
@@ -369,7 +374,9 @@ impl Batch<'_> {
         evaluated.results
     }
 
-    /// Executes one step of the protocol in one group.
+    /// Executes one step of the commit protocol for transactions across groups in one group, usually as one request to
+    /// its leader, and returns the answer for the coordinator. What later steps need of the reply is kept in the
+    /// group's state. The *home* is the group that records the batch's decision.
     async fn step(&self, group: &Group, step: Step, coordinator: &Coordinator) -> Answer {
         let router = &self.router;
         let (shards, grant) = group.held();
@@ -392,6 +399,7 @@ impl Batch<'_> {
                 CommitRequest::Release { grant }
             }
             (Step::Confirm, _) => CommitRequest::Confirm { grant, expired_ms: self.expired_ms },
+            // `run` evaluates by itself, and the remaining steps need the id that only a batch with writes has.
             (Step::Evaluate, _) | (_, None) => return Answer::No,
             (Step::Prepare, Some(batch)) => CommitRequest::Prepare { grant, batch, writes: writes() },
             (Step::Decide, Some(batch)) => {
@@ -402,9 +410,10 @@ impl Batch<'_> {
             (Step::Forget, Some(batch)) => CommitRequest::Forget { batch },
             (Step::Inquire, Some(batch)) => return self.inquire(batch).await,
             (Step::Resolve(is_committed), Some(batch)) => {
-                // A group that misses an abort learns it from the home.
+                // Only a commit is retried. A group that misses an abort learns it from the home.
                 let attempt = || router.resolve(batch, (shards, grant), is_committed);
-                let stored = if is_committed { router.persist(attempt).await } else { attempt().await };
+                let stored =
+                    if is_committed { router.retry_until_timeout(attempt).await } else { attempt().await };
                 group.state.lock().stored = stored;
                 return if stored.is_some() { Answer::Yes } else { Answer::Unknown };
             }
@@ -418,7 +427,8 @@ impl Batch<'_> {
     /// accepts no decision afterwards. The answer is unknown if the home cannot be reached, or has no decision but may
     /// already have deleted it.
     async fn inquire(&self, batch: BatchId<ShardId>) -> Answer {
-        match self.router.persist(|| self.router.inquire(batch, true)).await {
+        let gives_up = true;
+        match self.router.retry_until_timeout(|| self.router.inquire(batch, gives_up)).await {
             Some(true) => Answer::Yes,
             // The margin allows for clocks that run at different rates.
             Some(false) if now().micros_since(self.evaluated_at) < DECISION_KEPT_MICROS * 3 / 4 => Answer::No,
@@ -446,6 +456,8 @@ impl Batch<'_> {
         let failed_group = failed.and_then(|index| self.groups.get(index));
         let mut results = results.into_iter();
         for queued in tasks {
+            // A deferred task has had no effect, so it can join another batch even if the outcome of this one is
+            // unknown.
             let attempted = match (outcome, results.next(), failed_group) {
                 (Outcome::Committed, Some(result), _)
                 | (Outcome::Unknown, Some(result @ TaskResult::Deferred(_)), _) => {
@@ -466,6 +478,7 @@ impl Batch<'_> {
 impl GroupState {
     /// Keeps what later steps need of a leader's reply, and returns its meaning for the protocol.
     fn record(&mut self, lock: &LockRequest, step: Step, reply: Result<CommitReply, CallFailure>) -> Answer {
+        // The obstacle is read only if this group makes the batch abort.
         self.obstacle = match &reply {
             Ok(CommitReply::Occupied) => Obstacle::Occupied,
             Err(CallFailure::Refused(error)) => Obstacle::Refused(error.clone()),
@@ -485,6 +498,7 @@ impl GroupState {
             }
             Ok(CommitReply::Yes { op }) => {
                 self.logged = self.logged.max(op);
+                // The group that records the decision stores its writes in the same log item.
                 if step == Step::Decide && self.stored.is_none() {
                     self.stored = Some(op);
                 }
@@ -500,7 +514,7 @@ impl GroupState {
 }
 
 /// Marks the moment before the step `next` for the simulation.
-fn mark_step(next: Option<Step>) {
+fn mark_for_simulation(next: Option<Step>) {
     match next {
         Some(Step::Evaluate) => reach!("commit/locked"),
         Some(Step::Decide) => reach!("commit/prepared"),

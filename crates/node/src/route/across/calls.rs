@@ -69,7 +69,7 @@ impl Router<'_> {
         let reply = tokio::select! {
             biased;
             reply = send => reply,
-            () = self.deposed(shard) => Err(RetryReason::Lost),
+            () = self.await_leader_change(shard) => Err(RetryReason::Lost),
         };
 
         match reply {
@@ -81,7 +81,7 @@ impl Router<'_> {
     }
 
     /// Resolves shortly after the group of `shard` has begun another epoch.
-    async fn deposed(&self, shard: ShardId) {
+    async fn await_leader_change(&self, shard: ShardId) {
         let leader = || self.cluster.control.map().group_of(shard).and_then(|(_, row)| row.manager());
         let mut maps = self.cluster.control.changes();
         let first_leader = leader();
@@ -91,10 +91,11 @@ impl Router<'_> {
     }
 
     /// Repeats `attempt` until it has a result, for as long as a command would wait.
-    pub(super) async fn persist<T, F: Future<Output = Option<T>>>(
+    pub(super) async fn retry_until_timeout<T, F: Future<Output = Option<T>>>(
         &self,
         attempt: impl Fn() -> F,
     ) -> Option<T> {
+        // The attempts are idempotent, so they are retried like reads.
         let mut retries = Attempt::new(millis(), TIMEOUT_MS, RetrySafety::Read);
         loop {
             if let Some(result) = attempt().await {
@@ -118,8 +119,9 @@ impl Router<'_> {
         }
     }
 
-    /// Tries once to resolve a batch in the shards that it has locked with `grant`, which may be in several groups by
-    /// now. On success, returns the item that has stored the writes if there is one and it is known, or else zero.
+    /// Tries once to resolve a batch, that is, to tell the shards that it has locked with `grant` whether it is
+    /// committed. They may be in several groups by now. On success, returns the log item that has stored the writes if
+    /// there is one and it is known, or else zero. Returns `None` if a group has not confirmed.
     pub(super) async fn resolve(
         &self,
         batch: BatchId<ShardId>,
@@ -128,12 +130,14 @@ impl Router<'_> {
     ) -> Option<OpId> {
         let mut stored = OpId::ZERO;
         for part in self.layout().divide(shards) {
+            // A dropped namespace has nothing left to resolve.
             if self.is_dropped(shards.first) {
                 continue;
             }
 
             let request = CommitRequest::Resolve { grant, batch, shards: part, is_committed };
             match self.call(part.first, request).await {
+                // If the group has been split, no single item has all of its writes.
                 Ok(CommitReply::Yes { op }) if part == shards => stored = op,
                 Ok(CommitReply::Yes { .. }) => {}
                 _ => return None,

@@ -28,17 +28,20 @@ type Answer = Result<QueryResult, QueryError>;
 type RemoteQuery = (ShardId, CommitRequest, oneshot::Sender<Answer>);
 
 impl Router<'_> {
-    /// Evaluates a batch. Fails with the index of a group that has not answered.
+    /// Evaluates a batch on a thread of `POOL`, and meanwhile sends the queries that it cannot answer locally to the
+    /// leaders of their groups. Fails with the index of a group that has not answered, or with 0 if there is no pool.
     pub(super) async fn evaluate(&self, input: BatchInput) -> Result<EvaluatedTasks, usize> {
         kvorum_catalog::reach!("path/across-groups");
         let node = self.node.clone();
         let (remote, mut queries) = mpsc::channel(1);
 
         let running = POOL.as_ref().ok_or(0_usize)?.spawn_blocking(move || {
+            // A query changes shared state, so a panic in it must not be caught like one of a command.
             let ask = |grant, shard, query| uncontained(|| ask(&node, &remote, shard, grant, query));
             evaluate_batch(&node.inner.local, input, &ask)
         });
 
+        // The channel closes when the evaluation ends.
         while let Some((shard, request, answer_sender)) = queries.recv().await {
             let answer = match self.call(shard, request).await {
                 Ok(CommitReply::Answered { result }) => Ok(result),
@@ -69,7 +72,7 @@ fn ask(
             || grant == GrantId::ZERO && matches!(replica.role(), ReplicaRole::Following { leader: Some(_) })
     };
     if namespaces.read_replica(shard, can_answer) == Some(true) {
-        // Reading ahead saves only round trips.
+        // `Entries` also reads ahead, which saves only round trips and so is useless here.
         let query = match query {
             Query::Entries { key, with_value } => Query::Entry { key, with_value },
             other => other,

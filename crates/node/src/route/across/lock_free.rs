@@ -36,6 +36,7 @@ impl Router<'_> {
         }
 
         let namespace = requests.first()?.namespace;
+        // A plain read names all of its keys, and either lies in one group or can be split by key.
         let is_plain = |Request { namespace: its_namespace, spec, args }: &Request<'_>| {
             let can_split = is_divisible(spec)
                 || shards_used(*its_namespace, spec, *args).is_none_or(|shards| layout.is_one_group(shards));
@@ -68,7 +69,8 @@ impl Router<'_> {
         Some(merging.into_replies())
     }
 
-    /// The first round in one group: returns the keys of `part`, each with its watch.
+    /// Runs the first round of a read without locks in one group: returns the keys of `part`, each with the number by
+    /// which the second round detects a change, as for `WATCH`. Returns `None` without a valid reply.
     async fn watch_part(&self, namespace: NamespaceId, part: &ShardPart<'_>) -> Option<Vec<(Bytes, u64)>> {
         let keys: BTreeSet<&[u8]> =
             part.pieces.iter().flat_map(|piece| piece.spec.keys_of(piece.args())).collect();
@@ -80,7 +82,8 @@ impl Router<'_> {
         }
     }
 
-    /// The second round in one group: executes `part` unless a watched key has changed.
+    /// Runs the second round of a read without locks in one group: executes `part` as a transaction, and returns its
+    /// replies. Returns `None` if a watched key has changed, or there is no valid reply.
     async fn read_part(
         &self,
         namespace: NamespaceId,

@@ -63,7 +63,9 @@ impl<'p> LockPlan<'p> {
     /// finding more keys, or needs all of them, then locks its whole namespace.
     pub(super) fn defer(&mut self, why: Deferral) {
         match why {
+            // The batch had no room for the task, which says nothing about its keys.
             Deferral::Full => {}
+            // A long task would hold a precautionary lock on all keys for all of its time.
             Deferral::Long => self.drop_precautions(),
             Deferral::MoreKeys(_) if self.dry_runs_left > 1 => {
                 reach!("commit/keys-discovered");

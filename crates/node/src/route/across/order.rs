@@ -34,10 +34,12 @@ impl Router<'_> {
             None => (self.layout(), None),
         };
 
+        // The leaders execute the requests directly if an earlier attempt has begun that way, if the cluster version
+        // has no transactions across groups, or if no request has to wait for another one.
         let has_begun = tried.is_some() || session.has_partial_replies();
         if has_begun
             || !layout.can_cross_groups()
-            || self.concurrent(&layout, requests, options.read) == requests.len()
+            || self.concurrent_count(&layout, requests, options.read) == requests.len()
         {
             return self.at_leaders(layout, requests, options, session, tried).await;
         }
@@ -72,6 +74,8 @@ impl Router<'_> {
                     let answered_before = replies.len();
                     let begun_ms = millis();
 
+                    // Reads get the error of an earlier step that has timed out in the same way. After any timeout, a
+                    // snapshot is skipped, and left to the steps that are its fallback.
                     if let Some((_, error)) = timed_out.iter().find(|(failed, _)| *failed == method)
                         && unanswered.iter().all(|request| !request.spec.is_write())
                     {
@@ -83,6 +87,8 @@ impl Router<'_> {
                         );
                     }
 
+                    // Remember a step that has used up the whole timeout, except one that went to the leaders of
+                    // several groups.
                     if let Some(error) = replies[answered_before..].last().and_then(Reply::error)
                         && error.code() == Code::TryAgain
                         && method != Method::AtLeaders(None)
@@ -116,10 +122,12 @@ impl Router<'_> {
         options: RouteOptions<'_>,
         session: &mut Session,
     ) -> Vec<Reply> {
+        // The idempotency key, with the index of its request, if that is among `requests`.
         let id = options.id.filter(|(index, _)| *index < requests.len());
 
         let replies = match method {
             Method::AtLeaders(_) => {
+                // The short route sends the requests unsplit to one leader. If it fails, routing continues from there.
                 let route = self.node.short_route(self.cluster, session, requests).filter(|_| id.is_none());
                 let Some(route) = route else {
                     return Box::pin(self.at_leaders(layout.clone(), requests, options, session, None)).await;
@@ -161,9 +169,13 @@ impl Router<'_> {
         let Request { namespace, spec, args } = *request;
         // A script without declared keys must not depend on one particular group.
         let has_no_keys = || spec.runs_scripts() && !self.own_shards && spec.keys_of(args).next().is_none();
-        let is_wide = self.node.inner.across.undeclared.expects(request, Need::OtherGroups) || has_no_keys();
-        let shards =
-            if is_wide { Some(ShardRange::all_of(namespace)) } else { shards_used(namespace, spec, args) };
+        let may_use_any_group =
+            self.node.inner.across.undeclared.expects(request, Need::OtherGroups) || has_no_keys();
+        let shards = if may_use_any_group {
+            Some(ShardRange::all_of(namespace))
+        } else {
+            shards_used(namespace, spec, args)
+        };
         let Some(shards) = shards else { return Span::None };
 
         let group = layout.group(shards.first);
@@ -177,7 +189,7 @@ impl Router<'_> {
     }
 
     /// Returns the number of leading requests that their leaders can execute without waiting for each other.
-    fn concurrent(&self, layout: &Layout, requests: &[Request<'_>], read: ReadMode) -> usize {
+    fn concurrent_count(&self, layout: &Layout, requests: &[Request<'_>], read: ReadMode) -> usize {
         let spans = requests.iter().map(|request| self.span(layout, request, read));
         if requests.len() > 1 && self.is_ordered(requests, read) {
             count_in_one_group(spans)
@@ -206,7 +218,7 @@ impl Router<'_> {
         let batch = requests.iter().take(TASKS_MAX).map_while(in_batch);
         let steps = plan(batch, self.node.inner.across.pipelines());
 
-        let concurrent = self.concurrent(layout, requests, read);
+        let concurrent = self.concurrent_count(layout, requests, read);
         match requests.first().map(|first| self.span(layout, first, read)) {
             _ if steps.last().is_some_and(|last| last.end > concurrent) => steps,
             Some(span) if is_ordered || concurrent == 0 => steps_for(span, concurrent.max(1)).collect(),
@@ -214,7 +226,9 @@ impl Router<'_> {
         }
     }
 
-    /// Returns whether `requests` must take effect in their order, even in different groups.
+    /// Returns whether `requests` must take effect in their order, even in different groups. That is not required for a
+    /// Redis Cluster client (`own_shards`), for a pipeline of stale reads, or if all namespaces allow unordered
+    /// pipelines.
     fn is_ordered(&self, requests: &[Request<'_>], read: ReadMode) -> bool {
         let is_stale = read == ReadMode::Stale && requests.iter().all(|request| !request.spec.is_write());
         let wants_order = |of_namespace: &[Request<'_>]| {

@@ -128,8 +128,11 @@ impl TaskQueue {
         let state = &mut *self.state.lock();
         let now = now();
 
+        // Few concurrent batches are large, which saves commits. A slow batch does not count, so that it delays no
+        // others.
         let quick_batches =
             state.running.values().filter(|(begun, _)| now.micros_since(*begun) < SLOW_MICROS).count();
+        // Skip the search if it has recently found all tasks blocked, and nothing has changed since.
         let is_unchanged =
             state.blocked_at.is_some_and(|blocked_at| now.micros_since(blocked_at) < SLOW_MICROS);
         if is_unchanged || quick_batches >= QUICK_BATCHES_MAX || state.running.len() >= BATCHES_MAX {
@@ -142,6 +145,7 @@ impl TaskQueue {
         let mut bytes = 0;
         for queued in std::mem::take(&mut state.waiting) {
             if queued.reply.is_closed() {
+                // The client has left, so the task is dropped.
                 continue;
             }
 

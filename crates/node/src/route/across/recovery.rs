@@ -71,12 +71,15 @@ pub(crate) async fn recover_transactions(inner: Weak<Inner>, cluster: Arc<Cluste
 
         running.retain(|_, task| !task.is_finished());
         for (shards, repair) in repairs {
+            // Each repair runs at most once at a time. `Recover` is exempt from the limit, because its group serves
+            // nothing until it is done.
             if running.len() < REPAIRS_MAX || repair == Repair::Recover {
                 let node = Node { inner: Arc::clone(&inner) };
                 let cluster = Arc::clone(&cluster);
                 running.entry((shards, repair.clone())).or_insert_with(|| {
                     tokio::spawn(async move {
-                        _ = run(DetachedRouting::default().router(&node, &cluster), shards, repair).await;
+                        let detached = DetachedRouting::default();
+                        _ = attempt_repair(detached.router(&node, &cluster), shards, repair).await;
                     })
                 });
             }
@@ -94,17 +97,20 @@ fn check_groups(cluster: &Cluster) -> (Vec<(ShardRange, Repair)>, Totals) {
     cluster.for_each_leader(|replica| {
         let shards = replica.group().shards;
         let Some(transactions) = replica.transactions_mut() else {
+            // This node has only begun to lead the group, and has not read its transaction records yet.
             repairs.push((shards, Repair::Recover));
             return;
         };
         transactions.locks.expire(now);
 
+        // A batch that is prepared here must ask its home, the group that records its decision, for the outcome.
         for (batch, prepared) in transactions.unresolved(now) {
             repairs.push((shards, Repair::Inquire(batch)));
             if now.micros_since(prepared.since) >= UNRESOLVED_MICROS {
                 totals.unresolved.push((shards.first, batch.home));
             }
         }
+        // A decision that its coordinator has abandoned must still be passed on to the batch's other groups.
         for decision in transactions.abandoned(now) {
             repairs.push((shards, Repair::Complete(decision.content.clone())));
         }
@@ -124,20 +130,23 @@ fn check_groups(cluster: &Cluster) -> (Vec<(ShardRange, Repair)>, Totals) {
 
 /// Makes one attempt at a step that completes interrupted transactions in the group of `shards`. Returns `None` if it
 /// fails, in which case the next check finds it again.
-async fn run(router: Router<'_>, shards: ShardRange, repair: Repair) -> Option<()> {
+async fn attempt_repair(router: Router<'_>, shards: ShardRange, repair: Repair) -> Option<()> {
     reach!("commit/repair-attempted");
     match repair {
         Repair::Recover => read_records(router, shards).await,
         Repair::Inquire(batch) => {
             // A batch whose home group was dropped counts as aborted. No client was told otherwise, because a batch
             // that uses several namespaces is not acknowledged until all of its groups have resolved it.
-            let is_committed = !router.is_dropped(batch.home) && router.inquire(batch, false).await?;
+            let gives_up = false;
+            let is_committed = !router.is_dropped(batch.home) && router.inquire(batch, gives_up).await?;
             router.resolve(batch, (shards, OpId::ZERO), is_committed).await.map(drop)
         }
         Repair::Complete(content) => {
             let (batch, prepared) = DecisionContent::decode(content).ok()?;
+            // Only a committed batch has a decision record.
+            let is_committed = true;
             for group in prepared {
-                router.resolve(batch, group, true).await?;
+                router.resolve(batch, group, is_committed).await?;
             }
             router.call(batch.home, CommitRequest::Forget { batch }).await.ok().map(drop)
         }
@@ -155,8 +164,8 @@ async fn read_records(router: Router<'_>, shards: ShardRange) -> Option<()> {
         Some((replica.group().shards, replica.trees().clone(), replica.next_op()?.epoch()))
     })??;
 
-    // The one blocking thread of this runtime may be busy with opening replicas.
     let snapshot = router.node.inner.store.snapshot();
+    // Read on the offload pool, because the one blocking thread of this runtime may be busy with opening replicas.
     let found = offload::allow(async move {
         offload::begin().await;
         let transactions = recover(shards, trees.as_slice(), epoch, now())?;

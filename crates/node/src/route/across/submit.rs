@@ -37,7 +37,8 @@ enum Failure {
 }
 
 impl Router<'_> {
-    /// Executes a transaction over any groups and namespaces.
+    /// Executes a transaction over any groups and namespaces, with this node as its coordinator. `id` is its
+    /// idempotency key, and `written` receives the log items of its writes, for `WAIT`.
     pub(crate) async fn transact_across(
         &self,
         requests: &[Request<'_>],
@@ -58,7 +59,9 @@ impl Router<'_> {
         }
     }
 
-    /// Executes commands in order, each atomically. Returns the replies to at least the first of them.
+    /// Executes commands over any groups in order, each atomically, with this node as their coordinator. Returns the
+    /// replies to at least the first of them. `id` is an idempotency key with the index of its command, and `written`
+    /// receives the log items of the writes, for `WAIT`.
     pub(crate) async fn run_across(
         &self,
         requests: &[Request<'_>],
@@ -69,6 +72,7 @@ impl Router<'_> {
         match self.run_task(task, requests, written).await {
             Ok(replies) => replies,
             Err(Failure::NotExecuted(error)) => vec![Reply::Error(error); requests.len()],
+            // `Changed` cannot occur, because no key is watched.
             Err(Failure::Changed | Failure::Unknown) => {
                 requests.iter().map(|request| Reply::Error(unknown(request.spec))).collect()
             }
@@ -99,7 +103,9 @@ impl Router<'_> {
         Ok(whole)
     }
 
-    /// Passes a task to batches until one of them has a result for it, or its time is up.
+    /// Passes a task to batches until one of them has a result for it, or its time is up. A task is one connection's
+    /// transaction or commands across groups, and a batch commits several tasks together. After a batch has deferred
+    /// the task or has aborted, the locks are adapted and the task joins another one.
     async fn run_task(
         &self,
         task: Task,
@@ -129,14 +135,14 @@ impl Router<'_> {
         let mut locks = LockPlan::new(&task, requests, &self.node.inner.across.undeclared, whole);
         loop {
             let scopes = locks.scopes();
-            scopes
-                .keys()
-                .try_for_each(|namespace| self.check_namespace(*namespace))
-                .map_err(Failure::NotExecuted)?;
+            for namespace in scopes.keys() {
+                self.check_namespace(*namespace).map_err(Failure::NotExecuted)?;
+            }
 
+            // A reply with a version must wait until the writes are stored, because only that fixes their version.
             let (shards, obstacle) = match self.join_batch(&task, &scopes, &retries, uses_versions).await {
                 Attempted::Done(TaskResult::Done(replies), items) => {
-                    return Ok(complete(requests, replies, &items, written));
+                    return Ok(complete_replies(requests, replies, &items, written));
                 }
                 Attempted::Done(TaskResult::Changed, _) => return Err(Failure::Changed),
                 Attempted::Done(TaskResult::Refused(error), _) => return Err(Failure::NotExecuted(error)),
@@ -160,7 +166,8 @@ impl Router<'_> {
             };
 
             // If the group has failed only other tasks of the batch, this one tries again at once.
-            if locks.fail_at(shards) {
+            let has_own_locks_there = locks.fail_at(shards);
+            if has_own_locks_there {
                 if matches!(obstacle, Obstacle::Occupied) && retries.may_wait_aside() {
                     Box::pin(self.wait_aside(&task, &scopes, shards, retries.arrived)).await;
                 }
@@ -210,7 +217,8 @@ impl Router<'_> {
         }
     }
 
-    /// Queues a task, and waits for the result of its batch.
+    /// Queues a task, and waits for the result of its batch. `scopes` are the keys to lock. With `awaits_resolution`,
+    /// the result comes only after every group has stored the writes.
     async fn join_batch(
         &self,
         task: &Arc<Task>,
@@ -229,6 +237,7 @@ impl Router<'_> {
             arrived: retries.arrived,
             reply,
         });
+        // Yield while the other connections of this thread keep adding tasks, so that they can share the batch.
         gather(|| queue.len()).await;
 
         loop {
@@ -274,6 +283,7 @@ impl Retries {
             // The leader may have refused only the writes of another task.
             Obstacle::Refused(_) if is_shared => self.sharing = Sharing::Alone,
             Obstacle::Refused(error) => return Err(error),
+            // Share only with tasks that have failed at the same group, so that the others do not fail again with it.
             Obstacle::Unavailable if is_shared => self.sharing = Sharing::FailedAt(shards.first),
             _ => {}
         }
@@ -294,7 +304,7 @@ impl Retries {
 }
 
 /// Adds what is known only after the commit: the versions in the replies, and the items that `WAIT` counts.
-fn complete(
+fn complete_replies(
     requests: &[Request<'_>],
     mut replies: Vec<Reply>,
     items: &[GroupItems],

@@ -25,6 +25,8 @@ pub(crate) enum Need {
 pub(crate) struct UndeclaredKeys(Mutex<BTreeMap<(u64, Need), Moment>>);
 
 impl UndeclaredKeys {
+    /// Remembers for `REMEMBERED_MICROS` that the script of `request` has had this need. If the table is full, an
+    /// arbitrary entry is forgotten.
     pub(crate) fn note(&self, request: &Request<'_>, need: Need) {
         let mut needs = self.0.lock();
         let now = now();

@@ -69,6 +69,7 @@ impl Node {
             return None;
         }
 
+        // The call may run only until the end of the current leader's epoch.
         let nominated = map.group_of(shard).and_then(|(_, row)| row.manager());
         let epoch = nominated.map_or(Epoch::ZERO, |(epoch, _)| epoch);
         let call = self.inner.batcher.slots.begin(shard, epoch);
@@ -125,7 +126,7 @@ impl Router<'_> {
         reach!("call/lost");
         Box::pin(async move {
             self.lost_answer.store(true, Relaxed);
-            let Some((recorded_last, mut recorded)) = self.recorded(&open).await else { return tried };
+            let Some((recorded_last, mut recorded)) = self.close_at_leader(&open).await else { return tried };
             self.node.inner.batcher.slots.finish(open.call);
 
             let (last, mut all) = match tried {
@@ -136,6 +137,7 @@ impl Router<'_> {
             // From an `Unknown` on, a flush may have dropped the records, so their absence proves nothing.
             let first_unknown = recorded.iter().position(|outcome| *outcome == CommandOutcome::Unknown);
             if let Some(local) = &open.local {
+                // This node has executed the call itself, and has kept its long replies in memory.
                 let committed = first_unknown.unwrap_or(recorded.len());
                 local.complete(&mut recorded[..committed]);
             }
@@ -161,7 +163,7 @@ impl Router<'_> {
     /// Asks the group's leader to keep the rest of a call from running. Returns the highest version that the call has
     /// written, and the outcomes of its leading commands, or `None` if there is no reply or the records may have
     /// expired.
-    async fn recorded(&self, open: &OpenCall) -> Option<(u64, Vec<CommandOutcome>)> {
+    async fn close_at_leader(&self, open: &OpenCall) -> Option<(u64, Vec<CommandOutcome>)> {
         let namespace = self.node.inner.namespaces.get(open.shard.namespace)?.id();
         let elapsed_ms = || now().micros_since(open.begun) / 1000;
         // Closing gets the rest of the usual timeout, or all of it after a long command.

@@ -80,12 +80,14 @@ impl CallRecorder {
         done: &[Evaluated],
         items: &mut [Item<'_>],
     ) {
-        let continues = |command: &usize| position(*command).is_some_and(|position| position.index > 0);
+        // Whether a command belongs to the same call as the one before it.
+        let continues_call = |command: &usize| position(*command).is_some_and(|position| position.index > 0);
         // The index of the current call's next write in this round, or else of the command after the call or the round.
         let mut next_write = 0;
         let find_write = |from: usize| {
             let is_without_write = |command: &usize| {
-                continues(command) && done.get(*command).is_some_and(|evaluated| evaluated.item.is_none())
+                continues_call(command)
+                    && done.get(*command).is_some_and(|evaluated| evaluated.item.is_none())
             };
             from + (from..).take_while(is_without_write).count()
         };
@@ -93,14 +95,14 @@ impl CallRecorder {
         for (command, evaluated) in done.iter().enumerate() {
             let Some(CallPosition { call, index, local }) = position(command) else { continue };
             if index == 0 {
-                self.begin(0);
+                self.begin_record(0);
             }
 
             if next_write <= command {
                 next_write = find_write(command + 1);
             }
-            let is_last = !continues(&next_write);
-            if evaluated.item.is_none() && is_last {
+            let has_no_later_write = !continues_call(&next_write);
+            if evaluated.item.is_none() && has_no_later_write {
                 continue;
             }
 
@@ -112,7 +114,8 @@ impl CallRecorder {
             self.add(evaluated, settings.error_format, bytes_max);
 
             // A record ends with the call's last write in an item.
-            let next_item = if is_last { None } else { done.get(next_write).and_then(|next| next.item) };
+            let next_item =
+                if has_no_later_write { None } else { done.get(next_write).and_then(|next| next.item) };
             if let Some(item) = item
                 && next_item != evaluated.item
             {
@@ -121,12 +124,12 @@ impl CallRecorder {
                 item.bytes += key.len() + value.len();
                 let record = IdempotencyRecord { key, value, expires_at: settings.expires_at };
                 item.records.push((settings.shard, record));
-                self.begin(index + 1);
+                self.begin_record(index + 1);
             }
         }
     }
 
-    fn begin(&mut self, first: u32) {
+    fn begin_record(&mut self, first: u32) {
         self.first = first;
         self.read_bytes = 0;
         self.entries.clear();
@@ -137,11 +140,13 @@ impl CallRecorder {
     /// For a write, `bytes_max` is the size that the record may reach. It is `None` for a read, whose replies have
     /// their own limit.
     fn add(&mut self, evaluated: &Evaluated, format: ErrorFormat, bytes_max: Option<u64>) {
+        // The bare entries say only which commands have written. They are replicated if the replies stay in memory.
         let bare_entry = if evaluated.item.is_some() { EXECUTED } else { NO_EFFECT };
         self.bare_entries.push(bare_entry);
 
         let bytes = reply_bytes(&evaluated.reply);
         let before = self.entries.len();
+        // A record begins with the call's number, a `u64`. The replies to reads do not count towards `bytes_max`.
         let fits = match bytes_max {
             Some(bytes_max) => (size_of::<u64>() + before) as u64 - self.read_bytes + bytes <= bytes_max,
             None => self.read_bytes + bytes <= READ_BYTES_MAX,
@@ -172,7 +177,8 @@ fn record_key(call: &Call, first: u32) -> Vec<u8> {
     [&[KeyKind::Request as u8], CALL_KEYS, &session, &slot, &first.to_le_bytes()].concat()
 }
 
-/// Returns the outcomes of the leading commands of a call, up to its last write. `get` returns the value of a key.
+/// Returns the outcomes of the leading commands of a call, up to its last write. `get` returns the value of a key. The
+/// records of a call follow each other without gaps, and the key of each has the index of its first command.
 pub(crate) fn recorded_outcomes<E: From<DecodeError>>(
     call: &Call,
     mut get: impl FnMut(&[u8]) -> Result<Option<Bytes>, E>,
@@ -180,6 +186,7 @@ pub(crate) fn recorded_outcomes<E: From<DecodeError>>(
     let mut outcomes = Vec::new();
     while let Some(value) = get(&record_key(call, outcomes.len() as u32))? {
         let mut from = Reader::new(value);
+        // A record with another number is left over from an earlier call in the same slot.
         if from.number()? != call.number || from.is_done() {
             break;
         }
@@ -188,7 +195,8 @@ pub(crate) fn recorded_outcomes<E: From<DecodeError>>(
     Ok(outcomes)
 }
 
-/// Appends the outcome for each of a record's entries.
+/// Appends the outcome for each of a record's entries. If the reply to a command is not stored, the command is to be
+/// repeated if it had no effect, and otherwise gets an `UNKNOWN` error.
 pub(super) fn read_entries(from: &mut Reader, outcomes: &mut Vec<CommandOutcome>) -> Result<(), DecodeError> {
     while !from.is_done() {
         let outcome = match from.byte()? {

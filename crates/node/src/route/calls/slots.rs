@@ -37,7 +37,9 @@ impl Default for CallSlots {
 }
 
 impl CallSlots {
-    /// Returns a new call for `shard`, whose leader has the epoch `nominated` according to the cluster map.
+    /// Returns a new call for `shard`, whose leader has the epoch `nominated` according to the cluster map. A call is
+    /// one attempt at forwarded writes. It reuses a free slot if there is one, so that its records replace those of
+    /// that slot's earlier calls.
     pub(crate) fn begin(&self, shard: ShardId, nominated: Epoch) -> Call {
         let state = &mut *self.state.lock();
         let (slot, last_number) = state.free.pop().unwrap_or_else(|| {
@@ -45,6 +47,7 @@ impl CallSlots {
             (state.next_slot, 0)
         });
 
+        // A leader may have reported a later epoch than this node's cluster map has.
         let epoch = state.reported.get(&shard).map_or(nominated, |reported| nominated.max(*reported));
         Call { session: self.session, slot, number: last_number + 1, epoch }
     }

@@ -31,8 +31,9 @@ pub enum Cancellation {
 const CANCELLATION_SINCE: u16 = 5;
 
 impl Node {
-    /// Cancels the command or transaction that was sent under the idempotency key `id`. After an error it is safe
-    /// to call this again.
+    /// Cancels the command or transaction that was sent under the idempotency key `id`. This stores an idempotency
+    /// record under `id`, so whichever of the two comes second is refused. After an error it is safe to call this
+    /// again.
     pub fn cancel<'f>(
         &'f self,
         requests: &'f [Request<'f>],
@@ -50,6 +51,7 @@ impl Node {
             let keyless =
                 || Some((requests.iter().find(|request| request.spec.is_write())?.namespace, &b""[..]));
             let Some((namespace, key)) = requests.iter().find_map(first_key).or_else(keyless) else {
+                // Requests without keys and writes can have no effect.
                 return Ok(Cancellation::Cancelled);
             };
 
@@ -102,7 +104,7 @@ impl Drop for Losses<'_> {
 }
 
 /// Returns whether a reply is the one in an idempotency record, which has no pub/sub messages.
-fn is_recorded(reply: &Reply, recorded: &Reply) -> bool {
+fn equals_recorded(reply: &Reply, recorded: &Reply) -> bool {
     let encode = |reply: &Reply| {
         let mut bare = reply.clone();
         bare.take_messages(&mut Vec::new());
@@ -133,6 +135,7 @@ impl Router<'_> {
         let recorded = match self.node.cancel(requests, id).await {
             Ok(Cancellation::Cancelled | Cancellation::Unsupported) => return,
             Ok(Cancellation::TooLate) => {
+                // Repeating the request under its idempotency key returns the recorded reply.
                 let options = RouteOptions { id: Some((0, id)), ..options };
                 self.requests(requests, options, &mut Session::new(), None).await.pop()
             }
@@ -140,14 +143,18 @@ impl Router<'_> {
         };
 
         match recorded {
-            Some(recorded) if is_recorded(reply, &recorded) => {}
+            // The original reply is kept, because a recorded one lacks the pub/sub messages.
+            Some(recorded) if equals_recorded(reply, &recorded) => {}
             // A script that has written may have ended with an error.
             Some(recorded) if !recorded.error().is_some_and(ErrorReply::is_from_server) => *reply = recorded,
             _ => *reply = Reply::Error(unknown(request.spec)),
         }
     }
 
-    /// Like [`Router::confirm_command`], for a transaction.
+    /// Makes the `outcome` of a retried transaction final, after an earlier attempt under the idempotency key `id` was
+    /// given up: cancels that attempt, or returns its recorded replies if it was executed. If neither succeeds, the
+    /// result is an `UNKNOWN` error. Like [`Router::confirm_command`], it changes nothing if the cluster cannot cancel
+    /// requests yet.
     pub(crate) async fn confirm_transaction(
         &self,
         session: &mut Session,
@@ -166,9 +173,14 @@ impl Router<'_> {
             Err(_) => return TransactionOutcome::Error(unknown_transaction()),
         }
 
+        // Repeating the transaction under its idempotency key returns the recorded replies. If they match, the original
+        // ones are kept, because recorded replies lack the pub/sub messages.
         match (outcome, self.route_transaction(session, requests, watched).await) {
             (TransactionOutcome::Done(replies), TransactionOutcome::Done(recorded))
-                if replies.iter().zip(&recorded).all(|(reply, recorded)| is_recorded(reply, recorded)) =>
+                if replies
+                    .iter()
+                    .zip(&recorded)
+                    .all(|(reply, recorded)| equals_recorded(reply, recorded)) =>
             {
                 TransactionOutcome::Done(replies)
             }

@@ -26,7 +26,8 @@ impl Node {
         self.inner.cluster.get().is_some()
     }
 
-    /// Like [`Node::serve`], but repeats nothing if a copy replaces a namespace meanwhile.
+    /// Executes requests wherever their keys are, and returns the replies to the leading ones. This is like
+    /// [`Node::serve`], but repeats nothing if a copy replaces a namespace meanwhile.
     pub(in crate::route) async fn serve_once(
         &self,
         session: &mut Session,
@@ -39,6 +40,8 @@ impl Node {
         };
 
         self.count_for_leader(session, requests, None);
+
+        // The short route sends a pipeline whose keys are all in one replica group unsplit to its leader.
         if let Some(route) = self.short_route(cluster, session, requests) {
             return match self.try_short_route(cluster, route, session, requests).await {
                 Ok(replies) => replies,
@@ -46,15 +49,17 @@ impl Node {
             };
         }
 
+        // Scripts that are called by their digest are replaced with their text, which the leader may not have.
         let Some(resolved_scripts) = self.resolve_scripts(requests) else {
-            return self.serve_bound(cluster, session, requests).await;
+            return self.serve_with_access_rules(cluster, session, requests).await;
         };
         let words = resolved_scripts.words(requests);
         let requests = resolved_scripts.requests(requests, &words);
-        self.serve_bound(cluster, session, &requests).await
+        self.serve_with_access_rules(cluster, session, &requests).await
     }
 
-    /// Serves requests of which the short route has left some without a reply.
+    /// Serves requests of which the short route, a single attempt at the leader of their one replica group, has left
+    /// some without a reply. `tried` is the outcome of that attempt.
     fn continue_from<'s>(
         &'s self,
         cluster: &'s Arc<Cluster>,
@@ -71,7 +76,7 @@ impl Node {
     }
 
     /// Serves requests, attaching the session's access rules to scripts.
-    fn serve_bound<'s>(
+    fn serve_with_access_rules<'s>(
         &'s self,
         cluster: &'s Arc<Cluster>,
         session: &'s mut Session,
@@ -106,6 +111,7 @@ impl Node {
 
         let mut replies = Vec::with_capacity(requests.len());
         let mut reply_size = ReplySizeCounter::default();
+        // The number of replies that have been checked for an interruption.
         let mut checked = 0;
         loop {
             let interruption = self.refuse_after_interruption(session, requests, &mut replies, checked);
@@ -215,7 +221,8 @@ impl Node {
             return flush.await;
         }
 
-        // Boxed to keep the nesting of futures within the compiler's limits.
+        // The router serves strong namespaces, and any flush. Reads of an available namespace merge the keys of all
+        // nodes. Boxed to keep the nesting of futures within the compiler's limits.
         let serving: Boxed<'_, Reply> = if request.namespace.mode() == Mode::Strong || request.spec.is_write()
         {
             Box::pin(router.keyspace(kind, request, &mut session.written))
@@ -226,7 +233,9 @@ impl Node {
         serving.await
     }
 
-    /// Serves requests in strong namespaces, each on the groups of its keys.
+    /// Serves requests in strong namespaces, each on the groups of its keys. The first write consumes the session's
+    /// idempotency key. `tried` is the outcome of an attempt that has already been made at one leader, if any. Also
+    /// stores in the session how old the data of any stale read may be.
     async fn serve_keys(
         &self,
         router: &Router<'_>,
@@ -291,7 +300,8 @@ impl Node {
         session: &mut Session,
         requests: &[Request<'_>],
     ) -> Vec<Reply> {
-        // The write that gets the request id is refused, which must not affect its neighbours.
+        // Available namespaces do not support request ids (idempotency keys). The write that gets the id is refused,
+        // which must not affect its neighbours, so the requests before it are served first.
         let first_write = requests.iter().position(|request| request.spec.is_write());
         let requests = match first_write.filter(|_| session.request_id.is_some()) {
             Some(0) => {
@@ -371,6 +381,7 @@ impl Node {
         if let Some(commit) = commit {
             let executed_at = now();
             if let Err(error) = commit.durable().await {
+                // Any of these replies may depend on the writes that have not become durable.
                 for reply in replies.iter_mut().skip(answered_before) {
                     *reply = error.reply();
                 }

@@ -98,6 +98,7 @@ impl Router<'_> {
             return BegunAttempt::Local(open, Box::new(batch));
         }
 
+        // Naming the epoch that this node's replica follows can save the leader a quorum round to confirm its reads.
         let has_reads = commands.clone().any(|(spec, _)| !spec.is_write());
         let epoch = if has_reads { confirmed_epoch(self.cluster, shard) } else { Epoch::ZERO };
         BegunAttempt::Remote(open, to, self.encode_with_digests(shard, epoch, call, commands))
@@ -120,6 +121,7 @@ impl Router<'_> {
         let digests: Vec<_> = commands.clone().map(|command| self.node.original_digest(command)).collect();
         let mut shortened: Vec<Option<Vec<&[u8]>>> = Vec::with_capacity(digests.len());
         for ((_, args), digest) in commands.clone().zip(&digests) {
+            // The command's name and the digest replace the first two words, which are its name and the script's text.
             let start = digest.as_ref().map(|(name, digest)| [name.as_bytes(), digest.as_str().as_bytes()]);
             shortened.push(start.map(|start| [&start, args.from(2)].concat()));
         }
@@ -170,12 +172,14 @@ impl Router<'_> {
         self.node.begin_call(&self.cluster.control.map(), to.shard, commands, None, TIMEOUT_MS * 1000)
     }
 
-    /// Sends encoded lists, each with its number of commands, in one message. Returns the outcome of each.
+    /// Sends encoded lists, each with its number of commands, in one message. Returns the outcome of each. Each list
+    /// that writes is a call of its own, so that its outcome can be looked up at the leader if the reply is lost.
     async fn send_lists(&self, to: Destination, lists: Vec<(Bytes, usize)>) -> Vec<Tried> {
         let open: Vec<_> = lists.iter().map(|(_, count)| self.begin_call_to(to, *count)).collect();
         let calls = open.iter().map(|open| open.as_ref().map(|open| open.call));
         let lists: Vec<EncodedList> = calls.zip(lists).map(|(call, (encoded, _))| (call, encoded)).collect();
 
+        // Naming the epoch that this node's replica follows can save the leader a quorum round to confirm its reads.
         let epoch = if to.writes { Epoch::ZERO } else { confirmed_epoch(self.cluster, to.shard) };
         let body = forward_batch::encode_lists(TIMEOUT_MS as u32, to.shard, epoch, lists);
         let replies = if to.leader != self.cluster.me {
@@ -187,6 +191,8 @@ impl Router<'_> {
         };
 
         let mut outcomes = each_part(replies, open.len());
+        // Closing a call whose outcome is unknown keeps its rest from running, and fetches the replies that were
+        // stored.
         let mut closing: Vec<Boxed<'_, ()>> = Vec::new();
         for (open, tried) in open.into_iter().zip(&mut outcomes) {
             if let Some(open) = open.and_then(|open| self.node.end_if_known(open, tried)) {
@@ -281,7 +287,8 @@ async fn execute_here(
     Ok(answers.all)
 }
 
-/// Sends a batch of `parts` parts for the group of `shard` to the node `to`.
+/// Sends a batch of `parts` parts for the group of `shard` to the node `to`, and returns the reply to each part. Of the
+/// errors, only `RetryReason::Lost` means that it may have been executed.
 async fn call_leader(
     cluster: &Cluster,
     to: StoreId,

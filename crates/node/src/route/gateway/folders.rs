@@ -66,7 +66,8 @@ impl Node {
         })
     }
 
-    /// Lists a namespace in standalone mode.
+    /// Lists a namespace in standalone mode, from `snapshot` on a blocking thread, and waits until that state is
+    /// durable.
     async fn own_folders(
         &self,
         namespace: NamespaceId,
@@ -85,7 +86,8 @@ impl Node {
         Ok(page)
     }
 
-    /// Returns the page, and the sequence that must be durable before it is sent. Blocks.
+    /// Lists each shard of the namespace in `snapshot`, and merges the results into one page. Also returns the log
+    /// sequence that must be durable before the page is sent. Blocks.
     fn read_folders(
         &self,
         namespace: NamespaceId,
@@ -101,6 +103,7 @@ impl Node {
         let parts = local.trees(namespace).map(|(_, tree)| query.read(tree, snapshot, &mut walk));
         let page = query.merge(parts.collect::<Result<_>>()?);
 
+        // If the listing has left out an expired key, persist the time, so that the key stays expired after a restart.
         let expiry_sequence = match walk.expired() {
             Some(expires_at) => local.note_expiry(expires_at, now_ms, local.durability())?,
             None => 0,
@@ -110,7 +113,8 @@ impl Node {
 }
 
 impl Router<'_> {
-    /// Asks the leaders of all shards at the same time.
+    /// Asks the leaders of all shards at the same time for their part of a folder listing, and merges the parts into
+    /// one page. Fails if any shard fails.
     async fn folders(&self, namespace: NamespaceId, query: &FolderQuery) -> Result<FolderPage, ErrorReply> {
         let work = Work::Folders(query.clone());
         let mut parts = Vec::new();

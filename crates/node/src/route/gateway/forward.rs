@@ -42,6 +42,8 @@ impl Router<'_> {
         until: Moment,
     ) -> Result<ForwardReply, RetryReason> {
         let left_micros = until.micros_since(now());
+        // A long request gets all of the remaining time, but only for as long as `to` leads the group. Any other gets
+        // at most `ANSWER_WITHIN`.
         let is_long = is_long_timeout(left_micros) && may_take_long(&work);
         let timeout =
             Duration::from_micros(left_micros).min(if is_long { Duration::MAX } else { ANSWER_WITHIN });
@@ -52,7 +54,7 @@ impl Router<'_> {
         let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         let sender = match call {
             Some(call) => Sender::Calls(*call),
-            None => self.confirmation(shard, &work),
+            None => self.sender_with_epoch(shard, &work),
         };
         let body = encode_request(shard, timeout_ms, id, sender, &work);
         if body.len() > FRAME_BYTES_MAX {
@@ -114,8 +116,9 @@ impl Router<'_> {
         }
     }
 
-    /// Returns the epoch that this node's replica follows, if that can save the leader a quorum round for `work`.
-    fn confirmation<B>(&self, shard: ShardId, work: &Work<B>) -> Sender {
+    /// Describes this node as the sender of `work`: with the epoch that its replica follows, if that can save the
+    /// leader a quorum round to confirm its leadership, and otherwise as `Sender::Plain`.
+    fn sender_with_epoch<B>(&self, shard: ShardId, work: &Work<B>) -> Sender {
         // For these requests, the leader must be confirmed after it has closed the call or fixed the moment of
         // its history. The follower's confirmation is older than that.
         let needs_round = matches!(work, Work::CloseCall(_) | Work::History(_));

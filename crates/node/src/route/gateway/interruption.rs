@@ -32,6 +32,7 @@ impl Node {
 
     /// Returns the interruption by one of the replies from index `from` on, and refuses the requests that follow them.
     /// The caller must then return its replies, or apply the interruption to the requests that still have none.
+    /// An interruption is a write that has failed for a temporary reason, and that later requests must not overtake.
     pub(crate) fn refuse_after_interruption(
         &self,
         session: &mut Session,
@@ -54,6 +55,8 @@ impl Node {
         Some(interruption)
     }
 
+    /// Returns whether the session's pipeline must take effect in order in this namespace. That of a Redis Cluster
+    /// client (`own_shards`) need not.
     fn keeps_order(&self, session: &Session, namespace: NamespaceId) -> bool {
         let known = self.inner.namespaces.get(namespace.id());
         // With partial replies, other groups have already executed later commands.

@@ -27,7 +27,9 @@ pub(crate) struct ShortRoute {
 }
 
 impl Node {
-    /// Returns the route if the router would send all `requests` unchanged to one leader.
+    /// Returns the route if the router would send all `requests` unchanged to one leader: they are data commands with
+    /// keys, and no scripts, all in one replica group of a replicated strong namespace, small in total, and not for a
+    /// follower.
     pub(crate) fn short_route(
         &self,
         cluster: &Cluster,
@@ -46,6 +48,7 @@ impl Node {
         }
 
         let map = cluster.control.map();
+        // If one group has the whole namespace, no key has to be hashed. Otherwise the first request chooses the group.
         let (group, row) = match map.group_of(ShardId { namespace: namespace.id(), index: 0 })? {
             whole @ (shards, _) if shards.count == namespace.shards() => whole,
             _ => map.group_of(shards_used(namespace, first.spec, first.args)?.first)?,
@@ -65,6 +68,7 @@ impl Node {
             {
                 return None;
             }
+            // A command that makes keys from patterns, such as `SORT`, may use any group.
             if group.count < namespace.shards()
                 && (spec.makes_keys(*args) || !group.covers(shards_used(namespace, spec, *args)?))
             {
@@ -107,6 +111,8 @@ impl Node {
             Ok(ForwardReply::CommandOutcome { all, last })
                 if all.len() == requests.len() && all.iter().all(is_reply) =>
             {
+                // `last` is the highest version that the requests have written, for `WAIT`. A leader's data is not
+                // stale.
                 session.written.note(shard, last);
                 session.age_ms = 0;
                 let reply =

@@ -16,7 +16,7 @@ const OVERTAKEN: &str = "TRYAGAIN the command was interrupted, and cannot be ret
 /// Fails the unfinished commands, at the indexes `left`, that precede a write which has been executed or may have been.
 /// Retrying them would reorder the pipeline. A write stays in `left` if `retry_reason` says that the reply was lost. A
 /// write that was refused because of the namespace's role, as on a standby, does not count as executed.
-pub(crate) fn fail(
+pub(crate) fn fail_overtaken(
     part: &ShardPart<'_>,
     retry_reason: RetryReason,
     left: &mut Vec<usize>,
@@ -44,7 +44,9 @@ pub(crate) fn fail(
     });
 }
 
-/// Fails the unfinished commands, at the indexes `left`, that follow an interrupted write.
+/// Fails the unfinished commands, at the indexes `left`, that follow a write which has failed for a temporary reason or
+/// has an unknown outcome, unless they may run despite that. They get an error in `outcomes`, and are removed from
+/// `left`.
 pub(crate) fn fail_after_interruption(
     part: &ShardPart<'_>,
     left: &mut Vec<usize>,

@@ -42,7 +42,8 @@ impl PartialReplies {
         held.downcast().ok().map(|replies| *replies)
     }
 
-    /// Returns the per-group command lists to execute next, with the replies and progress so far.
+    /// Returns the per-group command lists to execute next, the replies so far, and the number of pieces (commands, or
+    /// their per-group portions) that each group has executed. `requests` are those that have no reply yet.
     pub(crate) fn resume<'r>(
         self,
         requests: &[Request<'r>],
@@ -60,8 +61,9 @@ impl PartialReplies {
         (parts, self.merging, self.done)
     }
 
-    /// Takes the leading replies that are known, and returns the remaining state if any. `mean_bytes` is the
-    /// mean size of the latest replies.
+    /// Takes the leading replies that are known, and returns the remaining state if any. `mean_bytes` is the mean size
+    /// of the latest replies. `done` has the number of pieces (commands, or their per-group portions) that each group
+    /// has executed.
     pub(crate) fn take_ready(
         layout: Layout,
         requests: &[Request<'_>],
@@ -82,6 +84,8 @@ impl PartialReplies {
             }
         }
 
+        // The next call executes as many requests as are expected to fit beside the replies that are held, and at least
+        // one.
         let capacity = REPLIES_BYTES.saturating_sub(merging.bytes());
         let at_once = usize::try_from(capacity / mean_bytes.max(1)).unwrap_or(usize::MAX).max(1);
         (replies, Some(PartialReplies { layout, merging, done, at_once }))
@@ -89,7 +93,7 @@ impl PartialReplies {
 }
 
 /// Records that a group has executed `pieces` more commands, or per-group portions of commands.
-pub(crate) fn note(done: &mut Vec<(ShardId, usize)>, shard: ShardId, pieces: usize) {
+pub(crate) fn note_executed(done: &mut Vec<(ShardId, usize)>, shard: ShardId, pieces: usize) {
     match done.iter_mut().find(|(other, _)| *other == shard) {
         Some((_, done)) => *done += pieces,
         None => done.push((shard, pieces)),

@@ -36,10 +36,11 @@ impl Router<'_> {
     }
 
     /// Returns the reply to a command that must not be executed because of an earlier attempt, or `None` if
-    /// it can be routed as usual.
+    /// it can be routed as usual. That reply is the one recorded under the request id `id`, or an error if the records
+    /// cannot be read or belong to a command that was divided differently among the groups.
     pub(crate) async fn recall_command(&self, request: &Request<'_>, id: &[u8]) -> Option<Reply> {
         let whole = std::slice::from_ref(request);
-        let records = match self.records(request, id).await {
+        let records = match self.read_idempotency_records(request, id).await {
             Ok(records) => records,
             Err(error) => return Some(Reply::Error(error)),
         };
@@ -68,7 +69,7 @@ impl Router<'_> {
         request: &Request<'_>,
         id: &[u8],
     ) -> Result<(), ErrorReply> {
-        let records = self.records(request, id).await?;
+        let records = self.read_idempotency_records(request, id).await?;
         let whole = std::slice::from_ref(request);
         if records.iter().any(|record| recorded_reply(record, whole).is_none()) {
             return Err(ErrorReply::new(DIVIDED_DIFFERENTLY));
@@ -76,7 +77,8 @@ impl Router<'_> {
         Ok(())
     }
 
-    /// Executes `FLUSHDB` or `FLUSHALL`, unless that has already been done under the request id `id`.
+    /// Executes `FLUSHDB` or `FLUSHALL`, unless that has already been done under the request id `id`. It runs as a
+    /// transaction across groups, which has a single idempotency record, and is refused where that is not possible.
     pub(crate) async fn flush_once(&self, request: &Request<'_>, id: &[u8], written: &mut Written) -> Reply {
         let request = with_record_namespace(self.node.inner.namespaces.databases(), request);
         let refusal = if request.namespace.mode() != Mode::Strong {
@@ -93,7 +95,11 @@ impl Router<'_> {
     }
 
     /// Returns the idempotency records that the groups of the keys of `request` have for `id`.
-    async fn records(&self, request: &Request<'_>, id: &[u8]) -> Result<Vec<Bytes>, ErrorReply> {
+    async fn read_idempotency_records(
+        &self,
+        request: &Request<'_>,
+        id: &[u8],
+    ) -> Result<Vec<Bytes>, ErrorReply> {
         let Request { namespace, spec, args } = *request;
         let Some(shards) = shards_used(namespace, spec, args) else { return Ok(Vec::new()) };
 
@@ -111,6 +117,7 @@ impl Router<'_> {
         while let Some(group) = left.pop() {
             let work = Work::RecordsOfShards(group.count, Bytes::copy_from_slice(id));
             match self.ask(group, namespace, RetrySafety::Read, &work, None).await {
+                // The group has been split meanwhile, so each of its parts is asked.
                 ShardResponse::SeveralGroups { .. } => left.extend(self.layout().divide(group)),
                 response => match self.read(group.first, response)? {
                     ForwardReply::Page { keys: found, .. } => records.extend(found),

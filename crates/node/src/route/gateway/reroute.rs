@@ -28,6 +28,7 @@ impl Router<'_> {
             self.node.inner.across.undeclared.expects(&request, Need::OtherGroups)
         };
 
+        // A script that has recently used undeclared keys of other groups is taken to need the whole namespace.
         let shards = if next.is_some_and(needs_other_groups) && layout.can_cross_groups() {
             ShardRange::all_of(namespace)
         } else {
@@ -62,6 +63,7 @@ impl Router<'_> {
         options: RouteOptions<'_>,
         (mut outcomes, last_op): (Vec<CommandOutcome>, u64),
     ) -> PartResult {
+        // This session only collects the highest log position that is written in each group.
         let mut session = Session::new();
         session.written.note(part.shard, last_op);
 
@@ -112,6 +114,8 @@ impl Router<'_> {
                 let may_have_run = may_be_done && id.is_some();
                 let requests = [Request { namespace, spec: piece.spec, args: piece.args() }];
 
+                // A call may return no reply yet, and the next one continues from `session`. Each gets its own byte
+                // count, so that the earlier replies do not make it stop.
                 let mut replies = Vec::new();
                 while replies.is_empty() {
                     let replied = AtomicU64::new(0);
@@ -122,6 +126,7 @@ impl Router<'_> {
                 options.replied.fetch_add(replies.iter().map(Reply::value_bytes).sum(), Relaxed);
 
                 let Some(mut reply) = replies.pop() else { break };
+                // A refusal of this attempt says nothing about the earlier one.
                 if may_have_run && was_not_executed(&reply) {
                     reply = Reply::Error(unknown(piece.spec));
                 }

@@ -93,8 +93,10 @@ pub(crate) type PartResult = (Vec<CommandOutcome>, SmallVec<(ShardId, u64), 1>);
 pub(crate) type FirstAttempt = (Layout, Result<ForwardReply, RetryReason>);
 
 impl Router<'_> {
-    /// Like [`Router::requests`], but the groups execute their commands concurrently. Some of the requests that get
-    /// no reply yet may already be executed. `tried` is the outcome of a first attempt in a single group.
+    /// Splits requests by replica group, has the groups' leaders execute their parts concurrently, and merges the
+    /// replies. Like [`Router::requests`], it returns only the first replies if they are large in total. Some of the
+    /// requests that get no reply yet may already be executed. `tried` is the outcome of a first attempt in a single
+    /// group.
     pub(crate) async fn at_leaders(
         &self,
         layout: Layout,
@@ -103,6 +105,8 @@ impl Router<'_> {
         session: &mut Session,
         tried: Option<Result<ForwardReply, RetryReason>>,
     ) -> Vec<Reply> {
+        // A command that is divided among groups may have run under its idempotency key when the groups were different,
+        // so its records are looked up first.
         let mut recalled = None;
         if let Some((index, id)) = options.id
             && let Some(request) = requests.get(index)
@@ -120,6 +124,7 @@ impl Router<'_> {
             _ => requests,
         };
 
+        // Requests that an earlier call has begun must be split by the same groups as then.
         let resumed = PartialReplies::take_from(session);
         let is_new = resumed.is_none();
         let layout = resumed.as_ref().map_or(layout, |resumed| resumed.layout.clone());
@@ -140,7 +145,7 @@ impl Router<'_> {
             Some(tried) => vec![Some(tried)],
             None => self.first_attempt(&parts, options, session.expects_short_replies).await,
         };
-        let results = self.run(&parts, requests, options, first_attempts).await;
+        let results = self.complete_parts(&parts, requests, options, first_attempts).await;
         let is_answered =
             |(part, (outcomes, _)): (&ShardPart<'_>, &PartResult)| outcomes.len() == part.pieces.len();
         let is_done = is_new && parts.iter().zip(&results).all(is_answered);
@@ -151,7 +156,7 @@ impl Router<'_> {
                 session.written.note(shard, last_op);
             }
             if !is_done {
-                partial_replies::note(&mut done, part.shard, outcomes.len());
+                partial_replies::note_executed(&mut done, part.shard, outcomes.len());
                 executed_pieces += outcomes.len() as u64;
             }
             for (piece, outcomes) in part.pieces.iter().zip(outcomes) {
@@ -177,9 +182,10 @@ impl Router<'_> {
         replies
     }
 
-    /// Executes the commands of all groups concurrently, each group's to completion or until the replies are
-    /// large in total.
-    async fn run(
+    /// Executes the commands of all groups concurrently, each group's to completion or until the replies are large in
+    /// total. `first` has the outcome of each part's first attempt, and is empty if none has been made. Returns one
+    /// result for each part.
+    async fn complete_parts(
         &self,
         parts: &[ShardPart<'_>],
         requests: &[Request<'_>],
@@ -198,10 +204,11 @@ impl Router<'_> {
                     outcomes.push((all, SmallVec::from([(part.shard, last)])));
                 }
                 first => {
+                    // This placeholder is replaced below.
                     outcomes.push(PartResult::default());
                     let Some(namespace) = namespace_of(part, requests) else { continue };
                     retries.push(Box::pin(async move {
-                        (index, self.part(part, namespace, options, first).await)
+                        (index, self.complete_part(part, namespace, options, first).await)
                     }));
                 }
             }
@@ -217,7 +224,7 @@ impl Router<'_> {
     /// the highest op id written, or zero. Trailing outcomes are omitted if the replies are large in total. Retries the
     /// unfinished commands, and routes them again if the group has been split. `options.id` names the request that has
     /// an idempotency key.
-    async fn part(
+    async fn complete_part(
         &self,
         part: &ShardPart<'_>,
         namespace: NamespaceId,
@@ -241,7 +248,7 @@ impl Router<'_> {
             }
 
             // The first attempt has carried all commands, even if their scripts do not fit into a message as text.
-            let sent = if first.is_some() { left.clone() } else { at_once(part, &left) };
+            let sent = if first.is_some() { left.clone() } else { next_message(part, &left) };
             let list = commands_at(part, &sent);
             let id = options.id.filter(|_| sent.iter().any(has_id)).map(|(_, id)| id);
             let until = now().after_micros(attempt.timeout_ms(millis()).saturating_mul(1000));
@@ -274,18 +281,20 @@ impl Router<'_> {
                 Ok(ForwardReply::NotHere(leader)) => RetryReason::NotHere(leader),
                 Ok(ForwardReply::Retry { hindrance, .. }) => RetryReason::Hindered(hindrance),
                 Ok(ForwardReply::Refused(error)) => {
+                    // A refusal of this attempt says nothing about an earlier one whose reply was lost.
                     if attempt.may_be_done() {
                         give_up_writes(part, &mut left, &mut outcomes);
                     }
                     refuse(&mut left, &mut outcomes, &error);
                     break;
                 }
+                // A reply of an unexpected form leaves the outcome unknown.
                 Ok(_) => RetryReason::Lost,
                 Err(retry_reason) => retry_reason,
             };
 
             // Commands that a later write may have overtaken fail, because a retry would reorder them.
-            super::overtaken::fail(part, retry_reason, &mut left, &mut outcomes);
+            super::overtaken::fail_overtaken(part, retry_reason, &mut left, &mut outcomes);
             if left.is_empty() {
                 break;
             }
@@ -388,7 +397,9 @@ impl Router<'_> {
         self.ask_within(TIMEOUT_MS, shards, namespace, safety, work, id).await
     }
 
-    /// Like [`Router::ask`], but with a timeout of `timeout_ms`, which also limits the work on the leader.
+    /// Sends a request to the leader of the group of `shards`, and retries as far as `safety` allows, until it has a
+    /// result or `timeout_ms` has passed. The timeout also limits the work on the leader. `id` is the request's
+    /// idempotency key. Returns `SeveralGroups` if the group has been split, or the request needs keys of other groups.
     pub(crate) async fn ask_within(
         &self,
         timeout_ms: u64,
@@ -415,6 +426,7 @@ impl Router<'_> {
             let retry_reason = match tried {
                 Ok(ForwardReply::NotHere(leader)) => RetryReason::NotHere(leader),
                 Ok(ForwardReply::Retry { hindrance, .. }) => RetryReason::Hindered(hindrance),
+                // A refusal of this attempt says nothing about an earlier one whose reply was lost.
                 Ok(ForwardReply::Refused(_)) if attempt.may_be_done() => return ShardResponse::Unknown,
                 Ok(ForwardReply::Refused(error)) => return ShardResponse::Refused(error),
                 Ok(ForwardReply::CommandOutcome { last, all }) => match all.into_iter().next() {
@@ -443,7 +455,8 @@ impl Router<'_> {
         }
     }
 
-    /// Decides what to do after a failed attempt.
+    /// Decides what to do after a failed attempt. Also records a lost reply for the connection, and ends the retries if
+    /// the namespace no longer exists.
     fn decide(
         &self,
         attempt: &mut Attempt,
@@ -515,7 +528,9 @@ impl Router<'_> {
         self.refusal_after(shard, RetryReason::Again)
     }
 
-    /// Like [`Router::refusal`]. Names the reason for which the last attempt has failed, if the leader gave one.
+    /// Returns the error for a request that was certainly not executed, because its namespace is gone or it has timed
+    /// out. Names the reason for which the last attempt has failed, if the leader gave one. A timeout is also recorded
+    /// for this node's report of problems.
     fn refusal_after(&self, shard: ShardId, retry_reason: RetryReason) -> ErrorReply {
         if let Some(gone) = self.node.inner.namespaces.get(shard.namespace)
             && gone.is_dropped()
@@ -552,7 +567,7 @@ fn retry_safety(part: &ShardPart<'_>, id_index: Option<usize>) -> RetrySafety {
 }
 
 /// Returns as many of the command indexes in `left` as fit in one message, and at least one.
-fn at_once(part: &ShardPart<'_>, left: &[usize]) -> Vec<usize> {
+fn next_message(part: &ShardPart<'_>, left: &[usize]) -> Vec<usize> {
     let mut bytes = 0;
     let fits = |index: &&usize| {
         let is_first = bytes == 0;
@@ -567,7 +582,7 @@ fn at_once(part: &ShardPart<'_>, left: &[usize]) -> Vec<usize> {
 }
 
 /// Returns the retry reason for these outcomes, and marks those that are retried as `Again`. With an
-/// idempotency key, that includes unknown outcomes.
+/// idempotency key, that includes unknown outcomes. `Lost` takes precedence over `NeedsTime`, and that over `Again`.
 fn mark_for_retry(outcomes: &mut [CommandOutcome], has_idempotency_key: bool) -> RetryReason {
     let mut reason = RetryReason::Again;
     for outcome in outcomes {

@@ -36,6 +36,7 @@ impl Router<'_> {
             let mut replies = Box::pin(self.run_across(std::slice::from_ref(request), None, written)).await;
             return replies.pop().unwrap_or_else(|| Reply::Error(super::split::unknown(request.spec)));
         }
+        // The namespace's role may forbid reads, as on a standby that is still loading its copy.
         if !request.spec.is_write()
             && let Err(error) = self.node.inner.namespaces.check_access(namespace, request.spec)
         {
@@ -79,7 +80,8 @@ impl Router<'_> {
         (!self.own_shards || has_history) && layout.can_cross_groups() && !is_one_group
     }
 
-    /// Sends a request to each shard of a namespace, and returns the results in shard order.
+    /// Sends a request to each shard of a namespace, and returns the results in shard order. For a Redis Cluster client
+    /// (`own_shards`), only the shards that this node leads are asked.
     pub(crate) async fn ask_each_shard(
         &self,
         namespace: NamespaceId,
@@ -174,12 +176,14 @@ impl Router<'_> {
         // Query the groups sequentially, so that an oversized list fails before all of it has arrived.
         let mut left = VecDeque::from(self.wanted_groups(ShardRange::all_of(namespace)));
         while let Some(group) = left.pop_front() {
+            // Earlier releases know only the request for a single shard.
             let work = match group.count {
                 1 => Work::Keys(pattern.clone()),
                 shards => Work::KeysOfShards(shards, pattern.clone()),
             };
             let response = self.ask(group, namespace, RetrySafety::Read, &work, None).await;
             if matches!(response, ShardResponse::SeveralGroups { .. }) {
+                // The group has been split meanwhile, so each of its parts is asked.
                 left.extend(self.wanted_groups(group));
                 continue;
             }
@@ -253,6 +257,7 @@ impl Router<'_> {
         let mut maybe_cleared = 0;
         let mut unconfirmed = Vec::new();
         let mut refused = None;
+        // Earlier releases know only the request for a single shard.
         let work = |shards| if shards == 1 { Work::Clear } else { Work::ClearShards(shards) };
         for (group, response) in self.ask_each_group(namespaces, RetrySafety::Write, work).await {
             match response {
@@ -293,7 +298,7 @@ impl Router<'_> {
     async fn scan(&self, request: &Request<'_>) -> Outcome {
         let namespace = request.namespace;
         let options = ScanOptions::parse(request.args)?;
-        let mut position = self.position(request, options.cursor).await?;
+        let mut position = self.resolve_cursor(request, options.cursor).await?;
         let count = options.count.min(SCAN_COUNT_MAX);
         let mut keys: Vec<Reply> = Vec::new();
         let reads_groups = Feature::GroupReads.is_in(self.node.inner.cluster_version());
@@ -304,9 +309,11 @@ impl Router<'_> {
             }
 
             let first = ShardId::of(namespace, position.shard);
+            // A request covers the rest of a replica group, or only one shard in an older cluster version.
             let end = if reads_groups { self.layout().group(first).end() } else { first.index + 1 };
             let shards = ShardRange { first, count: end - first.index };
             if !self.is_wanted(first) {
+                // A Redis Cluster client scans only the shards that this node leads.
                 position = ScanPosition { shard: end, after: None };
                 continue;
             }
@@ -321,6 +328,7 @@ impl Router<'_> {
             };
             let response = self.ask(shards, namespace, RetrySafety::Read, &work, None).await;
             if matches!(response, ShardResponse::SeveralGroups { .. }) {
+                // The group has been split meanwhile. The next pass uses the new groups.
                 continue;
             }
 
@@ -344,7 +352,7 @@ impl Router<'_> {
 
     /// Resolves a cursor to a scan position. If another node issued the cursor, the group's leader remembers
     /// it or searches for it.
-    async fn position(&self, request: &Request<'_>, number: u64) -> Result<ScanPosition, ErrorReply> {
+    async fn resolve_cursor(&self, request: &Request<'_>, number: u64) -> Result<ScanPosition, ErrorReply> {
         let namespace = request.namespace;
         let inner = &*self.node.inner;
         let cursor = inner.cursors.lock().read(namespace, number)?;

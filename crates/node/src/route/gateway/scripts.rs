@@ -64,7 +64,7 @@ impl Node {
     }
 
     /// Returns whether a command may write. Unlike [`CommandSpec::is_write`], this honours the flag `no-writes`
-    /// of a script or function.
+    /// of a script or function. One that is unknown or does not compile counts as writing.
     pub fn may_write(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
         if !spec.runs_scripts() || !spec.is_write() {
             return spec.is_write();
@@ -107,11 +107,13 @@ impl Node {
         for (index, request) in requests.iter().enumerate().filter(|(_, request)| request.spec.runs_scripts())
         {
             let name = request.spec.name.as_bytes();
-            if script_command_by_digest(name).is_some() {
+            let has_script_text = script_command_by_digest(name).is_some();
+            if has_script_text {
                 // Cache the script, and ignore a compile error: the group's leader reports it to the client.
                 let _ = find_script(&self.inner.scripts.scripts, ScriptName::Text(request.args.at(1)));
             }
-            // Function calls need no rewriting, because all nodes know all functions.
+            // Only a command that takes a digest is rewritten, to its counterpart that takes the text. Function calls
+            // need no rewriting, because all nodes know all functions.
             let Some(by_text) = script_command_by_text(name) else { continue };
 
             // A script that is unknown here may be known to the leader.

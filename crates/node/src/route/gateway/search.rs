@@ -32,8 +32,9 @@ impl Node {
         (self.inner.settings.memory_bytes / MEMORY_PER_RESULT).min(self.inner.limits.reply_bytes_max)
     }
 
-    /// Runs `search`, which was parsed from `definition` and `words`. Each group is read at its own moment, and has every
-    /// write that was acknowledged before.
+    /// Runs `search`, which was parsed from `definition` and `words`. Each group is read at its own moment, and has
+    /// every write that was acknowledged before. Returns partial results for the caller to merge, usually one for each
+    /// replica group. `bytes_max` limits the size of one group's result.
     ///
     /// # Errors
     /// Fails like a read command, and at the limits of a search.
@@ -61,13 +62,16 @@ impl Node {
                 return Ok(whole);
             }
 
-            // With the statistics of each group by itself, a split would change the scores.
+            // All groups score with the statistics of the whole namespace. With those of each group by itself, a split
+            // would change the scores.
             let mut shared = Statistics::default();
             if search.needs_statistics() {
                 shared = self.sum_statistics(namespace, request(SearchStep::Statistics)).await?;
             }
 
             let request = request(SearchStep::Find(Some(shared.to_reply())));
+            // A page with an offset is found in two rounds, so that the contents of the skipped hits are not
+            // transferred.
             if let Some(page) = self.find_later_page(namespace, search, &request).await? {
                 return Ok(vec![page]);
             }
@@ -75,7 +79,8 @@ impl Node {
         })
     }
 
-    /// Finds the keys of a page in several groups, and then their contents. Returns `None` if that saves nothing, or if
+    /// Finds a page of results that has an offset in two rounds: first only the keys and their order in all groups (the
+    /// outline), and then the contents of the keys on that page. Returns `None` if that saves nothing, or if
     /// writes keep changing the page in between.
     async fn find_later_page(
         &self,
@@ -171,19 +176,22 @@ impl Node {
         }
     }
 
-    /// Like [`Node::search_groups`], but only in exactly this namespace.
+    /// Runs one step of a search in the namespace's replica groups, or on this node if it is standalone, and returns
+    /// the reply of each. Unlike [`Node::search_groups`], it does not follow a copy that has replaced the namespace.
     async fn try_search_groups(
         &self,
         namespace: NamespaceId,
         request: &SearchRequest,
         groups: Groups,
     ) -> Result<Vec<Reply>, ErrorReply> {
+        // The namespace's role, as on a standby, must allow what it would allow for `FT.SEARCH`.
         let search = kvorum_model::find(b"ft.search").expect("the table has the command");
         self.inner.namespaces.check_access(namespace, search)?;
 
         loop {
             if let Some(cluster) = self.inner.cluster.get() {
-                // A search should not create the shards of a namespace.
+                // A search should not create the shards of a namespace. This node's map may be outdated, so the control
+                // plane is asked too.
                 let is_unused = |map: &Map| {
                     map.namespaces.get(&namespace.id()).is_some_and(|row| !row.active && !row.dropped)
                 };
@@ -200,6 +208,7 @@ impl Node {
                 }
             }
 
+            // If standalone mode has ended meanwhile, the next pass finds the new site.
             if let Some(reply) = self.search_standalone(namespace, request).await? {
                 return Ok(vec![reply]);
             }
@@ -214,6 +223,7 @@ impl Node {
         request: &SearchRequest,
     ) -> Result<Option<Reply>, ErrorReply> {
         for is_long in [false, true] {
+            // If this future is dropped, `_interest` ends the search early.
             let (job, _interest) =
                 SearchJob::admit(&self.inner.local, namespace, request.clone(), is_long).await?;
             let node = self.clone();
@@ -225,7 +235,7 @@ impl Node {
             if let Some(commit) = commit(&self.inner.local, depends_on, self.durability()) {
                 commit.durable().await?;
             }
-            return checked(reply).map(Some);
+            return reply_or_error(reply).map(Some);
         }
         Err(timed_out())
     }
@@ -248,7 +258,10 @@ impl Node {
         let expiry_ms = local.namespaces.expiry_time(namespace.id(), now_ms);
         let result =
             job.run(local, &SearchedShards { trees: &trees, snapshot: &snapshot, now_ms: expiry_ms });
-        trees.iter().try_for_each(|(_, tree)| tree.check_not_dropped())?;
+        // The result is not valid if the namespace was dropped during the search.
+        for (_, tree) in &trees {
+            tree.check_not_dropped()?;
+        }
 
         // Persist the time, so that the keys that were left out as expired stay expired.
         let noted = match result.expired {
@@ -290,7 +303,7 @@ impl Router<'_> {
         for (group, response) in responses {
             match self.read(group.first, response)? {
                 ForwardReply::CommandOutcome { mut all, .. } => match all.pop() {
-                    Some(CommandOutcome::Reply(reply)) => replies.push(checked(reply)?),
+                    Some(CommandOutcome::Reply(reply)) => replies.push(reply_or_error(reply)?),
                     _ => return Err(malformed()),
                 },
                 other => return Err(unexpected_reply(&other)),
@@ -300,7 +313,7 @@ impl Router<'_> {
     }
 }
 
-fn checked(reply: Reply) -> Result<Reply, ErrorReply> {
+fn reply_or_error(reply: Reply) -> Result<Reply, ErrorReply> {
     if let Reply::Error(error) = reply { Err(error) } else { Ok(reply) }
 }
 

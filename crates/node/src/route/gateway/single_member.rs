@@ -125,7 +125,8 @@ impl Router<'_> {
         self.members(&all) != Members::Others
     }
 
-    /// Returns which nodes have replicas of `shards`, according to the cluster map.
+    /// Returns which nodes have replicas of `shards`, according to the cluster map. `Members::None` means that some
+    /// shard has no replica group yet, and that no other node has any of the rest.
     fn members(&self, shards: &[ShardId]) -> Members {
         let map = self.cluster.control.map();
         let me = self.cluster.me;
@@ -153,7 +154,9 @@ impl Router<'_> {
         transaction_as_sole_replica(&self.node.inner.local, session, requests, watched, &mut execute_effects)
     }
 
-    /// Executes requests atomically, or returns `None` if other nodes have replicas of these shards.
+    /// Executes requests atomically on this node, provided that it has the only replicas of `shards`, which are those
+    /// that they use. Returns `None` if other nodes have replicas too. Retries, for the usual timeout, while the shards
+    /// have no replicas yet or this node does not lead them.
     pub(crate) async fn execute_as_sole_replica(
         &self,
         session: &mut Session,

@@ -147,19 +147,21 @@ impl<'r> SplitRequests<'r> {
             return Slot::Whole(Some(answer(request.args).unwrap_or_else(Reply::Error)));
         }
 
-        let mut shards: SmallVec<ShardRange, 4> = SmallVec::new();
+        // The replica group of each key, in the order of the keys.
+        let mut groups: SmallVec<ShardRange, 4> = SmallVec::new();
         for key in request.spec.keys_of(request.args) {
-            shards.push(layout.group(shard_of(request.namespace, key)));
+            groups.push(layout.group(shard_of(request.namespace, key)));
         }
-        if shards.is_empty() && request.spec.runs_scripts() {
-            shards.push(layout.group(without_keys(request.namespace)));
+        if groups.is_empty() && request.spec.runs_scripts() {
+            groups.push(layout.group(without_keys(request.namespace)));
         }
-        let Some(first) = shards.first().copied() else {
+        let Some(first) = groups.first().copied() else {
+            // No group is needed: the command is evaluated here, which usually gives an argument error.
             return Slot::Whole(Some(without_key(request)));
         };
 
-        let is_long = shards.len() > keys_max && is_divisible(request.spec);
-        if !is_long && shards.iter().all(|shard| *shard == first) {
+        let has_too_many_keys = groups.len() > keys_max && is_divisible(request.spec);
+        if !has_too_many_keys && groups.iter().all(|group| *group == first) {
             let words = SmallVec::from(request.args.words());
             self.push(first, Piece { at, spec: request.spec, words, keys: SmallVec::new() });
             return Slot::Whole(None);
@@ -169,12 +171,12 @@ impl<'r> SplitRequests<'r> {
         let merged = match cut_of(request.spec) {
             Cut::Never => return Slot::Whole(Some(Reply::Error(cross_group()))),
             Cut::Sum => Merged::Sum(0),
-            Cut::List => Merged::List(vec![Reply::Nil; shards.len()], 0),
+            Cut::List => Merged::List(vec![Reply::Nil; groups.len()], 0),
         };
         let mut missing = 0;
         for (number, key) in request.spec.keys_of(request.args).enumerate() {
-            let Some(shard) = shards.get(number).copied() else { break };
-            let is_new_piece = self.add_key(at, request, shard, number, key, keys_max);
+            let Some(group) = groups.get(number).copied() else { break };
+            let is_new_piece = self.add_key(at, request, group, number, key, keys_max);
             missing += usize::from(is_new_piece);
         }
         Slot::Cut { missing, merged, failed: None, done: false, messages: Vec::new() }
@@ -251,6 +253,7 @@ impl ReplyMerger {
         let failure = match (outcome, merged) {
             (CommandOutcome::Reply(Reply::Integer(number)), Merged::Sum(sum)) => {
                 *sum += number;
+                // `done` records that some portion has written, so that a failure of another is reported as unknown.
                 *done |= piece.spec.is_write();
                 return;
             }
@@ -355,7 +358,8 @@ impl Slot {
     }
 }
 
-/// Returns the reply to a command that names no key, which is usually an argument error.
+/// Returns the reply to a command that names no key, which is usually an argument error. The command is evaluated
+/// without any data, and fails if it would read or write some.
 pub(crate) fn without_key(request: &Request<'_>) -> Reply {
     let mut effects = Effects::new();
     let now_ms = 0;

@@ -39,6 +39,8 @@ impl Node {
                 return TransactionOutcome::Error(ErrorReply::new("ERR this node is not part of a cluster"));
             };
 
+            // Where possible, the transaction is packed into one internal command (a block) and routed like any other,
+            // so that it can share a log item with other commands.
             if let Some(namespace) = self.namespace_of_block(session, requests)
                 && watched.is_empty()
             {
@@ -114,6 +116,7 @@ impl Node {
             }
         }
 
+        // `losses.end` returns the id only if the server has generated it and a reply was lost meanwhile.
         let id = session.request_id.clone();
         let losses = Losses::begin(&lost);
         let outcome = router.route_transaction(session, requests, watched).await;
@@ -148,6 +151,7 @@ impl Node {
 
             let detached = DetachedRouting::default();
             let router = detached.router(self, cluster);
+            // Try standalone mode first. If that does not apply, wait until it is known where the namespace is served.
             let mut session = Session::new();
             loop {
                 let done = drive(&mut session, |session| self.watch(session, namespace, keys, watched)).await;
@@ -184,6 +188,7 @@ impl Router<'_> {
             let work = Work::Versions(keys.clone());
             let numbers = match self.ask(group, namespace, RetrySafety::Read, &work, None).await {
                 ShardResponse::Reply(ForwardReply::Versions(numbers)) => numbers,
+                // The group has been split meanwhile. The next pass uses the new groups.
                 ShardResponse::SeveralGroups { .. } => continue,
                 ShardResponse::Refused(error) => return Err(error),
                 ShardResponse::Reply(_) | ShardResponse::Unknown => {
@@ -233,6 +238,7 @@ impl Router<'_> {
         requests: &[Request<'_>],
         watched: &Watched,
     ) -> TransactionOutcome {
+        // A mode other than plain `MULTI` is sent as an extra command before those of the transaction.
         let mut mode = transaction_mode::encode(session.transaction_mode);
         if mode.is_some() && !transaction_mode::is_understood(&self.layout().0) {
             // The leader may run an earlier release, so this node evaluates the transaction if it can.
@@ -243,6 +249,7 @@ impl Router<'_> {
         }
 
         let id = session.request_id.take();
+        // A long word that is repeated, such as the text of a script, is sent only once if the leader understands that.
         let may_omit = Feature::ScriptDigests.is_in(self.node.inner.cluster_version());
         let commands = repeated_words::encode(requests.iter().map(|request| request.args), may_omit);
         let work = Work::Transaction {
@@ -273,6 +280,7 @@ impl Router<'_> {
             ShardResponse::SeveralGroups { may_be_done } => {
                 session.request_id = id;
                 match self.transact_in_several(session, requests, watched).await {
+                    // An earlier attempt may have run before the split, so a failure now proves nothing.
                     TransactionOutcome::Error(_) if may_be_done => {
                         TransactionOutcome::Error(unknown_transaction())
                     }
@@ -282,7 +290,9 @@ impl Router<'_> {
         }
     }
 
-    /// Executes a transaction that no single leader can execute.
+    /// Executes a transaction that no single leader can execute: with this node as its coordinator across groups.
+    /// Before the cluster version allows that, it succeeds only if this node has the only replicas. Consumes the
+    /// session's idempotency key.
     fn transact_in_several<'f>(
         &'f self,
         session: &'f mut Session,
@@ -314,7 +324,8 @@ enum Place {
     SeveralGroups,
 }
 
-/// Finds the keys that a transaction uses or watches. Fails if one is in an available namespace.
+/// Returns whether the keys that a transaction uses or watches are in one replica group, in several, or nowhere. Fails
+/// if one is in an available namespace.
 fn place(layout: &Layout, requests: &[Request<'_>], watched: &Watched) -> Result<Place, ErrorReply> {
     // The leader of a group does not evaluate these two commands.
     let needs_all_groups = |request: &Request<'_>| {
@@ -343,6 +354,7 @@ fn place(layout: &Layout, requests: &[Request<'_>], watched: &Watched) -> Result
         .filter(is_keyless)
         .map(|script| (script.namespace, needs_own_shard.then(|| without_keys(script.namespace).into())));
 
+    // `shards` is `None` for a script that adds no shard of its own.
     let mut place = Place::Nowhere;
     for (namespace, shards) in of_requests.chain(of_watched).chain(of_scripts) {
         place = match place {

@@ -43,7 +43,8 @@ impl Node {
 
             let deadline = within
                 .map(|within| millis().saturating_add(u64::try_from(within.as_millis()).unwrap_or(u64::MAX)));
-            if session.written.sequence > 0
+            let has_standalone_writes = session.written.sequence > 0;
+            if has_standalone_writes
                 && let Some(held) =
                     self.held_until_replicated(cluster, session, wanted, within, deadline).await
             {
@@ -140,7 +141,9 @@ impl Node {
         let mut per_shard = join(asks).await.into_iter().flatten();
 
         // If the connection has written nothing, `WAIT` counts every reachable node as having its writes.
-        let Some(first) = per_shard.next() else { return Held { local: true, replicas: router.others() } };
+        let Some(first) = per_shard.next() else {
+            return Held { local: true, replicas: router.reachable_others() };
+        };
         let least = per_shard.fold(first, |least, held| Holders {
             leader: least.leader && held.leader,
             others: least.others.min(held.others),
@@ -184,7 +187,7 @@ impl Router<'_> {
     }
 
     /// Returns the number of other nodes that are reachable.
-    fn others(&self) -> u64 {
+    fn reachable_others(&self) -> u64 {
         let map = self.cluster.control.map();
         map.nodes.keys().filter(|store| self.cluster.transport.is_up(**store)).count() as u64
     }
