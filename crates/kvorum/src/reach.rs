@@ -56,7 +56,9 @@ pub(crate) fn login(settings: &Settings) -> Option<Vec<String>> {
     }
 }
 
-/// Returns the login of a node in other clusters. It shows its own certificate if they ask for one.
+/// Returns a function that builds this node's login for each connection to a source or standby in another cluster. With
+/// TLS, the node always verifies the other side, against `standby_tls_authority` if that is set, and presents its own
+/// certificate if it is asked for one.
 pub(crate) fn standby_credentials(settings: &Settings) -> Credentials {
     let settings = Settings {
         tls_authority: settings.standby.tls_authority.clone(),
@@ -155,7 +157,7 @@ impl ClientCertificates {
     /// Returns the `rustls` configuration for connections that the caller opens itself.
     pub(crate) fn config(&self) -> Result<Arc<ClientConfig>, String> {
         let mut roots = RootCertStore::empty();
-        let (_, _) = roots.add_parsable_certificates(self.authorities.iter().cloned());
+        let (_added, _ignored) = roots.add_parsable_certificates(self.authorities.iter().cloned());
 
         let config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
             .with_safe_default_protocol_versions()

@@ -33,7 +33,7 @@ pub(crate) fn ready(sources: &Sources, wait: Duration) -> Result<(), String> {
 }
 
 /// Asks the node that `--server` names. HTTP comes first, because it tells why a node is not ready, and because older
-/// releases lack `READY`.
+/// releases lack `READY`. Returns the address of the node if it is ready.
 fn ask_server(sources: &Sources, settings: &Settings) -> Result<String, String> {
     let why_not_http = match locate::over_http_within(sources, SHORT_RESPONSE_TIMEOUT) {
         Ok(settings) => return ask_over_http(&NodeClient::for_probes(&settings)?),
@@ -45,6 +45,7 @@ fn ask_server(sources: &Sources, settings: &Settings) -> Result<String, String> 
         Ok(true) => Ok(node.address),
         Ok(false) => Err(format!("{} is not ready", node.address)),
         Err(error @ kvorum_transfer::Error::Transient(_)) => Err(error.to_string()),
+        // The node may be too old for `READY`, in which case only HTTP could have worked.
         Err(_) => Err(why_not_http),
     }
 }

@@ -64,13 +64,14 @@ pub(crate) fn settings(
         let changed = TABLE.iter().filter(|setting| (setting.get)(&previous) != (setting.get)(&new));
         for setting in changed {
             let is_certificate_file = matches!(setting.name, "tls_certificate" | "tls_key");
+            // These are applied to the node after the loop.
             let is_node_setting = matches!(
                 setting.name,
                 "durability" | "scrub_rate" | "transfer_rate" | "backup_rate" | "verify_rate"
             );
             let is_applied = is_node_setting
                 || (is_certificate_file && were_files_replaced)
-                || change_server(&server, setting.name, &new);
+                || apply_to_server(&server, setting.name, &new);
 
             if is_applied {
                 tracing::info!(event = "setting_changed", "{} was changed", setting.name);
@@ -82,6 +83,7 @@ pub(crate) fn settings(
         if previous.requirepass != new.requirepass {
             warn_about_password(&node, &new);
         }
+        // This is needed even with the same password, because it also applies the changes in the users file.
         server.reload_credentials(new.requirepass.clone());
 
         if previous.durability != new.durability {
@@ -109,7 +111,8 @@ pub(crate) fn settings(
 pub(crate) fn certificates(in_use: Arc<Certificates<ClientTls>>) -> Reload {
     Box::new(move || {
         if in_use.has_refused_replacement() {
-            // Reloading unchanged files would log a renewal right after the refusal.
+            // The settings name other files, which were refused. `look` reloads those in use only if they have changed,
+            // because an unconditional reload would log a renewal right after the refusal.
             in_use.look();
         } else {
             in_use.reload();
@@ -118,7 +121,7 @@ pub(crate) fn certificates(in_use: Arc<Certificates<ClientTls>>) -> Reload {
 }
 
 /// Changes the named setting of a running server. Returns `false` if it needs a restart.
-fn change_server(server: &LiveSettings, name: &str, new: &Settings) -> bool {
+fn apply_to_server(server: &LiveSettings, name: &str, new: &Settings) -> bool {
     let mut is_applied = false;
     let Ok(()) = server.change(|server| {
         is_applied = apply_setting(server, name, new);
@@ -142,6 +145,7 @@ fn reload_certificate_files(
     new: &Settings,
 ) -> bool {
     let (Some(certificate_file), Some(key_file)) = (&new.tls_certificate, &new.tls_key) else {
+        // The settings no longer name a replacement, so an earlier refusal is obsolete.
         certificates.set_refused_replacement(None);
         return false;
     };

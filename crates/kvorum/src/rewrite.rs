@@ -19,8 +19,9 @@ pub(crate) fn rewrite(
     let explain = |error: std::io::Error| error.to_string();
     let former = text_file::read_to_string(file).map_err(explain)?;
 
-    let mut settings = live(server, durability).to_vec();
+    let mut settings = live_settings(server, durability).to_vec();
     let stored = Settings::load(sources).map_err(|error| error.to_string())?;
+    // A password that comes from its own file is never copied into the settings file.
     if let Some(password_file) = &stored.requirepass_file {
         if stored.requirepass != server.requirepass {
             return Err(format!(
@@ -36,7 +37,7 @@ pub(crate) fn rewrite(
         settings.push((name, path.into()));
     }
 
-    let new = with(&former, &settings)?;
+    let new = updated_text(&former, &settings)?;
     if new == former {
         return Ok(());
     }
@@ -46,7 +47,7 @@ pub(crate) fn rewrite(
 }
 
 /// Returns the settings that both `CONFIG SET` and the file support, as TOML values.
-fn live(server: &ServerSettings, durability: Durability) -> [(&'static str, toml::Value); 6] {
+fn live_settings(server: &ServerSettings, durability: Durability) -> [(&'static str, toml::Value); 6] {
     let number = |number: usize| toml::Value::Integer(i64::try_from(number).unwrap_or(i64::MAX));
     let seconds = usize::try_from(server.timeout_seconds).unwrap_or(usize::MAX);
     [
@@ -64,7 +65,7 @@ fn tls_files(tls: &TlsSettings) -> [(&'static str, &Path); 2] {
 }
 
 /// Returns the text of a configuration file, updated with these settings.
-fn with(text: &str, settings: &[(&'static str, toml::Value)]) -> Result<String, String> {
+fn updated_text(text: &str, settings: &[(&'static str, toml::Value)]) -> Result<String, String> {
     let former_table = parse_toml(text)?;
     // A file may not set the password in both ways.
     let is_allowed = |name: &str| {
@@ -118,16 +119,18 @@ mod tests {
             let mut server = ServerSettings::default();
             server.requirepass = (!password.is_empty()).then(|| password.to_owned());
             server.timeout_seconds = timeout.unsigned_abs();
-            live(&server, Durability::Synced)
+            live_settings(&server, Durability::Synced)
         };
         let file = "# mine\ntimeout = 5 # seconds\nthreads = 2\n";
-        assert_eq!(with(file, &settings("", 5)).unwrap(), file);
-        let new = with(file, &settings("a\"b", 7)).unwrap();
+        assert_eq!(updated_text(file, &settings("", 5)).unwrap(), file);
+        let new = updated_text(file, &settings("a\"b", 7)).unwrap();
         assert_eq!(new, "# mine\ntimeout = 7\nthreads = 2\nrequirepass = 'a\"b'\n");
         assert_eq!(
-            with(&new, &settings("", 7)).unwrap(),
+            updated_text(&new, &settings("", 7)).unwrap(),
             "# mine\ntimeout = 7\nthreads = 2\nrequirepass = \"\"\n"
         );
-        assert!(with("name = \"\"\"\ntimeout = 1\n\"\"\"\n\"timeout\" = 3\n", &settings("", 7)).is_err());
+        assert!(
+            updated_text("name = \"\"\"\ntimeout = 1\n\"\"\"\n\"timeout\" = 3\n", &settings("", 7)).is_err()
+        );
     }
 }

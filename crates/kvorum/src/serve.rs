@@ -41,11 +41,11 @@ pub(crate) fn serve(
     // `SIGHUP` must not kill the process, even before the reload handler is installed.
     signal_hook::flag::register(SIGHUP, Arc::default())
         .map_err(|error| format!("cannot listen for signals: {error}"))?;
-    let running = stop_after(Duration::from_secs(settings.shutdown_delay_seconds as u64))?;
+    let running = install_stop_handler(Duration::from_secs(settings.shutdown_delay_seconds as u64))?;
 
     let server = server_settings(settings, redis.as_deref())?;
     let certificates = certificates::for_clients(settings)?;
-    let schedule = Schedule::of(settings)?;
+    let backup_schedule = Schedule::of(settings)?;
     let bound = bind(settings, &server, redis.as_deref())?;
     bound.live_settings().log_with(log::set_level);
 
@@ -62,6 +62,7 @@ pub(crate) fn serve(
     let node = open_node(settings, node, &files, redis.as_deref())?;
 
     let mut bound = bound.with_snapshots(files.snapshots(settings));
+    // From here on, a stop signal shuts the server down instead of ending the process at once.
     _ = running.set((bound.shutdown_handle(), node.clone()));
 
     if let Some(file) = sources.file.clone() {
@@ -86,6 +87,7 @@ pub(crate) fn serve(
     reload::on_hangup(reloads, bound.shutdown_handle())?;
 
     let lines = StartLines::of(settings, server.max_clients, &bound, cluster_settings.as_ref(), &node);
+    // In the place of `redis-server`, the start is reported as a single line of the log.
     let is_ready = if redis.is_some() { lines.log_start(&node, began) } else { lines.say(&node, began) };
     if let Some(redis) = redis {
         redis.announce()?;
@@ -97,14 +99,14 @@ pub(crate) fn serve(
     }
     stop_when_removed(&node, bound.shutdown_handle())?;
 
-    let schedule = schedule.map(|schedule| schedule.start(&node)).transpose()?;
+    let scheduled_backups = backup_schedule.map(|schedule| schedule.start(&node)).transpose()?;
     let served = bound
         .logging(log::last_lines())
         .tidying(allocator::collect)
         .run(node.clone())
         .map_err(|error| error.to_string());
 
-    drop(schedule);
+    drop(scheduled_backups);
     let closed =
         node.shutdown().map_err(|error| format!("while closing {}: {error}", settings.data.display()));
     if node.is_restart_requested() { served.and_then(|()| restart()) } else { served.and(closed) }
@@ -125,7 +127,8 @@ fn bind(settings: &Settings, server: &ServerSettings, redis: Option<&RedisServer
     Ok(bound)
 }
 
-/// Opens the store. A new one is first filled from a backup or from the files of Redis, if there are any.
+/// Opens the store. A new one is first filled from a backup or from the files of Redis, if there are any. Then applies
+/// the users and database settings of a Redis configuration, or else checks the users file.
 fn open_node(
     settings: &Settings,
     node: NodeSettings,
@@ -142,7 +145,9 @@ fn open_node(
 
     let node =
         Node::open(node).map_err(|error| format!("cannot open {}: {error}", settings.data.display()))?;
+    // The node reports a problem if its data does not come from the backup that `restore_from` names.
     crate::backup::expect_restore(settings, &node, began_empty)?;
+
     match redis {
         Some(redis) => redis.configure(settings, &node)?,
         None => check_users(settings, &node)?,
@@ -150,25 +155,27 @@ fn open_node(
     Ok(node)
 }
 
-/// Handles Ctrl-C and `SIGTERM`. Once the result has been set, they shut the server down after `delay`. Until then they end
-/// the program at once, which the kernel would not do for process 1 of a container.
+/// Handles Ctrl-C and `SIGTERM`. Once the caller has put the running server into the returned cell, they shut it down
+/// after `delay`. Until then they end the program at once, which the kernel would not do for process 1 of a container.
 #[expect(clippy::disallowed_methods, reason = "nothing signals that the load balancers have noticed")]
-fn stop_after(delay: Duration) -> Result<Arc<OnceLock<(ShutdownHandle, Node)>>, String> {
+fn install_stop_handler(delay: Duration) -> Result<Arc<OnceLock<(ShutdownHandle, Node)>>, String> {
     let running = Arc::<OnceLock<(ShutdownHandle, Node)>>::default();
     let server = Arc::clone(&running);
     stop_on(&[SIGINT, SIGTERM], move || {
         // Opening a store may be cut off at any point.
         let Some((server, node)) = server.get() else { std::process::exit(0) };
 
+        // During the delay the server still serves, but the other nodes and the readiness probe show that it will stop.
         node.announce_stop();
         server.announce();
 
-        let later = server.clone();
-        let wait = move || {
+        // Another thread waits, so that this one can still handle a second signal.
+        let handle = server.clone();
+        let stop_after_delay = move || {
             std::thread::sleep(delay);
-            later.shutdown();
+            handle.shutdown();
         };
-        if delay.is_zero() || std::thread::Builder::new().spawn(wait).is_err() {
+        if delay.is_zero() || std::thread::Builder::new().spawn(stop_after_delay).is_err() {
             server.shutdown();
         }
     })?;
@@ -196,6 +203,8 @@ fn restart() -> Result<(), String> {
     Err(format!("cannot restart to replace the store: {error}"))
 }
 
+/// Builds the settings of the server, on top of those of a Redis configuration if there is one. Resolves the listen
+/// addresses, and raises the process's limit of open files to see how many clients fit.
 fn server_settings(settings: &Settings, redis: Option<&RedisServer>) -> Result<ServerSettings, String> {
     let mut server = redis.map(RedisServer::server_settings).unwrap_or_default();
     server.description = settings.describe();
@@ -245,6 +254,7 @@ pub(crate) fn resolve(address: &str) -> Result<SocketAddr, String> {
     addresses.next().ok_or_else(|| format!("cannot resolve {address}: no address"))
 }
 
+/// Builds the settings of the node, except for those of its cluster.
 fn node_settings(settings: &Settings) -> NodeSettings {
     let mut node = NodeSettings::new(&settings.data);
     node.wal_dir.clone_from(&settings.wal_dir);
@@ -270,6 +280,7 @@ fn node_settings(settings: &Settings) -> NodeSettings {
     node.background_bytes_per_second = settings.background_bytes_per_second;
     node.rates = settings.rates;
 
+    // These settings are for tests, which use them to reach rare code paths.
     node.stress = settings.stress;
     node.eager_planner = settings.eager_planner;
     if settings.stress {
@@ -289,6 +300,8 @@ fn node_settings(settings: &Settings) -> NodeSettings {
     node
 }
 
+/// Returns the message for a listener that could not be bound. For an address in use, it suggests a free one, and unless
+/// the listener is for HTTP, it probes the address to describe the server that holds it.
 fn explain_bind(error: &BindError) -> String {
     let address = error.address;
     if error.source.kind() != std::io::ErrorKind::AddrInUse {

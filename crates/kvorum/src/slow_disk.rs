@@ -18,7 +18,11 @@ pub(crate) fn advice(directory: &Path) -> Option<String> {
 fn advice_for(mut time_sync: impl FnMut() -> Option<Duration>) -> Option<String> {
     let mut fastest = Duration::MAX;
     for _ in 0..ATTEMPTS {
-        fastest = fastest.min(time_sync().filter(|took| *took >= SLOW_SYNC)?);
+        let took = time_sync()?;
+        if took < SLOW_SYNC {
+            return None;
+        }
+        fastest = fastest.min(took);
     }
 
     let ms = fastest.as_millis();

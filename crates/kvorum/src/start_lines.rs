@@ -106,6 +106,7 @@ impl StartLines {
         log::tell(Level::INFO, event, format!("{state}; {}", facts.join("; ")));
     }
 
+    /// Prints the startup message on standard output. `state` is the line that says whether the node is ready.
     fn print(&self, state: &str) -> std::io::Result<()> {
         let mut out = std::io::stdout().lock();
         for (fact, hint) in &self.facts {

@@ -23,6 +23,7 @@ pub(crate) fn status(settings: &Settings, shards: bool) -> Result<(), String> {
 /// standbys and its long operations.
 fn text_of(status: &Value, lists_shards: bool) -> String {
     let cluster = &status["cluster"];
+    // A problem names a node only if it concerns another node than the one that was asked.
     let is_own_error = |problem: &Value| problem["severity"] == "error" && problem["node"].is_null();
     let is_standby_cluster = |link: &Value| link["covers_cluster"] == true && link["role"] != "primary";
     let serves = if status["ready"] != true {
@@ -39,6 +40,7 @@ fn text_of(status: &Value, lists_shards: bool) -> String {
         Some(node) => format!("node {node} {serves}"),
         None => format!("a standalone node, which {serves}"),
     };
+    // The version of the cluster map is 0 or absent unless the node belongs to a running cluster.
     if cluster["version"].as_u64().unwrap_or(0) > 0 {
         let control =
             cluster["control"].as_str().map_or("has no leader".to_owned(), |name| format!("led by {name}"));
@@ -55,6 +57,7 @@ fn text_of(status: &Value, lists_shards: bool) -> String {
     text + &standbys(status) + &operations(status)
 }
 
+/// Formats the table of links to sources and standbys. The text is empty if there are none.
 fn standbys(status: &Value) -> String {
     let row = |link: &Value| {
         let lag = link["lag_seconds"].as_f64().map_or("-".to_owned(), |lag| format!("{lag:.1} s"));
@@ -204,6 +207,7 @@ fn group(group: &Value) -> Vec<String> {
     vec![show(&group["name"]), leader, names(&group["members"])]
 }
 
+/// Returns a row in the table of replicas that are being copied from one node to another.
 fn transfer(transfer: &Value) -> Vec<String> {
     let size = |name: &str| crate::backup::show_size(transfer[name].as_u64().unwrap_or(0));
     let time = transfer["left_seconds"].as_u64().map_or_else(|| "-".to_owned(), duration);
@@ -259,6 +263,7 @@ fn names(value: &Value) -> String {
 /// Returns a shard's row in the table of shards. The last cell describes the replica on the node that was asked.
 fn shard(shard: &Value) -> Vec<String> {
     let leader = show(&shard["leader"]);
+    // The map can name a leader that does not serve the shard yet.
     let leader = if shard["led"] == true { leader } else { format!("{leader} (not yet)") };
     let local = &shard["here"];
     let local_role = match local["role"].as_str() {
@@ -279,12 +284,12 @@ fn shard(shard: &Value) -> Vec<String> {
 /// Returns one row per namespace: the number of shards, how many have a leader, the live and the wanted
 /// replicas, and how many shards are getting a new replica.
 fn by_namespace(shards: &[Value]) -> Vec<Vec<String>> {
-    let mut order = Vec::new();
+    let mut names_in_report_order = Vec::new();
     let mut by_name: BTreeMap<String, Vec<&Value>> = BTreeMap::new();
     for shard in shards {
         let name = show(&shard["namespace"]);
-        if !order.contains(&name) {
-            order.push(name.clone());
+        if !names_in_report_order.contains(&name) {
+            names_in_report_order.push(name.clone());
         }
         by_name.entry(name).or_default().push(shard);
     }
@@ -308,7 +313,7 @@ fn by_namespace(shards: &[Value]) -> Vec<Vec<String>> {
         let coming = count(&|shard| !list(&shard["learners"]).is_empty());
         vec![name, shards.len().to_string(), led, replicas, coming]
     };
-    order.into_iter().map(row).collect()
+    names_in_report_order.into_iter().map(row).collect()
 }
 
 #[cfg(test)]

@@ -62,6 +62,7 @@ impl StopRequest {
                 Err(refusal) => refusal,
             };
 
+            // Without `--terminating` the time is always reset, so that a refusal never turns into a permission.
             if !self.is_terminating || !probe.is_unresponsive() {
                 responded_at.set(Instant::now());
             }

@@ -14,6 +14,7 @@ pub(crate) fn verify(settings: &Settings) -> Result<(), String> {
     let verified = std::thread::scope(|scope| {
         // Dropping `_running` at the end of this closure stops the progress reports.
         let (_running, ended) = mpsc::channel();
+        // A second client polls the same node for the progress, while the long request below is running.
         let watched = node.other(node.address).with_short_timeout();
         scope.spawn(move || show_progress(&watched, &ended));
         node.json("/v1/cluster/verify", &HttpRequest::Get)
@@ -32,7 +33,8 @@ pub(crate) fn verify(settings: &Settings) -> Result<(), String> {
     }
 }
 
-/// Reports on standard error every few seconds, until the channel is closed.
+/// Prints the progress of the node's running verification on standard error every few seconds, until the sender of
+/// `ended` is dropped.
 fn show_progress(node: &NodeClient<'_>, ended: &Receiver<()>) {
     while ended.recv_timeout(Duration::from_secs(3)) == Err(RecvTimeoutError::Timeout) {
         let line = match node.json("/v1/status", &HttpRequest::Get) {
@@ -73,6 +75,7 @@ fn text_of(verified: &Value) -> (String, u64) {
     (text, number("differing"))
 }
 
+/// Returns the row for a shard in the table of those that differ or could not be compared.
 fn row(shard: &Value) -> Vec<String> {
     let word = |name: &str| shard[name].as_str().unwrap_or_default().to_owned();
     let nodes = shard["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();

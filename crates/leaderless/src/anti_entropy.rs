@@ -63,7 +63,7 @@ pub(crate) struct RepairMode {
 }
 
 impl ShardRepair {
-    /// Starts a repair and returns its first request.
+    /// Starts a repair of the shard `index` with `peer`, and returns its first request.
     pub(crate) fn begin(peer: StoreId, index: u16) -> (ShardRepair, ReplicaRequest) {
         let repair = ShardRepair {
             peer,
@@ -109,6 +109,7 @@ impl ShardRepair {
             ReplicaResponse::List { listed, more } => self.compare(&listed, more, me, placement)?,
             ReplicaResponse::Fetched(entries) => {
                 let requested_keys = self.fetch.len();
+                // Unlike a repair, a move is stored even if it is older than tombstones that were purged.
                 let reason =
                     if self.mode.accepts_old_entries { WriteReason::Move } else { WriteReason::Repair };
                 for (key, entry) in entries {
@@ -131,7 +132,8 @@ impl ShardRepair {
                 }
             }
             ReplicaResponse::Stored { .. } | ReplicaResponse::Found(_) => {}
-            // The peer rejected the entry. Skip it, so that it does not hold up the others.
+            // The peer rejected a pushed entry, which was counted when it was sent. Skip it, so that it does not hold up
+            // the others.
             ReplicaResponse::Ahead => self.moved = self.moved.saturating_sub(1),
             ReplicaResponse::PlacementMismatch
             | ReplicaResponse::Rebuilding
@@ -147,7 +149,8 @@ impl ShardRepair {
         self.next(me)
     }
 
-    /// Returns the next request: fetches come first, then pushes, and then the next page of keys.
+    /// Returns the next request: fetches come first, then pushes, and then the next page of keys. Returns `Done` if
+    /// nothing is left.
     fn next(&mut self, me: &LeaderlessReplica) -> Result<RepairStep, Refusal> {
         if is_mutated(Mutation::MovesNothing) {
             self.fetch.clear();
@@ -161,9 +164,11 @@ impl ShardRepair {
             }));
         }
 
+        // `push` has the keys to send, and `writing` the remaining entries (winner and siblings) of the current one.
         loop {
             if let Some((key, entry)) = self.writing.pop_front() {
                 self.moved += 1;
+                // Unlike a repair, a move is stored even if it is older than tombstones that the peer has purged.
                 let reason =
                     if self.mode.pushes_old_entries { WriteReason::Move } else { WriteReason::Repair };
                 return Ok(RepairStep::Send(ReplicaRequest::Write { key, entry, reason }));
@@ -207,6 +212,7 @@ impl ShardRepair {
         let mut mine = mine.iter().filter(within).peekable();
         let mut theirs = theirs.iter().filter(within).peekable();
 
+        // Walk both sorted lists together. A key that only one side has is paired with `None`.
         loop {
             let side = match (mine.peek(), theirs.peek()) {
                 (None, None) => break,
@@ -272,6 +278,7 @@ impl ShardRepair {
             (Some(local), None)
                 if should_store(self.peer, local) && local.version <= self.mode.deleted_upto =>
             {
+                // The key may have been written again since it was listed.
                 if let Some(entry) = me.entry(&local.key)?.filter(|entry| entry.version == local.version) {
                     me.remove_copy(&local.key, &entry)?;
                 }

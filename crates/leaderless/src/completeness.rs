@@ -24,7 +24,9 @@ pub(super) struct Unchecked {
 }
 
 impl LeaderlessService {
-    /// Returns the state of this node's replicas, apart from damage. Never waits for the disk.
+    /// Returns this node's report to the control plane: the namespaces that it has data of, those of which it may lack
+    /// entries, and the nodes that it still has to fetch from. The report names the current placement only once all
+    /// replicas have been checked against it, and leaves out damage. Never waits for the disk.
     pub fn report(&self) -> AvailableReport {
         let map = self.control.map();
         let placement = self.placement();
@@ -37,7 +39,8 @@ impl LeaderlessService {
             return report;
         }
 
-        // Read the unchecked namespaces first: one that is opened meanwhile is then found in either list.
+        // `unchecked` has the namespaces without an open replica that may lack entries, and the nodes that have not
+        // answered about them. Read it first: a namespace that is opened meanwhile is then found in either list.
         let unchecked = self.unchecked.lock();
         let mut is_current = unchecked.placement == Some(placement.fingerprint());
         report.incomplete = unchecked.namespaces.clone();
@@ -57,7 +60,8 @@ impl LeaderlessService {
     }
 
     /// Opens the replicas that hold or lack entries, so that they are rebuilt. Returns whether every namespace is
-    /// now either open or known to need no entries.
+    /// now either open or known to need no entries. Records the others in `self.unchecked` for the node's report, with the
+    /// nodes that have not responded about them.
     pub(super) async fn check_closed_replicas(self: &Arc<Self>, placement: &Arc<Placement>) -> bool {
         let Some(host) = self.host() else { return false };
         let mut unchecked = Unchecked { placement: Some(placement.fingerprint()), ..Unchecked::default() };
@@ -66,6 +70,7 @@ impl LeaderlessService {
         for namespace in namespaces {
             let silent = self.check_closed(&host, namespace, placement).await.unwrap_or_else(|error| {
                 tracing::debug!(namespace, %error, "could not check a replica yet");
+                // After an error, all other nodes count as silent.
                 placement.stores().filter(|store| *store != self.me).collect()
             });
             if !silent.is_empty() {
@@ -97,6 +102,7 @@ impl LeaderlessService {
         if is_unused(host, namespace) {
             let service = Arc::clone(self);
             let roster = placement.roster().clone();
+            // Without any entries, the replica cannot have missed deletions, so its lease does not matter.
             let never_expires = LeaseTime { now_ms: 0, lease_ms: u64::MAX };
             let state =
                 blocking(move || service.rebuild_state.start_state(namespace, &roster, never_expires))
@@ -106,20 +112,21 @@ impl LeaderlessService {
             }
 
             let uses = self.ask_for_use(namespace, placement).await;
-            if uses.iter().all(|(_, is_used)| *is_used == Some(false)) {
+            let is_unused_everywhere = uses.iter().all(|(_, is_used)| *is_used == Some(false));
+            if is_unused_everywhere {
                 let service = Arc::clone(self);
                 let roster = placement.roster().clone();
                 blocking(move || service.rebuild_state.set_complete(namespace, &roster)).await?;
             }
-            if uses.iter().all(|(_, is_used)| *is_used != Some(true)) {
-                return Ok(uses
-                    .into_iter()
-                    .filter(|(_, is_used)| is_used.is_none())
-                    .map(|(store, _)| store)
-                    .collect());
+
+            let is_used_elsewhere = uses.iter().any(|(_, is_used)| *is_used == Some(true));
+            if !is_used_elsewhere {
+                let silent = uses.into_iter().filter(|(_, is_used)| is_used.is_none());
+                return Ok(silent.map(|(store, _)| store).collect());
             }
         }
 
+        // `replica` opens the replica, which is then rebuilt if it lacks entries.
         let service = Arc::clone(self);
         let host = Arc::clone(host);
         blocking(move || service.replica(&host, namespace).map(|_| Vec::new())).await

@@ -165,7 +165,8 @@ impl Coordinator {
         }
     }
 
-    /// Sends the request to those of the first `count` replicas that have not been contacted yet.
+    /// Adds a `Send` action and a pending reply for each of the first `count` nodes of the key's preference list that has
+    /// not been contacted yet.
     fn ask_up_to(&mut self, count: u8, actions: &mut Vec<CoordinatorAction>) {
         for store in self.placement.iter().take(usize::from(count)).skip(self.replies.len()) {
             let key = self.key.clone();
@@ -208,6 +209,7 @@ impl Coordinator {
         let answered = counted()
             .filter(|reply| match reply {
                 Reply::Pending => false,
+                // A failure never counts, unless a test has injected this bug.
                 Reply::Failed => is_mutated(Mutation::HintIsAck),
                 _ => true,
             })
@@ -235,6 +237,8 @@ impl Coordinator {
         }
     }
 
+    /// Returns the outcome of a request that has reached its quorum: the newest entry for a read, and for a write the
+    /// highest newer version that a replica already had. A replica without a newer version reports 0.
     fn outcome(&self) -> Outcome {
         match &self.operation {
             Operation::Read { .. } => Outcome::Read(self.newest()),

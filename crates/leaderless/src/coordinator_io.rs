@@ -32,6 +32,14 @@ const SMALL_BYTES_MAX: usize = 16 << 10;
 /// unbatched calls.
 const SMALL_REQUEST_LANE: Lane = Lane::Data(1);
 
+/// When a task makes its first call to a replica.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FirstAttempt {
+    AtOnce,
+    /// After `RETRY_AFTER`, because the replica has just answered that it is not ready.
+    AfterPause,
+}
+
 impl LeaderlessService {
     /// Executes a client's read or write on the replicas of its key, and returns once `ack` of them have responded. Fails
     /// with [`Error::TooFew`] if they do not. The request continues after the client was answered, and after the client
@@ -57,6 +65,7 @@ impl LeaderlessService {
         };
 
         match outcome {
+            // The write is acknowledged, but has lost against a newer version on a replica.
             Outcome::Written { newer: Some(newer) } => {
                 counts::add(&self.counts.superseded, 1);
                 Ok(Outcome::Written { newer: Some(newer) })
@@ -76,6 +85,7 @@ impl LeaderlessService {
         let request = self.in_flight.begin(wanted, context, coordinator, until);
 
         self.execute(&request, actions);
+        // A request that is over from the start gets no event, which is what normally removes it from the table.
         if request.is_over() {
             self.in_flight.end(&request);
         }
@@ -95,7 +105,7 @@ impl LeaderlessService {
         loop {
             // Avoid timer wakeups while no request is in flight.
             let next = async {
-                self.in_flight.some().await;
+                self.in_flight.wait_for_request().await;
                 tokio::time::sleep(TIMEOUT_CHECK_EVERY).await;
             };
             tokio::select! {
@@ -114,7 +124,7 @@ impl LeaderlessService {
                 self.handle_event(&request, CoordinatorEvent::Deadline);
             }
 
-            self.ask_postponed();
+            self.retry_disconnected_replicas();
             // Send requests left queued by clients that disconnected in the middle of a batch.
             self.flush();
         }
@@ -130,7 +140,7 @@ impl LeaderlessService {
 
     /// Retries the requests to replicas that had no connection. A write keeps its version, so it is harmless
     /// if it arrives twice.
-    fn ask_postponed(self: &Arc<Self>) {
+    fn retry_disconnected_replicas(self: &Arc<Self>) {
         for (request, store) in self.in_flight.take_postponed() {
             // If the set of nodes has changed, report the replica as failed, so that `coordinate` starts
             // again with the new nodes.
@@ -148,7 +158,7 @@ impl LeaderlessService {
     /// Stops the service at shutdown, timing out all requests in flight.
     pub fn stop(self: &Arc<Self>) {
         self.durable_replies.stop();
-        for request in self.in_flight.late(None) {
+        for request in self.in_flight.all() {
             self.handle_event(&request, CoordinatorEvent::Deadline);
         }
     }
@@ -163,20 +173,23 @@ impl LeaderlessService {
         self.lost_connections.added.notify_one();
     }
 
-    /// Processes a batch of responses from the replica `from`.
+    /// Passes a batch of responses from the replica `from` to the coordinators of their requests. Ignores responses to
+    /// requests that are already over.
     pub(super) fn receive_responses(self: &Arc<Self>, from: StoreId, answers: BatchParts) {
         for (number, bytes) in answers {
             let Some(request) = self.in_flight.get(number) else { continue };
 
             let refused = bytes.is_empty();
             match decode_response(bytes) {
+                // This node's own placement has changed, so the request must start again with the new nodes.
                 Some(ReplicaResponse::PlacementMismatch)
                     if self.placement().fingerprint() != request.context.placement.fingerprint() =>
                 {
                     self.handle_event(&request, CoordinatorEvent::Failed(from));
                 }
+                // The two nodes may soon agree on the placement, or the rebuild may have got far enough.
                 Some(ReplicaResponse::PlacementMismatch | ReplicaResponse::Rebuilding) => {
-                    self.retry_later(&request, from, true);
+                    self.ask_from_task(&request, from, FirstAttempt::AfterPause);
                 }
                 Some(answer) => {
                     self.observe_version(&answer);
@@ -203,6 +216,7 @@ impl LeaderlessService {
             for action in actions {
                 match action {
                     CoordinatorAction::Send(to, ask) => {
+                        // All replicas get the same request, which is kept for retries.
                         let ask = request.ask.get_or_init(|| ask);
                         let event = if to == self.me {
                             self.ask_local_replica(request, ask)
@@ -216,7 +230,7 @@ impl LeaderlessService {
                         let service = Arc::clone(self);
                         let wanted = &request.wanted;
                         let hint = Hint { to, namespace: wanted.namespace, key: wanted.key.clone(), entry };
-                        // `stop` runs outside any runtime, and may block.
+                        // There is no runtime when `stop` calls this at shutdown. It may block, so store the hint here.
                         match Handle::try_current() {
                             Ok(runtime) => _ = runtime.spawn(async move { service.store_hint(hint).await }),
                             Err(_) => service.count_hint(service.hints.lock().add(&hint)),
@@ -253,6 +267,8 @@ impl LeaderlessService {
     ) -> Option<CoordinatorEvent> {
         let bytes = request.encoded.get_or_init(|| encode_request(&request.context.head(), ask));
         let is_small = bytes.len() <= SMALL_BYTES_MAX;
+        // A lane is one of several connections to a peer. Small requests share this thread's lane, so that they form
+        // batches. Large ones are spread over the lanes by key.
         let lane = if is_small {
             own_lane().unwrap_or(SMALL_REQUEST_LANE)
         } else {
@@ -300,7 +316,7 @@ impl LeaderlessService {
             // The replica is being rebuilt. It may have stored a write, but does not count towards `ack` yet.
             CachedResult::Answered(ReplicaResponse::Rebuilding, _)
             | CachedResult::Refused(Refusal::Rebuilding) => {
-                self.retry_later(request, self.me, true);
+                self.ask_from_task(request, self.me, FirstAttempt::AfterPause);
                 None
             }
             CachedResult::Answered(answer, depends_on) => {
@@ -328,25 +344,26 @@ impl LeaderlessService {
                 Some(CoordinatorEvent::Failed(self.me))
             }
             CachedResult::Slow => {
-                self.retry_later(request, self.me, false);
+                self.ask_from_task(request, self.me, FirstAttempt::AtOnce);
                 None
             }
         }
     }
 
-    /// Calls a replica from a separate task, retrying while it cannot answer yet. If `waits_first` is set, waits
-    /// before the first attempt.
-    fn retry_later(self: &Arc<Self>, request: &Arc<Request>, to: StoreId, waits_first: bool) {
+    /// Calls a replica from a separate task, retrying while it cannot answer yet, and passes its response or failure to
+    /// the request's coordinator.
+    fn ask_from_task(self: &Arc<Self>, request: &Arc<Request>, to: StoreId, first_attempt: FirstAttempt) {
         let service = Arc::clone(self);
         let request = Arc::clone(request);
         tokio::spawn(async move {
-            if waits_first {
+            if first_attempt == FirstAttempt::AfterPause {
                 tokio::time::sleep(RETRY_AFTER).await;
             }
 
             let Some(ask) = request.ask.get().cloned() else { return };
             let answer = service.ask(&request.context, to, ask).await;
             service.handle_event(&request, answered(to, answer));
+            // Send any further requests that the event has queued.
             service.flush();
         });
     }

@@ -59,16 +59,17 @@ impl LeaderlessService {
             .namespaces_with_trees()
             .into_iter()
             .any(|id| is_served(&host, id) && !open.iter().any(|(other, _)| *other == id));
+        // The count would be incomplete while a namespace with data is not open, or a replica uses another placement.
         let all_use_placement = open.iter().all(|(_, replica)| replica.has_placement(placement));
 
-        let slots = |(id, replica): &(u16, Arc<LeaderlessReplica>)| {
+        let slots_left = |(id, replica): &(u16, Arc<LeaderlessReplica>)| {
             let shards = replica.shards();
             let left = (0..shards).filter(|index| !handed_off.contains(&(*id, *index))).count() as u64;
             left * u64::from(SLOTS / shards.max(1))
         };
 
         let remaining =
-            Remaining { among: placement.stores().collect(), slots: open.iter().map(slots).sum() };
+            Remaining { among: placement.stores().collect(), slots: open.iter().map(slots_left).sum() };
         *self.remaining.lock() = (all_use_placement && !has_unopened).then_some(remaining);
     }
 }

@@ -96,6 +96,7 @@ impl DurableReplies {
             if std::mem::take(&mut state.wanted)
                 && let Some(first) = state.durable_replies.first()
             {
+                // One commit serves the class of the oldest reply. Replies that it leaves pending get the next one.
                 let durability = first.durability;
                 let of_class = state.durable_replies.iter().filter(|reply| reply.durability == durability);
                 return Some((of_class.map(|reply| reply.sequence).max().unwrap_or_default(), durability));
@@ -104,8 +105,8 @@ impl DurableReplies {
         }
     }
 
-    /// Removes and returns the replies whose writes are durable and, if the log has failed, all the others.
-    /// Requests another commit if any replies remain.
+    /// Removes and returns two lists of replies: those whose writes are durable (`is_done`), and those that are lost,
+    /// which are all the others if the log has `failed`. Requests another commit if any replies remain.
     fn take(
         &self,
         is_done: impl Fn(&PendingReply) -> bool,

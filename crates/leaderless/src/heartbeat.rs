@@ -29,7 +29,7 @@ impl LeaderlessService {
     /// expired. The lease expires when the process is paused, the machine is suspended or the network is
     /// partitioned for so long that other nodes may have purged tombstones that this node has not seen.
     pub(super) fn check_lease(&self, host: &Arc<dyn Host>) {
-        if self.uptime_ms() >= self.checked_at_ms.load(Acquire).saturating_add(CHECK_EVERY_MS) {
+        if self.uptime_ms() >= self.checked_uptime_ms.load(Acquire).saturating_add(CHECK_EVERY_MS) {
             self.check_lease_now(host);
         }
     }
@@ -45,7 +45,7 @@ impl LeaderlessService {
         let others = self.others(&placement);
 
         for (namespace, replica) in self.opened() {
-            let local = self.local(host, namespace);
+            let local = self.local_time(host, namespace);
             let was_paused =
                 previous_check_ms > 0 && now_ms.saturating_sub(previous_check_ms) > local.timeout_ms();
 
@@ -68,13 +68,15 @@ impl LeaderlessService {
             }
         }
 
+        // If a lease expires later, this time tells from when the node was isolated.
         if others.iter().any(|store| self.transport.is_up(*store)) {
             self.contact_ms.store(now_ms, Release);
         }
-        self.checked_at_ms.store(self.uptime_ms(), Release);
+        self.checked_uptime_ms.store(self.uptime_ms(), Release);
     }
 
-    /// Sends heartbeats until the node shuts down.
+    /// Runs until the node shuts down. Each round checks the liveness leases, sends the heartbeats of all replicas that
+    /// are not stale, and persists the time of the last renewal.
     pub async fn run_heartbeats(self: Arc<Self>) {
         loop {
             if self.nodes() > 0
@@ -92,8 +94,9 @@ impl LeaderlessService {
         }
     }
 
-    /// Sends heartbeats to the other nodes for a replica that is not stale, and raises the watermark below
-    /// which tombstones are purged.
+    /// Sends heartbeats to the other nodes for a replica that is not stale, renews its liveness lease with their
+    /// responses, and raises the watermark below which tombstones are purged. Purging waits for all nodes except those
+    /// that a majority suspects, that is, has not heard from for the timeout.
     async fn send_heartbeats(
         self: &Arc<Self>,
         host: &Arc<dyn Host>,
@@ -102,15 +105,17 @@ impl LeaderlessService {
     ) {
         let context = RequestContext::internal(namespace, &self.placement());
         let others = self.others(&context.placement);
-        let begun = self.local(host, namespace);
+        let begun = self.local_time(host, namespace);
 
+        // Each heartbeat tells the peer up to which time this node has received its entries. The peer may purge
+        // tombstones on that basis, so the times are read first, and the entries are then made durable.
         let with_seen_ms = |store: &StoreId| {
             (*store, self.leases.lock().get(&namespace).map_or(0, |lease| lease.seen_ms(*store)))
         };
         let reachable = others.iter().filter(|store| self.transport.is_up(**store));
         let reachable: Vec<_> = reachable.map(with_seen_ms).collect();
 
-        if !self.sync_compared(host).await {
+        if !self.sync_repaired_entries(host).await {
             return;
         }
 
@@ -141,7 +146,7 @@ impl LeaderlessService {
             suspected_by_each.push(suspected);
         }
 
-        let local = self.local(host, namespace);
+        let local = self.local_time(host, namespace);
         // The lists of silent nodes may be combined only if they were all made at nearly the same time.
         if replica.is_stale() || local.uptime_ms - begun.uptime_ms > local.clock_margin_ms() {
             return;
@@ -164,7 +169,7 @@ impl LeaderlessService {
     /// Syncs the log, and returns whether that succeeded. A peer may purge tombstones once it learns that
     /// anti-entropy with it has finished, so the entries received from that peer must survive a power
     /// failure.
-    async fn sync_compared(&self, host: &Arc<dyn Host>) -> bool {
+    async fn sync_repaired_entries(&self, host: &Arc<dyn Host>) -> bool {
         let store = host.store().clone();
         let synced = blocking(move || Ok(store.commit_at(store.visible(), Durability::Synced).wait()?)).await;
         if let Err(error) = &synced {
@@ -174,7 +179,8 @@ impl LeaderlessService {
     }
 
     /// Handles a heartbeat from another node. The sender has completed anti-entropy for all entries that this
-    /// node held at `seen_ms`, by this node's clock.
+    /// node held at `seen_ms`, by this node's clock. `now_ms` is the sender's time. The response lists the nodes that
+    /// this node has not heard from for the timeout.
     pub(super) fn handle_heartbeat(
         &self,
         host: &Arc<dyn Host>,
@@ -187,7 +193,7 @@ impl LeaderlessService {
             return Err(Error::NoNamespace(namespace.to_string()));
         }
 
-        let local = self.local(host, namespace);
+        let local = self.local_time(host, namespace);
         let is_unused = is_unused(host, namespace) && !self.replicas.lock().contains_key(&namespace);
         let others = self.others(&self.placement());
 
@@ -199,9 +205,10 @@ impl LeaderlessService {
 
     /// Creates the lease of a replica, starting from the time this node was last known to be alive.
     pub(super) fn open_lease(&self, host: &Arc<dyn Host>, replica: &LeaderlessReplica) {
-        let local = self.local(host, replica.namespace());
+        let local = self.local_time(host, replica.namespace());
         let ago_ms = match self.rebuild_state.alive_ms() {
             Some(alive_ms) if !replica.is_stale() => local.now_ms.saturating_sub(alive_ms),
+            // A new node starts with a full lease, and so does a stale replica, which is rebuilt anyway.
             _ => 0,
         };
         let lease = LivenessLease::begin(ago_ms, local.uptime_ms, self.begun_ms);
@@ -246,7 +253,7 @@ impl LeaderlessService {
         let others = self.others(&self.placement());
         let mut alive_ms = Some(host.hybrid_clock().now_ms(host.now_ms()));
         for (namespace, _) in open {
-            let local = self.local(&host, namespace);
+            let local = self.local_time(&host, namespace);
             let renewed_ms =
                 self.leases.lock().get(&namespace).and_then(|lease| lease.alive_ms(local, &others));
             // `None` is the smallest value, so nothing is stored if any lease has not been renewed since the start.
@@ -265,7 +272,7 @@ impl LeaderlessService {
     }
 
     /// Returns the node's current time together with the namespace's tombstone grace period.
-    pub(super) fn local(&self, host: &Arc<dyn Host>, namespace: u16) -> LocalTime {
+    pub(super) fn local_time(&self, host: &Arc<dyn Host>, namespace: u16) -> LocalTime {
         let grace_ms = host.grace_ms(namespace).unwrap_or(u64::MAX);
         let now_ms = host.hybrid_clock().now_ms(host.now_ms());
         LocalTime { begun_ms: self.begun_ms, now_ms, uptime_ms: self.uptime_ms(), grace_ms }

@@ -44,7 +44,7 @@ pub(crate) struct Hints {
 }
 
 impl Hints {
-    /// Opens the hints tree, including hints stored before a restart. Blocks on disk I/O.
+    /// Opens the hints tree, and adds up the size of each node's hints from before a restart. Blocks on disk I/O.
     pub(crate) fn open(store: &Store, bytes_max_per_node: u64) -> Result<Hints> {
         let tree = store.tree(TREE, TreeSettings::newest_only())?;
         let mut bytes = HashMap::new();
@@ -83,20 +83,21 @@ impl Hints {
         }
 
         let mut batch = Batch::new();
-        let mut replaced = 0;
+        let mut replaced_bytes = 0;
         if let Some(before) = before {
-            replaced = self::size(key.len(), before.value.len());
+            replaced_bytes = self::size(key.len(), before.value.len());
             batch.retract(&self.tree, &key, before.version);
         }
         batch.put(&self.tree, &key, hint.entry.version, &value, Attributes::default());
         let commit = self.store.write(&batch, Durability::Written)?;
 
-        *bytes = bytes.saturating_sub(replaced) + size;
+        *bytes = bytes.saturating_sub(replaced_bytes) + size;
         Ok(Some(commit.sequence()))
     }
 
     /// Returns up to `count_max` hints for node `to`, starting after `after`. Blocks on disk I/O.
     pub(crate) fn next(&self, to: StoreId, after: Option<&Hint>, count_max: usize) -> Result<Vec<Hint>> {
+        // The key of a hint begins with the id of its node, so that node's hints end where the next id begins.
         let first = to.0.to_be_bytes();
         let end = to.0.checked_add(1).map(u64::to_be_bytes);
         let after = after.map(key_of);
@@ -115,8 +116,8 @@ impl Hints {
         Ok(hints)
     }
 
-    /// Removes a hint that its node has stored, unless a newer hint has replaced it.
-    pub(crate) fn delivered(&mut self, hint: &Hint) -> Result<()> {
+    /// Removes a hint that has been delivered or is no longer needed, unless a newer hint has replaced it.
+    pub(crate) fn remove(&mut self, hint: &Hint) -> Result<()> {
         reach!("available/hint-delivered");
         let key = key_of(hint);
         let Some(found) = self.tree.get(&key, &View::newest())? else { return Ok(()) };
@@ -141,7 +142,7 @@ impl Hints {
             loop {
                 let hints = self.next(store, None, REMOVED_AT_ONCE)?;
                 for hint in &hints {
-                    self.delivered(hint)?;
+                    self.remove(hint)?;
                 }
                 if hints.len() < REMOVED_AT_ONCE {
                     break;
@@ -159,7 +160,7 @@ impl Hints {
             loop {
                 let hints = self.next(store, last.as_ref(), REMOVED_AT_ONCE)?;
                 for hint in hints.iter().filter(|hint| hint.entry.version > version) {
-                    self.delivered(hint)?;
+                    self.remove(hint)?;
                 }
 
                 last = hints.last().cloned();
@@ -239,8 +240,8 @@ mod tests {
         assert_eq!(hints.next(StoreId(1), None, 9).unwrap(), [hint(1, "a", 5), hint(1, "b", 6)]);
         assert_eq!(hints.next(StoreId(1), Some(&hint(1, "a", 5)), 9).unwrap(), [hint(1, "b", 6)]);
         assert_eq!(hints.next(StoreId(u64::MAX), None, 9).unwrap(), [hint(u64::MAX, "z", 1)]);
-        hints.delivered(&hint(1, "a", 5)).unwrap();
-        hints.delivered(&hint(1, "b", 6)).unwrap();
+        hints.remove(&hint(1, "a", 5)).unwrap();
+        hints.remove(&hint(1, "b", 6)).unwrap();
         assert_eq!(hints.next(StoreId(1), None, 9).unwrap(), []);
         assert_eq!((hints.bytes(StoreId(1)), hints.bytes(StoreId(2)) > 0), (0, true));
         // A hint is accepted even if it is older than one that was already delivered.
@@ -256,9 +257,9 @@ mod tests {
         for version in [5, 9, 7] {
             hints.add(&hint(1, "a", version)).unwrap();
         }
-        hints.delivered(&hint(1, "a", 5)).unwrap();
+        hints.remove(&hint(1, "a", 5)).unwrap();
         assert_eq!(hints.next(StoreId(1), None, 9).unwrap(), [hint(1, "a", 9)]);
-        hints.delivered(&hint(1, "a", 9)).unwrap();
+        hints.remove(&hint(1, "a", 9)).unwrap();
         assert_eq!((hints.next(StoreId(1), None, 9).unwrap(), hints.bytes(StoreId(1))), (vec![], 0));
     }
 

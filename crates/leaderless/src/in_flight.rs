@@ -113,7 +113,7 @@ impl InFlight {
         }
 
         // Wake the timeout task if it is idle. The partition lock orders this with that task's check in
-        // `some`: either its idle flag is visible here, or its check finds the new request.
+        // `wait_for_request`: either its idle flag is visible here, or its check finds the new request.
         if self.is_timer_idle.load(Relaxed) && self.is_timer_idle.swap(false, Relaxed) {
             self.begins.notify_one();
         }
@@ -121,8 +121,9 @@ impl InFlight {
     }
 
     /// Waits until at least one request is in flight.
-    pub(super) async fn some(&self) {
+    pub(super) async fn wait_for_request(&self) {
         loop {
+            // The flag is set before the check, so that a request that begins in between sends a notification.
             self.is_timer_idle.store(true, Relaxed);
             if self.parts.iter().any(|part| !part.lock().is_empty()) {
                 self.is_timer_idle.store(false, Relaxed);
@@ -136,7 +137,8 @@ impl InFlight {
         self.part(number)?.lock().get(&number).cloned()
     }
 
-    /// Feeds an event to a request's coordinator and returns the actions that the caller must execute.
+    /// Feeds an event to a request's coordinator and returns the actions that the caller must execute. Also updates the
+    /// counts of outstanding requests to each node, and removes the request from the table once it is over.
     pub(super) fn step(&self, request: &Request, event: CoordinatorEvent) -> Vec<CoordinatorAction> {
         let mut state = request.state.lock();
         let mut no_longer_awaited = Vec::new();
@@ -164,7 +166,7 @@ impl InFlight {
         let is_over = state.coordinator.is_over();
         drop(state);
 
-        self.release(&no_longer_awaited);
+        self.uncount_outstanding(&no_longer_awaited);
         if is_over {
             self.end(request);
         }
@@ -183,7 +185,7 @@ impl InFlight {
             state.asked.swap_remove(index);
             state.postponed.push(store);
             drop(state);
-            self.release(&[store]);
+            self.uncount_outstanding(&[store]);
         }
         true
     }
@@ -191,7 +193,7 @@ impl InFlight {
     /// Removes and returns, for all requests, the replicas that had no connection and must be asked again.
     pub(super) fn take_postponed(&self) -> Vec<(Arc<Request>, StoreId)> {
         let mut postponed = Vec::new();
-        for request in self.late(None) {
+        for request in self.all() {
             let stores = std::mem::take(&mut request.state.lock().postponed);
             postponed.extend(stores.into_iter().map(|store| (Arc::clone(&request), store)));
         }
@@ -206,7 +208,8 @@ impl InFlight {
     }
 
     /// Adds a request to the next batch for a node. Returns the batch if it is full and must be sent now, or
-    /// `Err` if too many requests to that node are outstanding.
+    /// `Err` if too many requests to that node are outstanding. `ask` is the encoded request, and `lane` the connection
+    /// to send it on. Nothing is added if the client's request is already over.
     pub(super) fn ask(
         &self,
         request: &Request,
@@ -256,6 +259,11 @@ impl InFlight {
         std::mem::take(&mut *self.builders.lock())
     }
 
+    /// Returns all requests in flight.
+    pub(super) fn all(&self) -> Vec<Arc<Request>> {
+        self.late(None)
+    }
+
     /// Returns the requests whose deadline has passed at `now`, or all requests if `now` is `None`.
     pub(super) fn late(&self, now: Option<Instant>) -> Vec<Arc<Request>> {
         let is_late = |request: &&Arc<Request>| now.is_none_or(|now| request.until <= now);
@@ -267,13 +275,13 @@ impl InFlight {
 
     /// Returns the requests that are waiting for a response from `store`.
     pub(super) fn waiting_for_peer(&self, store: StoreId) -> Vec<Arc<Request>> {
-        let mut requests = self.late(None);
+        let mut requests = self.all();
         requests.retain(|request| request.state.lock().asked.contains(&store));
         requests
     }
 
     /// Counts one outstanding request less for each node in `answered`.
-    fn release(&self, answered: &[StoreId]) {
+    fn uncount_outstanding(&self, answered: &[StoreId]) {
         if answered.is_empty() {
             return;
         }
@@ -319,6 +327,8 @@ impl Request {
             }
             match &mut state.waits {
                 Some((waker, _)) => waker.clone_from(context.waker()),
+                // The thread that completes the request wakes this task through the queue of this thread, which wakes
+                // many tasks with one system call.
                 None => state.waits = Some((context.waker().clone(), Wakeups::of_thread())),
             }
             Poll::Pending
@@ -414,16 +424,20 @@ mod tests {
         runtime.unwrap().block_on(async {
             let in_flight = InFlight::default();
             let within = std::time::Duration::from_secs(60);
-            assert!(tokio::time::timeout(within, in_flight.some()).await.is_err(), "there is none");
+            assert!(
+                tokio::time::timeout(within, in_flight.wait_for_request()).await.is_err(),
+                "there is none"
+            );
             let begin = async {
                 tokio::task::yield_now().await;
                 read(&in_flight).0
             };
-            let (woken, request) = tokio::join!(tokio::time::timeout(within, in_flight.some()), begin);
+            let (woken, request) =
+                tokio::join!(tokio::time::timeout(within, in_flight.wait_for_request()), begin);
             woken.unwrap();
-            tokio::time::timeout(within, in_flight.some()).await.unwrap();
+            tokio::time::timeout(within, in_flight.wait_for_request()).await.unwrap();
             in_flight.end(&request);
-            assert!(tokio::time::timeout(within, in_flight.some()).await.is_err(), "it is over");
+            assert!(tokio::time::timeout(within, in_flight.wait_for_request()).await.is_err(), "it is over");
         });
     }
 

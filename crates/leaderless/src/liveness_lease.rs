@@ -88,6 +88,8 @@ impl LivenessLease {
             return signed(local.uptime_ms);
         }
 
+        // Take the send time of the last heartbeat that each peer has answered, newest first. The `needed`th of them
+        // counts, but nothing earlier than the start of the lease (`base_ms`).
         let asked = |store| self.peers.get(store).and_then(|peer| peer.asked_ms);
         let mut asked: Vec<i64> = others.iter().filter_map(asked).map(signed).collect();
         asked.sort_unstable_by(|one, other| other.cmp(one));
@@ -123,6 +125,8 @@ impl LivenessLease {
         let renewed_ms = u64::try_from(self.renewed_ms(local, others)).ok()?;
         let ago_ms = local.uptime_ms.saturating_sub(renewed_ms);
 
+        // Estimate each peer's present time from its last response and the uptime since that heartbeat. Capping the
+        // local time by it keeps a clock that is wrongly ahead from extending the lease.
         let peer_times_ms = others.iter().filter_map(|store| {
             let peer = self.peers.get(store)?;
             let asked_ms = peer.asked_ms?;

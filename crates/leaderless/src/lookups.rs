@@ -105,6 +105,7 @@ impl LeaderlessService {
             unanswered = 0;
             while let Some(answer) = asked.join_next().await {
                 match answer {
+                    // A cursor is derived from a hash of its key, so the answer can be checked.
                     Ok(Some(ReplicaResponse::Key(Some(key)))) if is_cursor_of(cursor, namespace, &key) => {
                         self.scan_cursors.lock().add(namespace, &key);
                         return Ok(key);

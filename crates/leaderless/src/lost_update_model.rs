@@ -54,7 +54,7 @@ struct Write {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
-    StartState(usize),
+    AttemptBegins(usize),
     Arrives { write: usize, replica: usize, version: u64, tries: usize },
     Answers { write: usize, newer: u64, tries: usize },
 }
@@ -73,6 +73,7 @@ struct Model {
 }
 
 impl Model {
+    /// Creates the nodes, and determines the replicas of each key.
     fn new(setup: Setup) -> Model {
         let names: Vec<String> = (0..setup.nodes).map(|node| format!("n{node}")).collect();
         let placement =
@@ -94,6 +95,7 @@ impl Model {
         }
     }
 
+    /// Schedules writes of random keys through random nodes, processes all events in time order, and counts the outcomes.
     fn run(mut self) -> Measured {
         for number in 0..WRITES {
             let at = number * EVERY_MICROS + self.dice.below(EVERY_MICROS);
@@ -109,7 +111,7 @@ impl Model {
                 tries: 0,
             };
             self.writes.push(write);
-            self.schedule(at, Event::StartState(number as usize));
+            self.schedule(at, Event::AttemptBegins(number as usize));
         }
         while let Some(Reverse((at, _, event))) = self.coming.pop() {
             self.now = at;
@@ -136,9 +138,12 @@ impl Model {
         (BASE_MS + self.now / 1000).saturating_add_signed(2 * skew * node as i64 / last - skew)
     }
 
+    /// Processes an event. A coordinator stamps a write and sends it to the replicas, each of which keeps the higher
+    /// version and answers with its own if that is newer. After `ack` answers, the write is acknowledged, or is tried
+    /// again with a new version if one of them was newer.
     fn step(&mut self, event: Event) {
         match event {
-            Event::StartState(write) => {
+            Event::AttemptBegins(write) => {
                 let Write { key, node, .. } = self.writes[write];
                 let version = self.clocks[node].stamp(self.wall_ms(node));
                 let begun = &mut self.writes[write];
@@ -167,7 +172,7 @@ impl Model {
                 write.answers += 1;
                 write.newer |= newer > 0;
                 if write.answers == ack && write.newer && tries < TRIES {
-                    self.schedule(now, Event::StartState(number));
+                    self.schedule(now, Event::AttemptBegins(number));
                 } else if write.answers == ack {
                     write.acknowledged = Some(now);
                 }
@@ -175,6 +180,8 @@ impl Model {
         }
     }
 
+    /// Counts the acknowledged writes. One is lost if a higher version of its key was acknowledged before it began, and
+    /// otherwise concurrent if a write with a higher version began before it was acknowledged.
     fn measure(&self) -> Measured {
         let mut measured = Measured::default();
         let mut of_key: BTreeMap<u64, Vec<&Write>> = BTreeMap::new();
@@ -187,10 +194,10 @@ impl Model {
             let same = || all.iter().copied();
             let wins = |other: &&Write| other.version > write.version;
             let older = |other: &Write| other.acknowledged.is_some_and(|at| at < write.began);
-            let is_over = write.acknowledged.unwrap_or_default();
+            let acknowledged_at = write.acknowledged.unwrap_or_default();
             if same().filter(wins).any(older) {
                 measured.lost += 1;
-            } else if same().filter(wins).any(|other| other.began < is_over) {
+            } else if same().filter(wins).any(|other| other.began < acknowledged_at) {
                 measured.concurrent += 1;
             }
         }

@@ -118,8 +118,8 @@ impl MergedRange {
         from.saturating_sub(ack).into()
     }
 
-    /// Adds cursors at the current position for nodes that were unresponsive or have joined since the read
-    /// began.
+    /// Switches to the current placement. Drops the cursors of nodes that have left it, and adds one at the current
+    /// position for each node without one, such as those that were unresponsive or have joined since the read began.
     fn rejoin_nodes(&mut self) {
         self.context = RequestContext::for_client(self.key_range.namespace, &self.service.placement(), None);
         let placement = Arc::clone(&self.context.placement);
@@ -139,12 +139,14 @@ impl MergedRange {
     /// Reads the next page from each node whose buffer is empty. Fails with `TooFew` if so many nodes are unresponsive
     /// that some slot may lack its quorum.
     async fn read_ahead(&mut self) -> Result<()> {
-        let were_silent = self.unresponsive(&[]);
+        // `unresponsive` returns the highest number of a slot's replicas that have failed to respond.
+        let unresponsive_before = self.unresponsive(&[]);
         self.fetch_missing().await;
 
         let has_placement_changed =
             self.service.placement().fingerprint() != self.context.placement.fingerprint();
-        if self.unresponsive(&[]) > self.unresponsive_max() && (were_silent > 0 || has_placement_changed) {
+        let may_retry_help = unresponsive_before > 0 || has_placement_changed;
+        if self.unresponsive(&[]) > self.unresponsive_max() && may_retry_help {
             // Nodes that did not answer before may do so by now.
             self.rejoin_nodes();
             self.fetch_missing().await;
@@ -184,15 +186,17 @@ impl MergedRange {
         let stragglers_until = Instant::now() + STRAGGLERS_WAIT;
         while !asked.is_empty() {
             let pending = self.cursors.iter().filter(|cursor| cursor.needs_more()).map(|cursor| cursor.store);
-            let is_enough = self.unresponsive(&pending.collect::<Vec<_>>()) <= self.unresponsive_max();
+            let has_quorum = self.unresponsive(&pending.collect::<Vec<_>>()) <= self.unresponsive_max();
             let next = asked.join_next();
-            let next = if is_enough { timeout_at(stragglers_until, next).await } else { Ok(next.await) };
+            let next = if has_quorum { timeout_at(stragglers_until, next).await } else { Ok(next.await) };
 
             match next {
                 Ok(Some(Ok((store, Some(ReplicaResponse::Fetched(entries)))))) => {
                     self.take_in(store, entries);
                 }
+                // The node has failed, so its cursor is dropped below.
                 Ok(_) => {}
+                // The time for the stragglers is over.
                 Err(_) => break,
             }
         }
@@ -227,12 +231,14 @@ impl MergedRange {
                 let Some((_, entry)) = cursor.ahead.pop_front_if(|(other, _)| *other == key) else {
                     continue;
                 };
+                // At the same version, the real entry wins over a shadow (the marker of a removed copy).
                 let rank = |entry: &Entry| (entry.version, !entry.shadow);
                 if newest.as_ref().is_none_or(|newest| rank(newest) < rank(&entry)) {
                     newest = Some(entry);
                 }
             }
 
+            // A node that rejoins the read continues after this key.
             self.key_range.from = key.clone();
             self.key_range.is_first = false;
             let living = newest.filter(|entry| expired_since(entry.expires_at, now).is_none());

@@ -30,6 +30,8 @@ impl Placement {
         nodes.sort_unstable();
         let roster = Roster::of(&named);
 
+        // Nodes compare fingerprints to check that they agree on the placement. Zones enter it only if some nodes share
+        // one, because only then do they affect the ranks.
         let add = |sum, (store, name): &(StoreId, u64)| {
             xxh3_64_with_seed(&[store.0.to_le_bytes(), name.to_le_bytes()].concat(), sum)
         };

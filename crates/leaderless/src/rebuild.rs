@@ -20,7 +20,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 impl LeaderlessService {
-    /// Switches a replica to the set of nodes in the current cluster map. Blocks on disk I/O.
+    /// Switches a replica to the set of nodes in the current cluster map, and wakes the repair loop if it then lacks
+    /// entries. `is_opened` means that the replica is just being opened, in which case it also gets its liveness lease.
+    /// Blocks on disk I/O.
     pub(super) fn set_placement(
         &self,
         host: &Arc<dyn Host>,
@@ -30,13 +32,15 @@ impl LeaderlessService {
         let _changing = self.changing_placement.lock();
         let map = self.control.map();
         let placement = self.placement();
+        // A new store must know which namespaces are older than itself, because it lacks their entries.
         self.record_first_map(&map)?;
         if !is_opened && replica.has_placement(&placement) {
             return Ok(());
         }
 
-        let local = self.local(host, replica.namespace());
+        let local = self.local_time(host, replica.namespace());
         let moment = LeaseTime { now_ms: local.now_ms, lease_ms: local.lease_ms() };
+        // If this node begins or ceases to leave the cluster, the replica no longer counts as complete for any slot.
         self.rebuild_state.note_departure(replica.namespace(), &placement, self.me)?;
         self.rebuild_state.set_placement(replica, &placement, &self.sources(&map), moment, is_opened)?;
 
@@ -76,7 +80,7 @@ impl LeaderlessService {
         if !map.nodes.contains_key(&self.me) {
             return Ok(());
         }
-        self.rebuild_state.begin(map.namespaces.keys().next_back().copied().unwrap_or(0))
+        self.rebuild_state.record_highest_namespace(map.namespaces.keys().next_back().copied().unwrap_or(0))
     }
 
     /// Opens the replicas of all available namespaces that have trees on this node. Returns whether it succeeded.
@@ -105,8 +109,9 @@ impl LeaderlessService {
         for (_, replica) in self.opened().into_iter().filter(|(_, replica)| !replica.has_placement(placement))
         {
             let service = Arc::clone(self);
+            let is_opened = false;
             let updated = blocking(move || match service.host() {
-                Some(host) => service.set_placement(&host, &replica, false),
+                Some(host) => service.set_placement(&host, &replica, is_opened),
                 None => Ok(()),
             });
             if let Err(error) = updated.await {
@@ -123,14 +128,17 @@ impl LeaderlessService {
         open
     }
 
-    /// Rebuilds a replica from the nodes that are reachable.
+    /// Rebuilds a replica from those of its remaining sources that are reachable, and records durably that it is complete
+    /// once none remain.
     pub(super) async fn rebuild(self: &Arc<Self>, replica: &Arc<LeaderlessReplica>) {
-        self.announce(replica).await;
+        self.confirm_placement_with_peers(replica).await;
 
         let map = self.control.map();
         for peer in replica.not_streamed() {
             if map.state(peer) == NodeState::Left {
-                replica.streamed(peer, true);
+                // A node that has left will send nothing, so stop waiting for it.
+                let is_complete = true;
+                replica.streamed(peer, is_complete);
             } else if self.transport.is_up(peer) {
                 self.stream_from(replica, peer).await;
             }
@@ -142,6 +150,7 @@ impl LeaderlessService {
             let recorded = blocking(move || {
                 let _changing = service.changing_placement.lock();
                 let placement = service.placement();
+                // The placement may have changed before the lock was taken.
                 let is_still_complete = replica.is_complete() && replica.has_placement(&placement);
                 if is_still_complete {
                     service.rebuild_state.set_complete(replica.namespace(), placement.roster())
@@ -155,9 +164,10 @@ impl LeaderlessService {
         }
     }
 
-    /// Announces to all other nodes, in parallel, that this node is now a replica. Writes to it count towards
-    /// `ack` as soon as they know.
-    async fn announce(self: &Arc<Self>, replica: &Arc<LeaderlessReplica>) {
+    /// Finds out, in parallel, which of the other nodes already use this replica's placement, and so know that this node
+    /// is now a replica. Writes to it count towards `ack` as soon as they know. A node answers the `Status` request only
+    /// if it has the same placement.
+    async fn confirm_placement_with_peers(self: &Arc<Self>, replica: &Arc<LeaderlessReplica>) {
         let context = RequestContext::internal(replica.namespace(), &self.placement());
         let is_reachable = |store: &StoreId| self.transport.is_up(*store);
         let ask = |store| -> Boxed<'_, _> {
@@ -194,6 +204,7 @@ impl LeaderlessService {
                     .map_err(refused)?;
                 let streamed = match &next {
                     StreamStep::Done(streamed) => Some(streamed),
+                    // The peer cannot read some of its entries, but the other replicas may make up for them.
                     StreamStep::DoneExceptDamage(streamed) if service.can_do_without(&replica, peer) => {
                         service.warn_of_skipped_entries(&replica, peer);
                         Some(streamed)
@@ -206,8 +217,9 @@ impl LeaderlessService {
                     // finished.
                     host.store().commit_at(host.store().visible(), Durability::Synced).wait()?;
                     let _changing = service.changing_placement.lock();
+                    // Under a new placement, the replica may need further entries from this peer.
                     if replica.has_placement(&placement) {
-                        streamed.note(&replica);
+                        streamed.record_in(&replica);
                     }
                 }
                 Ok((stream, next))
@@ -228,8 +240,8 @@ impl LeaderlessService {
     }
 
     /// Returns whether a rebuild may end without the entries that `peer` cannot read, because all other nodes have been
-    /// copied, among them another replica of each entry. The peer replaces its damaged store only when this replica is complete, so the two would
-    /// otherwise wait for each other.
+    /// copied, among them another replica of each entry. The peer replaces its damaged store only when this replica
+    /// is complete, so the two would otherwise wait for each other.
     fn can_do_without(&self, replica: &LeaderlessReplica, peer: StoreId) -> bool {
         let has_third_replica = self.control.map().wanted(replica.namespace()) >= 3;
         has_third_replica && replica.lacks_only(peer)

@@ -66,10 +66,12 @@ impl RebuildState {
     /// and misses writes in between, although the rosters before and after are the same. Blocks on disk I/O.
     pub(super) fn note_departure(&self, namespace: u16, placement: &Placement, me: StoreId) -> Result<()> {
         let Some(before) = self.complete_placement(namespace)? else { return Ok(()) };
+        // Having a rank in any slot, here slot 0, means being part of the roster.
         let stays = placement.has(me) && placement.rank_in(&before, 0, me).is_some();
         if stays || before == *placement.roster() {
             return Ok(());
         }
+        // Under the empty roster the node owns nothing, so all of its slots count as new afterwards.
         self.set_complete(namespace, &Roster::default())
     }
 
@@ -100,6 +102,7 @@ impl RebuildState {
             start_state = StartState { is_incomplete, is_stale: false };
         }
 
+        // The nodes under which the replica was last complete tell it which slots it has gained since.
         let before = self.complete_placement(namespace)?.unwrap_or_default();
         replica.set_placement(placement, start_state, sources, before);
         if replica.is_complete() { self.set_complete(namespace, roster) } else { Ok(()) }
@@ -107,7 +110,7 @@ impl RebuildState {
 
     /// Records the highest namespace id in the first cluster map that lists this store. Namespaces up to that
     /// id may have entries older than the store. Only the first call has an effect. Blocks on disk I/O.
-    pub(super) fn begin(&self, highest: u16) -> Result<()> {
+    pub(super) fn record_highest_namespace(&self, highest: u16) -> Result<()> {
         match self.number(FIRST)? {
             Some(_) => Ok(()),
             None => self.put(FIRST, &u64::from(highest).to_le_bytes()),
@@ -126,6 +129,8 @@ impl RebuildState {
         Ok(StartState { is_incomplete: is_stale || self.is_incomplete(namespace, roster)?, is_stale })
     }
 
+    /// Returns whether a replica may lack entries under `roster`: because this node may own more slots than when it was
+    /// last complete or, if it never was, because the namespace is older than the store.
     fn is_incomplete(&self, namespace: u16, roster: &Roster) -> Result<bool> {
         Ok(match self.complete_placement(namespace)? {
             Some(before) => before == Roster::default() || roster.may_promote(&before),
@@ -203,8 +208,8 @@ mod tests {
         let nodes = |count| Roster::of(&[("a", ""), ("b", ""), ("c", ""), ("d", "")][..count]);
         let at = |now_ms| LeaseTime { now_ms, lease_ms: HOUR };
         let (rebuild_state, store) = open();
-        rebuild_state.begin(16).unwrap();
-        rebuild_state.begin(20).unwrap();
+        rebuild_state.record_highest_namespace(16).unwrap();
+        rebuild_state.record_highest_namespace(20).unwrap();
         assert_eq!(
             rebuild_state.start_state(16, &nodes(3), at(0)).unwrap(),
             start_state(true, false),

@@ -47,7 +47,9 @@ struct RepairRound {
 }
 
 impl LeaderlessService {
-    /// Runs the repair loop until the node shuts down.
+    /// Runs the repair loop until the node shuts down. Each round rebuilds incomplete replicas, or hands off entries if
+    /// this node is being removed, and then does one throttled step of hint delivery and anti-entropy. A change of the
+    /// placement or a replica that needs a rebuild ends the pause between rounds.
     pub async fn run_repair(self: Arc<Self>) {
         let mut round = RepairRound::default();
         let mut pause = REPAIR_EVERY;
@@ -58,6 +60,7 @@ impl LeaderlessService {
                 () = tokio::time::sleep(pause) => {}
             }
 
+            // The node does not belong to a running cluster.
             if self.nodes() == 0 {
                 continue;
             }
@@ -77,6 +80,7 @@ impl LeaderlessService {
 
             let pause_min = if self.has_nothing_to_repair() { POLL_EVERY } else { REPAIR_EVERY };
             pause = pause_min.max(since(repair_begun) * PAUSE_FACTOR);
+
             let is_complete =
                 round.is_checked && self.opened().iter().all(|(_, replica)| replica.is_complete());
             // An unfinished rebuild is tried again after a pause as long as this whole round took, within limits.
@@ -109,7 +113,7 @@ impl LeaderlessService {
     async fn move_entries(self: &Arc<Self>, placement: &Arc<Placement>, round: &mut RepairRound) {
         if round.nodes != placement.fingerprint() {
             self.open_replicas().await;
-            self.drop_hints().await;
+            self.drop_hints_for_removed_nodes().await;
             *round = RepairRound { nodes: placement.fingerprint(), ..RepairRound::default() };
             *self.remaining.lock() = None;
         }
@@ -120,7 +124,10 @@ impl LeaderlessService {
             return;
         }
 
-        round.is_checked = round.is_checked || self.check_closed_replicas(placement).await;
+        // This opens the replicas that are still closed but lack entries, so that they are rebuilt below.
+        if !round.is_checked {
+            round.is_checked = self.check_closed_replicas(placement).await;
+        }
         for (_, replica) in self.opened().iter().filter(|(_, replica)| !replica.is_complete()) {
             self.rebuild(replica).await;
         }
@@ -150,6 +157,7 @@ impl LeaderlessService {
         }
 
         let now = Instant::now();
+        // Search all shards once, beginning with the current one.
         let mut in_turn = shards.iter().cycle().skip(next).take(shards.len());
         let due = in_turn.find(|(replica, index)| {
             let id = (replica.namespace(), *index);
@@ -160,6 +168,8 @@ impl LeaderlessService {
         if let Some((replica, index)) = due.copied() {
             round.schedule.begin_comparison((replica.namespace(), index), peer, now);
             let context = RequestContext::internal(replica.namespace(), placement);
+            // The schedule above only spaces out comparisons. This call and `end_comparison` record the progress in the
+            // liveness lease, from which heartbeats tell the peer which of its tombstones this node has seen.
             self.begin_comparison(replica, peer);
             if self.repair(&context, replica, peer, ShardRepair::begin(peer, index)).await {
                 self.end_comparison(replica, peer, index);
@@ -176,7 +186,7 @@ impl LeaderlessService {
     }
 
     /// Drops the hints for nodes that have left, which can never be delivered.
-    async fn drop_hints(self: &Arc<Self>) {
+    async fn drop_hints_for_removed_nodes(self: &Arc<Self>) {
         let hints = Arc::clone(&self.hints);
         let map = self.control.map();
         let comes_back = move |store| map.state(store) != NodeState::Left;
@@ -188,7 +198,7 @@ impl LeaderlessService {
     }
 
     /// Sends up to `HINTS_AT_ONCE` hints (writes that node `to` has missed) to that node, and removes each once it is
-    /// stored there. Stops at the first one that fails.
+    /// stored there. Stops at the first one that fails. Obsolete hints are removed without being sent.
     async fn deliver_hints(self: &Arc<Self>, to: StoreId) {
         // Usually there are no hints. Do not block on the lock, whose holder may be waiting for the disk.
         if self.hints.try_lock().is_some_and(|hints| hints.bytes(to) == 0) {
@@ -224,13 +234,14 @@ impl LeaderlessService {
 
             counts::add(&self.counts.delivered, 1);
             let hints = Arc::clone(&self.hints);
-            if blocking(move || hints.lock().delivered(&hint)).await.is_err() {
+            if blocking(move || hints.lock().remove(&hint)).await.is_err() {
                 return;
             }
         }
     }
 
-    /// Runs a shard repair with `peer`. Returns whether it finished without skipping any entry.
+    /// Runs a shard repair with `peer`, starting from `begun`: the new repair and its first request. Returns whether it
+    /// finished without skipping any entry.
     pub(super) async fn repair(
         self: &Arc<Self>,
         context: &RequestContext,

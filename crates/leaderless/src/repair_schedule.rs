@@ -28,7 +28,8 @@ pub(super) struct RepairSchedule {
 
 impl RepairSchedule {
     /// Returns whether a shard should be compared with node `with` now: if it has had no recent writes, or has not been
-    /// compared with that node for `COMPARE_INTERVAL_MAX`. `changes` is its change count since startup.
+    /// compared with that node for `COMPARE_INTERVAL_MAX`. `changes` is its change count since startup, which is
+    /// remembered, so that later calls can tell for how long it has stayed the same.
     pub(super) fn is_due(&mut self, index: Shard, with: StoreId, changes: u64, now: Instant) -> bool {
         let (before, since) = self.changes.entry(index).or_insert((0, now));
         if *before != changes {

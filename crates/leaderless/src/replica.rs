@@ -257,9 +257,10 @@ impl LeaderlessReplica {
         if fits { Ok(placement_fingerprint) } else { Err(Refusal::PlacementMismatch) }
     }
 
-    /// Returns a reason to refuse the request that does not depend on the stored data, if there is one.
+    /// Returns a reason to refuse the request that does not depend on the stored data, if there is one. `ceiling` is the
+    /// highest version that a correct clock can have issued by now.
     fn refusal(&self, ask: &ReplicaRequest, placement: &Placement, ceiling: u64) -> Option<Refusal> {
-        let counts = |key: &Bytes, ack, from| {
+        let counts_towards_quorum = |key: &Bytes, ack, from| {
             let request = CountedRequest { slot: slot(key), ack, from, is_read: true };
             self.coverage.is_counted(request, placement, self.me)
         };
@@ -269,10 +270,11 @@ impl LeaderlessReplica {
                 Some(Refusal::Ahead { version: entry.version })
             }
             ReplicaRequest::Read { key, ack, from } | ReplicaRequest::Siblings { key, ack, from }
-                if !counts(key, *ack, *from) =>
+                if !counts_towards_quorum(key, *ack, *from) =>
             {
                 Some(Refusal::Rebuilding)
             }
+            // A stale replica may have entries that were deleted elsewhere, which a repair would bring back.
             ReplicaRequest::Digests { .. }
             | ReplicaRequest::DigestsWith { .. }
             | ReplicaRequest::LiveDigests { .. }
@@ -299,6 +301,7 @@ impl LeaderlessReplica {
         placement: &Placement,
         answer: ReplicaResponse,
     ) -> ReplicaResponse {
+        // The task that corrects the versions of a wrong clock uses this to notice those that arrive late.
         self.highest_written.fetch_max(entry.version, Release);
         let WriteReason::Client { ack } = reason else { return answer };
 
@@ -306,6 +309,7 @@ impl LeaderlessReplica {
         // that exist.
         let from = entry.from.min(u8::try_from(placement.node_count()).unwrap_or(u8::MAX));
         let request = CountedRequest { slot: slot(key), ack, from, is_read: false };
+        // A node that does not own the key has only removed its copy, for which it needs no rebuild.
         let counts =
             !self.is_owner(key, entry, placement) || self.coverage.is_counted(request, placement, self.me);
         if counts { answer } else { ReplicaResponse::Rebuilding }
@@ -324,8 +328,9 @@ impl LeaderlessReplica {
     ) -> Result<(ReplicaResponse, Sequence), Refusal> {
         let _placement_lock = self.lock_placement(placement)?;
         // The caller uses the same set of nodes as this replica, or the request would have been refused
-        // above, so record that.
-        self.set_aware(from, false);
+        // above, so record that. The request does not say whether the caller's own replica is complete.
+        let is_known_complete = false;
+        self.set_aware(from, is_known_complete);
         if let Some(refusal) = self.refusal(ask, placement, ceiling) {
             return Err(refusal);
         }
@@ -358,6 +363,7 @@ impl LeaderlessReplica {
             ReplicaRequest::DigestsWith { index, peer } => {
                 Ok((ReplicaResponse::Digests(self.digests(*index, *peer, placement)?), 0))
             }
+            // This request is for a strong namespace, and is handled by the service.
             ReplicaRequest::StrongDigest { index, .. } => Err(Refusal::NoShard(*index)),
             ReplicaRequest::List { index, slots, after } => {
                 let slots = slots.iter().copied().collect();
@@ -382,7 +388,8 @@ impl LeaderlessReplica {
     }
 
     /// Like [`LeaderlessReplica::handle`], but only for single-key reads and writes, and without blocking.
-    /// Returns `None` if the request needs disk I/O.
+    /// Returns `None` if the caller must use the blocking path: if the request is of another kind, needs disk I/O, or
+    /// cannot look up its key.
     pub(crate) fn handle_cached(
         &self,
         ask: &ReplicaRequest,
@@ -392,6 +399,7 @@ impl LeaderlessReplica {
         let newest = View::newest();
         let ends_siblings =
             matches!(ask, ReplicaRequest::Write { entry, .. } if self.may_end_siblings(entry));
+        // Siblings (concurrently written values) are in a separate record, which only the blocking path reads and deletes.
         if self.keeps_siblings() || ends_siblings {
             return None;
         }
@@ -412,7 +420,7 @@ impl LeaderlessReplica {
                     Cached::WouldRead => return None,
                 };
 
-                let stored = self.keep(key, entry, *reason, placement, found, Batch::new());
+                let stored = self.store_if_newer(key, entry, *reason, placement, found, Batch::new());
                 Some(stored.map(|(answer, sequence)| {
                     (self.complete_write(key, entry, *reason, placement, answer), sequence)
                 }))
@@ -428,6 +436,9 @@ impl LeaderlessReplica {
         }
     }
 
+    /// Writes an entry in a namespace that keeps no siblings (concurrently written values). If it has kept them before, a
+    /// newer entry that deletes the key or expires also deletes their leftover record. Returns the response, and the log
+    /// sequence that must be durable before it is sent.
     fn write(
         &self,
         key: &[u8],
@@ -442,9 +453,11 @@ impl LeaderlessReplica {
         if self.may_end_siblings(entry) && found.is_none_or(|found| found.version < entry.version) {
             self.delete_siblings(key, &mut batch)?;
         }
-        self.keep(key, entry, reason, placement, found, batch)
+        self.store_if_newer(key, entry, reason, placement, found, batch)
     }
 
+    /// Returns whether this node should store `entry`: it is among the first `entry.from` nodes of the key's preference
+    /// list, and the entry is not a shadow (the marker of a removed copy).
     fn is_owner(&self, key: &[u8], entry: &Entry, placement: &Placement) -> bool {
         let rank = placement.rank(slot(key), self.me);
         !entry.shadow && rank.is_some_and(|rank| rank < entry.from || is_mutated(Mutation::StoresBeyondFrom))
@@ -453,7 +466,10 @@ impl LeaderlessReplica {
     /// Stores `entry` atomically with `batch` if it is newer than `found`, the key's current entry. A replica that is not
     /// among the first `entry.from` nodes of the key's preference list only removes an older copy. Returns the response,
     /// and the log sequence that must be durable before it is sent.
-    fn keep(
+    ///
+    /// `batch` has the caller's changes to the key's siblings (concurrently written values), which an owner writes even
+    /// if the entry loses. While a wrong clock is being corrected, the entry replaces that clock's versions.
+    fn store_if_newer(
         &self,
         key: &[u8],
         entry: &Entry,
@@ -463,24 +479,29 @@ impl LeaderlessReplica {
         mut batch: Batch,
     ) -> Result<(ReplicaResponse, Sequence), Refusal> {
         let (index, tree) = self.tree_of(key)?;
-        let found = self.without_wrong_versions(key, tree, found, &mut batch)?;
+        let found = self.retract_wrong_versions(key, tree, found, &mut batch)?;
 
         let is_owner = self.is_owner(key, entry, placement);
         // The tag is the number of copies. If the old entry had more, the coordinator must also contact those replicas.
         let wider = found.filter(|found| found.tag & SHADOW == 0 && found.tag > entry.from);
+        // `newer` is a version that wins over the entry, or 0 if there is none.
         let answer = |newer| ReplicaResponse::Stored { newer, wider: wider.map_or(0, |found| found.tag) };
+
         match found {
             Some(found) if found.version > entry.version => {
-                return Ok((answer(found.version), self.write_siblings(index, &batch)?.max(found.sequence)));
+                let sequence = self.write_unless_empty(index, &batch)?.max(found.sequence);
+                return Ok((answer(found.version), sequence));
             }
             // The entry is here already. Only a shadow (the marker of a removed copy) on an owner is still replaced.
             Some(found) if found.version == entry.version && (!is_owner || found.tag & SHADOW == 0) => {
-                return Ok((answer(0), self.write_siblings(index, &batch)?.max(found.sequence)));
+                return Ok((answer(0), self.write_unless_empty(index, &batch)?.max(found.sequence)));
             }
+            // There is no copy to remove, so `batch` is dropped. Any versions from a wrong clock then stay until the
+            // running correction moves them back.
             None if !is_owner => return Ok((answer(0), 0)),
             // The tombstone is already old enough to be purged here, so do not store it.
             None if entry.value.is_none() && entry.version <= self.tombstone_floor.load(Acquire) => {
-                return Ok((answer(0), self.write_siblings(index, &batch)?));
+                return Ok((answer(0), self.write_unless_empty(index, &batch)?));
             }
             Some(found) if !is_owner && is_mutated(Mutation::OldCopiesStay) => {
                 return Ok((answer(0), found.sequence));
@@ -488,6 +509,7 @@ impl LeaderlessReplica {
             _ => {}
         }
 
+        // A node that is not an owner replaces its older copy with a shadow: a tombstone that is marked in its tag.
         let tag = if is_owner { entry.from } else { entry.from | SHADOW };
         let expires_at = if is_owner { entry.expires_at } else { None };
         let attributes = Attributes { expires_at, tag };
@@ -496,32 +518,34 @@ impl LeaderlessReplica {
             _ => batch.delete(tree, key, entry.version, attributes),
         });
 
-        // If the replica still has an older entry, no purged tombstone can have deleted the key since. The
-        // new entry is then safe to store even if it is older than purged tombstones.
+        // `take_over` makes the store accept an entry that is older than purged tombstones. That is safe for one that
+        // moves to a new owner, which is known not to be deleted. It is also safe if the replica still has an older
+        // entry, because no purged tombstone can then have deleted the key since.
         let replaces_older = found.is_some();
         if (reason == WriteReason::Move && !is_mutated(Mutation::MovedAreRefused)) || replaces_older {
             batch.take_over();
         }
 
         let commit = match self.store.write(&batch, SUBMIT_DURABILITY) {
-            // Tombstones this old have been purged. The entry may have been deleted, and must not come back.
+            // Tombstones this old have been purged. The entry may have been deleted, and must not come back, so
+            // answer as if there were a newer version.
             Err(kvorum_engine::Error::BelowFloor { .. }) => return Ok((answer(entry.version + 1), 0)),
             written => written?,
         };
 
-        self.changed(index);
+        self.count_change(index);
         Ok((answer(0), if is_mutated(Mutation::AcknowledgesEarly) { 0 } else { commit.sequence() }))
     }
 
     /// Writes `batch`, which may update the concurrently written values (siblings) of a key in the shard `index`,
-    /// unless it is empty.
-    fn write_siblings(&self, index: u16, batch: &Batch) -> Result<Sequence, Refusal> {
+    /// unless it is empty. Returns the log sequence of the write, or 0 if there was none.
+    fn write_unless_empty(&self, index: u16, batch: &Batch) -> Result<Sequence, Refusal> {
         if batch.is_empty() {
             return Ok(0);
         }
 
         let commit = self.store.write(batch, SUBMIT_DURABILITY)?;
-        self.changed(index);
+        self.count_change(index);
         Ok(commit.sequence())
     }
 
@@ -545,7 +569,7 @@ impl LeaderlessReplica {
     /// marker with the entry's version and no value.
     pub(crate) fn remove_copy(&self, key: &[u8], entry: &Entry) -> Result<(), Refusal> {
         let (index, tree) = self.tree_of(key)?;
-        let _stripe = self.stripe(key);
+        let _stripe = self.lock_stripe(key);
 
         let attributes = Attributes { expires_at: None, tag: entry.from | SHADOW };
         let mut batch = Batch::new();
@@ -554,6 +578,7 @@ impl LeaderlessReplica {
         batch.take_over();
         with_user_key(key, |key| batch.delete(tree, key, entry.version, attributes));
 
+        // The siblings (concurrently written values) go too, unless the key has got a newer entry meanwhile.
         if self.may_have_siblings.load(Relaxed)
             && self.get(key)?.is_none_or(|found| found.version <= entry.version)
         {
@@ -562,7 +587,7 @@ impl LeaderlessReplica {
 
         // Do not wait for this write to be durable: if it is lost, the copy is found and removed again.
         drop(self.store.write(&batch, Durability::Written)?);
-        self.changed(index);
+        self.count_change(index);
         Ok(())
     }
 
@@ -571,7 +596,8 @@ impl LeaderlessReplica {
         self.changes.get(usize::from(index)).map_or(0, |changes| changes.load(Acquire))
     }
 
-    fn changed(&self, index: u16) {
+    /// Counts a change to a shard, which makes its cached digests outdated.
+    fn count_change(&self, index: u16) {
         if let Some(changes) = self.changes.get(usize::from(index)) {
             changes.fetch_add(1, AcqRel);
         }
@@ -599,6 +625,7 @@ fn answer_of(found: Option<Found>) -> (ReplicaResponse, Sequence) {
     (ReplicaResponse::Found(found.map(entry_of)), sequence)
 }
 
+/// Converts a stored value or tombstone to an entry. Its base is stored with the key's siblings, and is left unset.
 fn entry_of(found: Found) -> Entry {
     let is_value = found.is_value();
     let (from, shadow) = of_tag(found.tag);

@@ -30,7 +30,8 @@ const MESSAGE_BYTES: usize = 64 << 10;
 pub(super) struct SlowRequests(AtomicUsize);
 
 impl SlowRequests {
-    fn enter(&self) -> bool {
+    /// Counts one more request, or returns `false` if the limit has been reached.
+    fn try_enter(&self) -> bool {
         let has_room = self.0.fetch_add(1, Relaxed) < SLOW_REQUESTS_MAX;
         if !has_room {
             self.leave();
@@ -103,6 +104,7 @@ impl LeaderlessService {
         let Some((head, ask)) = decode_request(ask) else { return Reply::Now(REFUSED) };
         let mut context = RequestContext::internal(head.namespace, placement);
         context.durability = head.durability;
+        // The headers can differ only in the fingerprint of the set of nodes.
         if head != context.head() {
             return Reply::Now(encode_response(&ReplicaResponse::PlacementMismatch));
         }
@@ -125,13 +127,14 @@ impl LeaderlessService {
                 Reply::Now(encode_response(&ReplicaResponse::Rebuilding))
             }
             CachedResult::Refused(refusal @ Refusal::Ahead { .. }) => {
-                Reply::Now(encode_response(&self.ahead(from, &refusal)))
+                Reply::Now(encode_response(&self.refuse_ahead(from, &refusal)))
             }
             CachedResult::Refused(refusal) => {
                 tracing::debug!(store = from.0, %refusal, "refused a request from another node");
                 Reply::Now(REFUSED)
             }
-            CachedResult::Slow if self.slow_requests.enter() => {
+            // The request needs disk I/O, and gets a task if the number of such requests is below its limit.
+            CachedResult::Slow if self.slow_requests.try_enter() => {
                 let service = Arc::clone(self);
                 tokio::spawn(async move {
                     let answer = service
@@ -154,7 +157,7 @@ impl LeaderlessService {
     /// responses are dropped, as if the connection had been lost.
     fn send_responses(self: &Arc<Self>, to: StoreId, lane: Lane, body: Bytes) {
         let sent = self.transport.send(to, lane, Channel::Entity, body.clone());
-        if sent != Err(NotSent::Full) || !self.slow_requests.enter() {
+        if sent != Err(NotSent::Full) || !self.slow_requests.try_enter() {
             return;
         }
 
@@ -183,6 +186,7 @@ impl LeaderlessService {
         let mut builders: Vec<(StoreId, Lane, BatchBuilder)> = Vec::new();
         for PendingReply { number, to, answer, .. } in replies {
             let Some((to, lane)) = to else {
+                // This node is the coordinator. An answer of `None` is reported to it as a failure.
                 if let Some(request) = self.in_flight.get(number) {
                     self.handle_event(&request, answered(self.me, is_durable.then_some(answer)));
                 }

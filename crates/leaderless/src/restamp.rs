@@ -22,7 +22,8 @@ impl LeaderlessService {
             tokio::time::sleep(POLL_EVERY).await;
             let Some(host) = self.host() else { continue };
 
-            // A version from the future may have been stored after the last correction had passed its key.
+            // A version from the future may have been stored after the last correction had passed its key. Observing it
+            // puts the hybrid clock ahead again, which starts another correction.
             for (_, replica) in self.opened() {
                 host.hybrid_clock().observe(replica.take_highest_written());
             }
@@ -73,21 +74,27 @@ impl LeaderlessService {
         // Correct most entries before the clock is set back, while new writes still get versions above all
         // those that the wrong clock issued.
         let highest = restamp()?;
+
+        // Once the clock is set back, new writes get lower versions, and must still replace those that remain wrong.
         for (_, replica) in &replicas {
             replica.set_wrong_above(shift.above);
         }
         host.hybrid_clock().go_back(highest, now_ms);
 
-        // The second pass covers all writes so far. If they were observed later, the corrections would never end.
+        // The second pass covers all writes so far, so their highest version is discarded. If the hybrid clock observed it
+        // later, it would be ahead again, and the corrections would never end.
         for (_, replica) in &replicas {
             replica.take_highest_written();
         }
         let second_pass = restamp().and_then(|_| self.hints.lock().remove_above(shift.above));
+
+        // No version counts as wrong any longer, even if the second pass has failed.
         for (_, replica) in &replicas {
             replica.set_wrong_above(u64::MAX);
         }
 
         second_pass?;
+        // A restart resumes the hybrid clock at this durable bound, which is still ahead.
         host.lower_stamp_bound()
     }
 }

@@ -70,6 +70,7 @@ impl Roster {
         let entry = |member: &Member| (0, Reverse(weight(member.name, slot)), *member);
         let mut order: Vec<(usize, Reverse<u64>, Member)> = self.members.iter().map(entry).collect();
         if self.has_zones {
+            // A node's round is its position within its zone. A node without a zone stays in round 0.
             order.sort_unstable_by_key(|(_, weight, member)| (member.zone, *weight));
             for zone in order.chunk_by_mut(|(_, _, one), (_, _, other)| one.shares_zone(*other)) {
                 for (position, (round, _, _)) in zone.iter_mut().enumerate() {
@@ -87,6 +88,7 @@ impl Roster {
         let rank = if self.has_zones {
             self.preference_list(slot).position(|other| other == name)?
         } else {
+            // Without zones, the list is ordered by descending weight, so the rank can be counted without sorting.
             let node_weight = weight(self.member(name)?.name, slot);
             self.members.iter().filter(|other| weight(other.name, slot) > node_weight).count()
         };
@@ -108,6 +110,8 @@ impl Roster {
             })
     }
 
+    /// Encodes the hashes of the names. With zones, a marker byte comes first, and each name is followed by its zone, or
+    /// by 0 if it has none.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::from_iter(self.has_zones.then_some(WITH_ZONES));
         for member in &self.members {
@@ -119,6 +123,7 @@ impl Roster {
         bytes
     }
 
+    /// Decodes what `encode` has written. Only a roster with zones has an odd length, because of its marker byte.
     pub(crate) fn decode(mut bytes: &[u8]) -> Roster {
         let has_zones = !bytes.len().is_multiple_of(2) && bytes.try_get_u8() == Ok(WITH_ZONES);
         let mut members = Vec::new();

@@ -94,7 +94,7 @@ pub struct LeaderlessService {
     /// before that.
     pub(super) checked_ms: AtomicU64,
     /// When the lease was last checked, in milliseconds of process uptime.
-    pub(super) checked_at_ms: AtomicU64,
+    pub(super) checked_uptime_ms: AtomicU64,
     /// When this node was last in contact with any other, in Unix milliseconds of its hybrid clock.
     pub(super) contact_ms: AtomicU64,
     /// The last heartbeat of each other node.
@@ -136,14 +136,16 @@ impl LeaderlessService {
             begun: Instant::now(),
             begun_ms,
             checked_ms: AtomicU64::new(0),
-            checked_at_ms: AtomicU64::new(0),
+            checked_uptime_ms: AtomicU64::new(0),
             contact_ms: AtomicU64::new(begun_ms),
             heartbeats: Mutex::default(),
             leases: Mutex::default(),
         }))
     }
 
-    /// Returns the set of nodes that store available namespaces according to the current cluster map.
+    /// Returns the set of nodes that store available namespaces according to the current cluster map. It is computed once
+    /// for each version of the map, at which point the hybrid clock also gets this node's slot, the number that tells its
+    /// timestamps from those of other nodes.
     pub fn placement(&self) -> Arc<Placement> {
         let map = self.control.map();
         let mut known = self.placement.lock();
@@ -217,14 +219,14 @@ impl LeaderlessService {
                 self.call(context, to, &ask, until).await.map_err(Error::Storage)
             };
 
-            let is_too_early = match &answer {
+            let should_retry = match &answer {
                 Ok(ReplicaResponse::PlacementMismatch) => {
                     self.placement().fingerprint() == context.placement.fingerprint()
                 }
                 Ok(ReplicaResponse::Rebuilding) => context.waits_for_rebuild,
                 _ => false,
             };
-            if !is_too_early || Instant::now() + RETRY_AFTER >= until {
+            if !should_retry || Instant::now() + RETRY_AFTER >= until {
                 break answer;
             }
             tokio::time::sleep(RETRY_AFTER).await;
@@ -270,6 +272,7 @@ impl LeaderlessService {
     ) -> Result<ReplicaResponse, String> {
         let _counted = self.count_call(to).ok_or("too many outstanding calls to that node")?;
 
+        // A lane is one of several connections to a peer. Requests for single keys are spread over them by slot.
         let lane = Lane::Data(match ask {
             ReplicaRequest::Write { key, .. }
             | ReplicaRequest::Read { key, .. }
@@ -293,6 +296,7 @@ impl LeaderlessService {
         answer.ok_or_else(|| "malformed response".into())
     }
 
+    /// Counts an outstanding call to a node until the result is dropped. Returns `None` if there are too many.
     fn count_call(&self, to: StoreId) -> Option<CallSlot<'_>> {
         let mut calls = self.calls.lock();
         let count = calls.entry(to).or_default();
@@ -304,13 +308,15 @@ impl LeaderlessService {
         Some(CallSlot { service: self, to })
     }
 
-    /// Handles a call from another node.
+    /// Handles a call from another node: decodes the request, executes it on the local replica, and returns the encoded
+    /// response.
     pub async fn answer(self: Arc<Self>, from: StoreId, body: Bytes) -> Result<Bytes, String> {
         let (head, ask) = decode_request(body).ok_or("malformed request")?;
         let context = RequestContext {
             durability: head.durability,
             ..RequestContext::internal(head.namespace, &self.placement())
         };
+        // The headers can differ only in the fingerprint of the set of nodes.
         if head != context.head() {
             return Ok(encode_response(&ReplicaResponse::PlacementMismatch));
         }
@@ -320,6 +326,7 @@ impl LeaderlessService {
 
         match self.answer_locally(from, &context, ask).await {
             Ok(answer) => Ok(encode_response(&answer)),
+            // Unlike an error, this response lets a caller that is rebuilding skip the damaged shard.
             Err(Error::Storage(_)) if reads_for_repair && is_damaged() => {
                 Ok(encode_response(&ReplicaResponse::Unreadable))
             }
@@ -367,7 +374,9 @@ impl LeaderlessService {
         let (answer, depends_on) = match self.answer_cached(&host, context, &ask) {
             CachedResult::Answered(answer, depends_on) => (answer, depends_on),
             CachedResult::Refused(Refusal::Rebuilding) => return Ok(ReplicaResponse::Rebuilding),
-            CachedResult::Refused(refusal @ Refusal::Ahead { .. }) => return Ok(self.ahead(from, &refusal)),
+            CachedResult::Refused(refusal @ Refusal::Ahead { .. }) => {
+                return Ok(self.refuse_ahead(from, &refusal));
+            }
             CachedResult::Refused(refusal) => return Err(refused(refusal)),
             CachedResult::Slow => {
                 let service = Arc::clone(self);
@@ -407,6 +416,7 @@ impl LeaderlessService {
             return CachedResult::Slow;
         }
 
+        // A replica whose lease has expired must be marked as stale before it answers.
         self.check_lease(host);
         replica.set_keeps_siblings(keeps_siblings(host, context.namespace));
         match replica.handle_cached(ask, &context.placement, ceiling(host)) {
@@ -414,15 +424,16 @@ impl LeaderlessService {
                 CachedResult::Slow
             }
             Some(Ok((answer, depends_on))) => {
-                observe(host, ask);
+                observe_written_version(host, ask);
                 CachedResult::Answered(answer, depends_on)
             }
             Some(Err(refusal)) => CachedResult::Refused(refusal),
         }
     }
 
-    /// Like [`LeaderlessService::answer_locally`], but blocks, and does not wait for the result to be
-    /// durable.
+    /// Executes a request on the local replica, which is opened if necessary. Blocks on disk I/O and, for a limited time,
+    /// while the store is too busy for a write. Returns the response, and the log sequence that the caller must wait for
+    /// to be durable.
     fn answer_blocking(
         &self,
         host: &Arc<dyn Host>,
@@ -446,12 +457,13 @@ impl LeaderlessService {
                 // set, and retry once.
                 Err(Refusal::PlacementMismatch) if !has_retried => {
                     has_retried = true;
-                    self.set_placement(host, &replica, false)?;
+                    let is_opened = false;
+                    self.set_placement(host, &replica, is_opened)?;
                 }
                 Err(Refusal::PlacementMismatch) => return Ok((ReplicaResponse::PlacementMismatch, 0)),
-                Err(refusal @ Refusal::Ahead { .. }) => return Ok((self.ahead(from, &refusal), 0)),
+                Err(refusal @ Refusal::Ahead { .. }) => return Ok((self.refuse_ahead(from, &refusal), 0)),
                 answered => {
-                    observe(host, ask);
+                    observe_written_version(host, ask);
                     return answered.map_err(refused);
                 }
             }
@@ -459,7 +471,7 @@ impl LeaderlessService {
     }
 
     /// Counts a write of the node `from` whose version is too far ahead, and returns the response that refuses it.
-    pub(super) fn ahead(&self, from: StoreId, refusal: &Refusal) -> ReplicaResponse {
+    pub(super) fn refuse_ahead(&self, from: StoreId, refusal: &Refusal) -> ReplicaResponse {
         counts::add(&self.counts.ahead, 1);
         tracing::debug!(store = from.0, "refused: {refusal}");
         ReplicaResponse::Ahead
@@ -486,8 +498,10 @@ impl LeaderlessService {
         let trees = Arc::clone(host).trees(state.id)?;
         let opened = LeaderlessReplica::new(self.me, state.id, host.store().clone(), trees);
         opened.set_keeps_siblings(state.keeps_siblings);
-        self.set_placement(host, &opened, true)?;
+        let is_opened = true;
+        self.set_placement(host, &opened, is_opened)?;
 
+        // The lock was not held meanwhile. If another thread has opened the replica too, the first one is used.
         let mut replicas = self.replicas.lock();
         Ok(Arc::clone(replicas.entry(namespace).or_insert_with(|| Arc::new(opened))))
     }
@@ -545,7 +559,8 @@ pub(super) fn is_unused(host: &Arc<dyn Host>, namespace: u16) -> bool {
     host.namespace(namespace).is_some_and(|state| !state.has_trees)
 }
 
-fn observe(host: &Arc<dyn Host>, ask: &ReplicaRequest) {
+/// Advances the hybrid clock past the version of a write, unless no correct clock can have issued it.
+fn observe_written_version(host: &Arc<dyn Host>, ask: &ReplicaRequest) {
     if let ReplicaRequest::Write { entry, .. } = ask
         && entry.version <= ceiling(host)
     {

@@ -100,7 +100,7 @@ impl Siblings {
 
     /// Merges the entry `new` into the key's winning entry and siblings. `before` is the entry that was
     /// stored previously.
-    pub(super) fn take(&mut self, new: &Entry, before: Option<Entry>) {
+    pub(super) fn merge(&mut self, new: &Entry, before: Option<Entry>) {
         let before = before.map(|entry| Entry { base: self.base_of(entry.version).or(entry.base), ..entry });
         let mut all = std::mem::take(&mut self.concurrent);
         all.extend(before.into_iter().chain([new.clone()]));
@@ -108,7 +108,8 @@ impl Siblings {
     }
 
     /// Determines the winner and its concurrent siblings among entries of one key. An entry with the value of a newer
-    /// one is not a sibling: none of its data is lost, and it may be the same write with another version.
+    /// one is not a sibling: none of its data is lost, and it may be the same write with another version. Only the newest
+    /// siblings are kept, up to a limit on their number and size.
     pub(super) fn of(mut all: Vec<Entry>) -> Siblings {
         all.retain(|entry| !entry.shadow);
         // Among duplicates of a version, keep the one that records which version its writer had read (its
@@ -119,7 +120,7 @@ impl Siblings {
         let Some(first) = all.first() else { return Siblings::default() };
         let winner = first.version;
         let base = first.base.unwrap_or(SAW_ALL);
-        let mut values = BTreeSet::from([first.value.clone()]);
+        let mut seen_values = BTreeSet::from([first.value.clone()]);
 
         let mut bytes = 0;
         let mut fits = |entry: &Entry| {
@@ -132,7 +133,8 @@ impl Siblings {
         let from = first.from;
         let others = all.into_iter().skip(1).map(|entry| Entry { from, ..entry });
         // The winner's writer had read the key at version `base`, so only later entries are concurrent with it.
-        let concurrent = others.filter(|entry| entry.version > base && values.insert(entry.value.clone()));
+        let concurrent =
+            others.filter(|entry| entry.version > base && seen_values.insert(entry.value.clone()));
         let concurrent = concurrent.take(SIBLINGS_MAX).take_while(|entry| fits(entry)).collect();
         Siblings { winner, base, concurrent }
     }
@@ -156,7 +158,7 @@ mod tests {
     fn taken(entries: &[Entry]) -> Siblings {
         let (mut siblings, mut rebuild_state) = (Siblings::default(), None::<Entry>);
         for entry in entries {
-            siblings.take(entry, rebuild_state.clone());
+            siblings.merge(entry, rebuild_state.clone());
             siblings = Siblings::decode(siblings.encode().freeze());
             if rebuild_state.as_ref().is_none_or(|rebuild_state| rebuild_state.version < entry.version) {
                 // Keep the newest entry as the tree stores it: without its base, the version that its writer

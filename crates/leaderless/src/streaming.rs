@@ -29,7 +29,7 @@ pub(super) struct Stream {
 pub(super) enum StreamStep {
     /// Send this request to the peer.
     Send(ReplicaRequest),
-    /// The peer has no more entries. The received ones must be durable before [`StreamedPeer::note`] is
+    /// The peer has no more entries. The received ones must be durable before [`StreamedPeer::record_in`] is
     /// called.
     Done(StreamedPeer),
     /// Like `Done`, but the peer could not read some of its shards to their end.
@@ -47,7 +47,7 @@ pub(super) struct StreamedPeer {
 
 impl StreamedPeer {
     /// Records that the replica now has everything that the peer had.
-    pub(super) fn note(&self, replica: &LeaderlessReplica) {
+    pub(super) fn record_in(&self, replica: &LeaderlessReplica) {
         replica.streamed(self.peer, self.is_complete);
     }
 }
@@ -86,11 +86,14 @@ impl Stream {
                 let trusts_peer = status.is_complete || is_mutated(Mutation::TrustsIncompleteReplica);
                 self.mode.fetch_only = replica.is_stale() && !trusts_peer;
                 if replica.is_stale() && trusts_peer {
+                    // Local entries that the peer lacks are removed if it may have purged their tombstones. The others
+                    // were not deleted, so the peer must accept them however old they are.
                     self.mode.deleted_upto = status.floor.min(isolated_from);
                     self.mode.pushes_old_entries = true;
                 }
                 ShardRepair::for_rebuild(self.peer, 0, self.mode)
             }
+            // The peer's store is damaged, so skip the rest of this shard.
             (Some(_), ReplicaResponse::Unreadable) => {
                 self.has_skipped = true;
                 return Ok(self.next_shard(replica));
@@ -109,7 +112,8 @@ impl Stream {
         Ok(StreamStep::Send(ask))
     }
 
-    /// Begins the repair of the next shard, or ends the stream after the last one.
+    /// Begins the repair of the next shard, or ends the stream after the last one. It ends as `Failed` if entries were
+    /// refused for versions that are too far ahead, and as `DoneExceptDamage` if the peer could not read a shard.
     fn next_shard(&mut self, replica: &LeaderlessReplica) -> StreamStep {
         self.index += 1;
         if self.index < replica.shards() {
@@ -152,7 +156,7 @@ struct HandoffEntry {
     asks: VecDeque<(StoreId, Entry)>,
     is_refused: bool,
     /// Whether an owner has a newer entry, which makes this copy obsolete.
-    is_old: bool,
+    is_superseded: bool,
 }
 
 /// The next step of a handoff.
@@ -195,12 +199,13 @@ impl Handoff {
         if let Some(current) = &mut self.current {
             match answer {
                 Some(ReplicaResponse::Stored { newer, .. }) => {
-                    current.is_old |= *newer > current.entry.version;
+                    current.is_superseded |= *newer > current.entry.version;
                 }
                 _ => current.is_refused = true,
             }
         }
 
+        // Finish the current entry, then take the next misplaced key, and then read the next page of such keys.
         loop {
             if let Some(mut current) = self.current.take() {
                 if let Some((to, entry)) = current.asks.pop_front() {
@@ -209,9 +214,10 @@ impl Handoff {
                     self.current = Some(current);
                     return Ok(HandoffStep::Send(to, ask));
                 }
-                self.end(&current, replica)?;
+                self.remove_if_handed_off(&current, replica)?;
             } else if let Some((key, version)) = self.found.pop_front() {
                 self.current = prepare_handoff(key, version, replica, placement)?;
+                // A key that has been written since it was listed is left for the next round.
                 self.is_all_handed_off &= self.current.is_some();
             } else if self.more {
                 let found = replica.misplaced(self.index, placement, self.after.as_deref())?;
@@ -226,8 +232,12 @@ impl Handoff {
 
     /// Finishes an entry after all owners were contacted. Removes the local copy if all owners have the
     /// entry, or if a newer one is known.
-    fn end(&mut self, current: &HandoffEntry, replica: &LeaderlessReplica) -> Result<(), Refusal> {
-        if !current.is_refused || current.is_old || is_mutated(Mutation::DropsTooEarly) {
+    fn remove_if_handed_off(
+        &mut self,
+        current: &HandoffEntry,
+        replica: &LeaderlessReplica,
+    ) -> Result<(), Refusal> {
+        if !current.is_refused || current.is_superseded || is_mutated(Mutation::DropsTooEarly) {
             // A newer local entry written in the meantime is unaffected.
             replica.remove_copy(&current.key, &current.entry)
         } else {
@@ -237,7 +247,8 @@ impl Handoff {
     }
 }
 
-/// Prepares the handoff of a key. Returns `None` if its version has changed, leaving it for the next round.
+/// Prepares the writes that send a key's entry and its siblings to each of its owners. Returns `None` if its version has
+/// changed, leaving it for the next round.
 fn prepare_handoff(
     key: Bytes,
     version: u64,
@@ -251,5 +262,5 @@ fn prepare_handoff(
 
     let owners = placement.preference_list(slot(&key)).into_iter().take(entry.from.into());
     let asks = owners.flat_map(|to| entries.iter().map(move |entry| (to, entry.clone()))).collect();
-    Ok(Some(HandoffEntry { key, entry, asks, is_refused: false, is_old: false }))
+    Ok(Some(HandoffEntry { key, entry, asks, is_refused: false, is_superseded: false }))
 }

@@ -115,6 +115,7 @@ impl PeerHeartbeats {
         unresponsive: &BTreeSet<StoreId>,
         local: LocalTime,
     ) -> Option<u64> {
+        // The start time plus the uptime is unaffected if this node's clock has been set forward since.
         let mut seen_by_all_ms = local.now_ms.min(local.begun_ms.saturating_add(local.uptime_ms));
         for store in others.iter().filter(|store| !unresponsive.contains(store)) {
             let heartbeat = self.0.get(&(namespace, *store))?;

@@ -44,7 +44,8 @@ impl Drop for Open {
 }
 
 impl Wakeups {
-    /// Returns the current thread's queue. Must be called within a Tokio runtime.
+    /// Returns the current thread's queue. If it has none, or its runtime has shut down, creates one and spawns the task
+    /// that wakes the tasks in it. Must be called within a Tokio runtime.
     pub(super) fn of_thread() -> Arc<Wakeups> {
         OWN.with_borrow_mut(|local| match local {
             Some(wakeups) if !wakeups.state.lock().closed => Arc::clone(wakeups),
@@ -56,7 +57,7 @@ impl Wakeups {
         })
     }
 
-    /// Schedules a wakeup for a task on the queue's runtime.
+    /// Schedules a wakeup for a task on the queue's runtime, or wakes it directly if nothing drains the queue any more.
     pub(super) fn wake(&self, waker: Waker) {
         let mut state = self.state.lock();
         if state.closed {
@@ -68,6 +69,7 @@ impl Wakeups {
         state.wakers.push(waker);
         drop(state);
 
+        // Only the first waker of a batch pays for waking the other thread.
         if was_empty {
             self.filled.notify_one();
         }

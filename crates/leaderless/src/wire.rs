@@ -188,6 +188,7 @@ pub(crate) fn encode_request(head: &RequestHeader, ask: &ReplicaRequest) -> Byte
 }
 
 /// Appends a byte for the kind of a request, and its fields. The numbers of the kinds must match `decode_request`.
+/// `put_all` writes a list behind its length, and is also used for an optional field.
 fn put_request(ask: &ReplicaRequest, to: &mut BytesMut) {
     match ask {
         ReplicaRequest::Write { key, entry, reason } => {
@@ -260,7 +261,9 @@ fn put_request(ask: &ReplicaRequest, to: &mut BytesMut) {
     }
 }
 
-/// Decodes a request, or returns `None` if the bytes are malformed.
+/// Decodes a request, or returns `None` if the bytes are malformed. The numbers of the kinds must match `put_request`.
+///
+/// The number passed to `all`, which reads a list, is the minimum encoded size of an element.
 pub(crate) fn decode_request(mut from: Bytes) -> Read<(RequestHeader, ReplicaRequest)> {
     let namespace = from.try_get_u16_le().ok()?;
     let nodes = from.try_get_u64_le().ok()?;
@@ -332,6 +335,7 @@ pub(crate) fn decode_request(mut from: Bytes) -> Read<(RequestHeader, ReplicaReq
 }
 
 /// Encodes a response: a byte for its kind, and its fields. The numbers of the kinds must match `decode_response`.
+/// `put_all` writes a list behind its length, and is also used for an optional field.
 pub(crate) fn encode_response(answer: &ReplicaResponse) -> Bytes {
     let mut to = BytesMut::new();
     match answer {

@@ -81,6 +81,7 @@ fn too_large() -> ErrorReply {
 }
 
 impl Layer {
+    /// Sizes an empty layer with the standard formulas for a Bloom filter, rounded up to whole 64-bit words.
     fn new(capacity: u64, error_rate: f64) -> Layer {
         let bits_per_item = -error_rate.ln() / LN_2_SQUARED;
         let bits = ((capacity as f64 * bits_per_item) as u64).max(1);
@@ -173,10 +174,12 @@ impl BloomFilter {
             return Err(bad_data());
         }
 
+        // One layer beyond the limit is enough for `of_parts` to refuse the filter as too large.
         let mut layers = Vec::new();
         while !header.is_empty() && layers.len() <= LAYERS_MAX {
             let bytes = header.get_u64_le();
-            if bytes.checked_mul(8) != Some(header.get_u64_le()) {
+            let bits = header.get_u64_le();
+            if bytes.checked_mul(8) != Some(bits) {
                 return Err(bad_data());
             }
             layers.push(Layer {
@@ -247,7 +250,8 @@ impl BloomFilter {
         self.newest_first().map(|(_, bytes)| bytes).find(|bytes| bytes.contains(&byte)).map(|bytes| bytes.end)
     }
 
-    /// Counts a new item, and returns the bits to set for it. Adds a layer if the last one is full.
+    /// Counts a new item, and returns the bits to set for it. Adds a layer if the last one is full, and fails
+    /// if the filter may not grow or would become too large.
     pub(crate) fn admit(&mut self, hash: ItemHash) -> Result<impl Iterator<Item = u64> + use<>, ErrorReply> {
         let last = self.layers[self.layers.len() - 1];
         if last.items >= last.capacity {

@@ -80,7 +80,10 @@ fn key_specification(spec: &KeySpec) -> Reply {
             let index = typed("index", &[("index", Reply::count(count))]);
             (index, typed("keynum", &fields.map(|(name, number)| (name, Reply::count(number)))))
         }
+        // The arguments of `in_range` are the first key, the last key, the step and the limit. Here the keys are the first
+        // half of the words after the keyword, as in `XREAD`.
         KeyPlace::HalfAfter { word, from } => (keyword(word, from), in_range(1, -1, 1, 2)),
+        // A single key follows the keyword.
         KeyPlace::Option { word, from, .. } => (keyword(word, from), in_range(1, 1, 1, 0)),
         KeyPlace::Unknown(_) | KeyPlace::Made(_) => (typed("unknown", &[]), typed("unknown", &[])),
     };

@@ -12,7 +12,8 @@ use std::path::Path;
 const ADVICE: &str = "A file with many databases needs a higher `databases`, and a value may take an eighth of `memory`. \
     BGREWRITEAOF in Redis removes unsupported commands from an append-only file.";
 
-/// Loads all of `path`, or nothing. If the process is killed meanwhile, the next start begins again.
+/// Creates the node's store from all of the Redis file at `path`, or creates none. If the process is killed meanwhile,
+/// the next start begins again.
 pub(super) fn load(settings: &Settings, path: &Path, format: Format) -> Result<(), String> {
     tracing::info!("loading {}", path.display());
     let make = |store: &Path| import(settings, path, format, store).map_err(Error::Invalid);
@@ -23,6 +24,8 @@ pub(super) fn load(settings: &Settings, path: &Path, format: Format) -> Result<(
             path.display()
         )
     })?;
+
+    // The new store would otherwise look like one that was restored from a backup.
     record_no_restore(&settings.data)
 }
 
@@ -39,8 +42,14 @@ fn import(settings: &Settings, path: &Path, format: Format, store: &Path) -> Res
     serve_privately(store, settings, |node, endpoint| {
         // An incomplete store is discarded, so only its final state has to be durable.
         node.set_durability(Durability::Written);
-        let counts =
-            kvorum_transfer::import(&Source::Path(path.to_owned()), endpoint, &options, &Console::new(false));
+
+        let accepts_guesses = false;
+        let counts = kvorum_transfer::import(
+            &Source::Path(path.to_owned()),
+            endpoint,
+            &options,
+            &Console::new(accepts_guesses),
+        );
         let counts = counts.map_err(|error| error.to_string())?;
         if counts.rejected > 0 {
             return Err(counts.to_string());

@@ -46,6 +46,7 @@ impl RedisFiles {
     /// loads them, because it may be replacing one whose data is newer.
     pub(crate) fn load_or_check(&self, settings: &Settings, is_clustered: bool) -> Result<(), String> {
         let data = &settings.data;
+        // With `appendonly no`, only the snapshot counts, as in Redis.
         let is_used = |path: &&Path| *path == self.dump || self.append_only != Some(false);
         let used: Vec<_> = self.present()?.into_iter().filter(is_used).collect();
         let Some(source) = used.first() else { return Ok(()) };
@@ -66,7 +67,7 @@ impl RedisFiles {
             ));
         }
 
-        if let Some(store) = self.store_with(source, data) {
+        if let Some(store) = self.other_store_with(source, data) {
             return Err(format!(
                 "the store {} already has the data of {}, and may have newer writes. Start the server in the same way as \
                  before; or to load the file again, move that store out of the directory",
@@ -77,18 +78,20 @@ impl RedisFiles {
 
         let lock = StdFs.create_dir_all(data).and_then(|()| StdFs.lock(&data.join("LOCK")));
         let _lock = lock.map_err(|error| failed(&error))?;
-        // A log supersedes the snapshot. A log that is not used may be newer than it, and so must stay unknown.
+
+        // All used files are recorded as loaded, because a log supersedes the snapshot. A log that is not used may be
+        // newer than the snapshot, and so is not recorded.
         let fingerprints: Result<Vec<_>, _> = used.iter().copied().map(known::fingerprint).collect();
         known::record(data, &fingerprints?)?;
 
         let format = if *source == self.dump { Format::Rdb } else { Format::Aof };
-        // The files have not been loaded, whatever store may be created here later.
+        // A failure clears the record, so that a store that is created here later is not assumed to have these files.
         load::load(settings, source, format).inspect_err(|_| _ = known::record(data, &[]))
     }
 
     /// Returns a store other than `data` that has loaded or written `source`. `kvorum` keeps its store beside the files,
     /// and `redis-server` in a subdirectory whose name depends on `dbfilename`.
-    fn store_with(&self, source: &Path, data: &Path) -> Option<PathBuf> {
+    fn other_store_with(&self, source: &Path, data: &Path) -> Option<PathBuf> {
         let directory = std::path::absolute(self.dump.with_file_name(".")).ok()?;
         let own_store = std::path::absolute(data).ok()?;
 
@@ -102,7 +105,8 @@ impl RedisFiles {
         })
     }
 
-    /// Returns the files that exist, the most preferred first. One that cannot be looked for must not count as missing.
+    /// Returns the files that exist, the most preferred first. With a configuration of Redis (`append_only` is set), it
+    /// fails if the existence of a file cannot be checked, because the node would otherwise start without that data.
     fn present(&self) -> Result<Vec<&Path>, String> {
         let mut present = Vec::new();
         for path in self.logs.iter().chain([&self.dump]) {
@@ -148,7 +152,9 @@ impl RedisFiles {
         Ok(())
     }
 
-    /// Returns the maker of the node's snapshots. The store must be open.
+    /// Returns the writer of the node's RDB snapshots, after removing the temporary copy that a killed process may have
+    /// left. `SAVE` replaces the dump file only with a configuration of Redis, or if the store has loaded or written
+    /// that file. The store must be open.
     pub(crate) fn snapshots(&self, settings: &Settings) -> Arc<dyn Snapshots> {
         crate::backup::ScratchDir::remove_abandoned(&settings.data);
 

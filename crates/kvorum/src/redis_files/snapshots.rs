@@ -80,12 +80,13 @@ fn replace(data: &Path, dump: &Path, partial: &Path, snapshot: File) -> Result<(
     }
 
     // After a crash at any step, the file in place is a known one.
-    write_like(dump, partial, snapshot).map_err(failed)?;
+    write_with_permissions_of(dump, partial, snapshot).map_err(failed)?;
     fingerprints.push(known::fingerprint(partial)?);
     known::record(data, &fingerprints)?;
     StdFs.rename(partial, dump).map_err(failed)?;
     StdFs.sync_dir(&dump.with_file_name(".")).map_err(failed)?;
 
+    // Only one entry for the replaced file is removed, because the new file may have the same fingerprint.
     if let Some(index) = fingerprints.iter().position(|known| Some(known) == former.as_ref()) {
         fingerprints.remove(index);
     }
@@ -93,7 +94,7 @@ fn replace(data: &Path, dump: &Path, partial: &Path, snapshot: File) -> Result<(
 }
 
 /// Writes `contents` to `path`, with the permissions of `model` if that exists.
-fn write_like(model: &Path, path: &Path, mut contents: File) -> io::Result<()> {
+fn write_with_permissions_of(model: &Path, path: &Path, mut contents: File) -> io::Result<()> {
     let mut file = File::create(path)?;
     if let Ok(metadata) = model.metadata() {
         file.set_permissions(metadata.permissions())?;

@@ -74,7 +74,8 @@ pub(crate) struct RedisServer {
 }
 
 impl RedisServer {
-    /// Reads the configuration, enters its directory, and moves to the background if it says so.
+    /// Reads the configuration, enters its directory, opens its log file, and moves to the background if it says so.
+    /// Without persistence, it also creates a temporary store. Returns the server and the sources of Kvorum's settings.
     pub(crate) fn prepare(arguments: &[String]) -> Result<(RedisServer, Sources), String> {
         let configuration = Configuration::read(arguments)?;
         let mut translation = Translation::of(&configuration)?;
@@ -102,9 +103,11 @@ impl RedisServer {
         let has_store = translation.store.exists() && !is_unused(&StdFs, &translation.store).unwrap_or(false);
         let is_temporary = !translation.is_persistent && !has_store;
         let temporary = if is_temporary { Some(TemporaryStore::create()?) } else { None };
-        translation.store = temporary.as_ref().map_or(translation.store, TemporaryStore::path);
+        if let Some(temporary) = &temporary {
+            translation.store = temporary.path();
+        }
 
-        // Once the file exists, it is also used without any user, so that removing the last one takes effect.
+        // Once the users file exists, it is also used without any user, so that removing the last one takes effect.
         let users = translation.store.join(USERS_FILE);
         let mut flags = vec![("data", translation.store.display().to_string())];
         if !translation.users.is_empty() || users.exists() {
@@ -140,11 +143,12 @@ impl RedisServer {
         settings
     }
 
-    /// Listens at the addresses of `bind`.
+    /// Listens at the addresses of `bind`, and makes `CONFIG REWRITE` write to the configuration file, if there is one.
+    /// Fails if the server has neither a TCP address nor a Unix socket, which the caller binds.
     pub(crate) fn listen(&self, settings: &Settings, bound: &mut Bound) -> Result<(), String> {
-        let mut listens = settings.unix_socket.is_some();
+        let mut has_address = settings.unix_socket.is_some();
         for listener in &self.translation.listeners {
-            listens |= listener.bind(bound)?;
+            has_address |= listener.bind(bound)?;
         }
 
         if let Some(file) = self.file.clone() {
@@ -152,7 +156,8 @@ impl RedisServer {
                 .live_settings()
                 .rewrite_with(move |_, durability, changed| file.rewrite(changed, durability));
         }
-        if listens {
+
+        if has_address {
             Ok(())
         } else {
             Err("there is no address to listen on: set port or unixsocket".to_owned())
@@ -175,6 +180,7 @@ impl RedisServer {
     /// Applies the users and the settings of the databases, before the node serves.
     pub(crate) fn configure(&self, settings: &Settings, node: &Node) -> Result<(), String> {
         let users = self.translation.store.join(USERS_FILE);
+        // Unless `aclfile` names another file, the `user` directives reach the node through this one.
         if settings.users_file.as_ref() == Some(&users) {
             replace_settings_file(&users, self.translation.users.as_bytes(), None)
                 .map_err(|error| error.to_string())?;

@@ -14,13 +14,14 @@ pub(super) struct Listener {
 }
 
 impl Listener {
+    /// Parses and resolves an argument of `bind`. A leading `-` marks the address as optional.
     fn parse(word: &str, port: u16) -> Option<Listener> {
         let host = match word.trim_start_matches('-') {
             "*" => "0.0.0.0",
             "::*" => "::",
             host => host,
         };
-        // Redis takes a name for an IPv4 address.
+        // An IPv4 address is preferred, because Redis resolves a host name to one.
         let address = (host, port).to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6)?;
         Some(Listener { address, is_optional: word.starts_with('-') })
     }
@@ -60,7 +61,8 @@ pub(super) fn settings(
 ) -> Result<Vec<(&'static str, String)>, String> {
     let address = listeners.first().map_or((Ipv4Addr::LOCALHOST, 0).into(), |first| first.address);
     let mut settings = vec![("resp", address.to_string())];
-    // Redis takes zero, in any spelling, for the default.
+
+    // Redis treats a mode of zero, in any spelling, as the default.
     if let Some(mode) = configuration.value("unixsocketperm")?.filter(|mode| mode.parse() != Ok(0_u32)) {
         settings.push(("unix_socket_permissions", mode.to_owned()));
     }

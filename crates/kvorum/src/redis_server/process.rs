@@ -14,18 +14,20 @@ impl Daemon {
     /// program must not have started a thread yet.
     #[expect(unsafe_code, reason = "`fork` has no safe interface")]
     pub(super) fn start() -> io::Result<Daemon> {
-        let (mut child, parent) = io::pipe()?;
+        let (mut from_child, to_parent) = io::pipe()?;
 
         // SAFETY: the process has a single thread, so the child inherits no lock that another one holds.
         match unsafe { libc::fork() } {
             -1 => Err(io::Error::last_os_error()),
             0 => {
                 rustix::process::setsid()?;
-                Ok(Daemon { parent })
+                Ok(Daemon { parent: to_parent })
             }
             _ => {
-                drop(parent);
-                std::process::exit(i32::from(child.read_exact(&mut [0]).is_err()))
+                // With this end closed, the read fails as soon as the child exits without having written.
+                drop(to_parent);
+                let has_child_failed = from_child.read_exact(&mut [0]).is_err();
+                std::process::exit(i32::from(has_child_failed))
             }
         }
     }

@@ -50,7 +50,9 @@ impl RedisConf {
 
         let mut replacements: Vec<Replacement> = Vec::new();
         for (name, value) in settings {
-            replacements.push((name, vec![if name == BUFFER_LIMITS { value } else { quoted(&value) }]));
+            // The buffer limits are several arguments, which quoting would turn into one.
+            let arguments = if name == BUFFER_LIMITS { value } else { quoted(&value) };
+            replacements.push((name, vec![arguments]));
         }
         if let Some(users) = &changed.users {
             replacements.push(("user", self.user_arguments(users)?));
@@ -75,6 +77,7 @@ impl RedisConf {
     }
 }
 
+/// Replaces the lines of these directives in the file at `path`. The file is not written if nothing changes.
 fn write(path: &Path, replacements: &[Replacement]) -> std::io::Result<()> {
     let former = text_file::read(path)?;
     let mut lines: Vec<Vec<u8>> = former.split_inclusive(|byte| *byte == b'\n').map(Vec::from).collect();
@@ -96,14 +99,14 @@ fn set(lines: &mut Vec<Vec<u8>>, name: &str, arguments: &[String]) {
     let last = lines.iter().rposition(|line| is_directive(line, name) || is_directive(line, "include"));
     // The new lines go to the end if the directive is absent, or an `include` follows its last line.
     let place = last.filter(|place| is_directive(&lines[*place], name)).unwrap_or(lines.len());
-    let later = lines.split_off(place).into_iter().skip(1);
+    let lines_after_place = lines.split_off(place).into_iter().skip(1);
 
     lines.retain(|line| !is_directive(line, name));
     if let Some(unterminated) = lines.last_mut().filter(|line| !line.ends_with(b"\n")) {
         unterminated.push(b'\n');
     }
     lines.extend(arguments.iter().map(|arguments| format!("{name} {arguments}\n").into_bytes()));
-    lines.extend(later);
+    lines.extend(lines_after_place);
 }
 
 fn is_directive(line: &[u8], name: &str) -> bool {
@@ -111,7 +114,8 @@ fn is_directive(line: &[u8], name: &str) -> bool {
     words.first().is_some_and(|first| first.eq_ignore_ascii_case(name.as_bytes()))
 }
 
-/// Returns a value as a single argument. No value can end the line, and so add a directive.
+/// Returns a value as a single argument, in quotes if necessary. Line breaks are escaped, so that a value cannot add a
+/// directive to the file.
 fn quoted(value: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\'' | b'\\');
     if !value.is_empty() && value.bytes().all(is_plain) {

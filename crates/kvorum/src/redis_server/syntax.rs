@@ -177,7 +177,8 @@ fn options(arguments: &[String]) -> Result<Vec<Directive>, String> {
         }
     }
 
-    // An option without its value has swallowed the next one, which may be the password.
+    // Several arguments of which the first begins with `--` mean that an option without its value has swallowed the
+    // next option, which may be the password.
     let lacks_value =
         |option: &&Directive| matches!(&option.arguments[..], [first, _, ..] if first.starts_with("--"));
     match options.iter().find(lacks_value) {
@@ -186,7 +187,8 @@ fn options(arguments: &[String]) -> Result<Vec<Directive>, String> {
     }
 }
 
-/// Expands a `*` in the name of a file.
+/// Returns the files that match `pattern`, sorted. Its file name may have one `*`, which does not match hidden files if it
+/// comes first, as in a shell. A pattern without `*` is returned as it is.
 fn matching_files(pattern: &Path) -> std::io::Result<Vec<PathBuf>> {
     let name = pattern.file_name().unwrap_or_default().to_string_lossy();
     let Some((start, end)) = name.split_once('*') else { return Ok(vec![pattern.to_owned()]) };

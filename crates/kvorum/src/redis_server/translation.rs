@@ -42,22 +42,27 @@ pub(super) struct Translation {
 }
 
 impl Translation {
+    /// Checks all directives, and translates them into Kvorum's settings, listeners, files and users.
     pub(super) fn of(configuration: &Configuration) -> Result<Translation, String> {
         let mut initial = InitialConfiguration::default();
-        let mut copied = Vec::new();
+        let mut copied_settings = Vec::new();
         for directive in &configuration.directives {
             let is_final = configuration.last(&directive.name) == Some(directive);
-            copied.extend(apply(directive, is_final, &mut initial)?);
+            if let Some(setting) = apply(directive, is_final, &mut initial)? {
+                copied_settings.push(setting);
+            }
         }
 
         let listeners = network::listeners(configuration)?;
         let mut settings = network::settings(configuration, &listeners)?;
         settings.extend(general_settings(configuration)?);
         if let Some(bytes) = initial.maxmemory() {
+            // A small `maxmemory` must not shrink the memory budget too far, because that limits the size of values.
             let bytes_min = MEMORY_BYTES_MIN.min(Settings::defaults().memory_bytes());
             settings.push(("memory", bytes.max(bytes_min).to_string()));
         }
-        settings.extend(copied);
+        // These come last, so that an explicit value overrides one that was derived above.
+        settings.extend(copied_settings);
 
         let dump = file_name(configuration, "dbfilename", "dump.rdb")?;
         let files = RedisFiles::of_redis_server(
@@ -66,6 +71,7 @@ impl Translation {
             file_name(configuration, "appendfilename", "appendonly.aof")?,
             configuration.is_enabled("appendonly")?,
         );
+        // Redis servers can share a directory if their `dbfilename` differs, so each name has its own store.
         let store =
             if dump == "dump.rdb" { "kvorum-data".into() } else { format!("kvorum-data-{dump}").into() };
 
@@ -90,13 +96,19 @@ fn apply(
     is_final: bool,
     initial: &mut InitialConfiguration,
 ) -> Result<Option<(&'static str, String)>, String> {
-    let copy_to = |setting| is_final.then(|| Ok((setting, directive.argument()?.to_owned()))).transpose();
+    let copy_to = |setting: &'static str| -> Result<Option<(&'static str, String)>, String> {
+        if is_final { Ok(Some((setting, directive.argument()?.to_owned()))) } else { Ok(None) }
+    };
+
     let Some(row) = row_of(&directive.name) else {
-        // Valkey has a directive of the same name, whose other formats are text.
+        // Valkey has `log-format` too. Its `legacy` and `logfmt` are text formats, and text is the default here.
         if directive.name == "log-format" && matches!(directive.argument(), Ok("legacy" | "logfmt")) {
             return Ok(None);
         }
-        return copy_to(own_setting(&directive.name).ok_or_else(|| directive.error("unknown directive"))?);
+
+        // A name that is not a directive of Redis may be one of Kvorum's own settings.
+        let setting = own_setting(&directive.name).ok_or_else(|| directive.error("unknown directive"))?;
+        return copy_to(setting);
     };
 
     let arguments = directive.arguments.join(" ");
@@ -129,20 +141,23 @@ fn own_setting(flag: &str) -> Option<&'static str> {
 /// Returns the settings that follow from the directives for persistence, databases, debugging and logging, with HTTP off
 /// as in Redis.
 fn general_settings(configuration: &Configuration) -> Result<[(&'static str, String); 5], String> {
-    let syncs = configuration.keyword("appendfsync", &["everysec", "always", "no"])?;
-    let is_synced = is_persistent(configuration)? && syncs == "always";
-    let debugs = configuration.keyword("enable-debug-command", &["no", "yes", "local"])? == "yes";
+    let appendfsync = configuration.keyword("appendfsync", &["everysec", "always", "no"])?;
+    let is_synced = is_persistent(configuration)? && appendfsync == "always";
+    let allows_debug = configuration.keyword("enable-debug-command", &["no", "yes", "local"])? == "yes";
     let level =
         match configuration.keyword("loglevel", &["notice", "debug", "verbose", "warning", "nothing"])? {
             "nothing" => "error",
             level => level,
         };
 
+    // A node has at least `STRONG_NAMESPACES` numbered databases.
+    let databases = configuration.number("databases", 0)?.max(STRONG_NAMESPACES);
+
     Ok([
         ("http", "off".to_owned()),
         ("durability", if is_synced { "synced" } else { "written" }.to_owned()),
-        ("databases", configuration.number("databases", 0)?.max(STRONG_NAMESPACES).to_string()),
-        ("debug_commands", debugs.to_string()),
+        ("databases", databases.to_string()),
+        ("debug_commands", allows_debug.to_string()),
         ("log", level.to_owned()),
     ])
 }
@@ -181,6 +196,7 @@ fn users(configuration: &Configuration) -> Result<String, String> {
             return Err(user.error("cannot be combined with aclfile"));
         }
         // A users file has no quoting, so a rule that contains a space or a line break would be read as several rules.
+        // Only a selector, which is in parentheses, may contain spaces.
         let falls_apart =
             |rule: &String| rule.contains(char::is_control) || rule.contains(' ') && !rule.starts_with('(');
         if user.arguments.iter().any(falls_apart) {

@@ -284,10 +284,11 @@ pub(crate) fn encryptor<'k>(keys: impl IntoIterator<Item = &'k String>) -> Optio
         Some(Box::new(key.parse::<R>().ok()?))
     }
     #[expect(deprecated, reason = "`age-keygen` writes these keys by default")]
-    let keys = keys
+    let recipients = keys
         .into_iter()
         .map(|key| parse::<age::x25519::Recipient>(key).or_else(|| parse::<age::pq::Recipient>(key)));
-    age::Encryptor::with_recipients(keys.collect::<Option<Vec<_>>>()?.iter().map(|key| &**key)).ok()
+    let recipients = recipients.collect::<Option<Vec<_>>>()?;
+    age::Encryptor::with_recipients(recipients.iter().map(|recipient| &**recipient)).ok()
 }
 
 pub(super) const RECIPIENTS: Setting = Setting {

@@ -20,6 +20,7 @@ pub(super) fn read(file: &Path) -> Result<Vec<Assignment>, SettingsError> {
         }
     })?;
 
+    // A second parse keeps the position of each value, because some conversions depend on how the file spells it.
     let (spans, _) = DeTable::parse_recoverable(&text);
     let mut assignments = Vec::new();
     for (key, value) in &table {
@@ -37,7 +38,8 @@ pub(super) fn read(file: &Path) -> Result<Vec<Assignment>, SettingsError> {
     Ok(assignments)
 }
 
-/// Parses TOML. The error gives the line and column.
+/// Parses TOML. The error gives the line and column, and the correct form if that line begins with the name of a setting.
+/// It never quotes the line, which may contain a password.
 pub(crate) fn parse_toml(text: &str) -> Result<Table, String> {
     text.parse().map_err(|error: toml::de::Error| {
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or(text);

@@ -19,6 +19,7 @@ pub(super) fn share_bytes() -> u64 {
     share_of(allowed_bytes(Path::new("/")).or_else(without_proc))
 }
 
+/// Returns the default memory budget under a memory limit, which is `None` if it is unknown.
 fn share_of(allowed_bytes: Option<u64>) -> u64 {
     let Some(allowed) = allowed_bytes else { return LEAST_BYTES };
     // The limit also covers socket buffers and the page cache, and the process can exceed its budget
@@ -52,7 +53,7 @@ struct Mount<'m> {
 
 impl<'m> Mount<'m> {
     /// Parses a line of `mountinfo`: id, parent, device, root, mount point, options, `-`, type, source, super
-    /// options.
+    /// options. Returns `None` unless it is a cgroup v2 (unified) mount, or a cgroup v1 mount with the memory controller.
     fn of(line: &'m str) -> Option<Mount<'m>> {
         let (place, kind) = line.split_once(" - ")?;
         let mut place = place.split(' ').skip(3);

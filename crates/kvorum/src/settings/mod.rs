@@ -190,6 +190,7 @@ impl Settings {
                 return Err(SettingsError::new(&first.place, format!("set only one of {direct} and {file}")));
             }
 
+            // The empty value clears what earlier sources have set.
             for setting in pair.into_iter().filter_map(by_name) {
                 self.set(setting, "", &first.place)?;
             }
@@ -242,7 +243,9 @@ impl Settings {
 
             let value = (setting.get)(self);
             let name = setting.name;
-            if value.is_empty() || (name == "requirepass" && self.requirepass_file.is_some()) {
+            let is_password_from_file = name == "requirepass" && self.requirepass_file.is_some();
+            if value.is_empty() || is_password_from_file {
+                // The line is commented out, and shows the placeholder for the value.
                 text.push_str(&format!("# {name} = \"{}\"\n", setting.value));
             } else if setting.quoted {
                 text.push_str(&format!("{name} = {}\n", toml::Value::String(value)));

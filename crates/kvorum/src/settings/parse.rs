@@ -60,7 +60,7 @@ pub(super) fn duration(text: &str, unit: &str, least: usize, most: usize) -> Res
 }
 
 /// Parses a path, and replaces a leading `~` with the home directory. A path that exists as written is not
-/// changed, because it may hold a node's data.
+/// changed, because it may hold a node's data. The error completes the sentence "the value is not …".
 pub(super) fn path(text: &str) -> Result<PathBuf, String> {
     let path = PathBuf::from(text);
     match path.strip_prefix("~") {
@@ -137,7 +137,7 @@ pub(super) fn permissions(text: &str) -> Result<u32, String> {
     mode.ok_or_else(|| "permissions in octal, such as 770".to_owned())
 }
 
-/// Parses the Sentinel service name of database 0.
+/// Parses the Sentinel service name of database 0. The error completes the sentence "the value is not …".
 pub(super) fn sentinel_name(text: &str) -> Result<String, String> {
     if (1..STRONG_NAMESPACES).any(|database| database.to_string() == text) {
         return Err(format!("available: it is the service name of database {text}"));
@@ -229,11 +229,13 @@ pub(super) fn peers(text: &str) -> Result<Vec<(String, String)>, String> {
         let name = name.trim();
         let address = address.trim();
 
-        let port = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
+        let host_and_port =
+            address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
+        let is_malformed =
+            host_and_port.is_none_or(|(host, port)| host.is_empty() || host.contains('=') || port == 0);
         let is_duplicate =
             peers.iter().any(|(other, other_address)| other == name || other_address == address);
-        if is_duplicate || port.is_none_or(|(host, port)| host.is_empty() || host.contains('=') || port == 0)
-        {
+        if is_duplicate || is_malformed {
             return Err(form());
         }
         peers.push((node_name(name)?, address.to_owned()));

@@ -3,7 +3,8 @@
 use super::Setting;
 use super::parse::{bytes_from, show_bytes};
 
-/// Parses a limit. At a lower one, the other side would take the pause after one piece for a failure.
+/// Parses a rate limit: 0 for none, or at least 64 KiB a second. At a lower rate, the other side would mistake the pause
+/// after one piece for a failure.
 fn limit(text: &str) -> Result<u64, String> {
     bytes_from(text, if bytes_from(text, 0)? == 0 { 0 } else { 64 << 10 })
 }

@@ -36,7 +36,8 @@ pub(crate) fn read_cluster_secret(file: &Path) -> Result<Vec<u8>, String> {
     let bytes = text_file::read_bytes(file)
         .map_err(|error| format!("cannot read the cluster's secret: {place}: {error}"))?;
 
-    // Random bytes can start like a byte-order mark, but do not decode to mostly ASCII.
+    // A text file is decoded according to its byte-order mark. Random bytes can start like such a mark, but do not decode
+    // to mostly ASCII, and are used as they are.
     let is_text = |text: &Vec<u8>| {
         str::from_utf8(text).is_ok() && text.iter().filter(|byte| byte.is_ascii()).count() * 2 >= text.len()
     };

@@ -17,8 +17,10 @@ pub(super) fn is_about_service(name: &str, value: &str) -> bool {
     if name.ends_with("_PORT") && value.contains("://") {
         return true;
     }
+
+    // The other variables end with three or four parts, as in `PORT_6379_TCP` and `PORT_6379_TCP_ADDR`.
     let parts: Vec<&str> = name.split('_').collect();
-    let is_numbered = |four: &[&str]| match four {
+    let describes_port = |last_parts: &[&str]| match last_parts {
         [port, number, protocol] | [port, number, protocol, "PROTO" | "PORT" | "ADDR"] => {
             *port == "PORT" && number.parse::<u16>().is_ok() && matches!(*protocol, "TCP" | "UDP" | "SCTP")
         }
@@ -27,7 +29,7 @@ pub(super) fn is_about_service(name: &str, value: &str) -> bool {
     [3, 4]
         .into_iter()
         .filter_map(|length| parts.len().checked_sub(length))
-        .any(|from| parts.get(from..).is_some_and(is_numbered))
+        .any(|from| parts.get(from..).is_some_and(describes_port))
 }
 
 #[cfg(test)]

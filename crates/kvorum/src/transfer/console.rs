@@ -46,6 +46,7 @@ impl Observer for Console {
     fn progress(&self, progress: Progress) {
         let mut phase = self.phase.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
+        // A new phase begins a new measurement.
         phase.take_if(|phase| phase.first.phase != progress.phase);
         let phase = phase.get_or_insert(Phase { first: progress, began: now, shown: now });
 
@@ -66,9 +67,13 @@ impl Observer for Console {
         {
             text += &format!(", {} left", HumanDuration(Duration::from_secs(seconds)));
         }
+
+        // The status line is hidden if standard error is not a terminal.
         if self.line.is_hidden() { self.note(&text) } else { self.line.set_message(text) }
     }
 
+    /// Asks the user whether to import a table with the guessed header and separator. Without asking, it accepts if
+    /// `--yes` was given, and otherwise refuses if there is no terminal.
     fn confirm(&self) -> bool {
         if self.accepts_guesses || !stdin().is_terminal() || !stderr().is_terminal() {
             return self.accepts_guesses;

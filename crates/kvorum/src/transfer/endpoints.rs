@@ -14,8 +14,8 @@ const PASSWORD_BYTES_MAX: u64 = 64 << 10;
 
 /// Returns the node that the settings name.
 pub(crate) fn endpoint(settings: &Settings) -> Result<Endpoint, String> {
-    let (scheme, address) = split(&settings.resp);
-    let uses_tls = scheme.unwrap_or(is_own_node_secured(address, settings));
+    let (scheme_implies_tls, address) = split(&settings.resp);
+    let uses_tls = scheme_implies_tls.unwrap_or(is_own_node_secured(address, settings));
     let tls = if uses_tls { Some(handshake(settings)?) } else { None };
     Ok(Endpoint {
         user: settings.user.clone(),
@@ -35,6 +35,7 @@ pub(super) fn source(
     let file = |name| matches.get_one::<PathBuf>(name).cloned();
     let address = format!("{}:{}", url.host, url.port);
 
+    // All TLS options come from the `--source-…` flags, so that the node's certificate is never sent to the source.
     let mut source_settings = settings.clone();
     source_settings.tls_authority = file("source-cacert");
     source_settings.tls_certificate = file("source-cert");

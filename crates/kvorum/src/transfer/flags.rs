@@ -77,6 +77,7 @@ fn import() -> Command {
         .args(source_flags())
 }
 
+/// Returns the flags of `kvorum import` that describe how the rows of a table become keys.
 fn table_flags() -> [Arg; 9] {
     let separator = |text: &str| match text.as_bytes() {
         b"tab" | b"\\t" => Ok(b'\t'),

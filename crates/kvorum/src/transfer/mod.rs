@@ -30,7 +30,7 @@ const PAUSE_SECONDS_DEFAULT: u16 = 30;
 /// The number of records that did not reach the target.
 type Missed = Result<u64, Box<dyn std::error::Error>>;
 
-/// Runs the subcommand `name`.
+/// Runs the subcommand `name`. The exit status is `EXIT_PARTIAL` if it has finished but missed some records or keys.
 pub(crate) fn run(name: &str, matches: &ArgMatches, settings: &Settings) -> Result<ExitCode, String> {
     let missed = match name {
         "import" => import(matches, settings),
@@ -122,6 +122,7 @@ fn export(matches: &ArgMatches, settings: &Settings) -> Missed {
     let counts = kvorum_transfer::export(&endpoint(settings)?, &options, &Console::new(false))?;
     match options.file {
         Some(_) => print_line!("{counts}"),
+        // Standard output carries the exported data, so the counts go to standard error.
         None => Console::new(false).note(&counts.to_string()),
     }
     Ok(counts.rejected)
@@ -132,6 +133,7 @@ fn export(matches: &ArgMatches, settings: &Settings) -> Missed {
 fn migrate(matches: &ArgMatches, settings: &Settings) -> Missed {
     let work_dir = matches.get_one::<PathBuf>("work-dir").cloned().unwrap_or_default();
     let Some(url) = matches.get_one::<String>("source") else {
+        // The source can be absent only with `--switch`.
         let pause = matches.get_one("pause").copied().unwrap_or(PAUSE_SECONDS_DEFAULT);
         let (report, is_complete) = kvorum_transfer::request_switch(&work_dir, pause)?;
         print_line!("{report}");

@@ -42,6 +42,8 @@ impl Totals {
         (action, *count)
     }
 
+    /// Formats the totals as one sentence. `overwrites` is the flag `--overwrite`, and `until` is the end of the rewound
+    /// period, which takes the place of `{}` in the clauses.
     fn summary(&self, is_dry_run: bool, overwrites: bool, until: &str) -> String {
         let (restore, delete) =
             if is_dry_run { ("would restore", "delete") } else { ("restored", "deleted") };
@@ -52,7 +54,8 @@ impl Totals {
             HumanCount(self.deleted)
         );
 
-        // Single elements are not restored into a key that was deleted later, even with the flag.
+        // The flag is suggested only if it is missing. Keys can be kept even with it, because single elements are not
+        // restored into a key that was deleted later.
         let advice = if overwrites { "" } else { " (--overwrite)" };
         for (count, one, several) in [
             (self.overwritten, "of them was written after {}", "of them were written after {}"),
@@ -73,6 +76,7 @@ impl Totals {
     }
 }
 
+/// Converts the arguments of `kvorum rewind` to its options.
 fn options(matches: &ArgMatches) -> Result<RewindOptions, &'static str> {
     let bytes = |text: &OsString| text.clone().into_vec();
     let keys = match (matches.get_many("key"), matches.get_one("prefix").map(bytes)) {
@@ -91,6 +95,7 @@ fn options(matches: &ArgMatches) -> Result<RewindOptions, &'static str> {
         to: when("to"),
         until: when("until"),
         overwrite: matches.get_flag("overwrite"),
+        // `None` rewinds whole keys, and an empty list all of their changed elements.
         elements: matches
             .get_many("field")
             .map(|names| names.map(bytes).collect())
@@ -113,6 +118,7 @@ pub(super) fn rewind(matches: &ArgMatches, node: &Endpoint) -> Result<u64, Box<d
     let shows_namespace = options.namespace.is_none();
     let mut rewind = Rewind::prepare(node, options)?;
 
+    // `to`, `until` and `start` have a moment for each namespace. `start` precedes the writes of the rewind itself.
     let to = time_text(rewind.to[0].time_ms);
     let until = time_text(rewind.until[0].time_ms);
     let period = format!("--to {} --until {}", argument(&rewind.to), argument(&rewind.until));
@@ -140,6 +146,7 @@ pub(super) fn rewind(matches: &ArgMatches, node: &Endpoint) -> Result<u64, Box<d
             console.print(&format!("{action} … (--list shows all)"));
         }
     });
+    // This removes the status line before the summary is printed.
     drop(console);
 
     let summary = totals.summary(is_dry_run, matches.get_flag("overwrite"), &until);

@@ -49,6 +49,8 @@ impl LeaderlessReplica {
         sample.entries.clone()
     }
 
+    /// Draws random keys from the shards in turn, at least one from each, and returns the number of copies and the size
+    /// of their entries. A draw may find no key.
     fn draw_entries(&self, seed: u64) -> Result<Vec<SampledEntry>, Refusal> {
         let mut dice = fastrand::Rng::with_seed(seed);
         let mut random_below = |end| dice.u64(..end);
@@ -73,7 +75,7 @@ fn describe(tree: &Tree, key: &[u8]) -> Result<Option<SampledEntry>, Refusal> {
 
     let mut entry = None;
     tree.scan(bounds, &view, Direction::Forward, limit)?.visit_sizes(&mut |_, found, bytes| {
-        let (copies, _) = of_tag(found.tag);
+        let (copies, _is_shadow) = of_tag(found.tag);
         entry = Some(SampledEntry { copies, bytes });
         ControlFlow::Break(())
     })?;

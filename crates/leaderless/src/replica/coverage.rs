@@ -85,9 +85,12 @@ impl Coverage {
     pub(super) fn begin(&self, start_state: StartState, sources: &Sources, before: Roster) {
         if start_state.is_incomplete {
             let mut state = self.state.lock();
+            // A rebuild that is already running keeps the rosters (sets of nodes) that it has gone through.
             if state.not_streamed.is_empty() {
                 state.rosters = vec![before];
             }
+
+            // In either case, it starts again with all sources.
             state.not_streamed.extend(&sources.others);
             state.unaware.extend(&sources.others);
             state.partial.clear();
@@ -102,6 +105,7 @@ impl Coverage {
     /// there, even if a later roster gives them back.
     pub(super) fn add_roster(&self, roster: &Roster) {
         let mut state = self.state.lock();
+        // The list is bounded by replacing it with the empty roster, under which all slots count as new.
         if state.rosters.len() >= ROSTERS_MAX {
             state.rosters = vec![Roster::default()];
         }
@@ -135,7 +139,9 @@ impl Coverage {
         }
     }
 
-    /// Records that all data of node `from` has been received, or that the node has left permanently.
+    /// Records that all data of node `from` has been received, or that the node has left permanently. `is_complete` is
+    /// whether that node's own replica had all its entries. After the last such node, this replica is complete and no
+    /// longer stale.
     pub(super) fn streamed(&self, from: StoreId, is_complete: bool) {
         let mut state = self.state.lock();
         state.unaware.remove(&from);
@@ -193,6 +199,8 @@ impl Coverage {
         let missing = if is_read { &state.not_streamed } else { &state.unaware };
         let is_owner = |roster| placement.rank_in(roster, slot, me).is_some_and(|rank| rank < from);
         let was_always_owner = state.rosters.iter().all(is_owner);
+        // A node that has owned the slot all along lacks nothing of it, but must not serve reads if it is stale, that is,
+        // may have missed deletions.
         if missing.is_empty() || (was_always_owner && !(is_read && state.is_stale)) {
             return true;
         }
@@ -217,12 +225,14 @@ impl Coverage {
             return true;
         }
 
-        // A node that is no longer in the placement may have owned the slot.
+        // A node that is no longer in the placement may have owned the slot. For a read, that includes the nodes that
+        // have left the cluster (`removed`).
         let mut missed = missing.iter().filter(|store| !placement.has(**store)).count();
         missed += if is_read { state.removed } else { 0 };
 
         // Without zones the nodes keep their relative order, so the previous owners come first. With zones, any
-        // node may have been an owner.
+        // node may have been an owner. In the former case, the search can end after `from` nodes that are accounted for:
+        // they have sent their data (for a read), or are complete under the current placement (for a write).
         let is_order_kept = !placement.roster().has_zones() && !state.rosters.iter().any(Roster::has_zones);
         let mut known = 0;
         for store in placement.preference_list(slot).into_iter().filter(|store| *store != me) {

@@ -57,6 +57,7 @@ impl LeaderlessReplica {
             sequence = sequence.max(found.sequence);
             let mut entry = entry_of(found);
             if keys_max.is_some() {
+                // An empty value keeps a live key distinct from a tombstone.
                 entry.value = entry.value.map(|_| Bytes::new());
             }
 
@@ -64,6 +65,7 @@ impl LeaderlessReplica {
             if bytes > FETCHED_BYTES && !entries.is_empty() {
                 break;
             }
+            // The first byte of a key in the tree is its kind.
             entries.push((key.slice(1..), entry));
 
             if let Some(found) = range.next() {
@@ -100,6 +102,7 @@ impl LeaderlessReplica {
         let snapshot = self.store.snapshot();
         let trees: Vec<&Tree> = self.trees.iter().collect();
         let weights: Vec<u64> = trees.iter().map(|tree| keys_estimate(tree)).collect();
+        // Begin at a random shard, weighted by its number of keys, and go on to the others if it has none.
         let (before, from) = trees.split_at(weighted_start(&weights, &mut dice));
 
         for tree in from.iter().chain(before) {

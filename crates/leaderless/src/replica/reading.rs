@@ -25,8 +25,8 @@ impl LeaderlessReplica {
         Ok((ReplicaResponse::Fetched(entries), sequence))
     }
 
-    /// Returns up to [`LISTED_MAX`] keys and versions in key order, after `after` and up to `upto`. Only keys
-    /// in `slots` are listed, unless `slots` is empty.
+    /// Returns up to [`LISTED_MAX`] keys and versions of the shard `index` in key order, after `after` and up to `upto`.
+    /// Only keys in `slots` are listed, unless `slots` is empty. Includes the tombstones that may not be purged yet.
     pub(crate) fn list(
         &self,
         index: u16,
@@ -38,7 +38,8 @@ impl LeaderlessReplica {
         let upto = upto.map(user_key);
         let low = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let high = upto.as_deref().map_or(Bound::Excluded(USER_KEYS_END), Bound::Included);
-        if after.is_some() && after >= upto && upto.is_some() {
+        let is_range_empty = after.is_some() && upto.is_some() && after >= upto;
+        if is_range_empty {
             return Ok(Vec::new());
         }
 
@@ -83,6 +84,7 @@ impl LeaderlessReplica {
         if digests.at != Some(shard_state) {
             let mut sums = HashMap::new();
             self.scan(index, (Bound::Unbounded, Bound::Excluded(USER_KEYS_END)), scope, |entry| {
+                // A shadow only marks a removed copy, and is no entry that the nodes share.
                 if !entry.shadow {
                     let version =
                         if is_mutated(Mutation::DigestsWithoutVersions) { 0 } else { entry.version };
@@ -97,6 +99,7 @@ impl LeaderlessReplica {
             *digests = Digests { at: Some(shard_state), sums };
         }
 
+        // Both nodes store an entry if their ranks in its slot's preference list are below its number of copies.
         let mut shared = std::collections::BTreeMap::new();
         for ((slot, from), sum) in &digests.sums {
             let ranks = [self.me, peer].map(|store| placement.rank(*slot, store));
@@ -120,6 +123,8 @@ impl LeaderlessReplica {
         let mut misplaced = Vec::new();
         self.scan(index, (low, Bound::Excluded(USER_KEYS_END)), Scope::Unpurged, |entry| {
             let rank = placement.rank(slot(&entry.key), self.me);
+            // `from` is the entry's number of copies, which belong on the first nodes of the slot's preference list. A
+            // shadow only marks a copy that has already been removed.
             let is_owner =
                 rank.is_some_and(|rank| rank < entry.from) || is_mutated(Mutation::StoresBeyondFrom);
             if !entry.shadow && !is_owner {
@@ -142,6 +147,7 @@ impl LeaderlessReplica {
         let tree = self.trees.get(usize::from(index)).ok_or(Refusal::NoShard(index))?;
         let floor = self.tombstone_floor.load(Acquire);
 
+        // The records of siblings have their own key range in the same order, which is read alongside the entries.
         let mut siblings = if self.keeps_siblings() {
             let (low, high) = bounds;
             let low = sibling_bound(low, true);

@@ -51,7 +51,7 @@ impl LeaderlessReplica {
 
     /// Returns `found`, unless its version comes from a wrong clock. In that case, adds the retractions of all such
     /// versions of the key to `batch`, and returns the version that they uncover.
-    pub(super) fn without_wrong_versions(
+    pub(super) fn retract_wrong_versions(
         &self,
         key: &[u8],
         tree: &Tree,
@@ -69,8 +69,9 @@ impl LeaderlessReplica {
         Ok(found)
     }
 
-    /// Corrects the versions of entries. Those of each key keep their order, and stay above its versions that need no
-    /// correction. Returns the highest version that is left. Blocks on disk I/O.
+    /// Moves back all versions above `shift.above`, which a clock that was ahead has issued. Those of each key keep their
+    /// order, and stay above its versions that need no correction. Returns the highest version that is left. Blocks on
+    /// disk I/O.
     pub(crate) fn restamp(&self, shift: VersionShift) -> Result<u64, Refusal> {
         let mut highest = 0;
         for (index, tree) in (0..).zip(&self.trees) {
@@ -97,7 +98,7 @@ impl LeaderlessReplica {
                 for key in &wrong {
                     highest = highest.max(self.move_back(tree, key, shift)?);
                 }
-                self.changed(index);
+                self.count_change(index);
             }
         }
         Ok(highest)
@@ -108,13 +109,15 @@ impl LeaderlessReplica {
     fn move_back(&self, tree: &Tree, key: &[u8], shift: VersionShift) -> Result<u64, Refusal> {
         // The stored key is the user's key behind a prefix of one byte.
         let plain_key = &key[1..];
-        let _stripe = self.stripe(plain_key);
+        let _stripe = self.lock_stripe(plain_key);
 
         let Some(found) = tree.get(key, &View::newest())? else { return Ok(0) };
         if found.version <= shift.above {
             return Ok(found.version);
         }
 
+        // Collect the versions whose order the correction must keep: those in the record of siblings, the entry's own,
+        // and the newest correct one below it.
         let mut versions = self.siblings(plain_key)?.versions();
         versions.insert(found.version);
 

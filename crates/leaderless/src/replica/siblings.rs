@@ -28,7 +28,7 @@ impl LeaderlessReplica {
 
         // The setting decides whether the digests cover the siblings, so the cached ones are out of date.
         for index in 0..self.shards() {
-            self.changed(index);
+            self.count_change(index);
         }
     }
 
@@ -53,11 +53,13 @@ impl LeaderlessReplica {
     }
 
     /// Locks the stripe of `key`. The lock is held while the key's siblings are read and written.
-    pub(super) fn stripe(&self, key: &[u8]) -> Option<MutexGuard<'_, ()>> {
+    pub(super) fn lock_stripe(&self, key: &[u8]) -> Option<MutexGuard<'_, ()>> {
         self.stripes.get(usize::from(slot(key)) % STRIPES).map(Mutex::lock)
     }
 
-    /// Like `write`, but also stores concurrently written entries as siblings.
+    /// Writes an entry in a namespace that keeps siblings: the entries that lost against a concurrent write. If this node
+    /// should store the entry, the key's record of siblings is updated in the same batch, even if the entry loses. Returns
+    /// the response, and the log sequence that must be durable before it is sent.
     pub(super) fn write_with_siblings(
         &self,
         key: &[u8],
@@ -65,10 +67,10 @@ impl LeaderlessReplica {
         reason: WriteReason,
         placement: &Placement,
     ) -> Result<(ReplicaResponse, Sequence), Refusal> {
-        let _stripe = self.stripe(key);
+        let _stripe = self.lock_stripe(key);
         let (_, tree) = self.tree_of(key)?;
         let found = self.get(key)?;
-        let version = found.as_ref().map(|found| {
+        let found_version = found.as_ref().map(|found| {
             let Found { version, sequence, kind, expires_at, tag, .. } = *found;
             FoundVersion { version, sequence, kind, expires_at, tag }
         });
@@ -88,12 +90,13 @@ impl LeaderlessReplica {
             if is_from_wrong_clock {
                 siblings = Siblings::of(vec![entry.clone()]);
             } else {
-                siblings.take(entry, stored.clone());
+                siblings.merge(entry, stored.clone());
             }
 
             if siblings != before {
                 // The record of the siblings can change without a newer entry, and must still replace its predecessor.
                 let version = row.map_or(0, |row| row.version + 1).max(entry.version);
+                // The record expires together with the winner, which is the stored entry if that is newer.
                 let newer =
                     stored.as_ref().filter(|stored| !is_from_wrong_clock && stored.version > entry.version);
                 let attributes = record_attributes(newer.unwrap_or(entry));
@@ -101,7 +104,7 @@ impl LeaderlessReplica {
             }
         }
 
-        self.keep(key, entry, reason, placement, version, batch)
+        self.store_if_newer(key, entry, reason, placement, found_version, batch)
     }
 
     /// Adds to `batch` the correction of the versions in the key's record of siblings, if it has one. The caller holds
@@ -150,6 +153,8 @@ impl LeaderlessReplica {
         Ok(row.map_or_else(Siblings::default, |row| Siblings::decode(row.value)))
     }
 
+    /// Answers a `Siblings` request with the key's entry and its siblings, and returns the log sequence that must be
+    /// durable first.
     pub(super) fn conflicts(&self, key: &Bytes) -> Result<(ReplicaResponse, Sequence), Refusal> {
         let Some(found) = self.get(key)? else { return Ok((ReplicaResponse::Fetched(Vec::new()), 0)) };
         let sequence = found.sequence;

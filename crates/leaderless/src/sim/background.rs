@@ -28,15 +28,16 @@ enum What {
 }
 
 impl World {
+    /// Makes node `at` send a few of its hints to a random node, except those older than the tombstone grace period.
     pub(super) fn deliver_hints(&mut self, at: usize) {
         let other = self.dice.index(self.nodes.len());
         let to = self.nodes[other].store_id;
         let wall = self.wall_ms(at);
         let (node, boot, map) = (&self.nodes[at], self.nodes[at].boot, self.nodes[at].map);
         let Some(up) = node.up.as_ref().filter(|_| !node.is_paused) else { return };
-        let forgotten = up.hybrid.floor(up.hybrid.now_ms(wall).saturating_sub(GRACE_MS));
+        let purged_upto = up.hybrid.floor(up.hybrid.now_ms(wall).saturating_sub(GRACE_MS));
         for hint in up.hints.next(to, None, 8).expect("hints") {
-            if hint.entry.version <= forgotten {
+            if hint.entry.version <= purged_upto {
                 continue;
             }
             let ask = ReplicaRequest::Write {
@@ -81,28 +82,29 @@ impl World {
         }
     }
 
-    /// Rebuilds an incomplete replica from one of its remaining sources.
+    /// Starts rebuilding the replica of node `at` from a random one of its remaining sources. Sources that have left the
+    /// cluster count as done, and without any others the replica is recorded as complete.
     pub(super) fn rebuild_some(&mut self, at: usize) {
         if !self.is_ready(at) {
             return;
         }
         let there = self.map_of(at).there.clone();
         let Some(up) = &self.nodes[at].up else { return };
-        let coverage = up.replica.not_streamed();
-        coverage
-            .iter()
-            .filter(|store| !there.contains(store))
-            .for_each(|left| up.replica.streamed(*left, true));
-        let present: Vec<_> = coverage.into_iter().filter(|store| there.contains(store)).collect();
+        let sources = up.replica.not_streamed();
+        for left in sources.iter().filter(|store| !there.contains(store)) {
+            up.replica.streamed(*left, true);
+        }
+
+        let present: Vec<_> = sources.into_iter().filter(|store| there.contains(store)).collect();
         if !present.is_empty() {
             let with = present[self.dice.index(present.len())];
-            self.collect(at, with);
+            self.stream_from(at, with);
         } else {
             self.note_complete(at);
         }
     }
 
-    fn collect(&mut self, at: usize, with: StoreId) {
+    fn stream_from(&mut self, at: usize, with: StoreId) {
         let (collect, ask) = Stream::begin(with);
         self.drive(at, Background::Stream(with), What::Stream(collect), with, ask);
     }
@@ -124,6 +126,7 @@ impl World {
         self.hand_off(at, index);
     }
 
+    /// Starts moving the misplaced entries of shard `index` from node `at` to their owners, unless that has begun.
     pub(super) fn hand_off(&mut self, at: usize, index: u16) {
         if !self.is_ready(at) {
             return;
@@ -135,10 +138,11 @@ impl World {
                 RunningOperation { map: self.nodes[at].map, what: What::Move(Handoff::begin(index)) };
             let boot = self.nodes[at].boot;
             self.nodes[at].up.as_mut().expect("it is up").background.insert(background, driven);
-            self.go_on(at, boot, background, None);
+            self.continue_operation(at, boot, background, None);
         }
     }
 
+    /// Registers a background operation on node `at` and sends its first request, unless the same one is running.
     fn drive(&mut self, at: usize, background: Background, what: What, to: StoreId, ask: ReplicaRequest) {
         let (map, boot) = (self.nodes[at].map, self.nodes[at].boot);
         let Some(up) = &mut self.nodes[at].up else { return };
@@ -149,7 +153,10 @@ impl World {
         }
     }
 
-    pub(super) fn go_on(
+    /// Advances a repair, rebuild or handoff on node `at` with the response to its last request, and sends the next one.
+    /// Otherwise the operation ends, and the replica is recorded as complete if it now is. `answer` is `None` after a
+    /// failure and at the start of a handoff. `boot` counts the node's starts.
+    pub(super) fn continue_operation(
         &mut self,
         at: usize,
         boot: u64,
@@ -185,7 +192,7 @@ impl World {
                         let visible = up.store.visible();
                         up.store.commit_at(visible, Durability::Synced).wait().expect("a sync");
                         if up.replica.has_placement(placement) {
-                            streamed.note(&up.replica);
+                            streamed.record_in(&up.replica);
                         }
                         None
                     }
@@ -235,9 +242,10 @@ impl World {
             up.rebuild_state.set_alive(alive_ms).expect("a note");
         }
         let is_fresh = |asked_ms: u64| local.uptime_ms - asked_ms <= local.clock_margin_ms();
-        let heartbeat =
+        // `missed` has the nodes that each peer last reported as silent. Only recent reports count towards a majority.
+        let fresh_reports =
             up.missed.iter().filter(|(store, (asked_ms, _))| others.contains(store) && is_fresh(*asked_ms));
-        let mut missed: Vec<_> = heartbeat.map(|(_, (_, missed))| missed.clone()).collect();
+        let mut missed: Vec<_> = fresh_reports.map(|(_, (_, missed))| missed.clone()).collect();
         missed.push(up.heartbeats.suspected(NAMESPACE, &others, local));
         let unresponsive = unresponsive(others.len() + 1, &missed);
         if let Some(purge_upto_ms) = up.heartbeats.purge_upto_ms(NAMESPACE, &others, &unresponsive, local)
@@ -294,6 +302,8 @@ impl World {
             all.iter().for_each(|at| self.advance_tombstone_floors(*at));
             self.drain();
         }
+
+        // Repair until a round changes no entry and all replicas are complete.
         let mut before = None;
         for _ in 0..20 {
             self.repair_all(&all);

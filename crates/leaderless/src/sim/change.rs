@@ -52,6 +52,7 @@ impl World {
         if seed.is_multiple_of(3) {
             all.push(Change::Part);
         }
+        // Shuffle the changes, and keep a random number of them.
         for _ in 0..all.len() {
             let (one, other) = (world.dice.index(all.len()), world.dice.index(all.len()));
             all.swap(one, other);
@@ -86,7 +87,8 @@ impl World {
         world
     }
 
-    /// Applies the next scheduled membership change or fault, if its preconditions hold.
+    /// Applies the next scheduled membership change or fault to a random node, if its preconditions hold. `changes` is a
+    /// stack, onto which a change that takes several steps pushes its continuation.
     pub(super) fn change(&mut self) {
         let Some(next) = self.changes.last().copied() else { return };
         if self.begun < REQUESTS_BEFORE {
@@ -115,8 +117,9 @@ impl World {
                 self.changes.pop();
                 self.changes.push(Change::Left(at));
                 let store = self.nodes[at].store_id;
-                self.enact(Some(store));
+                self.publish_map(Some(store));
             }
+            // Three nodes must remain. A removal is dropped unless a node is still to join, and otherwise goes last.
             Change::Leave if !self.changes.contains(&Change::Join) && keepers <= 3 => {
                 self.changes.pop();
             }
@@ -141,6 +144,7 @@ impl World {
             }
             Change::Reunite(leaps) => {
                 self.changes.pop();
+                // No node is suspended during this leap.
                 self.leap(usize::MAX);
                 match leaps {
                     0 => self.reunite(),
@@ -167,7 +171,7 @@ impl World {
 
     fn rezone(&mut self, at: usize) {
         self.nodes[at].zone = ZONES[self.dice.index(ZONES.len())];
-        self.enact(None);
+        self.publish_map(None);
     }
 
     fn jump(&mut self, at: usize) {
@@ -204,7 +208,7 @@ impl World {
     fn join_in(&mut self, zone: &'static str) -> usize {
         let at = self.add_node();
         self.nodes[at].zone = zone;
-        self.enact(None);
+        self.publish_map(None);
         self.nodes[at].map = self.maps.len() - 1;
         self.start(at, false);
         at
@@ -216,6 +220,7 @@ impl World {
         self.crash(at);
         self.changes.retain(|change| *change != Change::Wipe);
         let node = &mut self.nodes[at];
+        // The id modulo 100 still identifies the node's name.
         node.store_id = StoreId(node.store_id.0 + 100);
         node.fs = SimFs::new(self.seed * 100 + 50);
         self.writes.retain(|write| write.ack >= 2);
@@ -224,7 +229,7 @@ impl World {
             // acknowledged them.
             client.skip_checks();
         }
-        self.enact(None);
+        self.publish_map(None);
         self.nodes[at].map = self.maps.len() - 1;
         self.start(at, false);
     }
@@ -242,7 +247,7 @@ impl World {
             // Requests that the node coordinates either continue or are lost with it.
             self.nodes[at].up = None;
             self.nodes[at].is_gone = true;
-            self.enact(None);
+            self.publish_map(None);
         }
     }
 
@@ -260,7 +265,7 @@ impl World {
     }
 
     /// Advances time by a fraction of the grace period. Running nodes repair each other, exchange heartbeats
-    /// and purge tombstones.
+    /// and purge tombstones. All nodes but the one at index `suspended` are started, and broken links are restored.
     pub(super) fn leap(&mut self, suspended: usize) {
         self.cut.clear();
         let running: Vec<usize> =
@@ -274,6 +279,7 @@ impl World {
         }
         self.drain();
         self.repair_all(&running);
+        // The first call sends the heartbeats, and the second purges with their responses.
         for at in running {
             self.advance_tombstone_floors(at);
             self.drain();
@@ -288,6 +294,7 @@ impl World {
             return;
         }
         self.apart.clear();
+        // `lone` has the version of each key's oldest write by an isolated node.
         let lone = std::mem::take(&mut self.lone);
         self.writes.retain(|write| {
             !write.deletes || lone.get(&write.key).is_none_or(|oldest| *oldest > write.version)
@@ -309,12 +316,12 @@ impl World {
     /// Stops expecting the survival of writes that only node `at` has, because that node may have missed
     /// deletions and must rebuild its replica. Writes that it coordinated while it was isolated must still
     /// survive.
-    pub(super) fn renounce(&mut self, at: usize) {
+    pub(super) fn stop_expecting_unreplicated_writes(&mut self, at: usize) {
         let ups: Vec<_> = (0..self.nodes.len())
             .filter(|other| *other != at)
             .filter_map(|other| self.nodes[other].up.as_ref())
             .collect();
-        let status = |write: &Write| {
+        let is_stored_elsewhere = |write: &Write| {
             let found = ups.iter().filter_map(|up| up.replica.entry(&write.key).expect("an entry"));
             // A deletion still counts as stored if the other nodes have purged its tombstone, because they
             // then have no older entry of the key either.
@@ -322,8 +329,8 @@ impl World {
         };
         let up = self.nodes[at].up.as_ref().expect("it is up");
         let isolated_from = up.hybrid.floor(up.lease.isolated_ms() + world::CLOCK_AHEAD_MS_MAX);
-        let is_its = |write: &Write| write.version > isolated_from && write.at == at;
-        let is_promised = |write: &&Write| status(write) || is_its(write);
+        let is_from_isolation = |write: &Write| write.version > isolated_from && write.at == at;
+        let is_promised = |write: &&Write| is_stored_elsewhere(write) || is_from_isolation(write);
         let writes = self.writes.iter().filter(is_promised).cloned().collect();
         self.writes = writes;
         for client in self.clients.values_mut() {

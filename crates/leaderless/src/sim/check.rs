@@ -29,9 +29,12 @@ impl World {
         }
     }
 
+    /// Checks that the newest entry of a key reflects its last acknowledged write, that the first `from` nodes of its
+    /// preference list have the same entries, and that no other node has a value. After a deletion, none may have one.
     fn check_key(&self, key: &str) {
         let seed = self.seed;
         let mut stores = self.placement().preference_list(slot(key.as_bytes()));
+        // Nodes that are leaving are in no preference list, and are checked last.
         let there = self.nodes.iter().filter(|node| !node.is_gone).map(|node| node.store_id);
         let aside: Vec<_> = there.filter(|store| !stores.contains(store)).collect();
         stores.extend(aside);

@@ -88,6 +88,8 @@ impl World {
         let key = Bytes::from(format!("key{}", self.dice.below(KEYS)));
         let (kind, has_seen) = (self.dice.below(5), self.dice.coin());
         let Some(version) = self.stamp(at) else { return };
+        // Of five requests, two read, two write a value and one deletes. With `has_seen`, the writer has read the last
+        // acknowledged write.
         let operation = if kind < 2 {
             Operation::Read { from }
         } else {
@@ -99,6 +101,9 @@ impl World {
         self.begin(at, key, operation, ack);
     }
 
+    /// Starts a client's request on node `at`, and returns its number. Records what to check later: the write that must
+    /// survive if it is acknowledged, and the newest acknowledged write that a read must see because their quorums
+    /// overlap.
     fn begin(&mut self, at: usize, key: Bytes, operation: Operation, ack: u8) -> u64 {
         let (write, from) = match &operation {
             Operation::Write(entry) => {
@@ -145,6 +150,8 @@ impl World {
         }
     }
 
+    /// Executes the actions of a request's coordinator, and forgets the request once it is over. The actions are dropped
+    /// if the request is restarted under a new placement.
     fn execute(&mut self, number: u64, steps: Vec<CoordinatorAction>) {
         let Some(client) = self.clients.get(&number) else { return };
         let (by, boot, map, key) = (client.node, client.boot, client.map, client.key.clone());
@@ -207,6 +214,8 @@ impl World {
         found.is_some_and(|entry| entry.version >= write.version) || (is_nothing && is_deleted)
     }
 
+    /// Records the outcome of a request, also in the hash of the run's trace. An acknowledged write must survive from now
+    /// on, and a read must reflect the write that it was bound to see (`least`).
     fn judge(&mut self, number: u64, outcome: &Outcome) {
         let client = &self.clients[&number];
         self.trace = xxh3_64_with_seed(format!("{number} {outcome:?}").as_bytes(), self.trace);

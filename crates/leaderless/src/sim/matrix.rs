@@ -50,7 +50,7 @@ fn is_down(down: usize, at: usize) -> bool {
 }
 
 /// Runs a scenario up to the point where the stopped nodes return. Returns the world and, if the write was
-/// acknowledged, the expected value of the key.
+/// acknowledged, the expected value of the key. `down` has a bit for each of the three nodes that is stopped.
 fn until_return(
     story: Scenario,
     key: &Bytes,
@@ -102,6 +102,8 @@ fn a_node_that_was_down_misses_nothing_that_a_quorum_sees() {
     }
 }
 
+/// Runs a scenario while the nodes in the bit set `down` are stopped, and restarts them. Checks that an acknowledged write
+/// is seen by every overlapping quorum at once, and by any single replica after the repair.
 fn returns(story: Scenario, key: &Bytes, (ack, from): (u8, u8), down: usize) {
     let name = format!("{story:?} {ack}/{from}, {down:03b} down, {key:?}");
     let (mut world, answered) = until_return(story, key, ack, from, down);
@@ -142,6 +144,8 @@ fn a_node_with_an_empty_disk_serves_no_reads_before_it_is_rebuilt() {
     }
 }
 
+/// Runs a scenario while the nodes in the bit set `down` are stopped, and restarts them, one with an empty disk. Checks
+/// that no read misses an acknowledged write, and that the repair restores the right number of copies.
 fn wiped(story: Scenario, key: &Bytes, ack: u8, from: u8, down: usize) {
     let name = format!("{story:?} {ack}/{from}, {down:03b} down and one of them wiped, {key:?}");
     let (mut world, answered) = until_return(story, key, ack, from, down);

@@ -51,7 +51,7 @@ fn a_new_owner_is_asked_before_it_holds_its_slots() {
     let key = Bytes::from_static(b"key0");
     let leaves = world.order_of(&key)[0];
     assert!(world.put(leaves, &key, value(), 1, 1).is_some());
-    world.enact(Some(world.nodes[leaves].store_id));
+    world.publish_map(Some(world.nodes[leaves].store_id));
     distribute_map(&mut world);
     for at in (0..4).filter(|at| *at != leaves) {
         assert!(world.get(at, &key, 1, 1).is_none_or(|read| read == value()));
@@ -110,14 +110,14 @@ fn a_handed_off_entry_is_older_than_a_purged_tombstone() {
         assert!(world.put(0, &other, None, 3, 3).is_some());
     }
     time_goes_by(&mut world, usize::MAX);
-    world.enact(Some(world.nodes[leaves].store_id));
+    world.publish_map(Some(world.nodes[leaves].store_id));
     world.heal();
     assert_eq!(world.get(leaves, &key, 1, 1), Some(value()));
     assert_eq!(world.local(leaves, &key), None);
 }
 
 /// A node is suspended for longer than the grace period; its entries are deleted meanwhile, and the
-/// tombstones purged.
+/// tombstones purged. They must not come back. The node is powered off if `is_off`, and otherwise paused.
 fn a_node_is_suspended_while_a_key_is_deleted(is_off: bool) {
     let mut world = World::new(1, 3, false);
     let key = Bytes::from_static(b"key0");
@@ -199,7 +199,8 @@ fn time_goes_by_for_all(world: &mut World) {
 }
 
 /// A node is isolated for longer than the grace period, runs and is written to; its entries are
-/// deleted meanwhile, and the tombstones purged.
+/// deleted meanwhile, and the tombstones purged. The deleted key must not come back, and the node's own writes must
+/// survive. With `restarts`, the node also restarts before the partition heals.
 fn a_node_is_cut_off_while_something_is_deleted(restarts: bool) {
     let mut world = World::new(1, 3, false);
     let keys = ["key0", "key1", "key2"].map(Bytes::from);

@@ -68,7 +68,7 @@ impl World {
             return None;
         }
         self.check_lease(at);
-        self.meet(at, call.by);
+        self.record_contact(at, call.by);
         // Pass the request through the wire encoding.
         let asked = self.maps[call.map].placement.fingerprint();
         let head = RequestHeader { namespace: NAMESPACE, nodes: asked, durability: None };
@@ -97,6 +97,8 @@ impl World {
         decode_response(encode_response(&answer))
     }
 
+    /// Executes a request on the replica of node `at`, advances its clock past a written version, and syncs the log
+    /// before it responds.
     fn handle(
         &mut self,
         at: usize,
@@ -120,7 +122,7 @@ impl World {
     }
 
     /// Records that node `at` has heard from node `other`.
-    fn meet(&mut self, at: usize, other: usize) {
+    fn record_contact(&mut self, at: usize, other: usize) {
         let wall = self.wall_ms(at);
         if let Some(up) = self.nodes[at].up.as_mut().filter(|_| at != other) {
             up.contact_ms = up.hybrid.now_ms(wall);
@@ -135,6 +137,8 @@ impl World {
         ReplicaResponse::HeartbeatAck { now_ms: local.now_ms, is_unused: false, suspected }
     }
 
+    /// Delivers a response to the calling node, unless that has crashed since. A broken link turns it into a failure. If
+    /// the replica could not answer yet, the request is sent again a few times, as the real service does.
     fn receive(&mut self, mut call: Call, ask: ReplicaRequest, answer: Option<ReplicaResponse>) {
         let asker = &self.nodes[call.by];
         if asker.boot != call.boot || asker.up.is_none() {
@@ -148,7 +152,7 @@ impl World {
         let at = self.at(call.to);
         let answer = answer.filter(|_| at.is_some_and(|at| !self.is_cut(at, call.by)));
         if let Some(at) = at.filter(|_| answer.is_some()) {
-            self.meet(call.by, at);
+            self.record_contact(call.by, at);
         }
         let is_early = match &answer {
             Some(ReplicaResponse::PlacementMismatch) => call.map == self.nodes[call.by].map,
@@ -162,10 +166,12 @@ impl World {
         let answer = answer.filter(|answer| {
             !matches!(answer, ReplicaResponse::PlacementMismatch | ReplicaResponse::Rebuilding)
         });
-        self.take(call, answer);
+        self.pass_to_waiter(call, answer);
     }
 
-    fn take(&mut self, call: Call, answer: Option<ReplicaResponse>) {
+    /// Passes a response, or `None` for a failure, to the client request, background operation, hint or heartbeat that
+    /// waits for it.
+    fn pass_to_waiter(&mut self, call: Call, answer: Option<ReplicaResponse>) {
         self.observe(&call, answer.as_ref());
         match (call.waiter, answer) {
             // Ignore responses to an attempt that was made under another version of the cluster map.
@@ -178,10 +184,12 @@ impl World {
                     answer.map_or(failed, |answer| CoordinatorEvent::Answered(call.to, answer)),
                 );
             }
-            (Waiter::Background(background), answer) => self.go_on(call.by, call.boot, background, answer),
+            (Waiter::Background(background), answer) => {
+                self.continue_operation(call.by, call.boot, background, answer);
+            }
             (Waiter::Hint(hint), Some(ReplicaResponse::Stored { .. })) => {
                 let up = self.nodes[call.by].up.as_mut().expect("it is up");
-                up.hints.delivered(&hint).expect("a hint goes");
+                up.hints.remove(&hint).expect("a hint goes");
                 self.delivered += 1;
             }
             (

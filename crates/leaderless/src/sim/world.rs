@@ -108,6 +108,7 @@ pub(super) struct World {
 }
 
 impl World {
+    /// Creates a running cluster of `count` nodes. With `wipe`, one of them will lose its disk during the run.
     pub(super) fn new(seed: u64, count: usize, wipe: bool) -> World {
         let mut world = World {
             seed,
@@ -136,7 +137,7 @@ impl World {
         for _ in 0..count {
             world.add_node();
         }
-        world.enact(None);
+        world.publish_map(None);
         for at in 0..count {
             world.nodes[at].map = 0;
             world.start(at, true);
@@ -144,6 +145,7 @@ impl World {
         world
     }
 
+    /// Adds a node with an empty disk, which is not started and in no cluster map yet. Returns its index.
     pub(super) fn add_node(&mut self) -> usize {
         let at = self.nodes.len();
         self.nodes.push(Node {
@@ -164,7 +166,7 @@ impl World {
 
     /// Publishes a new map version with all nodes that have not left. The `leaving` node no longer owns any
     /// slots.
-    pub(super) fn enact(&mut self, leaving: Option<StoreId>) {
+    pub(super) fn publish_map(&mut self, leaving: Option<StoreId>) {
         let here = || self.nodes.iter().filter(|node| !node.is_gone);
         let there: BTreeSet<_> = here().map(|node| node.store_id).collect();
         let keeps = here().filter(|node| Some(node.store_id) != leaving);
@@ -195,10 +197,11 @@ impl World {
             .filter(|other| map.there.contains(&other.store_id))
             .map(|other| other.name)
             .collect();
-        let has_expired = |name: &&'static str| *name == node.name || !names.contains(name);
+        // A store that has left counts as removed if it was this node's own predecessor, or if no node has replaced it.
+        let counts_as_removed = |name: &&'static str| *name == node.name || !names.contains(name);
         Sources {
             others: map.there.iter().copied().filter(|store| *store != node.store_id).collect(),
-            removed: map.left.iter().filter(|(_, name)| has_expired(name)).count(),
+            removed: map.left.iter().filter(|(_, name)| counts_as_removed(name)).count(),
         }
     }
 
@@ -219,7 +222,9 @@ impl World {
         replica.set_keeps_siblings(self.keeps_siblings);
         let system = Arc::new(System::open(&store).expect("a system tree").0);
         let rebuild_state = RebuildState::open(&system, &store).expect("what it knows of itself");
-        rebuild_state.begin(if is_founder { 0 } else { NAMESPACE }).expect("its first map");
+        rebuild_state
+            .record_highest_namespace(if is_founder { 0 } else { NAMESPACE })
+            .expect("its first map");
         let hints = Hints::open(&store, 1 << 20).expect("hints");
         let hybrid = HybridClock::new(at as u64, node.bound);
         node.boot += 1;
@@ -242,7 +247,8 @@ impl World {
         self.set_placement(at, true);
     }
 
-    /// Switches the replica of node `at` to the set of nodes in the map that this node knows.
+    /// Switches the replica of node `at` to the set of nodes in the map that this node knows. `is_opened` means that the
+    /// node has just started, so that its lease resumes from the stored time of its last renewal.
     pub(super) fn set_placement(&mut self, at: usize, is_opened: bool) {
         let sources = self.sources(at);
         let Some(local) = self.own_time(at) else { return };
@@ -275,7 +281,7 @@ impl World {
             self.expired_leases += u64::from(!was_paused);
             // The node may have missed purged tombstones and must rebuild, so stop expecting the survival of
             // writes that only it has.
-            self.renounce(at);
+            self.stop_expecting_unreplicated_writes(at);
         }
     }
 
@@ -308,7 +314,7 @@ impl World {
         self.start(at, false);
         if self.nodes[at].up.as_ref().is_some_and(|up| up.replica.is_stale()) {
             self.expired_leases += u64::from(self.apart.contains(&at));
-            self.renounce(at);
+            self.stop_expecting_unreplicated_writes(at);
         }
     }
 
@@ -362,6 +368,8 @@ impl World {
         self.now_ms.saturating_add_signed(self.nodes[at].skew_ms)
     }
 
+    /// Advances time a little, and performs one random event: mostly the delivery of a message, and otherwise a client's
+    /// request, a fault or background work.
     pub(super) fn step(&mut self) {
         self.now_ms += self.dice.below(20);
         let at = self.dice.index(self.nodes.len());

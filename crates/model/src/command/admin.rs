@@ -206,8 +206,9 @@ fn usage<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
     let Some(record) = context.record(key)? else { return Ok(Reply::Nil) };
 
     let entry_bytes = key.len() + record.value.len() + ENTRY_OVERHEAD_BYTES;
-    let (count, mean) = context.sampled(key, &record, samples)?;
-    let element_bytes = count.saturating_mul(mean + ENTRY_OVERHEAD_BYTES);
+    // A large collection stores each element in an entry of its own. For other values, the count is 0.
+    let (count, mean_bytes) = context.sampled(key, &record, samples)?;
+    let element_bytes = count.saturating_mul(mean_bytes + ENTRY_OVERHEAD_BYTES);
     Ok(Reply::count(entry_bytes.saturating_add(element_bytes)))
 }
 

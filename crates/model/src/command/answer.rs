@@ -36,11 +36,13 @@ pub(super) fn command_docs(args: Args<'_>) -> Result<Reply, ErrorReply> {
     }))
 }
 
+/// Executes `COMMAND LIST [FILTERBY MODULE|ACLCAT|PATTERN value]`, which lists the names of commands and subcommands.
 pub(super) fn command_list(args: Args<'_>) -> Result<Reply, ErrorReply> {
     let wanted: Box<dyn Fn(&CommandSpec) -> bool> = match args.from(2) {
         [] => Box::new(|_| true),
         [by, what, value] if by.eq_ignore_ascii_case(b"FILTERBY") => {
             if what.eq_ignore_ascii_case(b"MODULE") {
+                // All commands are built in, so none belongs to a module.
                 Box::new(|_| false)
             } else if what.eq_ignore_ascii_case(b"ACLCAT") {
                 let category = Categories::named(value);
@@ -60,7 +62,7 @@ pub(super) fn command_list(args: Args<'_>) -> Result<Reply, ErrorReply> {
 
 /// Resolves the command that `COMMAND GETKEYS` or `GETKEYSANDFLAGS` asks about, which begins at word 2, and returns its
 /// specification and its words. Fails if it is unknown or malformed, or takes no keys.
-fn called<'r>(args: Args<'r>) -> Result<(&'static CommandSpec, Args<'r>), ErrorReply> {
+fn queried_command<'r>(args: Args<'r>) -> Result<(&'static CommandSpec, Args<'r>), ErrorReply> {
     let words = Args::new(args.from(2));
     let is_known = lookup(words.name()).is_some_and(|spec| {
         spec.subcommands.is_empty()
@@ -76,6 +78,7 @@ fn called<'r>(args: Args<'r>) -> Result<(&'static CommandSpec, Args<'r>), ErrorR
         return Err(ErrorReply::new("ERR The command has no key arguments"));
     }
 
+    // A key count among the arguments, as in `ZUNION numkeys …`, must select at least one key.
     let has_wrong_count =
         |keys: &KeySpec| matches!(keys.place, KeyPlace::Counted { .. }) && keys.words(words).next().is_none();
     let lacks_keys = spec.keys_of(words).next().is_none() || spec.key_specs.iter().any(has_wrong_count);
@@ -86,12 +89,14 @@ fn called<'r>(args: Args<'r>) -> Result<(&'static CommandSpec, Args<'r>), ErrorR
 }
 
 pub(super) fn command_getkeys(args: Args<'_>) -> Result<Reply, ErrorReply> {
-    let (spec, words) = called(args)?;
+    let (spec, words) = queried_command(args)?;
     Ok(Reply::Array(spec.keys_of(words).map(Reply::bulk).collect()))
 }
 
+/// Executes `COMMAND GETKEYSANDFLAGS`, which returns each key of a command with its access flags. Without key
+/// specifications, all keys have the same flags, which may depend on the command's options.
 pub(super) fn command_getkeysandflags(args: Args<'_>) -> Result<Reply, ErrorReply> {
-    let (spec, words) = called(args)?;
+    let (spec, words) = queried_command(args)?;
     let describe = |key, access| Reply::Array(vec![Reply::bulk(key), catalogue::key_flags(access)]);
     Ok(Reply::Array(if spec.key_specs.is_empty() {
         let access = spec.key_access.map_or(spec.key_flags, |access| access(words));

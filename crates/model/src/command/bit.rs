@@ -93,6 +93,7 @@ fn is_set(value: &[u8], bit: u64) -> bool {
     value.get(byte_of(bit)).is_some_and(|byte| byte & mask_of(bit) != 0)
 }
 
+/// Executes `SETBIT key offset value`, which returns the former bit. The string is extended with zeros if necessary.
 fn setbit<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let bit = offset(args.at(2))?;
@@ -152,6 +153,7 @@ impl Unit {
     }
 }
 
+/// Executes `BITCOUNT key [start end [BYTE|BIT]]`.
 fn bitcount<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let indexes = match args.from(2) {
         [] => None,
@@ -204,6 +206,7 @@ fn count(value: &[u8], range: Range<u64>) -> i64 {
     in_words + in_rest - i64::from(before + after)
 }
 
+/// Executes `BITPOS key bit [start [end [BYTE|BIT]]]`, which returns the offset of the first such bit, or -1.
 fn bitpos<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let wanted = match number::integer(args.at(2))? {
         0 => false,
@@ -236,7 +239,8 @@ fn bitpos<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
     while !remaining.is_empty() {
         let part = remaining.start..remaining.end.min(remaining.start + step);
         let (bytes, range) = bytes_with(context, args.at(1), &text, part.clone())?;
-        if let Some(bit) = first(&bytes, wanted, range) {
+        if let Some(bit) = find_bit(&bytes, wanted, range) {
+            // `bit` is relative to the first byte of this part.
             return Ok(Reply::Integer((part.start / 8 * 8 + bit).cast_signed()));
         }
         remaining.start = part.end;
@@ -249,14 +253,16 @@ fn bitpos<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
 }
 
 /// Returns the offset of the first bit in `range` that equals `wanted`.
-fn first(value: &[u8], wanted: bool, range: Range<u64>) -> Option<u64> {
+fn find_bit(value: &[u8], wanted: bool, range: Range<u64>) -> Option<u64> {
     // The value of a byte that contains no matching bit.
     let no_match = if wanted { 0x00 } else { 0xff };
     let bytes = value.get(byte_of(range.start)..=byte_of(range.end - 1))?;
     let (head, tail) = bytes.split_first()?;
 
+    // An XOR with `no_match` sets exactly the matching bits. Those of the first byte that precede the range are masked.
     let in_head = (head ^ no_match) & (0xff >> (range.start % 8));
-    let (byte, bits) = if in_head == 0 {
+    let (byte_index, matching_bits) = if in_head == 0 {
+        // Skip eight bytes at a time while none of them has a match.
         let skipped = 8 * tail.as_chunks::<8>().0.iter().take_while(|word| **word == [no_match; 8]).count();
         let mut rest = tail.iter().enumerate().skip(skipped);
         rest.find(|(_, byte)| **byte != no_match).map(|(index, byte)| (index + 1, byte ^ no_match))?
@@ -264,6 +270,7 @@ fn first(value: &[u8], wanted: bool, range: Range<u64>) -> Option<u64> {
         (0, in_head)
     };
 
-    let bit = 8 * (range.start / 8 + byte as u64) + u64::from(bits.leading_zeros());
+    let bit = 8 * (range.start / 8 + byte_index as u64) + u64::from(matching_bits.leading_zeros());
+    // A match in the last byte may lie beyond the range.
     (bit < range.end).then_some(bit)
 }

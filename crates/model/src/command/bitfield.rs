@@ -81,10 +81,12 @@ struct Encoding {
 }
 
 impl Encoding {
+    /// Parses a type from `i1` to `i64`, or from `u1` to `u63`. There is no `u64`, because replies are signed integers.
     fn parse(text: &[u8]) -> Result<Encoding, ErrorReply> {
         let (signed, bits) = match text {
             [b'i', bits @ ..] => (true, bits),
             [b'u', bits @ ..] => (false, bits),
+            // An empty width fails below with the same error.
             _ => (false, &text[..0]),
         };
 
@@ -140,6 +142,7 @@ struct Operation {
 }
 
 impl Operation {
+    /// Parses the type and the offset of an integer, and returns the operation that reads it.
     fn parse(encoding: &[u8], offset: &[u8]) -> Result<Operation, ErrorReply> {
         let encoding = Encoding::parse(encoding)?;
         // An offset such as `#3` is an index: it selects the fourth integer of this width.
@@ -185,7 +188,8 @@ impl Operation {
         8 * WINDOW_BYTES as u64 - self.at % 8 - u64::from(self.encoding.bits)
     }
 
-    /// Reads or changes the integer. Returns the reply and whether `value` was written.
+    /// Reads or changes the integer. Returns the reply and whether `value` has changed. `INCRBY` replies with the new
+    /// integer, `GET` and `SET` with the former one, and a write that fails for an overflow with nil.
     fn run(&self, value: &mut [u8]) -> (Reply, bool) {
         let former = self.read(value);
         let (new, returns_new) = match self.change {
@@ -269,20 +273,24 @@ fn parse_overflow(word: &[u8]) -> Result<Overflow, ErrorReply> {
     }
 }
 
+/// Executes `BITFIELD`, which returns a reply for each operation. If any of them writes, all run in order on one range of
+/// bytes that covers them.
 fn bitfield<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let operations = parse(args)?;
-    let bits = operations.iter().map(Operation::written_to).max().unwrap_or(0);
-    if bits == 0 {
+    let written_end_bit = operations.iter().map(Operation::written_to).max().unwrap_or(0);
+    let is_read_only = written_end_bit == 0;
+    if is_read_only {
         return read(context, args.at(1), &operations);
     }
 
     let text = context.text(args.at(1))?;
     // Compute the range of all bytes that are read or written. As in Redis, the value grows to the last bit
     // to be written, even if that write fails.
-    let written_end = byte_of(bits - 1) + 1;
+    let written_end = byte_of(written_end_bit - 1) + 1;
     let start =
         operations.iter().map(|operation| byte_of(operation.at)).min().unwrap_or(0).min(written_end - 1);
     let read_end = operations.iter().map(|operation| byte_of(operation.at) + WINDOW_BYTES).max().unwrap_or(0);
+    // Reads must not extend the value. Beyond its end, they find zeros.
     let end = written_end.max(read_end.min(text.length));
 
     let (replies, _) = context.change_text(args.at(1), text, start..end, |bytes| {

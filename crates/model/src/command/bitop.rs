@@ -70,6 +70,8 @@ fn parse(word: &[u8]) -> Result<Operation, ErrorReply> {
     }
 }
 
+/// Executes `BITOP operation destkey key…`, which returns the length of the result. An empty result deletes the
+/// destination, and any other replaces it and its time to live.
 fn bitop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let operation = parse(args.at(1))?;
     let destination = args.at(2);
@@ -124,6 +126,7 @@ fn combine(context: &Context<'_, '_>, operation: Operation, sources: &[&[u8]]) -
         }
     }
 
+    // `ONE` is the union without the repeated bits. For the other operations, `repeated` is empty.
     for (seen, repeated) in result.iter_mut().zip(&repeated) {
         *seen &= !repeated;
     }

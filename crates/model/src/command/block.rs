@@ -92,6 +92,7 @@ pub fn as_block<'r>(
     commands: &(impl Iterator<Item = (&'static CommandSpec, Args<'r>)> + Clone),
 ) -> (&'static CommandSpec, Vec<&'r [u8]>) {
     let number = |number: usize| NUMBERS.get(number).map_or(&b""[..], String::as_bytes);
+    // The variant of the block command tells whether any of its commands can need more space, or writes.
     let [growing, writing, reading, ..] = &SPECS;
     let needs_space = commands.clone().any(|(spec, _)| spec.needs_space());
     let writes = commands.clone().any(|(spec, _)| spec.is_write());

@@ -25,7 +25,8 @@ pub(super) fn lag(status: &Reply) -> Option<f64> {
 }
 
 impl Link<'_> {
-    /// Sends a subcommand of `STANDBY`.
+    /// Sends a subcommand of `STANDBY` in the link's namespace, or of `STANDBY CLUSTER` for the link of the cluster.
+    /// Advice in an error is reworded to name the flags of the command line.
     pub(super) fn call<'w>(
         self,
         action: &'w str,

@@ -24,7 +24,8 @@ pub(super) fn run(link: Link<'_>) -> Result<u64, Box<dyn Error>> {
         |value| call_once(link.node, namespace, &["NAMESPACE", "SET", namespace, "history", value]);
     set_history("1d")?;
     let status = link.call("VERIFY", []).map_err(Into::into).and_then(|first| compare(link, &first));
-    // A promotion in the meantime needs the history, and refuses its end.
+
+    // Turning the history off is refused if the standby was promoted in the meantime, because it then needs one.
     if let Err(error) = set_history("0") {
         print_line!("namespace {namespace} keeps a history: {error}");
     }
@@ -41,7 +42,7 @@ fn compare(link: Link<'_>, first: &Reply) -> Result<u64, Box<dyn Error>> {
     let mut pending: Vec<String> = cursors(first).collect();
     let mut keys = 0;
     let mut differences = 0;
-    let mut last = None;
+    let mut last_difference = None;
 
     while let Some(cursor) = pending.pop() {
         let reply = link.call("VERIFY", [cursor.as_str()])?;
@@ -56,15 +57,15 @@ fn compare(link: Link<'_>, first: &Reply) -> Result<u64, Box<dyn Error>> {
         }
         for key in reply.field("different").items() {
             let line = format!("namespace {namespace}: {:?} differs", key.text());
-            // A large collection is compared in several parts.
-            if last.as_ref() == Some(&line) {
+            // A large collection is compared in several parts, but must count only once.
+            if last_difference.as_ref() == Some(&line) {
                 continue;
             }
             differences += 1;
             if differences <= LISTED_MAX {
                 print_line!("{line}");
             }
-            last = Some(line);
+            last_difference = Some(line);
         }
     }
 
