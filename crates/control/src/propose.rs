@@ -69,6 +69,7 @@ impl Inner {
     /// Proposes changes, retrying until the deadline. The request id ensures that they are applied at most
     /// once.
     pub(super) async fn propose(&self, changes: Vec<Change>) -> Result<Answers, ControlError> {
+        // A displaced node has the name and address that another cluster claims for one of its own nodes.
         if self.claims.is_displaced() {
             return Err(ControlError::Refused(
                 "this node's name and address belong to another cluster".to_owned(),
@@ -83,7 +84,7 @@ impl Inner {
             for round in 0.. {
                 let leader = hint.take().or_else(|| self.leader()).or_else(|| self.voter_to_ask(round));
                 let reply = match self.relay_for(leader, round) {
-                    Some(relay) => self.call_with(relay, Call::Relay(proposal.clone())).await,
+                    Some(relay) => self.send_proposal(relay, Call::Relay(proposal.clone())).await,
                     None => self.propose_at(leader, &proposal).await,
                 };
 
@@ -142,6 +143,7 @@ impl Inner {
         let view = self.detector.lock().view(self.now());
         let others: Vec<StoreId> = view.alive.keys().copied().filter(|store| *store != self.me).collect();
         let relay = *others.get(round % others.len().max(1))?;
+        // Without a broken link, the leader is down or not elected yet, and a relay could not reach it either.
         view.has_broken_link(self.me).then_some(relay)
     }
 
@@ -150,10 +152,12 @@ impl Inner {
         if leader == self.me {
             return self.propose_here(proposal).await;
         }
-        self.call_with(leader, Call::Propose(proposal.clone())).await
+        self.send_proposal(leader, Call::Propose(proposal.clone())).await
     }
 
-    async fn call_with(&self, to: StoreId, mut call: Call) -> ProposeReply {
+    /// Sends a call that carries a proposal to another node, and returns its reply. Any failure is returned as
+    /// `Unknown`, which makes the proposer try again.
+    async fn send_proposal(&self, to: StoreId, mut call: Call) -> ProposeReply {
         let body = match encode_call(&mut call) {
             Ok(body) => body,
             Err(error) => return ProposeReply::Unknown(error),
@@ -167,6 +171,7 @@ impl Inner {
 
     /// Proposes to the local Raft instance, or returns `NotLeader` if this node is not the leader.
     pub(super) async fn propose_here(&self, proposal: &Proposal) -> ProposeReply {
+        // A leader that is handing over its office must not append, because that would count as a heartbeat.
         if self.is_yielding() {
             return ProposeReply::NotLeader(None);
         }

@@ -64,7 +64,8 @@ impl Inner {
         heard.unwrap_or_else(|| map.nodes.get(&store).map_or(1, |row| row.info.protocol_version()))
     }
 
-    /// Returns a change that records a node's protocol version, if the map has an outdated one.
+    /// Returns a change that records a node's protocol version, if the map has an outdated one. That is a `Join`, which
+    /// updates the information about a node that is already a member. Returns `None` while no Raft leader is known.
     pub(super) fn protocol_version_update(&self, map: &Map) -> Option<Change> {
         self.leader()?;
 

@@ -50,7 +50,8 @@ const SNAPSHOT_PIECE_MS: u64 = 10_000;
 /// The maximum number of entries in one message.
 const MESSAGE_ENTRIES_MAX: u64 = 64;
 
-/// Returns openraft's settings. `docs/internals/control-plane.md` explains how the timeouts add up.
+/// Returns openraft's settings. `docs/internals/control-plane.md` explains how the timeouts add up. `stress` is for
+/// tests: snapshots are then taken, and the log is purged, after a few entries.
 pub(crate) fn config(stress: bool) -> Arc<openraft::Config> {
     let (snapshot_every, kept) = if stress { (8, 2) } else { (SNAPSHOT_EVERY_ENTRIES, KEPT_ENTRIES) };
     Arc::new(openraft::Config {

@@ -32,7 +32,8 @@ impl ReceivedClaims {
         self.is_displaced.load(SeqCst)
     }
 
-    /// Returns the claim that an empty node receives before it founds a cluster, if any.
+    /// Waits up to `FOUNDING_DELAY` for an existing cluster to claim this node, before the node founds a cluster of its
+    /// own. Returns that claim, if any. Only a node that started without data waits.
     pub(super) async fn before_founding(&self) -> Option<Claim> {
         if !self.started_empty {
             return None;

@@ -22,15 +22,15 @@ impl Map {
     /// Returns the rows of `groups`, if they are neighbours, are still in the given epochs, and have a
     /// leader, the same members and no learners.
     fn steady_rows(&self, groups: &[(ShardId, Epoch)]) -> Option<Vec<&GroupRow>> {
-        let &(mut next, _) = groups.first()?;
+        let &(mut expected_start, _) = groups.first()?;
         let mut rows: Vec<&GroupRow> = Vec::new();
         for (shard, epoch) in groups {
             let row = self.groups.get(shard).filter(|row| row.register.epoch() == *epoch && row.is_led())?;
-            let is_alike = rows.first().is_none_or(|first| first.members() == row.members());
-            if *shard != next || !is_alike || !row.learners.as_slice().is_empty() {
+            let has_same_members = rows.first().is_none_or(|first| first.members() == row.members());
+            if *shard != expected_start || !has_same_members || !row.learners.as_slice().is_empty() {
                 return None;
             }
-            next.index = row.range(*shard).end();
+            expected_start.index = row.range(*shard).end();
             rows.push(row);
         }
         Some(rows)
@@ -52,7 +52,7 @@ impl Map {
 
         // Check that a next epoch exists before changing any group, so that either all groups get a new epoch
         // or none does.
-        let sealed_in = after(above)?;
+        let sealed_in = epoch_after(above)?;
 
         let leaders: Vec<(StoreId, Members)> = rows
             .iter()
@@ -77,12 +77,13 @@ impl Map {
     /// proposal, or if they are not sealed together, which only a standalone node may omit.
     pub(crate) fn regroup(&mut self, groups: &[(ShardId, Epoch)], into: &[(u16, StoreId)]) -> Answer {
         let Some(rows) = self.steady_rows(groups) else { return Ok(Applied::Outdated) };
-        let (Some(first), Some(&(mut next, _))) = (rows.first(), groups.first()) else {
+        let (Some(first), Some(&(mut next_start, _))) = (rows.first(), groups.first()) else {
             return Ok(Applied::Outdated);
         };
-        let sealed_in = first.sealed_in.filter(|epoch| rows.iter().all(|row| row.sealed_in == Some(*epoch)));
-        let Some(sealed_in) = sealed_in.or(self.is_standalone().then_some(Epoch::ZERO)) else {
-            return Ok(Applied::Outdated);
+        let sealed_in = match first.sealed_in {
+            Some(epoch) if rows.iter().all(|row| row.sealed_in == Some(epoch)) => epoch,
+            _ if self.is_standalone() => Epoch::ZERO,
+            _ => return Ok(Applied::Outdated),
         };
 
         let members = first.members().clone();
@@ -97,7 +98,7 @@ impl Map {
 
         // The new groups must begin above all epochs of the old ones. A value's version consists of an epoch
         // and a serial number, so versions keep rising only if epochs do.
-        let origin = Origin { epoch: after(self.highest_epoch(&rows))?, sealed_in };
+        let origin = Origin { epoch: epoch_after(self.highest_epoch(&rows))?, sealed_in };
 
         let mut successors = Vec::new();
         for &(count, manager) in into {
@@ -105,8 +106,8 @@ impl Map {
             let nominated = row.register.nominate(origin.epoch, members.clone());
             let (epoch, membership) = nominated.map_err(|error| Refused(error.to_string()))?;
             row.nomination = Some(Nomination { epoch, manager, membership, led: false });
-            successors.push((next, row));
-            next.index += count;
+            successors.push((next_start, row));
+            next_start.index += count;
         }
 
         for (shard, _) in groups {
@@ -117,6 +118,6 @@ impl Map {
     }
 }
 
-fn after(epoch: Epoch) -> Result<Epoch, Refused> {
+fn epoch_after(epoch: Epoch) -> Result<Epoch, Refused> {
     Epoch::new(epoch.get() + 1).ok_or_else(|| Refused(format!("epoch {} is the last one", epoch.get())))
 }

@@ -101,6 +101,8 @@ impl Group {
         if self.gathered & 1 << epoch != 0 {
             return None;
         }
+
+        // The highest epoch that a member of the majority has adopted, and whether it holds the write in that epoch.
         let mut highest = (0, false);
         for at in (0..3).filter(|at| majority & 1 << at != 0) {
             let member = &mut self.members[at];
@@ -110,11 +112,15 @@ impl Group {
             member.promised = epoch;
             highest = highest.max((member.adopted, member.holds_write()));
         }
+
         self.gathered |= 1 << epoch;
         self.began_with_write |= u8::from(highest.1) << epoch;
         Some(self)
     }
 
+    /// The member `at` replaces its log with the initial log of `epoch`, which may contain the group's write. Returns
+    /// `None` if that epoch has no promises from a majority yet, or the member has promised a later epoch or adopted
+    /// this one.
     fn adopt(mut self, at: usize, epoch: u8) -> Option<Group> {
         let member = &mut self.members[at];
         if self.gathered & 1 << epoch == 0 || member.promised > epoch || member.adopted >= epoch {
@@ -162,7 +168,8 @@ impl Group {
         (self.sealed_in > 0 && epoch <= EPOCH_MAX).then_some(Group { epoch, is_led: false, ..self })
     }
 
-    /// Returns whether the planner considers the group's data to be final.
+    /// Returns whether the planner considers the group's data to be final: the group is sealed, and all members have
+    /// reported that they have applied the log of its latest epoch. A `disabled` rule weakens this test.
     fn is_final(&self, disabled: Option<Rule>) -> bool {
         let counts = |member: Member| match disabled {
             Some(Rule::EpochHadLeader) => member.reported >= self.sealed_in,
@@ -230,7 +237,8 @@ impl State {
         })
     }
 
-    /// Passes each possible step and its result to `visit`.
+    /// Passes each possible step and its result to `visit`. The members of the first group act one at a time, and those
+    /// of the second act together, which keeps the number of states small.
     fn steps(self, disabled: Option<Rule>, visit: &mut impl FnMut(&'static str, State)) {
         let [first, second] = self.groups;
         let mut step = |name, at: usize, group: Option<Group>| {
@@ -241,20 +249,30 @@ impl State {
             }
         };
         for epoch in 2..=first.epoch {
-            MAJORITIES.into_iter().for_each(|majority| step("gather", 0, first.gather(epoch, majority)));
-            (0..3).for_each(|at| step("adopt", 0, first.adopt(at, epoch)));
+            for majority in MAJORITIES {
+                step("gather", 0, first.gather(epoch, majority));
+            }
+            for at in 0..3 {
+                step("adopt", 0, first.adopt(at, epoch));
+            }
         }
         for at in 0..3 {
             step("store", 0, first.store(at, disabled));
         }
         step("second group writes", 1, (0..3).try_fold(second, |group, at| group.store(at, disabled)));
+
+        // The old replicas keep running after the merge, but the control plane is done with their groups.
         if self.merged.is_some() {
             return;
         }
-        (0..3).for_each(|at| step("report", 0, first.report(at)));
+
+        for at in 0..3 {
+            step("report", 0, first.report(at));
+        }
         step("second group catches up", 1, second.catch_up());
         step("Led", 0, first.record_leader());
         step("Nominate", 0, first.nominate());
+
         let control = [
             ("Seal", self.seal()),
             ("Unseal", self.unseal()),
@@ -262,7 +280,9 @@ impl State {
             ("Regroup", self.regroup(disabled)),
         ];
         for (name, next) in control {
-            next.into_iter().for_each(|next| visit(name, next));
+            if let Some(next) = next {
+                visit(name, next);
+            }
         }
     }
 
@@ -301,6 +321,7 @@ impl State {
         applies.then(|| State { merged: Some(self.groups.map(|group| group.is_committed())), ..self })
     }
 
+    /// Describes the first invariant that this state breaks. They apply only once the groups have been merged.
     fn violation(&self) -> Option<&'static str> {
         for (group, was_committed) in self.groups.iter().zip(self.merged?) {
             if group.is_committed() != was_committed {

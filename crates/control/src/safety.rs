@@ -43,7 +43,7 @@ pub(crate) fn obstacles_to_replacing(map: &Map, view: &View, store: StoreId) -> 
 /// follow. Empty if the cluster can do without `store`.
 fn obstacles(map: &Map, view: &View, store: StoreId, need: Need) -> Vec<String> {
     let name = name_of(map, store);
-    let runs = |other: StoreId| {
+    let keeps_running = |other: StoreId| {
         other != store
             && view.is_alive(other)
             && !view.halted.contains(&other)
@@ -53,19 +53,21 @@ fn obstacles(map: &Map, view: &View, store: StoreId, need: Need) -> Vec<String> 
     };
 
     let mut obstacles = Vec::new();
-    if map.voters.iter().filter(|voter| runs(**voter)).count() <= map.voters.len() / 2 {
+    if map.voters.iter().filter(|voter| keeps_running(**voter)).count() <= map.voters.len() / 2 {
         obstacles.push(format!("the control plane would have no majority without {name}"));
     }
 
     let lagging = view.lagging();
     let mut stopped: BTreeMap<u16, usize> = BTreeMap::new();
     for (shard, row) in &map.groups {
-        let is_up_to_date =
-            |other: &StoreId| runs(*other) && !lagging.contains(other) && view.is_sound(*shard, *other);
+        let is_up_to_date = |other: &StoreId| {
+            keeps_running(*other) && !lagging.contains(other) && view.is_sound(*shard, *other)
+        };
         let needs_store = |members: &Members| {
             members.contains(store)
                 && !members.is_majority(members.as_slice().iter().copied().filter(is_up_to_date))
         };
+        // The two lists differ while the group's members are being changed, and each needs a majority.
         if needs_store(row.members()) || needs_store(row.acting()) {
             *stopped.entry(shard.namespace).or_default() += usize::from(row.shards);
         }
@@ -78,7 +80,7 @@ fn obstacles(map: &Map, view: &View, store: StoreId, need: Need) -> Vec<String> 
         ));
     }
 
-    for namespace in AvailableReplicas::of(map, view).depending_on(store, need, runs) {
+    for namespace in AvailableReplicas::of(map, view).depending_on(store, need, keeps_running) {
         let namespace = map.namespace_name(namespace);
         obstacles.push(format!(
             "the available namespace `{namespace}` would have no quorum of complete replicas without {name}"
@@ -120,7 +122,7 @@ fn causes(map: &Map, view: &View, store: StoreId) -> Vec<String> {
 /// The number of shards for which a node is receiving a replica, or is about to. Groups whose
 /// majority has been removed are not counted, because waiting would not complete them.
 pub(crate) fn missing_replicas(map: &Map, view: &View, store: StoreId) -> usize {
-    let can_take = matches!(map.state(store), NodeState::Up | NodeState::Down | NodeState::Draining);
+    let can_take_replicas = matches!(map.state(store), NodeState::Up | NodeState::Down | NodeState::Draining);
     let stays = |member: &StoreId| map.state(*member) != NodeState::Left;
 
     let is_missing = |(shard, row): &(&ShardId, &GroupRow)| {
@@ -131,7 +133,8 @@ pub(crate) fn missing_replicas(map: &Map, view: &View, store: StoreId) -> usize 
         if row.members().contains(store) {
             return view.is_rebuilding(**shard, store) || view.is_receiving(**shard, store);
         }
-        can_take && members.filter(stays).count() < map.wanted(shard.namespace)
+        // A group with fewer replicas than its namespace wants may be about to place one on this node.
+        can_take_replicas && members.filter(stays).count() < map.wanted(shard.namespace)
     };
     map.groups.iter().filter(is_missing).map(|(_, row)| usize::from(row.shards)).sum()
 }
@@ -148,7 +151,9 @@ pub(crate) fn has_caught_up(map: &Map, view: &View, store: StoreId) -> bool {
     // another member, although it has all three of its replicas. A new store becomes a member only afterwards.
     let awaits_removal = map.groups.values().filter(|row| !row.members().contains(store)).any(|row| {
         let stays = |member: &StoreId| map.state(*member) != NodeState::Left;
-        row.members().is_majority(row.members().as_slice().iter().copied().filter(stays))
+        let keeps_majority =
+            row.members().is_majority(row.members().as_slice().iter().copied().filter(stays));
+        keeps_majority
             && ![row.members(), row.acting()].iter().flat_map(|members| members.as_slice()).all(stays)
     });
 
@@ -169,34 +174,40 @@ pub(crate) fn has_majority(map: &Map, view: &View) -> bool {
     map.voters.iter().filter(|voter| view.is_running(**voter)).count() > map.voters.len() / 2
 }
 
-/// The zones whose loss would stop the control plane, a group or a slot, with a description of what would stop.
+/// Returns the zones whose loss would stop the control plane, a replica group or some keys of an available (leaderless)
+/// namespace, each with a description of what would stop.
 pub(crate) fn zones_at_risk(map: &Map, view: &View) -> Vec<(String, String)> {
     let zones: BTreeSet<&String> = view.zones.values().collect();
     let available = AvailableReplicas::of(map, view);
     let available: Vec<u16> = available.in_use().filter(|id| map.wanted(*id) >= 3).collect();
     let of_zone = |zone: &String| {
-        let is_needed = |stores: &[StoreId]| {
+        let loses_majority = |stores: &[StoreId]| {
             let outside = stores.iter().filter(|store| view.zones.get(store) != Some(zone)).count();
             outside < stores.len() && outside <= stores.len() / 2
         };
 
         // Ignore groups with one or two replicas: they lose their majority with any replica, whichever zones
-        // they are in.
+        // they are in. Groups that do not have exactly the wanted number of members are ignored too.
         let is_replicated = |shard: &ShardId| map.wanted(shard.namespace) >= 3;
         let settled = map.groups.iter().filter(|(shard, row)| {
             is_replicated(shard) && row.members().as_slice().len() == map.wanted(shard.namespace)
         });
-        let at_risk = settled.filter(|(_, row)| is_needed(row.members().as_slice()));
+        let at_risk = settled.filter(|(_, row)| loses_majority(row.members().as_slice()));
         let shards: usize = at_risk.map(|(_, row)| usize::from(row.shards)).sum();
 
         let voters: Vec<StoreId> = map.voters.iter().copied().collect();
-        let control = (voters.len() >= 3 && is_needed(&voters)).then(|| "the control plane".to_owned());
-        let is_in_zone = |store| view.zones.get(&store) == Some(zone);
-        let keys = available.iter().filter(|id| !map.has_quorum_without(**id, is_in_zone));
-        let keys = keys.map(|id| format!("keys of `{}`", map.namespace_name(*id)));
+        let mut parts: Vec<String> = Vec::new();
+        if voters.len() >= 3 && loses_majority(&voters) {
+            parts.push("the control plane".to_owned());
+        }
+        if shards > 0 {
+            parts.push(count_of_shards(shards));
+        }
 
-        let parts: Vec<String> =
-            control.into_iter().chain((shards > 0).then(|| count_of_shards(shards))).chain(keys).collect();
+        let is_in_zone = |store| view.zones.get(&store) == Some(zone);
+        for id in available.iter().filter(|id| !map.has_quorum_without(**id, is_in_zone)) {
+            parts.push(format!("keys of `{}`", map.namespace_name(*id)));
+        }
         (!parts.is_empty()).then(|| (zone.clone(), parts.join(" and ")))
     };
     zones.into_iter().filter_map(of_zone).collect()

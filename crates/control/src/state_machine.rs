@@ -36,11 +36,12 @@ struct StoredSnapshot {
 }
 
 impl StoredSnapshot {
-    fn open(self) -> Snapshot<Types> {
+    fn into_raft_snapshot(self) -> Snapshot<Types> {
         Snapshot { meta: self.meta, snapshot: Box::new(Cursor::new(self.state)) }
     }
 
-    /// Writes this snapshot durably, unless a newer one is already stored.
+    /// Writes this snapshot durably, unless a newer one is already stored. `stored` publishes the last entry that the
+    /// snapshot on disk covers. Its lock is held throughout, so that an older snapshot cannot overwrite a newer one.
     async fn store(&self, log_tree: &LogTree, stored: &Stored) -> io::Result<()> {
         let stored = stored.lock().await;
         if *stored.borrow() > self.meta.last_log_id {
@@ -73,7 +74,8 @@ impl StoredSnapshot {
 }
 
 impl StateMachine {
-    /// Restores the state from the last snapshot. May block on disk I/O.
+    /// Restores the state from the last snapshot, if there is one, and publishes its cluster map to `maps`. May block
+    /// on disk I/O.
     pub(crate) fn open(log_tree: Arc<LogTree>, maps: watch::Sender<Arc<Map>>) -> io::Result<StateMachine> {
         let saved = StoredSnapshot::load(&log_tree)?;
         let (stored, snapshots) = watch::channel(saved.as_ref().and_then(|saved| saved.meta.last_log_id));
@@ -88,7 +90,7 @@ impl StateMachine {
         };
 
         if let Some(saved) = saved {
-            let state = machine.read(&saved.state)?;
+            let state = machine.parse_state(&saved.state)?;
             machine.restore_snapshot(&saved.meta, state);
         }
         Ok(machine)
@@ -118,7 +120,7 @@ impl StateMachine {
         Map { voters: voters.unwrap_or(state.map.voters), ..state.map }
     }
 
-    fn read(&self, state: &[u8]) -> io::Result<State> {
+    fn parse_state(&self, state: &[u8]) -> io::Result<State> {
         serde_json::from_slice(state).map_err(|error| damaged(SNAPSHOT, &error.to_string()))
     }
 
@@ -134,6 +136,7 @@ impl StateMachine {
         let voters = membership.voter_ids().map(StoreId).collect();
         if self.state.map.voters != voters {
             self.state.map.voters = voters;
+            // A version above 0 marks a founded cluster, so it must not be raised before the founding.
             if self.state.map.is_founded() {
                 self.state.map.version += 1;
             }
@@ -157,6 +160,8 @@ impl RaftStateMachine<Types> for StateMachine {
         Ok((self.applied, self.membership.clone()))
     }
 
+    /// Applies committed entries, and publishes the resulting map once. Returns one reply for each entry, as openraft
+    /// requires; it is empty unless the entry is a proposal.
     async fn apply<I>(&mut self, entries: I) -> Result<Vec<Answers>, StorageError>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
@@ -209,7 +214,7 @@ impl RaftStateMachine<Types> for StateMachine {
         let saved = StoredSnapshot { meta: meta.clone(), state: snapshot.into_inner() };
 
         // Parse the snapshot first, so that an unreadable one is never stored.
-        let state = self.read(&saved.state).map_err(failed(ErrorVerb::Read))?;
+        let state = self.parse_state(&saved.state).map_err(failed(ErrorVerb::Read))?;
         saved.store(&self.log_tree, &self.stored).await.map_err(failed(ErrorVerb::Write))?;
 
         self.restore_snapshot(&saved.meta, state);
@@ -220,7 +225,7 @@ impl RaftStateMachine<Types> for StateMachine {
         let log_tree = self.log_tree.clone();
         let loaded = tokio::task::spawn_blocking(move || StoredSnapshot::load(&log_tree)).await;
         let loaded = loaded.map_err(io::Error::other).flatten().map_err(failed(ErrorVerb::Read))?;
-        Ok(loaded.map(StoredSnapshot::open))
+        Ok(loaded.map(StoredSnapshot::into_raft_snapshot))
     }
 }
 
@@ -239,6 +244,6 @@ impl RaftSnapshotBuilder<Types> for Builder {
 
         let saved = StoredSnapshot { meta: self.meta.clone(), state };
         saved.store(&self.log_tree, &self.stored).await.map_err(failed(ErrorVerb::Write))?;
-        Ok(saved.open())
+        Ok(saved.into_raft_snapshot())
     }
 }

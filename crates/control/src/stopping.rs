@@ -38,13 +38,15 @@ impl PermitTimer {
     pub(crate) fn check(&mut self, map: &Map, view: &View) -> Option<Change> {
         let StopPermit { serial, holder, boot } = map.stop_permit;
         let holder = holder?;
+        // The age of a grant is measured from the time at which this node first sees it.
         if self.serial != serial {
             *self = PermitTimer { serial, since: view.now };
         }
 
-        let running =
+        // The permission was granted to one run of the holder's process, so another boot id means a restart.
+        let current_boot =
             if view.boots.contains_key(&holder) { registered_boot(map, view, holder) } else { None };
-        let has_restarted = boot.zip(running).is_some_and(|(former, current)| former != current);
+        let has_restarted = boot.zip(current_boot).is_some_and(|(former, current)| former != current);
         let is_back = has_restarted && safety::has_caught_up(map, view, holder);
         let has_expired = view.now.saturating_sub(self.since) >= ENDS_AFTER_MICROS;
         (is_back || has_expired || map.has_left(holder)).then_some(Change::EndStopPermit { serial })
@@ -81,13 +83,15 @@ pub enum StopDecision {
 }
 
 impl Control {
-    /// Requests the permission to stop for a node.
+    /// Requests the permission to stop for a node, which only one node has at a time. It is refused unless the cluster
+    /// can do without the node. A cluster whose version cannot record the permission yet returns `Unreserved` instead.
     ///
     /// # Errors
     /// [`ControlError::Unknown`] if the control plane does not reply in time. A permission that is granted all the same
     /// can be renewed, and expires.
     pub fn request_stop(&self, store: StoreId) -> Boxed<'_, Result<StopDecision, ControlError>> {
         Box::pin(async move {
+            // If this finds no obstacle, it has also brought this node's map up to date.
             let obstacles = self.obstacles_to_stopping(store).await;
             if !obstacles.is_empty() {
                 return Ok(StopDecision::Refused(obstacles));
@@ -142,6 +146,7 @@ impl Control {
         let now = self.0.now();
         let detector = self.0.detector.lock();
         let view = detector.view(now);
+        // `silent_micros` is `None` if no heartbeat of the node has arrived, and `is_dead` means that one is overdue.
         let is_unheard = |store| view.is_dead(store) && detector.liveness(store, now).silent_micros.is_none();
         !map.is_founded() || !is_sole_node && others.all(is_unheard)
     }

@@ -90,6 +90,7 @@ impl Control {
         self.upgrade_of(&self.map())
     }
 
+    /// Returns the progress of an upgrade: the cluster version in `map`, and the newest version that each node can run.
     fn upgrade_of(&self, map: &Map) -> Upgrade {
         // Take each node's version from its heartbeats. The cluster map would still show the higher version
         // of a node that has been downgraded.
@@ -108,6 +109,7 @@ impl Control {
     /// a process that has since stopped, or has been replaced by an earlier release.
     async fn await_new_heartbeats(&self, map: &Map) {
         let begun = self.0.now();
+        // A node that has been silent for at least as long as this wait has lasted has sent no heartbeat since.
         let is_awaited = |(store, _): &(StoreId, String)| {
             let now = self.0.now();
             let silent_micros = self.0.detector.lock().liveness(*store, now).silent_micros;
@@ -139,6 +141,7 @@ impl Control {
 
             let nodes = map.addresses().into_iter().map(|(store, _)| store).collect();
             match self.change(Change::Finalize { to: NEWEST, nodes }).await? {
+                // `Outdated` is also the reply if another request has begun to finalize, which counts as success.
                 Applied::Outdated if self.map().finalizing < NEWEST => {
                     Err(ControlError::Refused("the cluster has changed meanwhile: try again".to_owned()))
                 }

@@ -19,6 +19,9 @@ impl Control {
 }
 
 impl Inner {
+    /// Proposes a change to the users. Returns their new version, or `None` if they have changed since the version that
+    /// `change` is based on. A change that is too large for one log entry is sent in pieces, and a last entry applies
+    /// it.
     async fn change_users(&self, change: UsersChange) -> Result<Option<u64>, ControlError> {
         let text =
             serde_json::to_string(&change).map_err(|error| ControlError::Refused(error.to_string()))?;
@@ -38,17 +41,20 @@ impl Inner {
         }
     }
 
-    /// Proposes a large change piece by piece. Returns the id that identifies its pieces.
+    /// Proposes the text of a large change piece by piece. The state machine only buffers the pieces, until a further
+    /// change applies them. Returns the id by which that change refers to them.
     pub(super) async fn send_pieces(&self, text: &str) -> Result<u64, ControlError> {
         let number = self.proposals.fetch_add(1, Relaxed);
-        let of = xxhash_rust::xxh3::xxh3_64(&[self.me.0, self.boot, number].map(u64::to_le_bytes).concat());
-        for (at, piece) in cut(text) {
+        // The store, the run of its process and the counter together make the id unique in the cluster.
+        let id = xxhash_rust::xxh3::xxh3_64(&[self.me.0, self.boot, number].map(u64::to_le_bytes).concat());
+
+        for (offset, piece) in cut(text) {
             let Answers(answers) =
-                self.propose(vec![Change::Piece { of, at, text: piece.to_owned() }]).await?;
+                self.propose(vec![Change::Piece { of: id, at: offset, text: piece.to_owned() }]).await?;
             if let Some(Err(refused)) = answers.into_iter().next() {
                 return Err(ControlError::Refused(refused.0));
             }
         }
-        Ok(of)
+        Ok(id)
     }
 }

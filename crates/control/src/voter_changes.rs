@@ -16,6 +16,9 @@ const YIELD_WITHIN: Duration = Duration::from_secs(4);
 impl Inner {
     /// Returns the next membership change. It reads the heartbeats itself, because those of the planning
     /// round may be many seconds old, and a majority of dead voters would stop the control plane for good.
+    ///
+    /// `departed` is updated with the nodes that have left. `round_began` only serves a bug that tests plant on
+    /// purpose.
     pub(super) fn next_voters(&self, departed: &mut DepartedNodes, round_began: u64) -> Option<VoterStep> {
         let metrics = self.raft.metrics();
         let (nodes, voters) = {
@@ -38,7 +41,8 @@ impl Inner {
         let map = self.map();
         let now = if is_mutated!("voters-after-recovery") { round_began } else { self.now() };
         let view = self.detector.lock().view(now);
-        voters::next_step(&map, &view, self.me, &nodes, &voters, &departed.over(&map, now))
+        let forgettable = departed.update(&map, now);
+        voters::next_step(&map, &view, self.me, &nodes, &voters, &forgettable)
     }
 
     /// Carries out one change to the control plane's Raft membership. A failure is only logged, because a later
@@ -47,10 +51,13 @@ impl Inner {
         let description = step.describe(&self.map());
         tracing::info!(event = "voters_changing", "the control plane: {description}");
 
+        // A node that loses its vote stays a learner, until `VoterStep::Forget` removes it.
+        let retain_as_learners = true;
         let outcome = match &step {
             VoterStep::Learn(store) => {
                 let info = self.map().nodes.get(store).map(|row| row.info.clone()).unwrap_or_default();
-                self.raft.add_learner(store.0, info, false).await
+                let wait_until_caught_up = false;
+                self.raft.add_learner(store.0, info, wait_until_caught_up).await
             }
             VoterStep::Vote(stores) => {
                 let voters: BTreeSet<u64> = stores.iter().map(|store| store.0).collect();
@@ -60,12 +67,13 @@ impl Inner {
                 tokio::select! {
                     biased;
                     () = self.until_next_term(), if !is_mutated!("voters-after-recovery") => return,
-                    outcome = self.raft.change_membership(voters, true) => outcome,
+                    outcome = self.raft.change_membership(voters, retain_as_learners) => outcome,
                 }
             }
             VoterStep::Yield => return self.yield_lead().await,
             VoterStep::Forget(store) => {
-                self.raft.change_membership(ChangeMembers::RemoveNodes([store.0].into()), true).await
+                let removal = ChangeMembers::RemoveNodes([store.0].into());
+                self.raft.change_membership(removal, retain_as_learners).await
             }
         };
 
@@ -89,7 +97,7 @@ impl Inner {
         self.yields.load(Relaxed)
     }
 
-    /// Lets another voter become the Raft leader, by sending nothing until one has.
+    /// Lets another voter become the Raft leader, by sending nothing until one has or `YIELD_WITHIN` has passed.
     async fn yield_lead(&self) {
         reach!("control/leader-yields");
         self.yields.store(true, Relaxed);
@@ -104,6 +112,7 @@ impl Inner {
             tracing::warn!("no other node has become the control plane's leader yet; will retry");
         }
 
+        // A node that holds committed data which the majority has forgotten stays out of elections.
         self.take_part_in_elections(!self.is_diverged());
         self.yields.store(false, Relaxed);
     }

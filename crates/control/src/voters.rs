@@ -20,8 +20,9 @@ const DEPARTURE_GRACE_MICROS: u64 = 3_000_000;
 pub(crate) struct DepartedNodes(BTreeMap<StoreId, u64>);
 
 impl DepartedNodes {
-    /// Returns the removed nodes whose grace period has ended at `now` (microseconds).
-    pub(crate) fn over(&mut self, map: &Map, now: u64) -> BTreeSet<StoreId> {
+    /// Starts the grace period of each node that has newly left at `now` (microseconds). Returns the removed nodes
+    /// whose grace period has ended.
+    pub(crate) fn update(&mut self, map: &Map, now: u64) -> BTreeSet<StoreId> {
         let left = map.nodes.iter().filter(|(_, row)| row.state == NodeState::Left);
         self.0 = left.map(|(store, _)| (*store, self.0.get(store).copied().unwrap_or(now))).collect();
 
@@ -80,6 +81,7 @@ pub(crate) fn next_step(
         let has_transfer_target = voters.iter().any(|store| *store != me && view.is_alive(*store));
         return Some(match (loses_vote, has_transfer_target) {
             (false, _) => VoterStep::Vote(chosen),
+            // openraft's leader makes no progress without a vote, so another voter must take over first.
             (true, true) => VoterStep::Yield,
             // No other voter could take over yet, so this leader keeps its vote for one more step.
             (true, false) => VoterStep::Vote(chosen.into_iter().chain([me]).collect()),
@@ -134,11 +136,15 @@ fn choose(
     let count = if count_max.is_multiple_of(2) { count_max.saturating_sub(1) } else { count_max };
     let order = spread_over_zones(view, ranked, count);
 
-    let survives_a_zone =
-        |voters: &&[StoreId]| voters.iter().all(|voter| view.in_same_zone(*voter, voters) < voters.len() / 2);
+    let survives_zone_loss =
+        |voters: &[StoreId]| voters.iter().all(|voter| view.in_same_zone(*voter, voters) < voters.len() / 2);
     // Three voters in three zones are safer than five of which three share a zone.
-    let fewer = order.get(..3).filter(|fewer| !survives_a_zone(&order.as_slice()) && survives_a_zone(fewer));
-    fewer.unwrap_or(&order).iter().copied().collect()
+    match order.get(..3) {
+        Some(three) if !survives_zone_loss(&order) && survives_zone_loss(three) => {
+            three.iter().copied().collect()
+        }
+        _ => order.iter().copied().collect(),
+    }
 }
 
 /// Chooses `count` voters from the ranked nodes, lowest rank first. Among healthy nodes, one in a zone with
@@ -182,14 +188,14 @@ mod tests {
 
     fn step(map: &Map, view: &View, nodes: &[u64], voters: &[u64]) -> Option<VoterStep> {
         let mut parting = DepartedNodes::default();
-        assert!(parting.over(map, 0).is_empty(), "not at once");
+        assert!(parting.update(map, 0).is_empty(), "not at once");
         next_step(
             map,
             view,
             StoreId(1),
             &set(nodes),
             &set(voters),
-            &parting.over(map, DEPARTURE_GRACE_MICROS),
+            &parting.update(map, DEPARTURE_GRACE_MICROS),
         )
     }
 

@@ -32,7 +32,8 @@ fn name_reuse_delay(before: &NodeRow, new: &NodeInfo, replaces: bool) -> u64 {
 impl Inner {
     /// Handles a request to join the cluster: adds the node to the map, or returns the reason why not. A node with
     /// the name of an existing one replaces it, but only after that one has been silent for long enough, which is
-    /// sooner if an operator has declared it gone (`replaces`).
+    /// sooner if an operator has declared it gone (`replaces`). `cluster` is the cluster that the joining node already
+    /// belongs to, if any.
     pub(super) async fn welcome(
         &self,
         store: StoreId,
@@ -63,7 +64,7 @@ impl Inner {
             let silent = if other == self.me { 0 } else { self.detector.lock().silent_micros(other, now) };
             let name_reuse_delay = name_reuse_delay(row, &info, replaces);
             if silent < name_reuse_delay {
-                return JoinReply::Later(taken(row, silent, name_reuse_delay));
+                return JoinReply::Later(why_name_is_taken(row, silent, name_reuse_delay));
             }
         }
 
@@ -71,11 +72,11 @@ impl Inner {
         let may_be_running = |other: StoreId| {
             other == self.me || self.detector.lock().silent_micros(other, now) < REPLACED_AFTER_MICROS
         };
-        let neighbour = map.nodes.iter().find(|(other, row)| {
+        let address_holder = map.nodes.iter().find(|(other, row)| {
             let is_another = **other != store && Some(**other) != namesake && row.state != NodeState::Left;
             is_another && row.info.peer == info.peer && may_be_running(**other)
         });
-        if let Some((_, row)) = neighbour {
+        if let Some((_, row)) = address_holder {
             return JoinReply::Later(format!(
                 "the node `{}` already uses the address {}: each node needs its own address (--peer, --advertise)",
                 row.info.name, info.peer
@@ -111,8 +112,9 @@ impl Inner {
 }
 
 /// Explains why a name is not free. The text must be stable, because it is logged whenever it changes.
-fn taken(row: &NodeRow, silent: u64, name_reuse_delay: u64) -> String {
+fn why_name_is_taken(row: &NodeRow, silent: u64, name_reuse_delay: u64) -> String {
     let NodeInfo { name, peer, .. } = &row.info;
+    // The shortest delay applies if the new node has the old one's address, so the name cannot be a mistake.
     if name_reuse_delay <= DEAD_AFTER_MICROS {
         return format!(
             "this node replaces `{name}` at {peer} once a majority of the cluster has noticed that it is gone"
@@ -138,7 +140,7 @@ mod tests {
         assert_eq!(name_reuse_delay(&before, &at("a:1"), false), DEAD_AFTER_MICROS, "a new disk");
         assert_eq!(name_reuse_delay(&before, &at("b:1"), false), 600_000_000, "the name may be a mistake");
         assert_eq!(name_reuse_delay(&before, &at("b:1"), true), 5_000_000);
-        let why = taken(&before, 0, 600_000_000);
+        let why = why_name_is_taken(&before, 0, 600_000_000);
         assert!(why.contains("`n2` at a:1 is running") && why.contains("--replace"), "{why}");
     }
 }

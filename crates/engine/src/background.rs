@@ -26,6 +26,8 @@ pub(crate) struct Workers {
 }
 
 impl Workers {
+    /// Starts the log thread, the flush thread and `shared.jobs` compaction threads, of which all but the first only
+    /// help with a backlog. If one cannot be started, stops the others and waits for them.
     pub(crate) fn start(shared: &Arc<Shared>) -> Result<Workers> {
         let mut workers = Workers { threads: Vec::new() };
         let work =
@@ -92,10 +94,12 @@ fn flush(shared: &Shared) {
     let mut back_off = BACK_OFF_MIN;
     while shared.signals.await_flush(FLUSH_TURN) {
         match turn(shared) {
-            Ok(false) => back_off = BACK_OFF_MIN,
-            Ok(true) => {
+            Ok(flushed) => {
                 back_off = BACK_OFF_MIN;
-                shared.signals.flush_wanted();
+                // There may be more to flush, so the next round starts without waiting.
+                if flushed {
+                    shared.signals.flush_wanted();
+                }
             }
             // The log or the manifest has failed. Reads continue, but nothing can be flushed until the store
             // is reopened.
@@ -141,12 +145,15 @@ fn help_compacting(shared: &Shared) {
 
 /// Calls `compact_one` whenever `await_work` returns `true`, until the store closes. A failed compaction is retried
 /// with exponential back-off, unless the store is poisoned.
+///
+/// `compact_one` returns whether there may be more to do, in which case the compaction threads are woken again at once.
 fn run_compactions(shared: &Shared, await_work: impl Fn() -> bool, compact_one: fn(&Shared) -> Result<bool>) {
     let mut back_off = BACK_OFF_MIN;
     while await_work() {
         match compact_one(shared) {
             Ok(more) => {
                 back_off = BACK_OFF_MIN;
+                // Remove the files that have become obsolete and that no reader uses any more.
                 shared.files.graveyard.sweep(&*shared.parts.fs);
                 if more {
                     shared.signals.compaction_wanted();
@@ -154,6 +161,7 @@ fn run_compactions(shared: &Shared, await_work: impl Fn() -> bool, compact_one: 
                 }
                 // A flush may have waited for level 0 to become smaller. Looking for one visits every tree, so one that
                 // is not urgent waits for its regular turn.
+                // `excess` is the number of bytes in memtables that should be flushed now.
                 if more && shared.stall.excess() > 0 {
                     shared.signals.flush_wanted();
                 }

@@ -27,7 +27,7 @@ const USED_FOR: Duration = Duration::from_secs(60);
 /// and compactions have the space to reclaim deleted data.
 #[derive(Default)]
 pub(crate) struct Ballast {
-    is_wanted: AtomicBool,
+    is_release_requested: AtomicBool,
     last_released_at: Mutex<Duration>,
 }
 
@@ -36,7 +36,7 @@ impl Ballast {
     /// on a full disk. It is not removed earlier, because the program that is filling the disk would take
     /// that space too.
     pub(crate) fn want(&self) {
-        self.is_wanted.store(true, Relaxed);
+        self.is_release_requested.store(true, Relaxed);
     }
 
     /// Requests the removal of the ballast file (disk space held for emergencies) if a flush or compaction
@@ -52,9 +52,10 @@ impl Ballast {
     /// nearly full disk, removes it if that was requested, and otherwise lets it take the remaining space once
     /// `USED_FOR` has passed since the last removal.
     pub(crate) fn adjust(&self, fs: &dyn Fs, path: &Path, reserve_bytes: u64, free: u64, now: Duration) {
-        if free < reserve_bytes / PART {
+        let is_nearly_full = free < reserve_bytes / PART;
+        if is_nearly_full {
             let mut last_released_at = self.last_released_at.lock();
-            if self.is_wanted.swap(false, Relaxed) {
+            if self.is_release_requested.swap(false, Relaxed) {
                 *last_released_at = now;
                 release_if_short(fs, path, reserve_bytes);
             } else if free > 0 && now.saturating_sub(*last_released_at) >= USED_FOR {

@@ -230,6 +230,7 @@ impl Batch {
         }
 
         record::push(&mut self.record, &mut self.last, &operation);
+        // Only operations on data have a key. It is hashed for the memtable's index now, before the batch is written.
         if space == Space::Data {
             self.hashes.push(tree.index_hash(key));
             self.hashed_trees.push(index as u32);
@@ -242,7 +243,8 @@ impl Batch {
         let is_same_tree = |other: &BatchTree| Arc::ptr_eq(&other.state, tree.state());
         let hint = &mut self.tree_hints[tree.id() as usize % TREE_HINTS];
 
-        // An empty slot means that the tree is not in the batch yet, so no search is needed.
+        // A hint is an index plus one, and may be that of another tree with the same slot. An empty slot (0) means that
+        // the tree is not in the batch yet, so no search is needed.
         if let Some(hinted_index) = hint.checked_sub(1) {
             if self.trees.get(hinted_index as usize).is_some_and(is_same_tree) {
                 return hinted_index as usize;

@@ -56,6 +56,7 @@ pub(crate) fn read_mark(fs: &dyn Fs, path: &Path) -> Result<Sequence> {
 
     let text = String::from_utf8_lossy(content.split(|&byte| byte == b'\n').next().unwrap_or_default());
     let number = text.strip_prefix("log reaches ").and_then(|rest| rest.split(' ').next()?.parse().ok());
+    // Encoding the number again must reproduce the whole line, which verifies its checksum.
     let marked = number.filter(|&reaches| content.starts_with(line(reaches).as_bytes()));
     if marked.is_none() {
         tracing::warn!(file = %file.display(), "ignoring the damaged clean-shutdown marker");

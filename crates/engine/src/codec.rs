@@ -76,6 +76,8 @@ impl<'a> Reader<'a> {
         if first < 0x80 { Some(u64::from(first)) } else { self.long_varint(first) }
     }
 
+    /// Reads the rest of a varint whose `first` byte says that more follow. Returns `None` if it is truncated or does
+    /// not fit into a `u64`.
     fn long_varint(&mut self, first: u8) -> Option<u64> {
         let mut value = u64::from(first & 0x7f);
         for shift in (7..64).step_by(7) {

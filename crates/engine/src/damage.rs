@@ -22,7 +22,8 @@ pub(crate) struct DamagedFiles {
 }
 
 impl DamagedFiles {
-    /// Records the error if it means that a file is damaged, and returns it.
+    /// Records the error if it means that a file is damaged, and returns it. Only the first error of each file is kept,
+    /// for up to `FILES_MAX` files.
     pub(crate) fn note(&self, error: Error) -> Error {
         let path = match &error {
             Error::Damaged { path, .. } => path,

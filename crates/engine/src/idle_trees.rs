@@ -35,7 +35,9 @@ struct Observed {
 impl IdleTracker {
     /// Returns whether to flush a tree regardless of its memtable size, because the tree is idle or nearly so, and a
     /// flush would free space in the log or through compaction. On a full disk, every tree counts as idle. `marker` is the
-    /// first byte of purge markers.
+    /// first byte of purge markers (range deletions).
+    ///
+    /// Each call also updates since when the tree has had no write, and since when it has kept an old log segment.
     pub(crate) fn is_idle_with_garbage(
         &self,
         tree: &TreeState,
@@ -63,11 +65,13 @@ impl IdleTracker {
 
         let is_idle = now.saturating_sub(observed.written_at) >= IDLE_AFTER || is_full;
         let has_pinned_long = observed.pins_since.is_some_and(|since| now.saturating_sub(since) >= PINS_FOR);
+        // A tree with a trickle of writes is never idle, and a quiet log never becomes long enough to force its flush.
         is_idle && (pins_log || hides_garbage(sources, marker, is_full)) || has_pinned_long && log.is_quiet
     }
 }
 
-/// Returns whether the memtables may shadow a significant amount of data in tables and blob files.
+/// Returns whether the memtables may shadow a significant amount of data in tables and blob files. `marker` is the
+/// first byte of purge markers (range deletions), and `is_full` is whether the disk is full.
 fn hides_garbage(sources: &Sources, marker: Option<u8>, is_full: bool) -> bool {
     let blob_bytes: u64 = sources.blobs.iter().map(|blob| blob.meta.file_bytes).sum();
     let table_bytes: u64 = sources.levels.tables().map(|table| table.meta.file_bytes).sum();
@@ -86,5 +90,6 @@ fn hides_garbage(sources: &Sources, marker: Option<u8>, is_full: bool) -> bool {
     let overwrites =
         sources.memtables().map(|memtable| memtable.data_entries()).sum::<u64>() >= entries_min.max(1);
 
+    // Blob files hold large values, so overwriting even one of them may free much.
     deletes || overwrites || sources.clears.is_some() || blob_bytes > 0
 }

@@ -25,12 +25,17 @@ const FILE_BYTES_MAX: u64 = 1 << 10;
 
 /// Fails if the log belongs to another store, or if the store's log is elsewhere. `is_used` says whether the log has
 /// ever had a record.
+///
+/// A store and a log in a separate directory each have a file with the same id. An older copy of the store's own log
+/// has that id too, but a lower count of openings, and is reported as damage.
 pub(crate) fn check(fs: &dyn Fs, path: &Path, log_dir: &Path, is_used: bool) -> Result<()> {
     let id_file = path.join(IN_STORE);
     let owner_file = log_dir.join(IN_LOG);
 
     let is_foreign = match (read_id(fs, &id_file)?, read_id(fs, &owner_file)?) {
         (Some(id), Some(owner)) => id != owner,
+        // A crash while the ids were first written leaves one of them missing: the store's if the log was still empty,
+        // and the log's if it already had records.
         (None, Some(_)) => is_used,
         (Some(_), None) if !is_used => {
             let expected =
@@ -129,7 +134,8 @@ fn foreign_log(path: &Path, log_dir: &Path, objection: &Path) -> Error {
     ))
 }
 
-/// Records that the log belongs to the store, unless that is already recorded.
+/// Records that the log belongs to the store, by writing the same id into both directories, unless it is already there.
+/// `is_used` says whether the log has ever had a record.
 pub(crate) fn claim(parts: &Parts, path: &Path, log_dir: &Path, is_used: bool) -> Result<()> {
     let fs = &*parts.fs;
     let id_file = path.join(IN_STORE);
@@ -155,6 +161,7 @@ pub(crate) fn count_opening(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Result<
 
     let in_log = log_dir.join(OPENINGS_IN_LOG);
     let count = read_count(fs, &in_log)?.saturating_add(1);
+    // The log's count is written first, so that a crash in between does not make the log look like an older copy.
     for file in [in_log, path.join(OPENINGS_IN_STORE)] {
         replace_file(fs, &file, format!("{count}\n").as_bytes())?;
     }

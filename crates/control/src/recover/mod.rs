@@ -45,7 +45,7 @@ impl Control {
     }
 
     /// Removes the lost nodes, and makes the surviving replicas the members of the control plane
-    /// and of each group that has no majority without them.
+    /// and of each group that has no majority without them. Returns the plan as it was made before the first change.
     ///
     /// # Errors
     /// As [`Control::plan_recovery`]; [`ControlError::Unknown`] if it was not finished.
@@ -56,6 +56,7 @@ impl Control {
             // Resolve the names now. Once the control plane works again, empty replacement nodes can take them.
             let lost: Vec<StoreId> = lost.iter().filter_map(|name| self.map().named(name)).collect();
 
+            // A control plane that has lost its majority needs a leader before anything can be proposed.
             if recovery.control_plane {
                 self.0.take_over_by_best(&survivors).await.map_err(ControlError::Unknown)?;
             }
@@ -81,6 +82,7 @@ impl Control {
         })
     }
 
+    /// Returns the nodes that remain without those named in `lost`, or the reason why they cannot be recovered.
     fn survivors(&self, lost: &[String]) -> Result<BTreeSet<StoreId>, ControlError> {
         let survivors = plan::survivors(&self.map(), &self.view(), lost).map_err(ControlError::Refused)?;
         if self.is_diverged() && survivors.len() > 1 {
@@ -103,14 +105,18 @@ impl Control {
         let leaving = survivors.iter().copied().filter(|store| map.is_leaving(*store));
         let can_cancel = Feature::CancelledRemovals.is_in(map.cluster_version())
             || leaving.clone().count() == survivors.len();
-        let cancellations = leaving.filter(|_| can_cancel && !is_mutated!("recovery-keeps-removals"));
-        let cancellations =
-            cancellations.map(|store| Change::SetNode { store, from: NodeState::Leaving, to: NodeState::Up });
+        let mut changes: Vec<Change> = Vec::new();
+        for store in leaving {
+            if can_cancel && !is_mutated!("recovery-keeps-removals") {
+                changes.push(Change::SetNode { store, from: NodeState::Leaving, to: NodeState::Up });
+            }
+        }
 
-        let gone = lost.iter().copied().filter(|store| !map.has_left(*store));
-        let remove = |store| Change::SetNode { store, from: map.state(store), to: NodeState::Left };
-        let mut changes: Vec<Change> = cancellations.chain(gone.map(remove)).collect();
+        for store in lost.iter().copied().filter(|store| !map.has_left(*store)) {
+            changes.push(Change::SetNode { store, from: map.state(store), to: NodeState::Left });
+        }
         if !changes.is_empty() {
+            // The recovery may lose writes, so the standbys of linked namespaces must not continue their history.
             changes.extend(notices_to_standbys(&map));
             return changes;
         }

@@ -48,12 +48,16 @@ impl Recovery {
             recovery.notes.push(text.to_owned());
         }
 
-        // The shards without a majority, by namespace and by whether a complete replica survives.
+        // The numbers of shards without a majority, by namespace and by whether a complete replica survives.
         let mut counts: BTreeMap<(u16, bool), usize> = BTreeMap::new();
         for (shard, row) in &map.groups {
-            if surviving_members(view, survivors, *shard, row).is_some() {
-                let has_copy =
-                    row.acting().as_slice().iter().any(|store| counts_in(view, survivors, *shard, *store));
+            let needs_recovery = surviving_members(view, survivors, *shard, row).is_some();
+            if needs_recovery {
+                let has_copy = row
+                    .acting()
+                    .as_slice()
+                    .iter()
+                    .any(|store| survives_with_data(view, survivors, *shard, *store));
                 *counts.entry((shard.namespace, has_copy)).or_default() += usize::from(row.shards);
             }
         }
@@ -85,7 +89,8 @@ impl Recovery {
     }
 }
 
-/// The nodes that remain. Every node of the cluster must either be running or be named as lost.
+/// Returns the nodes that remain without those named in `lost`. Fails with a message for the operator unless every
+/// named node has been silent for `SILENT_MICROS_MIN`, and every other node is running.
 pub(super) fn survivors(map: &Map, view: &View, lost: &[String]) -> Result<BTreeSet<StoreId>, String> {
     if !map.is_founded() {
         return Err("this node has not joined a cluster; ask a node that survived with its data".to_owned());
@@ -117,7 +122,7 @@ pub(super) fn survivors(map: &Map, view: &View, lost: &[String]) -> Result<BTree
 }
 
 /// Returns whether `store` survives, and is not rebuilding its replica of the group.
-fn counts_in(view: &View, survivors: &BTreeSet<StoreId>, shard: ShardId, store: StoreId) -> bool {
+fn survives_with_data(view: &View, survivors: &BTreeSet<StoreId>, shard: ShardId, store: StoreId) -> bool {
     survivors.contains(&store) && !view.is_rebuilding(shard, store)
 }
 
@@ -130,9 +135,9 @@ pub(super) fn surviving_members(
     shard: ShardId,
     row: &GroupRow,
 ) -> Option<Vec<StoreId>> {
-    let counts = |store: &StoreId| counts_in(view, survivors, shard, *store);
+    let is_usable = |store: &StoreId| survives_with_data(view, survivors, shard, *store);
     let has_majority =
-        |members: &Members| members.is_majority(members.as_slice().iter().copied().filter(counts));
+        |members: &Members| members.is_majority(members.as_slice().iter().copied().filter(is_usable));
 
     // A group whose only replica survives needs no recovery, even if that replica is being rebuilt: there is
     // no other replica to wait for.
@@ -142,10 +147,11 @@ pub(super) fn surviving_members(
     }
 
     // A learner may hold writes that the surviving members lack.
-    let mut members: Vec<StoreId> = row.all_replicas().into_iter().filter(counts).collect();
+    let mut members: Vec<StoreId> = row.all_replicas().into_iter().filter(is_usable).collect();
     members.sort_by_key(|store| row.learners.contains(*store));
     members.truncate(usize::from(REPLICATION_MAX));
     if members.is_empty() {
+        // Prefer a survivor that is rebuilding a replica of the group. The placement weight breaks ties.
         let rank = |store: &StoreId| (!row.all_replicas().contains(store), placement::weight(shard, *store));
         members.extend(survivors.iter().copied().min_by_key(rank));
     }
@@ -179,8 +185,9 @@ pub(super) fn force_members(map: &Map, shard: ShardId, row: &GroupRow, target: &
     // through all earlier steps, if its node is lost; the second is the real nomination.
     steps.extend([(leader, Members::of(target)), (leader, Members::of(target))]);
 
-    let known = map.nodes.values().map(|node| node.info.epoch).chain([row.register.epoch()]).max();
-    let first_floor = known.unwrap_or_default().get() + EPOCHS_SKIPPED;
+    // Each step gets the next epoch, starting far above any that the lost majority may have given out.
+    let highest_known = map.nodes.values().map(|node| node.info.epoch).chain([row.register.epoch()]).max();
+    let first_floor = highest_known.unwrap_or_default().get() + EPOCHS_SKIPPED;
     let mut last = row.register.epoch();
     let mut changes = Vec::new();
     for (above, (manager, members)) in (first_floor..).zip(steps) {

@@ -27,7 +27,8 @@ const TERMS_SKIPPED: u64 = 100;
 const NO_NODE: u64 = 0;
 
 impl Inner {
-    /// Whether the survivors cannot elect a leader.
+    /// Returns whether the survivors cannot elect a leader: they lack a majority in some set of voters, of which a
+    /// joint configuration has two, or this node has diverged and so takes no part in elections.
     pub(super) fn needs_take_over(&self, survivors: &BTreeSet<StoreId>) -> bool {
         let membership = self.raft.metrics().borrow().membership_config.clone();
         let has_majority = |voters: &BTreeSet<u64>| {
@@ -49,6 +50,7 @@ impl Inner {
             }
         }
 
+        // Survivors without a leader keep raising their terms, and the forced entry must stay ahead of them.
         let term = term + TERMS_SKIPPED;
         if best_store == self.me {
             self.take_over(term).await
@@ -70,7 +72,8 @@ impl Inner {
         (self.raft.metrics().borrow().current_term, self.log.last_id())
     }
 
-    /// Makes this node the only voter, by appending a membership entry with `term`.
+    /// Makes this node the only voter, by appending a membership entry as if a leader of `term` had sent it. Raft uses
+    /// a membership before it is committed, so this node then wins the next election. The other nodes become learners.
     pub(crate) async fn take_over(&self, term: u64) -> Result<(), String> {
         reach!("recover/control-plane-taken-over");
         let membership = self.raft.metrics().borrow().membership_config.clone();
@@ -95,6 +98,7 @@ impl Inner {
             return Err("the log of the control plane changed meanwhile; run the recovery again".to_owned());
         }
 
+        // This node's log is now the cluster's history, so the node may take part in elections again.
         self.set_diverged(false);
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! The blob files of a tree, and reading values from them.
 
-use super::format::{HEAD_BYTES, check_head, open_record};
+use super::format::{HEAD_BYTES, check_head, decode_record};
 use crate::cache::{Cache, FileKey};
 use crate::error::{Error, Result};
 use crate::fs::File;
@@ -82,10 +82,11 @@ impl BlobStore {
                 let found = format!("only {len} before EOF");
                 return Err(Error::damaged(&path, pointer.offset, expected, found));
             }
+            // The operating system's page cache holds the record only in part, or not at all.
             _ => return Ok(None),
         }
 
-        let value = open_record(&path, pointer.offset, key, version, pointer.value_bytes, record)?;
+        let value = decode_record(&path, pointer.offset, key, version, pointer.value_bytes, record)?;
         if is_cacheable {
             cache.keep_value(self.key, pointer.offset, value.clone());
         }
@@ -175,6 +176,8 @@ impl BlobSet {
         let file = file.ok_or_else(|| {
             Error::Invalid(format!("a table refers to blob file {}, which is not in its tree", pointer.file))
         })?;
+
+        // If the read finds damage, `watch` records the file as damaged. It returns the result unchanged.
         file.files.cache.damaged.watch(file.read(&pointer, key, version, access))
     }
 }

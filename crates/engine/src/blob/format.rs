@@ -93,6 +93,7 @@ impl RecordSealer {
         out: &mut Vec<u8>,
     ) -> u64 {
         let start = out.len();
+        // Leave room for the checksum, which covers the codec byte and the data that follow it.
         out.extend_from_slice(&[0; 8]);
         match self.compressed(value) {
             Some(len) => {
@@ -131,8 +132,10 @@ impl RecordSealer {
     }
 }
 
-/// Verifies and decompresses the record that was read from `offset`.
-pub(crate) fn open_record(
+/// Verifies the record that was read from `offset`, and returns its value, which is `value_bytes` long once
+/// decompressed. The checksum also covers the key, the version and the offset, so a pointer to the wrong record is
+/// reported as damage.
+pub(crate) fn decode_record(
     path: &Path,
     offset: u64,
     key: &[u8],

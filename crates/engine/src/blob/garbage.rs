@@ -60,9 +60,10 @@ pub(crate) fn victims(sources: &Sources, dead_min: Option<u64>, moved_bytes_max:
 
     let mut files: Vec<Usage> = sources.blobs.iter().map(|blob| usage(&blob.meta)).collect();
     let all: u64 = files.iter().map(|usage| usage.all).sum();
+    let is_space_short = dead_min.is_some();
     // A file with values of the past cannot be freed now, so copying its other values would only take more space.
     files.retain(|usage| {
-        usage.dead > 0 && usage.movable > 0 && !(dead_min.is_some() && past.contains_key(&usage.file))
+        usage.dead > 0 && usage.movable > 0 && !(is_space_short && past.contains_key(&usage.file))
     });
     files.sort_unstable_by_key(|usage| (Reverse(usage.dead_thousandths()), usage.file));
     let has_much_garbage = files.iter().map(|usage| usage.dead).sum::<u64>() >= all / DEAD_PART_OF_ALL;
@@ -72,6 +73,7 @@ pub(crate) fn victims(sources: &Sources, dead_min: Option<u64>, moved_bytes_max:
     for usage in files {
         moved_bytes += usage.movable;
         let is_worth_it = usage.dead_thousandths() >= dead_min.unwrap_or(1000 / DEAD_PART);
+        // If the files hold much garbage in total, the worst one is collected even if its own share is too low.
         let is_chosen = if victims.is_empty() {
             is_worth_it || has_much_garbage
         } else {

@@ -1,6 +1,6 @@
 //! Tests of blob files: their records, damage detection, and their use by stores.
 
-use super::format::{HEAD_BYTES, RecordSealer, check_head, encode_head, open_record};
+use super::format::{HEAD_BYTES, RecordSealer, check_head, decode_record, encode_head};
 use crate::batch::{Attributes, Batch};
 use crate::error::{Error, Result};
 use crate::options::{Parts, Settings, TreeSettings};
@@ -73,20 +73,20 @@ proptest! {
             let mut record = Vec::new();
             RecordSealer::new(compress).seal(&key, version, &value, offset, &mut record);
             let len = value.len() as u64;
-            prop_assert_eq!(&open_record(path, offset, &key, version, len, record.clone()).unwrap()[..], &value[..]);
-            prop_assert!(open_record(path, offset, &key, version ^ 1, len, record.clone()).is_err());
-            prop_assert!(open_record(path, offset + 1, &key, version, len, record.clone()).is_err());
-            prop_assert!(open_record(path, offset, &key, version, len + 1, record.clone()).is_err());
-            prop_assert!(open_record(path, offset, &[&key[..], b"x"].concat(), version, len, record.clone()).is_err());
+            prop_assert_eq!(&decode_record(path, offset, &key, version, len, record.clone()).unwrap()[..], &value[..]);
+            prop_assert!(decode_record(path, offset, &key, version ^ 1, len, record.clone()).is_err());
+            prop_assert!(decode_record(path, offset + 1, &key, version, len, record.clone()).is_err());
+            prop_assert!(decode_record(path, offset, &key, version, len + 1, record.clone()).is_err());
+            prop_assert!(decode_record(path, offset, &[&key[..], b"x"].concat(), version, len, record.clone()).is_err());
             let at = at.index(record.len());
             record[at] ^= 1u8 << bit;
-            prop_assert!(open_record(path, offset, &key, version, len, record).is_err());
+            prop_assert!(decode_record(path, offset, &key, version, len, record).is_err());
         }
     }
 
     #[test]
     fn any_bytes_are_refused_without_panic(bytes: Vec<u8>, len: u64) {
-        prop_assert!(open_record(Path::new("b"), 30, b"k", 1, len, bytes.clone()).is_err());
+        prop_assert!(decode_record(Path::new("b"), 30, b"k", 1, len, bytes.clone()).is_err());
         prop_assert!(check_head(Path::new("b"), &bytes).is_err());
     }
 }

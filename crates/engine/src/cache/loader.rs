@@ -28,7 +28,8 @@ impl Loader {
 }
 
 impl LoaderTurn<'_> {
-    /// Runs `load` and waits for its result. If the system refuses another thread, the caller's is used.
+    /// Runs `load` on the loader's thread, which is started if necessary, and waits for its result. If the system
+    /// refuses another thread, the caller's is used. A panic in `load` is resumed in the caller.
     pub(crate) fn run<T: Send + 'static>(&mut self, load: impl FnOnce() -> T + Send + 'static) -> T {
         let (sender, result) = sync_channel(1);
         let job: Job = Box::new(move || _ = sender.send(catch_unwind(AssertUnwindSafe(load))));
@@ -41,6 +42,7 @@ impl LoaderTurn<'_> {
     }
 }
 
+/// Starts the thread that loads indexes, and returns the sender of its jobs. The thread ends when that is dropped.
 fn start() -> Sender<Job> {
     let (sender, jobs) = channel::<Job>();
     let thread = std::thread::Builder::new().name("kvorum-index".to_owned());

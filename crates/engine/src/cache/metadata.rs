@@ -69,12 +69,15 @@ impl<T> Slot<T> {
         self.value.load()
     }
 
+    /// Stores or evicts the index or filter, and updates the registry's total of loaded bytes. The lock keeps the two
+    /// in agreement when several threads set the slot.
     pub(crate) fn set(&self, value: Option<Arc<T>>) {
         let _changing = self.registry.changing.lock();
         let is_loaded = value.is_some();
         self.value.store(value);
 
-        match (self.usage.is_loaded.swap(is_loaded, Relaxed), is_loaded) {
+        let was_loaded = self.usage.is_loaded.swap(is_loaded, Relaxed);
+        match (was_loaded, is_loaded) {
             (false, true) => _ = self.registry.loaded_bytes.fetch_add(self.usage.bytes, Relaxed),
             (true, false) => _ = self.registry.loaded_bytes.fetch_sub(self.usage.bytes, Relaxed),
             _ => {}
@@ -165,10 +168,14 @@ impl Registry {
         }
 
         let _ranking = self.ranking.lock();
+        // Another thread may have made room while this one waited for the lock.
         if !fits() {
             let mut candidates = self.candidates();
             candidates.retain(|candidate| candidate.is_loaded);
-            self.keep_best(candidates, (limit_bytes - limit_bytes / FREED_PART).saturating_sub(bytes));
+            self.evict_all_but_best(
+                candidates,
+                (limit_bytes - limit_bytes / FREED_PART).saturating_sub(bytes),
+            );
         }
     }
 
@@ -200,7 +207,8 @@ impl Registry {
         }
 
         candidates.retain(|candidate| candidate.is_loaded || candidate.is_missed());
-        let best = self.keep_best(candidates, limit_bytes);
+        let best = self.evict_all_but_best(candidates, limit_bytes);
+        // Reloading a filter may have to make room for it, which takes the same lock.
         drop(last_time);
 
         let mut reloaded_bytes = 0;
@@ -238,7 +246,7 @@ impl Registry {
     }
 
     /// Returns the most valuable candidates that fit into `bytes`, and evicts the others.
-    fn keep_best(&self, mut candidates: Vec<Candidate>, mut bytes: u64) -> Vec<Candidate> {
+    fn evict_all_but_best(&self, mut candidates: Vec<Candidate>, mut bytes: u64) -> Vec<Candidate> {
         candidates.sort_by(|one, other| other.value().total_cmp(&one.value()));
 
         let mut best = Vec::new();

@@ -170,15 +170,17 @@ impl Cache {
     pub(crate) fn keep_metadata<T>(&self, slot: &Slot<T>, value: Arc<T>) {
         self.metadata.make_room(slot.usage.bytes(), self.metadata_bytes_max());
         slot.set(Some(value));
-        self.settle();
+        self.resize_block_cache();
     }
 
     /// Reloads the evicted filters that have become worth their memory. Blocks.
     pub(crate) fn balance_metadata(&self, now: Duration) {
         self.metadata.balance(self.metadata_bytes_max(), now);
-        self.settle();
+        self.resize_block_cache();
     }
 
+    /// Returns the memory that indexes and filters may take: the budget without pinned and lent memory and without a
+    /// share for blocks and hot objects, but at least as much as that share.
     fn metadata_bytes_max(&self) -> u64 {
         let budget = self.settings.bytes_max;
         let fixed_bytes = self.pinned_bytes.load(Relaxed).saturating_sub(self.object_bytes());
@@ -192,11 +194,12 @@ impl Cache {
         self.pinned_bytes.load(Relaxed) + self.metadata.loaded_bytes()
     }
 
+    /// Returns a block of a table if it is cached, and counts the hit or the miss.
     #[inline]
     pub(crate) fn block(&self, file: FileKey, offset: u64) -> Option<Block> {
         match self.blocks.get(&(file.0, offset)) {
             Some(Cached::Block(block)) => {
-                self.hit(offset);
+                self.count_hit(offset);
                 Some(block)
             }
             _ => {
@@ -206,8 +209,9 @@ impl Cache {
         }
     }
 
+    /// Counts a hit in one of several counters. The offset selects it, so that threads rarely contend for the same one.
     #[inline]
-    fn hit(&self, offset: u64) {
+    fn count_hit(&self, offset: u64) {
         self.hits[(offset / BLOCK_BYTES_TYPICAL) as usize % HIT_COUNTERS].0.fetch_add(1, Relaxed);
     }
 
@@ -215,7 +219,7 @@ impl Cache {
     pub(crate) fn value(&self, file: FileKey, offset: u64) -> Option<Bytes> {
         match self.blocks.get(&(file.0, offset)) {
             Some(Cached::Value(value)) => {
-                self.hit(offset);
+                self.count_hit(offset);
                 Some(value)
             }
             _ => {
@@ -249,14 +253,14 @@ impl Cache {
     /// the returned guard is dropped. The block cache shrinks accordingly.
     pub(crate) fn pin(self: &Arc<Self>, bytes: u64) -> Pinned {
         self.pinned_bytes.fetch_add(bytes, Relaxed);
-        self.settle();
+        self.resize_block_cache();
         Pinned { cache: Arc::clone(self), bytes }
     }
 
     /// Shrinks the caches by the `bytes` that the application currently uses for other purposes.
     pub(crate) fn lend(&self, bytes: u64) {
         self.lent_bytes.store(bytes, Relaxed);
-        self.settle();
+        self.resize_block_cache();
     }
 
     /// Records that a table of hot objects has changed its size.
@@ -265,7 +269,7 @@ impl Cache {
         let difference = to_bytes.wrapping_sub(from_bytes);
         self.object_bytes.fetch_add(difference, Relaxed);
         self.pinned_bytes.fetch_add(difference, Relaxed);
-        self.settle();
+        self.resize_block_cache();
     }
 
     pub(crate) fn object_bytes(&self) -> u64 {
@@ -304,7 +308,7 @@ impl Cache {
     }
 
     /// Resizes the block cache if the pinned and lent memory has changed by a whole step since the last resize.
-    fn settle(&self) {
+    fn resize_block_cache(&self) {
         let pinned = self.pinned_bytes() + self.lent_bytes.load(Relaxed);
         let settled = self.settled_bytes.load(Relaxed);
         let has_changed = pinned.abs_diff(settled) >= PINNED_STEP_BYTES;
@@ -335,7 +339,7 @@ pub(crate) struct Pinned {
 impl Drop for Pinned {
     fn drop(&mut self) {
         self.cache.pinned_bytes.fetch_sub(self.bytes, Relaxed);
-        self.cache.settle();
+        self.cache.resize_block_cache();
     }
 }
 

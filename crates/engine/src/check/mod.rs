@@ -61,7 +61,7 @@ impl Checked {
         self.damage_count == 0
     }
 
-    fn damaged(&mut self, error: Error) {
+    fn add_damage(&mut self, error: Error) {
         self.damage_count += 1;
         if self.damages.len() < LISTED_MAX {
             self.damages.push(error);
@@ -70,15 +70,15 @@ impl Checked {
 
     /// Returns the value of a successful read of the store's files. If the read found damage, a missing file or an
     /// I/O error, records that and returns `None`. Any other error is returned, and ends the check.
-    fn note<T>(&mut self, result: Result<T>) -> Result<Option<T>> {
+    fn ok_or_record_damage<T>(&mut self, result: Result<T>) -> Result<Option<T>> {
         match result {
             Ok(value) => Ok(Some(value)),
             Err(Error::Io { source, path, .. }) if source.kind() == std::io::ErrorKind::NotFound => {
-                self.damaged(Error::damaged(&path, 0, "a file listed in the manifest", "no file"));
+                self.add_damage(Error::damaged(&path, 0, "a file listed in the manifest", "no file"));
                 Ok(None)
             }
             Err(damage @ (Error::Damaged { .. } | Error::Invalid(_) | Error::Io { .. })) => {
-                self.damaged(damage);
+                self.add_damage(damage);
                 Ok(None)
             }
             Err(error) => Err(error),
@@ -96,7 +96,7 @@ pub fn check(path: impl AsRef<Path>, settings: &Settings, parts: &Parts) -> Resu
     check_showing(path, settings, parts, &mut |_| ())
 }
 
-/// Like [`check`], but reports progress after each file.
+/// Like [`check`], which verifies every file of a closed store, but reports progress after each file.
 ///
 /// # Errors
 /// As [`check`].
@@ -107,18 +107,20 @@ pub fn check_showing(
     show: &mut dyn FnMut(CheckProgress),
 ) -> Result<Checked> {
     let source = Source::open(path.as_ref(), settings, parts)?;
-    let mut checked = source.begin_look();
+    let mut checked = source.initial_result();
     let of_bytes = source.state.trees.values().map(file_bytes).sum();
 
     for record in source.state.trees.values() {
         let damages_before = checked.damage_count;
         source.check_tree(record, &mut checked, &mut |bytes| show(CheckProgress { bytes, of_bytes }))?;
+        // Releases up to 0.2.0 could leave tables in the wrong order. Finding that out needs an intact tree.
         if checked.damage_count == damages_before {
-            let misordered = checked.note(order::check(record, &source.files))?;
+            let misordered = checked.ok_or_record_damage(order::check(record, &source.files))?;
             checked.misordered.extend(misordered.flatten());
         }
     }
 
+    // The log's records are only verified, and not replayed.
     source.read_log(&mut checked, &mut |_, _| Ok(()))?;
     Ok(checked)
 }
@@ -166,6 +168,8 @@ impl Source {
         Ok(Source::of(wal_dir, settings, parts, lock, state, wal_dir.to_owned()))
     }
 
+    /// Creates read-only access to the store in `path`, with a small cache of its own. `state` describes its files, and
+    /// `lock` keeps it from being opened meanwhile. `wal_dir` overrides the log directory of `settings`.
     fn of(
         path: &Path,
         settings: &Settings,
@@ -191,7 +195,8 @@ impl Source {
     fn refuse_other_log(&self) -> Result<()> {
         let fs = &*self.files.fs;
         let log = recovery::log_settings(fs, &self.path, &self.settings, &self.state)?;
-        let ownership = log_owner::check(fs, &self.path, &self.wal_dir, true);
+        let assume_log_has_records = true;
+        let ownership = log_owner::check(fs, &self.path, &self.wal_dir, assume_log_has_records);
         let place = self.refuse_hidden_log(&log);
 
         for result in [ownership, place] {
@@ -213,10 +218,10 @@ impl Source {
     }
 
     /// Returns the initial result, which contains any damage to the manifest.
-    fn begin_look(&self) -> Checked {
+    fn initial_result(&self) -> Checked {
         let mut checked = Checked::default();
         if let Some(damage) = &self.damage {
-            checked.damaged(damage.clone());
+            checked.add_damage(damage.clone());
         }
         checked
     }
@@ -235,20 +240,20 @@ impl Source {
             checked.bytes += meta.file_bytes;
             let path = self.files.table_path(meta.id);
             let table = Table::open(Arc::clone(&self.files.fs), &path, meta.clone(), &self.files.cache);
-            let Some(table) = checked.note(table)? else { continue };
+            let Some(table) = checked.ok_or_record_damage(table)? else { continue };
 
             let damages_before = checked.damage_count;
             each_block(&table, checked, &mut |_, _| Ok(()))?;
             if checked.damage_count == damages_before {
                 // The file hash covers the parts outside the blocks: the filter, the index and any gaps.
-                checked.note(table.verify_hash())?;
+                checked.ok_or_record_damage(table.verify_hash())?;
             }
         }
 
         for blob in record.blobs.values() {
             checked.files += 1;
             checked.bytes += blob.file_bytes;
-            checked.note(blob.verify(&*self.files.fs, &self.files.blob_path(blob.id)))?;
+            checked.ok_or_record_damage(blob.verify(&*self.files.fs, &self.files.blob_path(blob.id)))?;
             show(checked.bytes);
         }
         show(checked.bytes);
@@ -256,7 +261,11 @@ impl Source {
     }
 
     /// Passes every intact record of the log to `replay`, in order, and records any damage. Returns the
-    /// number of missing operations, as inferred from gaps in the sequences.
+    /// number of missing operations, as inferred from gaps in the sequences, plus those on trees that the manifest does
+    /// not know.
+    ///
+    /// Also checks that the log belongs to this store. If no damage has been found at all, reads the log again as
+    /// strictly as opening the store would, and records a tail that a crash has torn.
     fn read_log(
         &self,
         checked: &mut Checked,
@@ -265,7 +274,7 @@ impl Source {
         let fs = &*self.files.fs;
         let dir = &self.wal_dir;
         let log = recovery::log_settings(fs, &self.path, &self.settings, &self.state)?;
-        let mut next = log.needed_from.max(log.begins_at);
+        let mut next_sequence = log.needed_from.max(log.begins_at);
         let mut missing = 0;
         let mut of_unknown_trees = 0;
         let mut replayed = Ok(());
@@ -274,40 +283,41 @@ impl Source {
         if has_log {
             let mut on_record = |first: Sequence, record: &[u8]| {
                 checked.log_records += 1;
-                missing += first.saturating_sub(next);
+                missing += first.saturating_sub(next_sequence);
                 let mut operations = 0;
                 for operation in Operations::new(record).map_while(|operation| operation.ok()) {
                     operations += 1;
                     of_unknown_trees += u64::from(operation.tree >= self.state.next_tree);
                 }
-                next = next.max(first + operations);
+                next_sequence = next_sequence.max(first + operations);
                 if replayed.is_ok() {
                     replayed = replay(first, record);
                 }
             };
             let damages = wal::read_intact_records(fs, dir, log.needed_from, log.reaches, &mut on_record)?;
             for damage in damages {
-                checked.damaged(damage);
+                checked.add_damage(damage);
             }
         }
 
         replayed?;
-        missing += (log.reaches + 1).saturating_sub(next);
+        // The log is known to have been durable up to `reaches`, so an earlier end has lost operations too.
+        missing += (log.reaches + 1).saturating_sub(next_sequence);
 
         // A log from which a store is rebuilt has no store to belong to.
         if self.path != *dir {
-            let is_used = has_log && next > log.begins_at;
-            checked.note(log_owner::check(fs, &self.path, dir, is_used))?;
+            let is_used = has_log && next_sequence > log.begins_at;
+            checked.ok_or_record_damage(log_owner::check(fs, &self.path, dir, is_used))?;
 
             // The default directory looks damaged once its files have been moved to the log that is in use.
             let hidden = self.refuse_hidden_log(&log);
             if !is_used || matches!(hidden, Err(Error::Invalid(_))) {
-                checked.note(hidden)?;
+                checked.ok_or_record_damage(hidden)?;
             }
 
             if of_unknown_trees > 0 {
                 let found = format!("{of_unknown_trees} operations on newer trees");
-                checked.damaged(Error::damaged(dir, 0, "only trees that the manifest knows", found));
+                checked.add_damage(Error::damaged(dir, 0, "only trees that the manifest knows", found));
                 missing += of_unknown_trees;
             }
         }
@@ -315,7 +325,7 @@ impl Source {
         if checked.is_clean() {
             // Anything that would keep the store from opening is damage, even if the lenient read found none.
             let found = recovery::inspect(&self.path, &self.settings, &self.files, &self.state);
-            if let Some(torn) = checked.note(found)?.and_then(|found| found.torn) {
+            if let Some(torn) = checked.ok_or_record_damage(found)?.and_then(|found| found.torn) {
                 checked.torn_bytes = torn.bytes;
                 checked.torn_operations = torn.operations;
             }
@@ -331,9 +341,10 @@ impl Source {
 /// Returns the state of a store. If its manifest is damaged, returns what is left of the state, and the
 /// error.
 fn state_around_damage(fs: &dyn Fs, path: &Path) -> Result<(StoreState, Option<Error>)> {
+    let is_new_store = false;
     let read = || match recovery::read_format(fs, path)? {
         None => Err(recovery::format_is_missing(path)),
-        Some(_) => recovery::read_state(fs, path, false).map(|(_, state)| state),
+        Some(_) => recovery::read_state(fs, path, is_new_store).map(|(_, state)| state),
     };
     match read() {
         Ok(state) => Ok((state, None)),
@@ -352,9 +363,11 @@ fn each_block(
     visit: &mut dyn FnMut(Space, &TableIter) -> Result<()>,
 ) -> Result<()> {
     for space in SPACES {
-        let Some(mut iter) = checked.note(TableIter::new(Arc::clone(table), space))? else { continue };
+        let Some(mut iter) = checked.ok_or_record_damage(TableIter::new(Arc::clone(table), space))? else {
+            continue;
+        };
         for block in 0..iter.blocks() {
-            if checked.note(iter.seek_block(block))?.is_none() {
+            if checked.ok_or_record_damage(iter.seek_block(block))?.is_none() {
                 continue;
             }
             while iter.head().is_some() && iter.block() == block {

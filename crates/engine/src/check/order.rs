@@ -34,6 +34,7 @@ pub(super) fn check(record: &TreeRecord, files: &Arc<Files>) -> Result<Option<Mi
 
     for (index, table) in tables.iter().enumerate() {
         let properties = &table.meta.properties;
+        // Only a table that such a release wrote in this store, and that has not been verified since, can be misplaced.
         if properties.late_bits != LateBits::Unverified || table.foreign.is_some() {
             continue;
         }
@@ -58,8 +59,9 @@ fn compare(table: &TableFile, older: &TableFile, found: &mut Misordered) -> Resu
         high: Bound::Included((&properties.largest_key).min(&older_properties.largest_key).clone()),
     };
 
-    let mut front = TableCursor::new(table, Space::Data, &common, false, Reading::Bulk)?;
-    let mut behind = TableCursor::new(older, Space::Data, &common, false, Reading::Bulk)?;
+    let backward = false;
+    let mut front = TableCursor::new(table, Space::Data, &common, backward, Reading::Bulk)?;
+    let mut behind = TableCursor::new(older, Space::Data, &common, backward, Reading::Bulk)?;
 
     // Both tables are sorted by key, then by descending version. `front` stops at its first entry that is not
     // before the current entry of `behind`. If the keys are equal, that is the first entry that a lookup at
@@ -72,6 +74,7 @@ fn compare(table: &TableFile, older: &TableFile, found: &mut Misordered) -> Resu
 
         if front.key() == behind.key() && first.kind != Kind::Retract {
             let is_retract = second.kind == Kind::Retract;
+            // An entry that is marked as late makes a lookup search the older tables too, so it hides nothing.
             found.hidden_entries += u64::from(first.version < second.version && !first.late && !is_retract);
             found.revived_entries +=
                 u64::from(first.version == second.version && is_retract && ingested_together);

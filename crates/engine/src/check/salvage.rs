@@ -76,7 +76,7 @@ fn save(source: &Source, into: &Path, settings: &Settings, parts: &Parts) -> Res
     }
 
     let store = Store::open(into, Settings { wal_dir: None, ..settings.clone() }, parts.clone())?;
-    let salvaged = Salvaged { checked: source.begin_look(), ..Salvaged::default() };
+    let salvaged = Salvaged { checked: source.initial_result(), ..Salvaged::default() };
     let mut saver = Saver { store: &store, batch: Batch::new(), salvaged, has_purges: false };
 
     let mut trees = BTreeMap::new();
@@ -84,11 +84,13 @@ fn save(source: &Source, into: &Path, settings: &Settings, parts: &Parts) -> Res
         let settings =
             if record.newest_only { TreeSettings::newest_only() } else { TreeSettings::with_history() };
         let tree = store.tree(&record.name, settings)?;
-        saver.tables(source, record, &tree)?;
+        saver.copy_tables(source, record, &tree)?;
         trees.insert(id, tree);
     }
 
-    saver.log(source, &trees)?;
+    saver.copy_log(source, &trees)?;
+
+    // The floors are raised last, because a tree rejects writes at or below them.
     for (id, record) in source.trees() {
         if let Some(tree) = trees.get(&id) {
             for floor in FloorKind::ALL {
@@ -117,8 +119,9 @@ impl Saver<'_> {
     ///
     /// Unreadable entries are counted as lost, and their damage is recorded. In a table that was ingested from
     /// another store (`foreign`), the entries above its version ceiling were never visible, and are left out.
-    fn tables(&mut self, source: &Source, record: &TreeRecord, tree: &Tree) -> Result<()> {
+    fn copy_tables(&mut self, source: &Source, record: &TreeRecord, tree: &Tree) -> Result<()> {
         let blobs = BlobSet::new(&source.files, record.blobs.values().copied());
+        // The result is moved out for the time of the copy, because the visitor below borrows all of `self`.
         let mut checked = std::mem::take(&mut self.salvaged.checked);
         checked.files += (record.tables().count() + record.blobs.len()) as u64;
         checked.bytes += file_bytes(record);
@@ -126,11 +129,12 @@ impl Saver<'_> {
         let mut unread = Unread::default();
         for (meta, foreign) in record.tables() {
             let properties = &meta.properties;
+            // Every entry counts as lost until it has been read.
             let mut missing = properties.entries + properties.notes + properties.clears;
             let path = source.files.table_path(meta.id);
             let table = Table::open(Arc::clone(&source.files.fs), &path, meta.clone(), &source.files.cache);
 
-            if let Some(table) = checked.note(table)? {
+            if let Some(table) = checked.ok_or_record_damage(table)? {
                 let ceiling = foreign.map_or(Version::MAX, |foreign| foreign.ceiling);
                 let mut visit = |space, iter: &TableIter| {
                     let Some(head) = iter.head().copied() else { return Ok(()) };
@@ -141,7 +145,7 @@ impl Saver<'_> {
                             if head.version <= ceiling {
                                 let attributes = Attributes { expires_at: head.expires_at, tag: head.tag };
                                 let kind = (space, head.kind);
-                                self.add(tree, kind, iter.key(), head.version, &value, attributes)?;
+                                self.add_splitting(tree, kind, iter.key(), head.version, &value, attributes)?;
                             }
                         }
                     }
@@ -153,7 +157,7 @@ impl Saver<'_> {
         }
 
         for damage in unread.by_file.into_values() {
-            checked.note::<()>(Err(damage))?;
+            checked.ok_or_record_damage::<()>(Err(damage))?;
         }
 
         self.salvaged.checked = checked;
@@ -162,9 +166,9 @@ impl Saver<'_> {
 
     /// Copies the intact records of the damaged store's write-ahead log into the new store. The log is copied
     /// last, because it is newer than any table, and entries that are in both are identical.
-    fn log(&mut self, source: &Source, trees: &BTreeMap<TreeId, Tree>) -> Result<()> {
+    fn copy_log(&mut self, source: &Source, trees: &BTreeMap<TreeId, Tree>) -> Result<()> {
         let mut checked = std::mem::take(&mut self.salvaged.checked);
-        let missing = source.read_log(&mut checked, &mut |_, record| self.record(record, trees, source));
+        let missing = source.read_log(&mut checked, &mut |_, record| self.copy_record(record, trees, source));
         self.salvaged.checked = checked;
         self.salvaged.lost += missing?;
         self.write()
@@ -172,7 +176,8 @@ impl Saver<'_> {
 
     /// Copies a log record as one atomic batch, unless it is too large because the source store had more
     /// memory.
-    fn record(&mut self, record: &[u8], trees: &BTreeMap<TreeId, Tree>, source: &Source) -> Result<()> {
+    fn copy_record(&mut self, record: &[u8], trees: &BTreeMap<TreeId, Tree>, source: &Source) -> Result<()> {
+        // Start with an empty batch, so that the whole record has room in it.
         self.write()?;
         let fits = (record.len() as u64) < self.store.settings().batch_limit_bytes();
         for operation in Operations::new(record) {
@@ -186,16 +191,16 @@ impl Saver<'_> {
             let Operation { key, version, payload, .. } = operation;
 
             if fits {
-                self.push(tree, kind, key, version, payload, attributes);
+                self.add_unchecked(tree, kind, key, version, payload, attributes);
             } else {
-                self.add(tree, kind, key, version, payload, attributes)?;
+                self.add_splitting(tree, kind, key, version, payload, attributes)?;
             }
         }
         self.write()
     }
 
     /// Adds an operation to the pending batch, and first writes that batch to the new store if it has no room for it.
-    fn add(
+    fn add_splitting(
         &mut self,
         tree: &Tree,
         kind: (Space, Kind),
@@ -211,13 +216,13 @@ impl Saver<'_> {
         {
             self.write()?;
         }
-        self.push(tree, kind, key, version, value, attributes);
+        self.add_unchecked(tree, kind, key, version, value, attributes);
         Ok(())
     }
 
     /// Adds an operation to the pending batch without checking the size of the batch. Also records whether its key is
     /// a purge marker (a range deletion) or of the kind that one can cover, which requires a newer store format.
-    fn push(
+    fn add_unchecked(
         &mut self,
         tree: &Tree,
         (space, kind): (Space, Kind),

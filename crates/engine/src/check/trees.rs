@@ -54,7 +54,8 @@ pub fn empty_trees(path: impl AsRef<Path>, names: &[&str], parts: &Parts) -> Res
     if recovery::read_format(fs, path).is_ok() {
         return Ok(());
     }
-    // The manifest does not show whether there are purge markers.
+    // `FORMAT` is unreadable, so it is written again. The manifest does not show whether there are purge markers, so
+    // the format allows for them in any case.
     let has_past = state.trees.values().any(|record| !record.past.is_empty());
     recovery::write_format(fs, path, if has_past { FORMAT_WITH_PAST } else { FORMAT_WITH_PURGES })
 }

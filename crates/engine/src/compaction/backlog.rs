@@ -108,7 +108,7 @@ impl Backlog {
     }
 
     /// Changes the entry of a tree, and passes the new limit on the rate of writes to `publish`. Both run under the lock,
-    /// so that an older state never replaces a newer one.
+    /// so that an older state never replaces a newer one. The limit is in bytes per second, or `None` if there is none.
     pub(super) fn update(
         &self,
         tree: TreeId,
@@ -117,6 +117,7 @@ impl Backlog {
     ) {
         let mut totals = self.totals.lock();
         let mut entry = totals.trees.remove(&tree).unwrap_or_default();
+        // Take the tree's former share out of the totals. Its new share is added after the change.
         let former = entry.remaining();
         totals.bytes -= former.bytes;
         totals.base_bytes -= former.base_bytes;
@@ -195,6 +196,9 @@ impl Backlog {
     /// Returns the trees that should be compacted before others, the most urgent first, and up to `count` for each reason.
     /// Under a large backlog, the last thread that is free only keeps level 0 shallow. If all were busy with long merges, all
     /// other trees would grow deep meanwhile, and the rate would fall until they are flat again.
+    ///
+    /// The reasons are a deep level 0, and many bytes that must move down. Each tree comes with the aim of its
+    /// compaction, and may be listed more than once.
     pub(super) fn most_urgent(&self, count: usize, is_last_thread: bool) -> Vec<(TreeId, Aim)> {
         let is_large = self.is_large();
         let totals = self.totals.lock();
@@ -208,10 +212,13 @@ impl Backlog {
             return urgent;
         }
 
+        // First the trees that are so deep that they slow down writes.
         add(&totals.by_depth, DEPTH_SLOW, Aim::Depth);
         if is_large {
+            // The sum over all trees slows down writes, so a tree with any waiting data qualifies.
             add(&totals.by_bytes, 1, Aim::Bytes);
         } else {
+            // Otherwise only trees that have reached an ordinary threshold for compaction qualify.
             add(&totals.by_bytes, self.level_0_bytes, Aim::Any);
             add(&totals.by_depth, DEPTH_DUE, Aim::Any);
         }

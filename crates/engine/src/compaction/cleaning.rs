@@ -2,7 +2,7 @@
 
 use super::garbage::GcLimits;
 use super::strategy::{
-    Choice, Demands, LEVELS, MEETS_FACTOR_MAX, Shape, Sizes, bytes_of, down, ids, overlapping,
+    Choice, Demands, LEVELS, MEETS_FACTOR_MAX, Shape, Sizes, bytes_of, ids, into_next_level, overlapping,
 };
 use crate::sst::TableMeta;
 
@@ -24,7 +24,7 @@ pub(super) fn clean(
     demands: &Demands,
     base: usize,
 ) -> Option<Choice> {
-    if let Some((level, table)) = gc_limits.worst(shape, sizes.garbage_min) {
+    if let Some((level, table)) = gc_limits.table_with_most_garbage(shape, sizes.garbage_min) {
         return Some(remove_garbage(shape, gc_limits, level, table, base));
     }
 
@@ -32,13 +32,13 @@ pub(super) fn clean(
     let overwriting =
         if seeks_overwrites { most_overwriting(shape, gc_limits, sizes.garbage_min) } else { None };
     let for_space = overwriting
-        .or_else(|| points_into(shape, &demands.victims))
+        .or_else(|| table_referring_to(shape, &demands.victims))
         // The threshold falls to 0 when the disk is full.
         .or_else(|| if sizes.garbage_min == 0 { gc_limits.any_expired(shape) } else { None });
 
     match for_space {
-        Some((level, table)) => Some(rewrite(shape, level, table, base)),
-        None => for_scans(shape, gc_limits, demands, base),
+        Some((level, table)) => Some(merge_with_older_data(shape, level, table, base)),
+        None => remove_garbage_for_scans(shape, gc_limits, demands, base),
     }
 }
 
@@ -53,21 +53,27 @@ fn remove_garbage(
     base: usize,
 ) -> Choice {
     // The garbage of a flush is mostly what the floors had not yet passed, and needs no other table to be removed.
-    let is_fresh = level == 0 && gc_limits.baseline(table).is_none();
-    let meets_much =
+    // Only tables that a compaction has written have a baseline.
+    let is_from_flush = level == 0 && gc_limits.baseline(table).is_none();
+    let overlaps_much =
         || bytes_of(&overlapping(&shape.levels[base], &[table])) > table.file_bytes * MEETS_FACTOR_MAX;
 
-    if gc_limits.is_purged(table) || is_fresh && meets_much() {
+    if gc_limits.is_purged(table) || is_from_flush && overlaps_much() {
         Choice::Merge { inputs: vec![table.id], to: level }
     } else {
-        rewrite(shape, level, table, base)
+        merge_with_older_data(shape, level, table, base)
     }
 }
 
 /// Returns a compaction that removes dead entries which slow down scans, if scans have already spent more on
 /// skipping those of one table than the compaction costs. Both are measured in skipped entries. `base` is the level
 /// into which level 0 is merged.
-fn for_scans(shape: &Shape<'_>, gc_limits: &GcLimits<'_>, demands: &Demands, base: usize) -> Option<Choice> {
+fn remove_garbage_for_scans(
+    shape: &Shape<'_>,
+    gc_limits: &GcLimits<'_>,
+    demands: &Demands,
+    base: usize,
+) -> Option<Choice> {
     shape.tables().find_map(|(level, table)| {
         let skipped = *demands.skipped.get(&table.id)?;
         // Garbage that the table already had when it was written would survive again, unless the table can be
@@ -129,7 +135,7 @@ fn with_older_of_level_0<'a>(shape: &Shape<'a>, table: &TableMeta) -> Vec<&'a Ta
 /// Chooses a compaction that brings a table with garbage together with the older data that it overlaps. A table of
 /// level 0 is merged into the level `base`. Any other is merged into the next level if that overlaps it, only moved
 /// if the first overlap is deeper, and rewritten in place if there is none.
-fn rewrite(shape: &Shape<'_>, level: usize, table: &TableMeta, base: usize) -> Choice {
+fn merge_with_older_data(shape: &Shape<'_>, level: usize, table: &TableMeta, base: usize) -> Choice {
     if level == 0 {
         // Include all older tables, because the garbage shadows their entries or is shadowed by them.
         let inputs = with_older_of_level_0(shape, table);
@@ -139,7 +145,7 @@ fn rewrite(shape: &Shape<'_>, level: usize, table: &TableMeta, base: usize) -> C
 
     let next = (level + 1..LEVELS).find(|&below| !overlapping(&shape.levels[below], &[table]).is_empty());
     match next {
-        Some(below) if below == level + 1 => down(shape, level, table),
+        Some(below) if below == level + 1 => into_next_level(shape, level, table),
         // Move the table down to just above the first level that overlaps it.
         Some(below) => Choice::Move { table: table.id, to: below - 1 },
         None => Choice::Merge { inputs: vec![table.id], to: level },
@@ -148,7 +154,7 @@ fn rewrite(shape: &Shape<'_>, level: usize, table: &TableMeta, base: usize) -> C
 
 /// Returns a table that refers to a blob file that should be emptied. Deeper levels come first, because their
 /// data is the most long-lived.
-fn points_into<'a>(shape: &Shape<'a>, victims: &[u64]) -> Option<(usize, &'a TableMeta)> {
+fn table_referring_to<'a>(shape: &Shape<'a>, victims: &[u64]) -> Option<(usize, &'a TableMeta)> {
     let points = |table: &&&TableMeta| table.blobs().iter().any(|blob| victims.contains(&blob.file));
     let level = |level: usize| shape.levels[level].iter().find(points).map(|table| (level, *table));
     (0..LEVELS).rev().find_map(level)

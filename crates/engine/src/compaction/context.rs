@@ -35,6 +35,7 @@ impl ChoiceInputs {
             clears: sources.clears.as_ref().map_or(0, |clears| clears.marks.len()),
             runs: sources.past.runs().len(),
             present: [tree.present_floor(), tree.expired_by(), tree.expiry_horizon()],
+            // Rounded down, so that the summary changes only when scans have skipped many more dead entries.
             skipped: sources
                 .levels
                 .tables()
@@ -74,6 +75,7 @@ impl CompactionContext {
         // Taking the writer lock waits for such a write if it is still being inserted.
         drop(crate::schedule::lock(&shared.writer));
         let sources = tree.sources.load_full();
+        // The rest of the log was written under lower floors, so a flush during its replay ignores them.
         if shared.is_replaying() {
             let rules =
                 Rules::of_replay(sources.clears.clone().unwrap_or_default(), shared.snapshots.sequences());
@@ -106,14 +108,15 @@ impl CompactionContext {
         };
 
         if let Some(keys) = shared.settings.purge.filter(|keys| tree.name.read().starts_with(keys.trees)) {
-            match gather(keys, &sources, flushed, &rules) {
+            match gather_purge_markers(keys, &sources, flushed, &rules) {
                 Ok((purges, known_upto)) => {
                     // Record purge markers (range deletions) as applied only up to the floor, the version at
                     // or below which writes are rejected. Above it, further markers can still be written.
                     rules.purged_upto = known_upto.min(floor.unwrap_or(gc_floor));
+                    // Whether a marker itself can be dropped is judged as if the GC floor had already risen.
                     let all = [spans(sources.levels.tables()), rules.past.clone()].concat();
                     let future_rules = Rules { drop_upto: tombstone_floor, ..rules.clone() };
-                    rules.purges = Arc::new(purges.judged(&future_rules, &all));
+                    rules.purges = Arc::new(purges.mark_droppable(&future_rules, &all));
                 }
                 // Unreadable purge markers must not fail a flush. A compaction of the damaged tables fails
                 // anyway.
@@ -130,6 +133,8 @@ impl CompactionContext {
         Shape::of(&self.sources.levels)
     }
 
+    /// Returns the tree's next compaction, or `None` if it needs none. Tombstones up to `tombstone_floor` count as
+    /// garbage. `baseline` has the garbage of each table that an earlier compaction could not drop.
     pub(super) fn choose(
         &self,
         sizes: &Sizes,
@@ -137,6 +142,7 @@ impl CompactionContext {
         baseline: &HashMap<u64, Baseline>,
     ) -> Option<Choice> {
         let gc_limits = self.rules.gc_limits(tombstone_floor, baseline);
+        // The dead entries that scans have passed over in each table, if they reach a compaction's minimum cost.
         let skipped = self.sources.levels.tables().map(|file| (file.id(), file.skipped.load(Relaxed)));
         let skipped = skipped.filter(|(_, entries)| *entries >= SKIPPED_ENTRIES_MIN).collect();
         choose(&self.shape(), sizes, &gc_limits, &Demands { victims: self.victims(sizes), skipped })
@@ -152,7 +158,7 @@ impl CompactionContext {
     /// tombstones, expired values, clears of the whole tree, and purge markers (range deletions). Returns 0 for a
     /// move, and for a merge in a tree with history, which raises the floor afterwards by what it has really
     /// dropped.
-    pub(super) fn collects(&self, choice: &Choice, baseline: &HashMap<u64, Baseline>) -> Version {
+    pub(super) fn required_gc_floor(&self, choice: &Choice, baseline: &HashMap<u64, Baseline>) -> Version {
         let inputs = match choice {
             Choice::Drop { collects, .. } => return *collects,
             // Only a tree without history has no history floor.
@@ -193,17 +199,20 @@ fn present_of(shared: &Shared, tree: &TreeState, floor: Option<Version>) -> Opti
 /// Finds the purge markers (range deletions) that compaction may apply. Only tables and the memtables being flushed
 /// are searched, so that all of the markers are durable. Also returns the version up to which the tree has no other
 /// markers.
-fn gather(
+///
+/// The key of every marker begins with the byte `keys.marker`, so sources without such a key are skipped.
+fn gather_purge_markers(
     keys: PurgeKeys,
     sources: &Sources,
     flushed: &[Arc<dyn Memtable>],
     rules: &Rules,
 ) -> Result<(Purges, Version)> {
     let bounds = Bounds::prefix(&[keys.marker]);
+    let backward = false;
     let mut cursors: Vec<Box<dyn Cursor>> = Vec::new();
     for memtable in flushed.iter().filter(|memtable| memtable.entries_with(keys.marker) != Some(0)) {
         let memtable = Arc::clone(memtable);
-        cursors.push(Box::new(MemoryCursor::new(memtable, Space::Data, &bounds, false, Access::Wait)?));
+        cursors.push(Box::new(MemoryCursor::new(memtable, Space::Data, &bounds, backward, Access::Wait)?));
     }
 
     for table in sources.levels.tables() {
@@ -211,11 +220,11 @@ fn gather(
         if properties.first_bytes.of(keys.marker) != Some(0)
             && bounds.overlaps(&properties.smallest_key, &properties.largest_key)
         {
-            cursors.push(Box::new(TableCursor::new(table, Space::Data, &bounds, false, Reading::Cache)?));
+            cursors.push(Box::new(TableCursor::new(table, Space::Data, &bounds, backward, Reading::Cache)?));
         }
     }
 
-    let mut merge = Merge::new(cursors, Space::Data, false);
+    let mut merge = Merge::new(cursors, Space::Data, backward);
     let mut collector = PurgeCollector::new(keys, rules);
     while let Some(head) = merge.head().copied() {
         let key = merge.key_bytes();
@@ -236,7 +245,7 @@ pub(super) fn purges_for(sources: &Sources, rules: &Rules, inputs: &HashSet<u64>
         return Purges::default();
     }
     let others = sources.levels.tables().filter(|file| !inputs.contains(&file.id()));
-    Purges::clone(&rules.purges).judged(rules, &[spans(others), rules.past.clone()].concat())
+    Purges::clone(&rules.purges).mark_droppable(rules, &[spans(others), rules.past.clone()].concat())
 }
 
 /// Summarizes the contents of these memtables.
@@ -266,6 +275,7 @@ pub(super) fn rules_for(context: &CompactionContext, inputs: &[u64], to: usize) 
         } else if level > to {
             older.extend(spans(tables.iter()));
         } else if level == 0 {
+            // Level 0 is ordered newest first, so its tables before the first input are newer.
             let first = tables.iter().position(|file| inputs.contains(&file.id())).unwrap_or(0);
             newer.extend(spans(tables[..first].iter()));
             older.extend(spans(tables[first..].iter().filter(is_other)));

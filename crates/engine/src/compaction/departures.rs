@@ -58,11 +58,15 @@ impl Departures {
             || self
                 .shadowed_from
                 .is_some_and(|from| from <= oldest_view || is_mutated(Mutation::MovedUnseen));
+
+        // Record for the key's lower versions the oldest view from which on this version shadows them. A retract marker
+        // undoes the entries that are older than it, so those do not count.
         let standing = pair.iter().take_while(|(_, entry)| entry.kind != Kind::Retract);
         self.shadowed_from = standing.map(|(view, _)| *view).chain(self.shadowed_from).min();
 
         if is_shadowed {
-            // Only a late entry can have its version in an older table too.
+            // All entries of a key and version must move together, so they stay if another source may have one. Only an
+            // entry that was written late, below versions that were already stored, can have one in an older table.
             let is_late = pair.iter().any(|(_, entry)| entry.late);
             let is_elsewhere = key.newer_may_interfere(version) || is_late && key.older_may_hold(version);
             return (!is_elsewhere || is_mutated(Mutation::MovedInPart)).then_some(Departure::Shadowed);

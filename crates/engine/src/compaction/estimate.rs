@@ -25,7 +25,8 @@ impl Shared {
         });
     }
 
-    /// Records how much the running compaction of a tree has done.
+    /// Records how much of its tree's backlog the running compaction has removed so far. If level 0 is so deep that
+    /// flushes wait for this compaction, also records that as progress, so that the device does not count as stalled.
     pub(super) fn note_relief(&self, tree: &TreeState, done: Relief) {
         let mut holds_back_flushes = false;
         self.change_backlog(tree, |entry| {

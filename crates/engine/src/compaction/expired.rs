@@ -36,9 +36,8 @@ impl Shared {
         let name = Arc::clone(&tree.name.read());
         for file in tables {
             let properties = &file.meta.properties;
-            if properties.expiring < properties.entries
-                || properties.expiry.is_none_or(|(_, latest)| latest > expiry_floor)
-            {
+            let has_lasting_entries = properties.expiring < properties.entries;
+            if has_lasting_entries || properties.expiry.is_none_or(|(_, latest)| latest > expiry_floor) {
                 continue;
             }
 
@@ -46,7 +45,10 @@ impl Shared {
             let mut keys = vec![properties.smallest_key.clone()];
             file.table()?.sample(REPORTED_KEYS_PER_TABLE, &mut keys)?;
             let sample: Vec<_> = keys.into_iter().map(|key| (key, properties.largest_version)).collect();
-            listener.expired(&name, properties.entries.saturating_sub(properties.shadowed), &sample);
+
+            // Older versions of a key do not count as further expired keys.
+            let expired_keys = properties.entries.saturating_sub(properties.shadowed);
+            listener.expired(&name, expired_keys, &sample);
         }
         Ok(())
     }

@@ -115,6 +115,8 @@ impl GcLimits<'_> {
     /// Counts the GC watermarks that no longer hold back any garbage of a table, because they have passed all entries
     /// that they apply to. A rise of this count shows that a rewrite may now drop more.
     fn passed_limits(&self, p: &Properties) -> usize {
+        // One condition for each kind of garbage: shadowed versions, tombstones, notes, expired entries that may leave
+        // the levels, and expired entries that may be deleted.
         let waits_for_floor = p.shadowed > 0 || self.present.is_some() && p.expiring > 0;
         let passed = [
             !waits_for_floor || self.shadowed_upto().is_none_or(|floor| floor >= p.largest_version),
@@ -128,7 +130,7 @@ impl GcLimits<'_> {
 
     /// Returns all tables that contain only garbage and can be dropped without being read, or `None` if there are
     /// none.
-    pub(crate) fn unread(&self, shape: &Shape<'_>) -> Option<DroppableTables> {
+    pub(crate) fn droppable_tables(&self, shape: &Shape<'_>) -> Option<DroppableTables> {
         let mut disposal = DroppableTables { tables: Vec::new(), collects: 0 };
         for (level, tables) in shape.levels.iter().enumerate() {
             for (index, table) in tables.iter().enumerate() {
@@ -200,8 +202,13 @@ impl GcLimits<'_> {
     ///
     /// The result includes the table's level. Garbage that the table already had when a compaction wrote it is
     /// "excused", and does not count. Clears (tombstones for the whole tree) that cover nothing count too, but
-    /// against the fixed threshold `GARBAGE_MIN`.
-    pub(crate) fn worst<'t>(&self, shape: &Shape<'t>, garbage_min: u64) -> Option<(usize, &'t TableMeta)> {
+    /// against the fixed threshold `GARBAGE_MIN`. A table that nothing deeper overlaps has more garbage, because its
+    /// deletions can be dropped.
+    pub(crate) fn table_with_most_garbage<'t>(
+        &self,
+        shape: &Shape<'t>,
+        garbage_min: u64,
+    ) -> Option<(usize, &'t TableMeta)> {
         let share = |(level, table): (usize, &'t TableMeta)| {
             let p = &table.properties;
             let all = (p.entries + p.notes + p.clears).max(1);
@@ -211,15 +218,15 @@ impl GcLimits<'_> {
             // properties. So compute the best-case estimate first, and check only if that would justify a
             // rewrite.
             let best_case = self.estimate(p, true);
-            let is_deep = level > 0
+            let is_bottom = level > 0
                 && best_case > 0
                 && share_of(best_case) >= garbage_min
                 && shape.is_bottom(level, table);
-            let found = if is_deep { best_case } else { self.estimate(p, false) };
+            let found = if is_bottom { best_case } else { self.estimate(p, false) };
             let found = (found + self.purged(p)).saturating_sub(self.excused(table));
 
             // A clear takes no space, so a shortage does not make it more urgent.
-            let with_clears = share_of(found + self.idle_clears(shape, table));
+            let with_clears = share_of(found + self.droppable_clears(shape, table));
             let is_worth_it = found > 0 && share_of(found) >= garbage_min || with_clears >= GARBAGE_MIN;
             is_worth_it.then_some((with_clears, level, table))
         };
@@ -237,7 +244,7 @@ impl GcLimits<'_> {
     /// Estimates the number of a table's entries that purge markers (range deletions that only compaction
     /// applies) cover, plus the table's own markers that have nothing left to cover.
     pub(crate) fn purged(&self, p: &Properties) -> u64 {
-        self.purges.garbage_in(p) + self.purges.idle_in(p)
+        self.purges.garbage_in(p) + self.purges.droppable_markers_in(p)
     }
 
     /// Returns whether purge markers (range deletions that only compaction applies) cover a large
@@ -251,7 +258,7 @@ impl GcLimits<'_> {
 
     /// Returns the number of a table's clears (tombstones for the whole tree) that can be dropped because
     /// they no longer cover any data.
-    fn idle_clears(&self, shape: &Shape<'_>, table: &TableMeta) -> u64 {
+    fn droppable_clears(&self, shape: &Shape<'_>, table: &TableMeta) -> u64 {
         let p = &table.properties;
 
         let Some(highest) =
@@ -260,6 +267,7 @@ impl GcLimits<'_> {
             return 0;
         };
 
+        // A clear covers nothing if every snapshot sees it and all other sources hold only higher versions.
         let above = |other: &&TableMeta| other.id == table.id || other.properties.smallest_version > highest;
         let idle = p.largest_sequence <= self.oldest_view
             && self.memory.smallest_version.min(self.smallest_in_past) > highest

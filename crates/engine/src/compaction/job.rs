@@ -68,6 +68,7 @@ impl Shared {
             table_bytes: self.file_bytes_max().min(level_0_bytes),
             idle: job.idle && (job.waits || !self.is_one_of_many_tiny(tree)),
             aim: job.aim,
+            // `ease` falls from `EASE_MAX`, if there is plenty of space, to 0 on a full disk.
             garbage_min: GARBAGE_MIN * self.disk.ease(unflushed) / EASE_MAX,
             step_bytes: self.disk.step_bytes(unflushed),
         }
@@ -141,7 +142,7 @@ impl Shared {
         // Each compaction wakes one more thread, until they run out of urgent trees.
         self.signals.help_wanted();
 
-        self.raise_gc_floor(tree, context.collects(&choice, &state.baseline))?;
+        self.raise_gc_floor(tree, context.required_gc_floor(&choice, &state.baseline))?;
         if tree.settings.newest_only {
             // Read the tree's memtables, tables and limits again, now that writes older than the deletions to be
             // dropped are rejected.
@@ -150,7 +151,8 @@ impl Shared {
 
         // The victims are the blob files whose live values this compaction moves into new ones.
         let mut victims = context.victims(&sizes);
-        // A damaged value must not keep the tables around it from being merged.
+        // Without those, it joins small blob files. It does not in a damaged tree, because a damaged value must not
+        // keep the tables around it from being merged.
         if victims.is_empty() && !sizes.is_short() && self.damage_of(tree).is_none() {
             victims =
                 small_files(&context.sources, choice.rewritten(), sizes.table_bytes, sizes.step_bytes / 2);
@@ -211,6 +213,7 @@ impl Shared {
         let inputs = files(&context.sources.levels, &tables);
         self.report_expired_tables(tree, &inputs, context.rules.expiry_floor)?;
         self.replace(tree, Removed::Tables(&inputs), Rewritten::nothing(&self.files), 0)?;
+        // The statistics count a table that is dropped unread as a move.
         self.compactions.counters.moves.fetch_add(inputs.len() as u64, Relaxed);
         Ok(Outcome::Compacted)
     }
@@ -218,6 +221,7 @@ impl Shared {
     /// Moves a table to the level `to` without rewriting it.
     fn move_table(&self, tree: &TreeState, table: u64, to: usize) -> Result<()> {
         let edit = vec![Change::TableMoved { tree: tree.id, table, level: to as u8 }];
+        // The closure shows the move to readers once the manifest edit is durable.
         self.edit(edit, || {
             tree.sources.rcu(|sources| {
                 let mut levels = Levels::clone(&sources.levels);
@@ -255,7 +259,8 @@ impl Shared {
         let mut throttle = Throttle::new(self, tree, &input_files, relief);
         let mut progress = |entries, written| throttle.progress(entries, written);
         let sink = Sink::new(self, layout, &mut loan, &mut progress);
-        let merged = |space| Ok(Merge::new(cursors(levels, inputs, space)?, space, false));
+        let backward = false;
+        let merged = |space| Ok(Merge::new(cursors(levels, inputs, space)?, space, backward));
         let written = self.rewrite(tree, &rules, merged, sink)?;
 
         let tables = written.present.tables.clone();
@@ -265,7 +270,8 @@ impl Shared {
     }
 }
 
-/// Refuses a compaction that would reorder level 0: reads would then return old values.
+/// Refuses a compaction that would reorder level 0: reads would then return old values. That would be a bug in the
+/// strategy, so debug builds panic.
 fn check_order(levels: &Levels, choice: &Choice) -> Result<()> {
     let keeps_order = match choice {
         Choice::Drop { .. } => true,
@@ -287,6 +293,7 @@ fn files(levels: &Levels, ids: &[u64]) -> Vec<Arc<TableFile>> {
 
 /// Returns cursors over the inputs, the newest first.
 fn cursors(levels: &Levels, inputs: &[u64], space: Space) -> Result<Vec<Box<dyn Cursor>>> {
+    let backward = false;
     let mut cursors: Vec<Box<dyn Cursor>> = Vec::new();
     for level in 0..LEVELS {
         let chosen: Vec<_> =
@@ -297,14 +304,14 @@ fn cursors(levels: &Levels, inputs: &[u64], space: Space) -> Result<Vec<Box<dyn 
             cursors.push(Box::new(LevelCursor::new(
                 &Arc::new(chosen),
                 &Bounds::all(),
-                false,
+                backward,
                 Reading::Bulk,
             )?));
             continue;
         }
 
         for file in chosen.iter().filter(|file| file.meta.properties.entries_of(space) > 0) {
-            cursors.push(Box::new(TableCursor::new(file, space, &Bounds::all(), false, Reading::Bulk)?));
+            cursors.push(Box::new(TableCursor::new(file, space, &Bounds::all(), backward, Reading::Bulk)?));
         }
     }
     Ok(cursors)

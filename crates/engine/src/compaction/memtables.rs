@@ -19,6 +19,9 @@ impl Shared {
     /// Writes sealed memtables of a tree, given newest first, as tables of level 0 and a run of the past, and their
     /// large values as blob files. `upto` is their last sequence. The caller must sync the directories and then
     /// commit the manifest edit.
+    ///
+    /// Entries that no reader needs are dropped, as in a compaction. The past holds old entries that only reads of
+    /// earlier states need. `loan` accounts for the disk space that is written.
     pub(crate) fn write_memtables<'f>(
         &'f self,
         tree: &TreeState,
@@ -28,6 +31,7 @@ impl Shared {
     ) -> Result<Rewritten<'f>> {
         let context = CompactionContext::of(self, tree, memtables)?;
         let sources = &context.sources;
+        // A flush has no input tables, so all existing tables are older sources that stay as they are.
         let rules = Rules {
             older: spans(sources.levels.tables()),
             purges: Arc::new(purges_for(sources, &context.rules, &HashSet::new())),
@@ -55,16 +59,19 @@ fn merged(memtables: &[Arc<dyn Memtable>], space: Space, rules: &Rules) -> Resul
     let may_be_retracted = rules.memory.has_retracts || memory_of(memtables.iter()).has_retracts;
     // An entry hides the lower versions of its key for good if nothing can undo it, no history is kept below it,
     // and even the oldest snapshot (index 0) sees it.
-    let hides =
-        |head: &Head| !may_be_retracted && rules.shadows(head.version) && rules.stripe(head.sequence) == 0;
+    let hides = |head: &Head| {
+        !may_be_retracted && rules.shadows(head.version) && rules.oldest_view_seeing(head.sequence) == 0
+    };
+
+    let backward = false;
     let cursor = |memtable: &Arc<dyn Memtable>| {
         let memtable = Arc::clone(memtable);
         Ok(Box::new(match space {
             Space::Data => MemoryCursor::survivors(memtable, &hides),
-            _ => MemoryCursor::new(memtable, space, &Bounds::all(), false, Access::Wait)?,
+            _ => MemoryCursor::new(memtable, space, &Bounds::all(), backward, Access::Wait)?,
         }) as Box<dyn Cursor>)
     };
-    Ok(Merge::new(memtables.iter().map(cursor).collect::<Result<_>>()?, space, false))
+    Ok(Merge::new(memtables.iter().map(cursor).collect::<Result<_>>()?, space, backward))
 }
 
 #[cfg(test)]

@@ -46,6 +46,8 @@ pub(crate) struct Outputs<'f, 'a> {
 }
 
 impl<'f, 'a> Outputs<'f, 'a> {
+    /// Creates a writer that has no files yet. It closes each table at `table_bytes`, and takes the ids of new files
+    /// from `versions`. `largest_sequence` is the last sequence of the job's inputs, which every table records.
     pub(crate) fn new(
         files: &'f Files,
         versions: &'f VersionSet,
@@ -90,7 +92,8 @@ impl<'f, 'a> Outputs<'f, 'a> {
     }
 
     /// Adds an entry. A table is closed only between keys, because below level 0 all entries of a key must be
-    /// in one table.
+    /// in one table. That happens once the table is full, or the key has reached one of the `cuts`. A large value is
+    /// written to a blob file, and the table gets a pointer to it.
     pub(crate) fn add(&mut self, space: Space, kept: KeptEntry) -> Result<()> {
         let KeptEntry { mut entry, keep_sequence, .. } = kept;
         self.separate_value(&mut entry)?;
@@ -103,7 +106,7 @@ impl<'f, 'a> Outputs<'f, 'a> {
             && space == Space::Data
             && entry.key != self.last_key
         {
-            self.close()?;
+            self.close_table()?;
         }
 
         if self.writer.is_none() {
@@ -129,14 +132,14 @@ impl<'f, 'a> Outputs<'f, 'a> {
             Kind::Value if entry.payload.len() as u64 >= self.blob_options.threshold_bytes => {
                 entry.payload.clone()
             }
-            Kind::BlobPointer if self.in_victim(&entry.payload) => {
+            Kind::BlobPointer if self.points_into_victim(&entry.payload) => {
                 self.blob_options.blobs.read_waiting(&entry.payload, &entry.key, entry.version)?
             }
             _ => return Ok(()),
         };
 
         if self.values.as_ref().is_some_and(|values| values.bytes() >= self.blob_options.file_bytes) {
-            self.close_values()?;
+            self.close_blob_file()?;
         }
         if self.values.is_none() {
             let id = self.versions.new_file_id()?;
@@ -152,13 +155,13 @@ impl<'f, 'a> Outputs<'f, 'a> {
         Ok(())
     }
 
-    fn in_victim(&self, payload: &[u8]) -> bool {
+    fn points_into_victim(&self, payload: &[u8]) -> bool {
         !self.blob_options.victims.is_empty()
             && BlobPointer::decode(payload)
                 .is_some_and(|pointer| self.blob_options.victims.contains(&pointer.file))
     }
 
-    fn close(&mut self) -> Result<()> {
+    fn close_table(&mut self) -> Result<()> {
         if let Some(mut writer) = self.writer.take() {
             writer.cover_sequence(self.largest_sequence);
             self.done.tables.push(writer.finish()?);
@@ -166,7 +169,7 @@ impl<'f, 'a> Outputs<'f, 'a> {
         Ok(())
     }
 
-    fn close_values(&mut self) -> Result<()> {
+    fn close_blob_file(&mut self) -> Result<()> {
         if let Some(values) = self.values.take() {
             self.done.blobs.push(values.finish()?);
         }
@@ -176,8 +179,8 @@ impl<'f, 'a> Outputs<'f, 'a> {
     /// Closes the last files. The directories are synced later by [`sync_dirs`], because there may be more
     /// files.
     pub(crate) fn finish(mut self) -> Result<OutputFiles<'f>> {
-        self.close_values()?;
-        self.close()?;
+        self.close_blob_file()?;
+        self.close_table()?;
         Ok(self.done)
     }
 }
@@ -225,6 +228,7 @@ impl<'a> OutputFiles<'a> {
 }
 
 impl Drop for OutputFiles<'_> {
+    /// Removes the files of a job that has failed. Files that the manifest refers to, or may refer to, are kept.
     fn drop(&mut self) {
         if self.installed {
             return;

@@ -81,6 +81,8 @@ impl Shared {
             purged_upto: properties().map(|p| p.purged_upto).min().unwrap_or(0),
         };
 
+        // The loan accounts for the disk space of the outputs. The past is not part of the backlog, so there is no
+        // relief.
         let mut loan = self.disk.lend_to_compaction();
         let mut throttle = Throttle::new(self, tree, &inputs, Relief::default());
         let mut progress = |entries, written| throttle.progress(entries, written);
@@ -92,6 +94,7 @@ impl Shared {
             sink.count_entry()?;
         }
 
+        // The merged run is needed for as long as any of its inputs was.
         let until = runs.iter().map(|run| run.until).fold(Until::default(), Until::max);
         let mut written = sink.finish(until, DropSummary::default())?;
         // The run takes the place of the oldest input. A concurrent flush may add a run among the inputs, and its

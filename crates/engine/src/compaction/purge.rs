@@ -38,7 +38,10 @@ impl PurgeKeys {
         value
     }
 
-    /// Returns the range that an entry declares garbage, or `None` if it is not a valid marker.
+    /// Returns the range that an entry declares garbage, or `None` if it is not a valid marker or its range is empty.
+    ///
+    /// The range starts at the marker's key, with the first byte `covered` in place of `marker`. The value holds an
+    /// estimate of the covered entries, and optionally the end of the range. Without one, the start is a prefix.
     pub fn range(&self, key: &[u8], version: Version, value: &[u8]) -> Option<PurgeRange> {
         let rest = key.strip_prefix(&[self.marker])?;
         let mut reader = Reader::new(value);
@@ -150,6 +153,7 @@ impl<'r> PurgeCollector<'r> {
         head: &Head,
         value: impl FnOnce() -> Result<Bytes>,
     ) -> Result<()> {
+        // Only the newest entry of a key and version counts. It may be a retraction, which undoes the marker.
         let is_decided =
             self.last.as_ref().is_some_and(|(last, version)| last == key && *version == head.version);
         if is_decided && !is_mutated(Mutation::PurgeTakenBack) {
@@ -165,11 +169,12 @@ impl<'r> PurgeCollector<'r> {
         // A purge marker is applied only when it can no longer be undone: the history at its version must be
         // gone, and the memtables must hold no retractions.
         let is_settled = rules.shadows(head.version) && !rules.memory.has_retracts;
-        let is_seen = rules.stripe(head.sequence) == 0;
-        let acts = (is_settled || is_mutated(Mutation::PurgeAboveFloor))
-            && (is_seen || is_mutated(Mutation::PurgeUnseen));
+        let is_seen_by_all = rules.oldest_view_seeing(head.sequence) == 0;
+        let can_apply = (is_settled || is_mutated(Mutation::PurgeAboveFloor))
+            && (is_seen_by_all || is_mutated(Mutation::PurgeUnseen));
 
-        if !acts || self.found.acting.len() >= ACTIVE_MARKERS_MAX {
+        if !can_apply || self.found.acting.len() >= ACTIVE_MARKERS_MAX {
+            // This marker is left out, so the collection is complete only below its version.
             self.complete_upto = self.complete_upto.min(head.version.saturating_sub(1));
             return Ok(());
         }
@@ -219,14 +224,14 @@ impl Purges {
     ///
     /// A marker must stay while its version is above the limit for dropping tombstones, while a memtable may hold
     /// entries that it covers, or while one of `others` overlaps its range and was written without applying it.
-    pub(crate) fn judged(mut self, rules: &Rules, others: &[Span]) -> Purges {
+    pub(crate) fn mark_droppable(mut self, rules: &Rules, others: &[Span]) -> Purges {
         let all = &mut self.acting;
         for purge in all.iter_mut() {
-            let known_elsewhere =
+            let is_below_drop_limit =
                 purge.version <= rules.forget_upto() || is_mutated(Mutation::PurgeMarkerUnknownElsewhere);
             let in_memory = rules.memory.smallest_version <= purge.version;
             purge.may_go =
-                known_elsewhere && (!in_memory || is_mutated(Mutation::PurgeMarkerBeforeMemtables));
+                is_below_drop_limit && (!in_memory || is_mutated(Mutation::PurgeMarkerBeforeMemtables));
         }
 
         if is_mutated(Mutation::PurgeMarkerBeforeTables) {
@@ -241,8 +246,11 @@ impl Purges {
                 if !is_before(&other.smallest_key, purge.reach.as_ref()) {
                     break;
                 }
-                let is_left = other.smallest_version < purge.version && other.purged_upto < purge.version;
-                purge.may_go &= !is_left || !is_before(&other.smallest_key, purge.end.as_ref());
+                let has_unpurged_versions =
+                    other.smallest_version < purge.version && other.purged_upto < purge.version;
+                if has_unpurged_versions && is_before(&other.smallest_key, purge.end.as_ref()) {
+                    purge.may_go = false;
+                }
             }
         }
         self
@@ -286,7 +294,7 @@ impl Purges {
 
     /// Returns the number of purge markers (range deletions) that are no longer needed and may be stored in
     /// the table with the properties `p`.
-    pub(crate) fn idle_in(&self, p: &Properties) -> u64 {
+    pub(crate) fn droppable_markers_in(&self, p: &Properties) -> u64 {
         self.acting.iter().filter(|purge| purge.goes_with(p)).count() as u64
     }
 }

@@ -72,6 +72,7 @@ impl Shared {
         // Open the tables here, so that non-blocking readers find them open, and so that an unreadable table
         // never replaces its inputs. The past is rarely read, so its tables do not stay open.
         let added = written.added(&self.files);
+        // These are separate handles of the past's tables, which are closed again on return.
         let past = written.added(&self.files).run;
         let outputs = added.tables.iter().chain(past.iter().flat_map(|run| run.tables.iter()));
         for file in outputs {
@@ -96,7 +97,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Like [`Shared::replace`] for a compaction that has read its inputs, which is also counted.
+    /// Replaces the inputs of a compaction with its outputs in the manifest and the tree, like [`Shared::replace`], and
+    /// adds the job to the statistics. `to` is the level of the outputs.
     pub(super) fn replace_rewritten(
         &self,
         tree: &TreeState,
@@ -138,11 +140,14 @@ impl Shared {
 
         // The moves that preserve the order of level 0 are computed under the manifest's lock, because a
         // flush or an ingest may add tables until then.
-        let in_place = to == 0 && !added.tables.is_empty() && !is_mutated(Mutation::OutputBecomesNewest);
-        let moves =
-            |state: &StoreState| if in_place { state.moves_after(tree.id, &tables) } else { Vec::new() };
+        let is_within_level_0 =
+            to == 0 && !added.tables.is_empty() && !is_mutated(Mutation::OutputBecomesNewest);
+        let moves = |state: &StoreState| {
+            if is_within_level_0 { state.moves_after(tree.id, &tables) } else { Vec::new() }
+        };
 
         self.edit_with(changes, moves, || {
+            // Readers must learn that deletions were dropped or moved before they can see the tables that lack them.
             written.raise_watermarks(tree);
             tree.sources.rcu(|sources| {
                 let mut levels = Levels::clone(&sources.levels);

@@ -90,7 +90,9 @@ impl<'f> Rewritten<'f> {
         tree.moved_deletions.fetch_max(self.dropped.moved_deletion, Release);
     }
 
-    /// Returns the changes that add the files to a tree, with the tables of the present in `level`.
+    /// Returns the manifest changes that add the files to a tree: the tables of the present in `level`, those of the
+    /// past as one run, and the blob files. If the job has dropped deletions, a last change raises the GC floor to
+    /// cover them.
     pub(crate) fn changes(&self, tree: TreeId, level: usize) -> Vec<Change> {
         let tables = self.present.tables.iter().map(|meta| Change::TableAdded {
             tree,
@@ -121,6 +123,8 @@ impl<'f> Rewritten<'f> {
         (!marks.is_empty()).then(|| Arc::new(Clears { marks }))
     }
 
+    /// Creates new handles through which readers can use the job's tables, its run of the past and its blob files. No
+    /// file is opened yet.
     pub(crate) fn added(&self, files: &Arc<Files>) -> Added {
         let blobs = self.files().into_iter().flat_map(|files| &files.blobs);
         Added {
@@ -156,6 +160,9 @@ pub(super) struct Sink<'f, 'a> {
 }
 
 impl<'f, 'a> Sink<'f, 'a> {
+    /// Creates the sink of a flush or compaction, with two sets of output files: one for the level in `layout`, and one
+    /// for the past, which holds old entries that only reads of earlier states need. The written bytes are reported to
+    /// `loan`, which accounts for disk space, and to `progress`.
     pub(super) fn new(
         shared: &'f Shared,
         layout: Layout<'a>,
@@ -213,7 +220,8 @@ impl<'f, 'a> Sink<'f, 'a> {
             return Err(Error::Closed);
         }
         self.next_report = raw_bytes + self.loan.interval_bytes();
-        self.report().map(|()| true)
+        self.report()?;
+        Ok(true)
     }
 
     fn report(&mut self) -> Result<()> {
@@ -286,7 +294,9 @@ impl Shared {
             }
 
             merge.advance()?;
-            if sink.count_entry()? {
+            // Expired keys are passed on in batches, at the same intervals as the job's progress.
+            let has_reported_progress = sink.count_entry()?;
+            if has_reported_progress {
                 self.report_expired(tree, stream.expired());
             }
         }

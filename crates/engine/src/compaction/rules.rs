@@ -53,6 +53,7 @@ pub(crate) fn spans<'a>(tables: impl Iterator<Item = &'a Arc<TableFile>>) -> Vec
 impl Span {
     /// Returns the summary of a run of the past, which has no notes and nothing that could undo another source.
     pub(crate) fn of_run(run: &Run) -> Span {
+        // The tables of a run are sorted by key, so the first has the smallest key and the last the largest.
         let mut properties = run.tables.iter().map(|file| &file.meta.properties);
         let first = Span::of(properties.next().expect("a run has a table"));
         let span = properties.fold(first, |span, next| Span {
@@ -168,7 +169,7 @@ impl Rules {
     /// Returns the index of the oldest snapshot in `views` that sees the sequence, or the number of snapshots
     /// if only reads of the newest state see it.
     #[inline]
-    pub(crate) fn stripe(&self, sequence: Sequence) -> usize {
+    pub(crate) fn oldest_view_seeing(&self, sequence: Sequence) -> usize {
         self.views.partition_point(|&view| view < sequence)
     }
 
@@ -200,7 +201,7 @@ impl Rules {
         let settled = |mark: &&ClearMark| {
             mark.retracted.is_none()
                 && mark.cleared.version <= version
-                && self.stripe(mark.cleared.sequence) == 0
+                && self.oldest_view_seeing(mark.cleared.sequence) == 0
         };
         self.clears.marks.iter().rev().find(settled).map(|mark| (mark.cleared.version, mark.cleared.batch))
     }

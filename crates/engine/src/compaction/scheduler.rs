@@ -32,6 +32,8 @@ impl Shared {
         let is_turn_of_others = rotation.urgent_turns >= URGENT_TURNS_MAX;
         drop(rotation);
 
+        // Under a large backlog, only the most urgent trees move data down. The others merely have their garbage
+        // removed.
         let aim = if self.compactions.backlog.is_large() { Aim::Garbage } else { Aim::Any };
         let job = Job { idle, aim, waits: false };
         if is_turn_of_others {
@@ -59,7 +61,10 @@ impl Shared {
         // while the backlog is large.
         let long_merge = self.compactions.long_merges.iter().find_map(Mutex::try_lock);
         // The other threads, and a caller of `Store::compact`, may be busy with the first of these.
-        let urgent = self.compactions.backlog.most_urgent(self.jobs + 1, long_merge.is_none());
+        let count = self.jobs + 1;
+        let is_last_free_thread = long_merge.is_none();
+        let urgent = self.compactions.backlog.most_urgent(count, is_last_free_thread);
+
         let jobs = urgent.into_iter().filter_map(|(id, aim)| {
             let tree = self.trees.read().by_id.get(&id).cloned()?;
             Some((tree, Job { idle: false, aim, waits: false }))
@@ -97,7 +102,8 @@ impl Shared {
     }
 
     /// Runs one compaction in the first of these trees that needs it, and passes that tree to `had_turn`, also if the
-    /// compaction fails. Returns whether there was one.
+    /// compaction fails. Returns whether there was one. A lack of disk space is an error only if no other tree could be
+    /// compacted.
     fn compact_first_of(
         &self,
         jobs: impl Iterator<Item = (Arc<TreeState>, Job)>,
@@ -110,6 +116,7 @@ impl Shared {
                 // The disk is too full to compact this tree. Try the others, whose compactions may need less
                 // space and free some.
                 Err(error) if error.is_full() => {
+                    // Request the release of the ballast file, which holds disk space for emergencies.
                     self.ballast.want_after(&error);
                     disk_full = Some(error);
                 }
@@ -132,11 +139,14 @@ impl Shared {
         let Some(mut state) = state else { return Ok(Outcome::Postponed) };
 
         let outcome = self.compact_tree(&mut state, tree, job);
-        match &outcome {
-            Ok(Outcome::NotNeeded | Outcome::Postponed) => {}
-            Ok(Outcome::Compacted) | Err(Error::Closed) => self.note_outcome(tree, false),
-            Err(_) => self.note_outcome(tree, true),
-        }
+        let has_failed = match &outcome {
+            // Nothing was done, so the backlog is unchanged.
+            Ok(Outcome::NotNeeded | Outcome::Postponed) => return outcome,
+            // Being interrupted because the store closes is not a failure of the tree.
+            Ok(Outcome::Compacted) | Err(Error::Closed) => false,
+            Err(_) => true,
+        };
+        self.note_outcome(tree, has_failed);
         outcome
     }
 }

@@ -12,6 +12,8 @@ const SMALL_PART: u64 = 8;
 const INPUTS_MAX: usize = 32;
 
 /// Returns adjacent small tables of a level, if there are enough of them to join. `table_bytes` is the usual size.
+/// Enough means half of that size together, or `INPUTS_MAX` tables, and the first such range is returned. A level with
+/// at most `TOLERATED_TABLES` tables is left alone, because rewriting would cost more than it saves.
 pub(super) fn small_neighbours<'l, 't>(
     tables: &'l [&'t TableMeta],
     table_bytes: u64,

@@ -92,6 +92,7 @@ impl Compactions {
             rotation: Mutex::default(),
             backlog: Backlog::new(settings),
             disk_space: RwLock::default(),
+            // One permit fewer than there are threads, but at least one, so that a thread stays free for short merges.
             long_merges: (1..settings.jobs().max(2)).map(|_| Mutex::default()).collect(),
             counters: Counters::default(),
             hurry: WaitingCallers::default(),

@@ -25,7 +25,9 @@ pub(super) fn within_step(shape: &Shape<'_>, choice: Choice, step_bytes: u64, ba
     match tables[..] {
         _ if fits => choice,
         [] | [_] => choice,
-        // The older tables of level 0 must leave it first in any case.
+        // The tables are listed newest first, so the first has the upper level. A merge within level 0 that does not
+        // fit becomes a merge into `base`, which considers all of level 0, because its older tables must leave it
+        // first.
         [(0, _), ..] if *to == 0 => first_step(shape, 0, &shape.levels[0], base, step_bytes),
         [(level, _), ..] => {
             let upper: Vec<_> = tables

@@ -140,18 +140,20 @@ pub(crate) fn choose(
     gc_limits: &GcLimits<'_>,
     demands: &Demands,
 ) -> Option<Choice> {
-    if let Some(DroppableTables { tables, collects }) = gc_limits.unread(shape) {
+    if let Some(DroppableTables { tables, collects }) = gc_limits.droppable_tables(shape) {
         return Some(Choice::Drop { tables, collects });
     }
 
     let targets = Targets::of(&shape.level_bytes(), sizes.level_0_bytes);
-    let oversized = targets.most_oversized(shape).filter(|_| sizes.aim != Aim::Garbage);
+    let oversized = targets.most_oversized(shape);
+    // A job that only removes garbage leaves oversized levels alone.
+    let oversized = if sizes.aim == Aim::Garbage { None } else { oversized };
     let choice = match oversized {
         Some(_) if sizes.aim == Aim::Depth && shape.levels[0].len() >= LEVEL_0_TABLES_MAX => {
             from_level_0(shape, sizes, targets.base)
         }
         Some(0) => from_level_0(shape, sizes, targets.base),
-        Some(level) => down(shape, level, cheapest(shape, level)?),
+        Some(level) => into_next_level(shape, level, least_overlapping(shape, level)?),
         None if sizes.aim == Aim::Bytes && worth_settling(shape, targets.base) => {
             all_of_level_0(shape, targets.base)
         }
@@ -219,12 +221,17 @@ impl Targets {
         // Among equal scores, the upper level wins.
         let most =
             (0..last).map(|level| (score(level), level)).max_by_key(|&(score, level)| (score, last - level));
+        // A score of 1000 means exactly the target. Level 0 is due when it reaches that, and the others when they
+        // exceed it.
         most.filter(|&(score, level)| score > 1000 || level == 0 && score >= 1000).map(|(_, level)| level)
     }
 }
 
 /// Compacts level 0 into the base level, moving a single table unchanged if it overlaps nothing. If the
 /// overlapping data is far larger than level 0, its smallest tables are merged with each other first.
+///
+/// `sizes.aim` shifts that choice: `Depth` merges within level 0 whenever that takes less than half the work, and
+/// `Bytes` always moves data down.
 fn from_level_0(shape: &Shape<'_>, sizes: &Sizes, base: usize) -> Choice {
     let tables = &shape.levels[0];
     let mut inputs: Vec<&TableMeta> = Vec::new();
@@ -245,7 +252,8 @@ fn from_level_0(shape: &Shape<'_>, sizes: &Sizes, base: usize) -> Choice {
 
     let overlapped = overlapping(&shape.levels[base], &inputs);
     let input_bytes = bytes_of(&inputs);
-    // Merging within the level would join the pieces into which a step has split its oldest tables.
+    // If the disk lacks space for the whole merge, the oldest tables are split into pieces that each overlap fewer
+    // tables below. Merging within the level would join those pieces again.
     let oldest_overlaps = overlapping(&shape.levels[base], &inputs[..inputs.len().min(1)]).len();
     let has_pieces =
         input_bytes + bytes_of(&overlapped) > sizes.step_bytes && oldest_overlaps < overlapped.len();
@@ -302,7 +310,7 @@ fn youngest_runs<'t, 'a>(tables: &'t [&'a TableMeta], table_bytes: u64) -> &'t [
 }
 
 /// Returns the table of a level with the least overlap in the next level, relative to its size.
-fn cheapest<'a>(shape: &Shape<'a>, level: usize) -> Option<&'a TableMeta> {
+fn least_overlapping<'a>(shape: &Shape<'a>, level: usize) -> Option<&'a TableMeta> {
     let cost = |table: &&TableMeta| {
         let overlapped = bytes_of(&overlapping(&shape.levels[level + 1], &[*table]));
         (overlapped.saturating_mul(1000) / table.file_bytes.max(1), table.id)
@@ -311,7 +319,7 @@ fn cheapest<'a>(shape: &Shape<'a>, level: usize) -> Option<&'a TableMeta> {
 }
 
 /// Compacts one table into the next level.
-pub(super) fn down(shape: &Shape<'_>, level: usize, table: &TableMeta) -> Choice {
+pub(super) fn into_next_level(shape: &Shape<'_>, level: usize, table: &TableMeta) -> Choice {
     let overlapped = overlapping(&shape.levels[level + 1], &[table]);
     if overlapped.is_empty() {
         return Choice::Move { table: table.id, to: level + 1 };

@@ -84,6 +84,7 @@ pub(crate) struct Stream<'r> {
 }
 
 impl<'r> Stream<'r> {
+    /// Creates the filter that decides by `rules` which entries of one key space a flush or compaction keeps.
     pub(crate) fn new(rules: &'r Rules, space: Space) -> Stream<'r> {
         Stream {
             rules,
@@ -91,8 +92,10 @@ impl<'r> Stream<'r> {
             key_rules: KeyRules::new(rules),
             clear: rules.settled_clear(),
             purges: Sweep::new(&rules.purges),
-            departures: Departures::new(rules).filter(|_| space == Space::Data),
+            // Only data moves to the past, which holds the old entries that reads of earlier states need.
+            departures: if space == Space::Data { Departures::new(rules) } else { None },
             garbage_below: 0,
+            // One flag for each snapshot, and one for reads of the newest state.
             covered: vec![false; rules.views.len() + 1],
             covered_next: Vec::new(),
             pair: Vec::new(),
@@ -104,7 +107,11 @@ impl<'r> Stream<'r> {
     }
 
     /// Processes the next entry, and appends the entries that are now known to be kept to `out`.
+    ///
+    /// Entries arrive sorted by key and then by descending version. Those of one key and version (a "pair") are
+    /// buffered, and decided together when the next pair begins.
     pub(crate) fn offer(&mut self, entry: InternalEntry, out: &mut Vec<KeptEntry>) {
+        // There are few clears (tombstones for the whole tree), so `finish` decides about all of them at once.
         if self.space == Space::Clears {
             self.clears.push(entry);
             return;
@@ -115,6 +122,8 @@ impl<'r> Stream<'r> {
             self.close_pair(out);
         }
 
+        // A new key begins: move the trackers of other tables and of range deletions to it, and reset the state of the
+        // key.
         if !same_key {
             self.key_rules.enter(entry.key.clone());
             self.garbage_below = if self.space == Space::Data { self.purges.enter(&entry.key) } else { 0 };
@@ -125,7 +134,7 @@ impl<'r> Stream<'r> {
             self.covered.fill(false);
         }
 
-        self.take(entry);
+        self.buffer_unless_garbage(entry);
     }
 
     /// Returns the expired keys found so far, for the caller to drain.
@@ -142,23 +151,24 @@ impl<'r> Stream<'r> {
 
     /// Buffers an entry of the current key and version, unless it is garbage or a newer entry supersedes it for every
     /// reader that sees it. An expired value is buffered as a tombstone.
-    fn take(&mut self, mut entry: InternalEntry) {
+    fn buffer_unless_garbage(&mut self, mut entry: InternalEntry) {
+        // `clear` is the highest tombstone for the whole tree that is final. It spares the writes of its own batch.
         let under_clear = self.clear.is_some_and(|(version, batch)| {
             entry.version < version || entry.version == version && entry.sequence < batch
         });
         let released = self.space == Space::Notes && entry.version < self.rules.notes_floor;
         // The stripe is the index of the oldest snapshot that sees the entry. If that one also sees a newer entry
         // of this key and version, no reader needs this one.
-        let stripe = self.rules.stripe(entry.sequence);
+        let stripe = self.rules.oldest_view_seeing(entry.sequence);
         let hidden = self.pair.last().is_some_and(|(newer, _)| *newer <= stripe);
         let purged = entry.version < self.garbage_below;
 
-        let cleared = self.clear.filter(|_| under_clear && self.space == Space::Data);
-        if let Some((version, _)) = cleared {
+        let cleared = under_clear && self.space == Space::Data;
+        if cleared && let Some((version, _)) = self.clear {
             self.record_dropped_deletion(version);
         }
 
-        if hidden || released || purged || cleared.is_some() {
+        if hidden || released || purged || cleared {
             self.dropped.entries += 1;
             return;
         }
@@ -183,18 +193,21 @@ impl<'r> Stream<'r> {
     fn close_pair(&mut self, out: &mut Vec<KeptEntry>) {
         let Some(version) = self.pair.first().map(|(_, entry)| entry.version) else { return };
         let count_before = self.pair.len();
+        // Read first, because `note_expired` updates it for the key's next version.
         let is_newest = self.is_newest;
         self.note_expired(version);
 
         if self.space == Space::Data {
-            self.cover(version);
-            self.drop_covered();
-            self.drop_markers();
+            // `covered` has the views in which a higher version shadows this one. Those in which this version shadows
+            // the lower ones are computed before any entry is dropped, and take effect for the next version.
+            self.compute_covered_next(version);
+            self.drop_shadowed();
+            self.drop_retract_markers();
             self.drop_tombstone(version);
             self.drop_purge_marker(version);
             std::mem::swap(&mut self.covered, &mut self.covered_next);
         } else {
-            self.drop_markers();
+            self.drop_retract_markers();
         }
         self.dropped.entries += (count_before - self.pair.len()) as u64;
 
@@ -225,6 +238,7 @@ impl<'r> Stream<'r> {
 
         if let Some(Departure::Expired(time)) = departure {
             self.dropped.moved_expiry = self.dropped.moved_expiry.max(time);
+            // Some values move before their expiry time, and those must not be reported as expired.
             if is_newest && self.rules.present.is_some_and(|present| time <= present.expired_by) {
                 self.dropped.expired.extend(self.key_rules.key().map(|key| (key.clone(), version)));
             }
@@ -233,6 +247,7 @@ impl<'r> Stream<'r> {
     }
 
     /// Records the current key and version as expired, if the entry has expired and is the newest of its key.
+    /// Afterwards, the key's next version counts as the newest only if this one consists of retract markers.
     fn note_expired(&mut self, version: Version) {
         let has_expired = std::mem::take(&mut self.has_expired);
         if has_expired && self.is_newest {
@@ -243,10 +258,11 @@ impl<'r> Stream<'r> {
 
     /// Computes `covered_next`: the read views in which lower versions of the key are shadowed once the
     /// entries at `version` are included.
-    fn cover(&mut self, version: Version) {
+    fn compute_covered_next(&mut self, version: Version) {
         let covered = &mut self.covered_next;
         covered.clone_from(&self.covered);
 
+        // The version shadows lower ones for good only if no history is kept below it, and nothing can undo it.
         if self.rules.shadows(version) && !self.key_rules.newer_may_retract() {
             // Each entry is the newest for the views from the oldest that sees it (`stripe`) up to the first that
             // sees the next newer entry (`end`).
@@ -264,7 +280,7 @@ impl<'r> Stream<'r> {
 
     /// Drops the entries of the current key and version that a higher version shadows for every reader.
     /// Retract markers, which undo a write, are handled separately.
-    fn drop_covered(&mut self) {
+    fn drop_shadowed(&mut self) {
         // An entry is read by the views from the oldest that sees it (`stripe`) up to the first that sees the next
         // newer entry (`end`). `covered` says for each view whether it sees a higher version of the key.
         let mut end = self.covered.len();
@@ -278,7 +294,7 @@ impl<'r> Stream<'r> {
 
     /// Drops retract markers, which undo the write of one key and version, if they have nothing to undo: no
     /// older entry of that key and version is in the compaction's inputs, and no older table can hold one.
-    fn drop_markers(&mut self) {
+    fn drop_retract_markers(&mut self) {
         let Some(version) = self.pair.first().map(|(_, entry)| entry.version) else { return };
         let may_have_older = match self.space {
             Space::Notes => self.rules.note_elsewhere(version),
@@ -364,20 +380,21 @@ impl<'r> Stream<'r> {
 
     /// Returns whether a clear (a tombstone for the whole tree) can be dropped: a higher clear is final, it was
     /// undone before any snapshot saw it, or it is final itself and covers nothing outside the compaction's inputs. A
-    /// clear is final ("settled") once every reader sees it and it can no longer be undone.
+    /// clear is final ("settled") once every reader sees it and it can no longer be undone. Only the last case loses a
+    /// deletion, so only that one is recorded in `dropped`.
     fn clear_goes(&mut self, clear: &InternalEntry) -> bool {
         let identity = (clear.version, clear.sequence);
         let mark =
             self.rules.clears.marks.iter().find(|m| (m.cleared.version, m.cleared.sequence) == identity);
         let retracted = mark.and_then(|mark| mark.retracted);
-        let stripe = self.rules.stripe(clear.sequence);
+        let stripe = self.rules.oldest_view_seeing(clear.sequence);
 
         if self.clear.is_some_and(|(settled, _)| clear.version < settled) {
             return true;
         }
         if let Some(retracted) = retracted {
             // Drop the clear (a tombstone for the whole tree) if it was undone before any snapshot saw it.
-            return self.rules.stripe(retracted) == stripe;
+            return self.rules.oldest_view_seeing(retracted) == stripe;
         }
 
         let Some((settled, _)) = self.clear else { return false };

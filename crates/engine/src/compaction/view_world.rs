@@ -188,6 +188,8 @@ impl World {
         World { newest_only, ..World::default() }
     }
 
+    /// Writes an operation to the model. `key` is the number of a test key, or `None` for a clear. A value gets a
+    /// payload with its sequence, so that every write can be told from the others.
     fn write(
         &mut self,
         space: Space,
@@ -204,6 +206,8 @@ impl World {
         self.write_entry(space, key.map_or_else(Bytes::new, key_of), version, kind, expires_at, payload);
     }
 
+    /// Gives an entry the next sequence, and adds it both to the list of all operations and to the simulated memtable.
+    /// It is `late` if a flushed table may already have this or a higher version.
     fn write_entry(
         &mut self,
         space: Space,
@@ -241,6 +245,8 @@ impl World {
         self.note_acting();
     }
 
+    /// Applies an action to the model. Actions that the real store would reject, such as a write at or below the floor,
+    /// do nothing, and floors only rise.
     fn carry_out(&mut self, action: &Action) {
         match *action {
             Action::Put { version, .. }
@@ -334,6 +340,8 @@ impl World {
                 has_retracts: memory.iter().any(|e| e.kind == Kind::Retract),
             },
         };
+
+        // Collect the purge markers (range deletions) of all tables, in the order in which a merge would yield them.
         let mut gathering = PurgeCollector::new(PURGE, &rules);
         let mut markers: Vec<_> = self.sources.iter().flat_map(|s| &s.data).collect();
         markers.retain(|e| e.key.starts_with(&[PURGE.marker]));
@@ -355,25 +363,32 @@ impl World {
             .retain(|source| !source.clears.is_empty() || !rules.purges.cover_all(&source.properties()));
     }
 
+    /// Simulates a compaction of `count` adjacent tables, starting at the index `from` in the list that has the newest
+    /// first. One table replaces them, and the entries that only reads of earlier states need become a new run of the
+    /// past.
     fn compact(&mut self, from: usize, count: usize) {
         let end = (from + count).min(self.sources.len());
         if from >= end {
             return;
         }
+
+        // As in the store, the GC floor rises before any tombstone is dropped.
         self.collected = self.collected.max(self.tombstone_floor);
         let rules = self.rules();
-        let (older, newer): (Vec<_>, Vec<_>) = (
-            self.sources[end..].iter().map(Source::span).collect(),
-            self.sources[..from].iter().map(Source::span).collect(),
-        );
+        let older: Vec<_> = self.sources[end..].iter().map(Source::span).collect();
+        let newer: Vec<_> = self.sources[..from].iter().map(Source::span).collect();
         let others: Vec<_> = older.iter().chain(&newer).chain(&rules.past).cloned().collect();
-        let purges = Arc::new(Purges::clone(&rules.purges).judged(&rules, &others));
+        let purges = Arc::new(Purges::clone(&rules.purges).mark_droppable(&rules, &others));
         let rules = Rules { older, newer, purges, ..rules };
+
         let inputs: Vec<_> = self.sources.drain(from..end).collect();
         let (data, past, time) = run(&rules, Space::Data, inputs.iter().map(|s| &s.data[..]));
         let (clears, ..) = run(&rules, Space::Clears, inputs.iter().map(|s| &s.clears[..]));
         self.sources.insert(from, Source { data, clears, purged_upto: rules.purged_upto });
-        if let Some(present) = rules.present.filter(|_| !past.is_empty()) {
+
+        if let Some(present) = rules.present
+            && !past.is_empty()
+        {
             let run = Source { data: past, clears: Vec::new(), purged_upto: rules.purged_upto };
             self.past.push((Until { version: present.floor, time }, run));
         }
@@ -400,6 +415,7 @@ impl World {
             }
         }
 
+        // The oldest runs of the past are skipped if the reader sees everything that made their entries obsolete.
         let sees_all_upto = view.hidden.iter().map(|hidden| hidden - 1).fold(view.at, Version::min);
         let needed =
             self.past.iter().skip_while(|(until, _)| until.version <= sees_all_upto && until.time <= time);
@@ -460,6 +476,7 @@ impl World {
             .map(|(_, e)| e)
             .collect();
         seen.sort_by_key(|e| (!e.version, !e.sequence));
+        // Only the last write of each version counts. If that is a retract marker, the version is skipped below.
         seen.dedup_by_key(|e| e.version);
         let clears =
             clears_of(self.truth.iter().filter(|(space, _)| *space == Space::Clears).map(|(_, e)| e));
@@ -476,6 +493,8 @@ impl World {
         }
     }
 
+    /// Asserts that the simulated tables give the true answer for every key and every valid view: each snapshot, each
+    /// readable version, and up to two hidden versions. Values that expire by `time` count as absent.
     fn check_at(&self, time: u64) {
         let garbage_below: Vec<Version> = (0..KEYS).map(|key| self.garbage_below(key)).collect();
         let floor = if self.newest_only { Version::MAX } else { self.floor };
@@ -487,8 +506,10 @@ impl World {
                 for hidden in one.chain(two).chain([vec![]]) {
                     let view = Visibility { at, upto, hidden: &hidden[..] };
                     for key in 0..KEYS {
-                        let (stored, (truth, decided_at)) =
-                            (self.stored(key, &view, time), self.true_answer(key, &view, time));
+                        let stored = self.stored(key, &view, time);
+                        let (truth, decided_at) = self.true_answer(key, &view, time);
+
+                        // Versions that a purge marker (a range deletion) covers may or may not be gone yet.
                         let below = garbage_below[usize::from(key)];
                         if decided_at < below && stored.as_ref().is_none_or(|(version, _)| *version < below) {
                             continue;
@@ -530,13 +551,19 @@ fn run<'a>(
     // The sort is stable, so for the same key and version the newer input's entries come first, in their
     // original order.
     entries.sort_by_key(|e| (e.key.clone(), !e.version));
-    let (mut stream, mut out) = (Stream::new(rules, space), Vec::new());
+
+    let mut stream = Stream::new(rules, space);
+    let mut out = Vec::new();
     let count = entries.len();
-    entries.into_iter().for_each(|entry| stream.offer(entry, &mut out));
+    for entry in entries {
+        stream.offer(entry, &mut out);
+    }
     let dropped = stream.finish(&mut out);
     if space == Space::Data {
         assert_eq!(count, out.len() + dropped.entries as usize);
     }
+
+    // Like a real table, the output stores a sequence only where the stream asks for that.
     let strip = |KeptEntry { entry, keep_sequence, .. }: KeptEntry| InternalEntry {
         sequence: if keep_sequence { entry.sequence } else { 0 },
         ..entry

@@ -25,7 +25,7 @@ impl Disk {
         let left_free = free.min(self.reserve) / 2;
         let needed = bytes.saturating_add(left_free).saturating_add(*claimed);
         if needed > free {
-            return Err(self.full(needed));
+            return Err(self.disk_full_error(needed));
         }
 
         *claimed += bytes;

@@ -36,10 +36,11 @@ impl Loan<'_> {
         (self.disk.reserve / MEASURED_PART / 2).max(MEASURED_BYTES_MIN)
     }
 
-    /// Reports that the job has written `bytes` more.
+    /// Reports that the job has written `bytes` more. They count as lent, and so do not make the disk count as full,
+    /// because the job frees its inputs when it ends.
     ///
     /// # Errors
-    /// `DiskFull` if the job must give up.
+    /// `DiskFull` if the job must give up, because less space is free than it has to leave.
     pub(crate) fn add(&mut self, bytes: u64) -> Result<()> {
         let mut measurement = self.disk.measurement.lock();
         measurement.lent_bytes += bytes;
@@ -49,7 +50,7 @@ impl Loan<'_> {
         self.bytes += bytes;
 
         if is_due && self.disk.measure_with(&mut measurement) < self.kept_free {
-            return Err(self.disk.full(self.bytes + self.disk.reserve));
+            return Err(self.disk.disk_full_error(self.bytes + self.disk.reserve));
         }
         Ok(())
     }

@@ -73,6 +73,8 @@ struct Measurement {
 }
 
 impl Disk {
+    /// Creates the account of the disk that holds `path`, and measures its free space. `reserve` is the number of bytes
+    /// that ordinary writes must leave free. A size that is unknown counts as unlimited.
     pub(crate) fn new(files: &Arc<Files>, clock: &Arc<dyn Clock>, path: &Path, reserve: u64) -> Disk {
         let disk = Disk {
             files: Arc::clone(files),
@@ -156,7 +158,7 @@ impl Disk {
     /// Checks that there is space to log a write of `bytes`, and to flush it with the memtables of `unflushed` bytes.
     ///
     /// # Errors
-    /// `Busy` if the write must wait for a flush or for its turn, and `DiskFull` if waiting would not help.
+    /// `Busy` if the write must wait for a flush, and `DiskFull` if waiting would not help.
     pub(crate) fn check_space(&self, bytes: u64, unflushed: u64) -> Result<()> {
         self.measure_if_due();
         if let Some(error) = self.out_of_space() {
@@ -174,7 +176,11 @@ impl Disk {
         }
 
         let flush_would_help = available >= needed_for(2 * bytes) && !self.flush_lacks_space.load(Relaxed);
-        Err(if flush_would_help { Error::Busy { retry_after: RETRY_AFTER } } else { self.full(needed) })
+        Err(if flush_would_help {
+            Error::Busy { retry_after: RETRY_AFTER }
+        } else {
+            self.disk_full_error(needed)
+        })
     }
 
     /// Makes a write wait for the flush of memtables of `unflushed` bytes, unless that cannot succeed.
@@ -194,7 +200,11 @@ impl Disk {
         self.measure_if_due();
         let essential = self.reserve / ESSENTIAL_PART;
         let free = self.free.load(Relaxed);
-        if free < essential && free + log_bytes() < essential { Err(self.full(essential)) } else { Ok(()) }
+        if free < essential && free + log_bytes() < essential {
+            Err(self.disk_full_error(essential))
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks that it is the turn of the next write.
@@ -215,10 +225,10 @@ impl Disk {
 
     /// Returns the error that writes get while the disk is full.
     pub(crate) fn out_of_space(&self) -> Option<Error> {
-        self.is_full().then(|| self.full(self.needed_bytes()))
+        self.is_full().then(|| self.disk_full_error(self.needed_bytes()))
     }
 
-    fn full(&self, needed_bytes: u64) -> Error {
+    fn disk_full_error(&self, needed_bytes: u64) -> Error {
         Error::DiskFull {
             path: self.path.clone(),
             available_bytes: self.available.load(Relaxed),
@@ -241,7 +251,7 @@ impl Disk {
         (self.spare_bytes(0) / 4).max(self.reserve / UNFLUSHED_PART / 2)
     }
 
-    /// Returns how easy the space is: 0 on a full disk, and [`EASE_MAX`] unless space is short.
+    /// Rates the spare space on a scale from 0, on a full disk, to [`EASE_MAX`], which means that space is not short.
     pub(crate) fn ease(&self, unflushed: u64) -> u64 {
         if self.is_full() {
             return 0;

@@ -18,7 +18,8 @@ pub fn replace_file(fs: &dyn Fs, path: &Path, content: &[u8]) -> Result<()> {
 }
 
 /// Like [`replace_file`], and calls `prepare` with the path of the temporary file, for example to set its
-/// permissions.
+/// permissions. That file is written, synced and renamed to `path`, so a crash leaves either the old or the new
+/// content.
 ///
 /// # Errors
 /// As [`replace_file`].
@@ -32,10 +33,13 @@ pub fn replace_file_with(
     temporary.push(".tmp");
     let temporary = PathBuf::from(temporary);
     let failed = |action, error| Error::io(action, &temporary, error);
+
+    // An earlier call that crashed or failed may have left the temporary file.
     if fs.exists(&temporary).map_err(|e| failed("look for", e))? {
         fs.remove(&temporary).map_err(|e| failed("remove", e))?;
     }
     let file = fs.create(&temporary).map_err(|e| failed("create", e))?;
+
     let publish = || {
         file.write_at(content, 0).map_err(|e| failed("write", e))?;
         prepare(&temporary).map_err(|e| failed("prepare", e))?;
@@ -46,9 +50,11 @@ pub fn replace_file_with(
     };
     // If the temporary file cannot be removed, the next call removes it.
     publish().inspect_err(|_| _ = fs.remove(&temporary))?;
+
     if is_mutated(Mutation::ReplacementFolderNotSynced) {
         return Ok(());
     }
+    // The rename is durable only once the directory is synced.
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     fs.sync_dir(dir).map_err(|e| Error::io("sync", dir, e))
 }

@@ -184,6 +184,8 @@ impl File for StdFile {
         Ok(filled)
     }
 
+    /// Reads from the page cache, and returns `None` instead of waiting for the device. If the system does not support
+    /// such reads, remembers that, so that later calls return `None` without a system call.
     fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<Option<usize>> {
         if !self.reads_without_waiting.load(Ordering::Relaxed) {
             return Ok(None);

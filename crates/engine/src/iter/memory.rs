@@ -78,6 +78,8 @@ impl Cursor for MemoryCursor {
         Ok(self.current.as_ref().map_or_else(Bytes::new, MemtableEntry::payload))
     }
 
+    /// Moves to the next entry. Notes and clears (the "side" entries, which have no key) are fetched from the memtable
+    /// in portions, because there may be many.
     fn advance(&mut self) -> Result<()> {
         let last = self.current.take();
         self.current = match &mut self.remaining {
@@ -108,6 +110,7 @@ impl Cursor for MemoryCursor {
         if let Some(entry) = &self.current
             && visit(&entry.head, entry.key(), entry.borrow_payload()).is_continue()
         {
+            // The memtable returns the entry at which `visit` broke, or `None` at the end.
             self.current = self.memtable.run(cursor, visit);
         }
         Ok(())

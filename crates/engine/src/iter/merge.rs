@@ -87,8 +87,9 @@ impl Cursor for Merge {
         Ok(())
     }
 
-    /// Lets the first source run until it reaches the key of the second. Most ranges consist of long stretches that only
-    /// one source has.
+    /// Passes the merged entries to `visit` until it breaks. The first source runs until it reaches the key of the
+    /// second, and only then are the sources reordered, because most ranges consist of long stretches that only one
+    /// source has.
     fn run(&mut self, visit: VisitWithKey<'_>) -> Result<()> {
         let comes_first = if self.order.backward { Ordering::Greater } else { Ordering::Less };
         while let Some((first, others)) = self.sources.split_first_mut() {
@@ -110,6 +111,7 @@ impl Cursor for Merge {
                 flow
             })?;
 
+            // `flow` tells a break by the visitor from one at the second source's key.
             if flow.is_break() {
                 break;
             }

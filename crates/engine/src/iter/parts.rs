@@ -31,6 +31,8 @@ pub(crate) struct ScanParts {
 }
 
 impl Drop for ScanParts {
+    /// Reports the dead entries that the scan has passed over to the sources in its range, so that a flush or
+    /// compaction can remove them. Does nothing if there were only a few, or if the scan is not meant to report them.
     fn drop(&mut self) {
         if !self.waste.is_reported || self.waste.entries < SKIPPED_MIN {
             return;

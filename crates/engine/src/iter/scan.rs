@@ -47,7 +47,7 @@ impl ScanLimit {
         self.entries == 0 || self.bytes == 0
     }
 
-    fn count(&mut self, key: &[u8], value: &[u8]) {
+    fn deduct_bytes(&mut self, key: &[u8], value: &[u8]) {
         self.bytes = self.bytes.saturating_sub((key.len() + value.len()) as u64);
     }
 }
@@ -224,7 +224,7 @@ impl Scan {
 
     /// Adds up the sizes of the remaining entries of a forward scan, for
     /// [`Tree::live_bytes`](crate::Tree::live_bytes). Entries that expired by `expiry_floor` are left out. Returns
-    /// `None` if `budget` runs out first.
+    /// `None` if `budget` runs out first. The examined entries and the counted keys are deducted from it.
     pub(crate) fn sum_bytes(mut self, expiry_floor: u64, budget: &mut CountBudget) -> Result<Option<u64>> {
         self.blob_handling = BlobHandling::Empty;
         self.limit = ScanLimit { entries: budget.entries, bytes: u64::MAX };
@@ -320,10 +320,17 @@ impl Scan {
         // Appending a zero byte gives the smallest key above the current one.
         let low = Bound::Included([&self.forward.key[..], &[0]].concat().into());
         let bounds = Bounds { low, high: self.parts.bounds.high.clone() };
-        let cursors =
-            self.parts.pin.cursors_of(Space::Data, &bounds, false, self.parts.wanted, self.parts.reading)?;
+        // Cursors cannot seek, so new ones are created for the rest of the range.
+        let backward = false;
+        let cursors = self.parts.pin.cursors_of(
+            Space::Data,
+            &bounds,
+            backward,
+            self.parts.wanted,
+            self.parts.reading,
+        )?;
 
-        self.parts.merge = Merge::new(cursors, Space::Data, false);
+        self.parts.merge = Merge::new(cursors, Space::Data, backward);
         self.forward.skipped = 0;
         self.needs_advance = false;
         Ok(())
@@ -349,7 +356,8 @@ impl Scan {
     }
 
     /// Returns the entry of the next visible key of a forward scan. The scan stays positioned at that key, so
-    /// that the caller can read it.
+    /// that the caller can read it. Every examined entry counts against the work limit. After `SKIPPED_VERSIONS_MAX`
+    /// old versions of one key, the scan seeks past the rest.
     fn find_forward(&mut self) -> Result<Next<Found>> {
         loop {
             if std::mem::take(&mut self.needs_advance) {
@@ -373,9 +381,11 @@ impl Scan {
             }
 
             let is_visible = self.parts.view.admits(head.version, head.sequence);
+            // Versions descend, so the first visible entry that was not undone decides. The key is left out if that is
+            // a deletion which the caller does not want.
             if is_visible && self.forward.decides(head) && self.includes(head) {
                 let found = self.found(&self.forward.key, (*head, merge.payload()?))?;
-                self.limit.count(&self.forward.key, &found.value);
+                self.limit.deduct_bytes(&self.forward.key, &found.value);
                 self.parts.waste.count_returned(found.without_value());
                 return Ok(Next::Entry(found));
             }
@@ -383,7 +393,8 @@ impl Scan {
     }
 
     /// Returns the next visible key of a backward scan. Its winning entry is known only after all its entries
-    /// have been read.
+    /// have been read, because they arrive with ascending versions. They are collected in `self.backward`, so the scan
+    /// can pause at its work limit in the middle of a key.
     fn step_backward(&mut self) -> Result<Next<(Bytes, Found)>> {
         loop {
             if std::mem::take(&mut self.needs_advance) {
@@ -393,6 +404,7 @@ impl Scan {
             let merge = &self.parts.merge;
             let next = merge.head().copied();
 
+            // When a key is returned here, the entry of the following key stays unprocessed until the next call.
             let is_key_complete =
                 self.backward.as_ref().is_some_and(|state| next.is_none() || state.key != merge.key());
             if is_key_complete
@@ -401,7 +413,7 @@ impl Scan {
                 && self.includes(&head)
             {
                 let found = self.found(&key, (head, payload))?;
-                self.limit.count(&key, &found.value);
+                self.limit.deduct_bytes(&key, &found.value);
                 self.parts.waste.count_returned(found.without_value());
                 return Ok(Next::Entry((key, found)));
             }

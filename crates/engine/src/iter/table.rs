@@ -24,7 +24,8 @@ pub(crate) struct TableCursor {
 }
 
 impl TableCursor {
-    /// Creates a cursor at the first entry in its direction.
+    /// Creates a cursor at the first entry within `bounds` in its direction. Opens the table if necessary, or fails
+    /// with `WouldRead` if `reading` allows only memory.
     pub(crate) fn new(
         file: &TableFile,
         space: Space,
@@ -39,6 +40,7 @@ impl TableCursor {
         };
         let iter = TableIter::reading(Arc::clone(table), space, reading)?;
 
+        // A table that was ingested from another store shows only the versions up to its ceiling.
         let ceiling = file.foreign.map(|foreign| foreign.ceiling);
         let bounds = bounds.clone();
         let all_late = file.is_all_late();
@@ -49,7 +51,7 @@ impl TableCursor {
         } else {
             cursor.seek_low()?;
         }
-        cursor.settle()?;
+        cursor.load_head()?;
         Ok(cursor)
     }
 
@@ -91,9 +93,11 @@ impl TableCursor {
     }
 
     /// Sets `head` to the iterator's current entry. In an ingested table, skips entries above the highest
-    /// version that the ingestion admitted.
+    /// version that the ingestion admitted. `head` becomes `None` at the end of the bounds.
+    ///
+    /// `all_late` is set if the table's position says nothing about the age of its versions, as for an ingested one.
     #[inline]
-    fn settle(&mut self) -> Result<()> {
+    fn load_head(&mut self) -> Result<()> {
         loop {
             self.head = match self.iter.head() {
                 Some(head) if self.is_within_bounds() => Some(*head),
@@ -158,9 +162,11 @@ impl Cursor for TableCursor {
 
     fn advance(&mut self) -> Result<()> {
         self.step()?;
-        self.settle()
+        self.load_head()
     }
 
+    /// Passes the current and following entries to `visit` until it breaks, and stays at that entry. Most payloads are
+    /// borrowed from the table's block.
     fn run(&mut self, visit: VisitWithKey<'_>) -> Result<()> {
         while let Some(head) = &self.head
             && let Some(stored) = self.iter.stored_payload()
@@ -205,12 +211,12 @@ impl LevelCursor {
         let tables = Arc::clone(tables);
         let bounds = bounds.clone();
         let mut cursor = LevelCursor { tables, remaining, current: None, bounds, backward, reading };
-        cursor.settle()?;
+        cursor.open_next_if_exhausted()?;
         Ok(cursor)
     }
 
     /// Opens further tables until one has an entry within the bounds, or none is left.
-    fn settle(&mut self) -> Result<()> {
+    fn open_next_if_exhausted(&mut self) -> Result<()> {
         while self.current.as_ref().is_none_or(|current| current.head().is_none()) {
             let next = if self.backward { self.remaining.next_back() } else { self.remaining.next() };
             let Some(table) = next.and_then(|next| self.tables.get(next)) else { return Ok(()) };
@@ -238,9 +244,10 @@ impl Cursor for LevelCursor {
         if let Some(current) = &mut self.current {
             current.advance()?;
         }
-        self.settle()
+        self.open_next_if_exhausted()
     }
 
+    /// Passes the current and following entries to `visit`, table by table, until it breaks, and stays at that entry.
     fn run(&mut self, visit: VisitWithKey<'_>) -> Result<()> {
         while let Some(current) = &mut self.current
             && current.head().is_some()
@@ -250,7 +257,7 @@ impl Cursor for LevelCursor {
             if current.head().is_some() {
                 break;
             }
-            self.settle()?;
+            self.open_next_if_exhausted()?;
         }
         Ok(())
     }

@@ -71,6 +71,8 @@ pub(super) struct Entry {
 }
 
 impl Entry {
+    /// Creates an entry that is not yet linked to the other entries of its key. `bytes` holds the key, which has
+    /// `key_len` bytes, followed by the payload.
     pub(super) fn new(bytes: Bytes, key_len: u16, head: &Head) -> Entry {
         let &Head { version, sequence, kind, late, expires_at, tag } = head;
         Entry {
@@ -185,7 +187,7 @@ fn allocate_piece(entries: usize, allocated_bytes: &mut u64) -> Piece {
 impl Entries {
     /// Prefetches entries, then their keys. Entries that are adjacent in key order are scattered in memory,
     /// and batching lets their cache misses overlap.
-    pub(super) fn load_early(&self, indexes: impl Iterator<Item = u32> + Clone) {
+    pub(super) fn prefetch_with_keys(&self, indexes: impl Iterator<Item = u32> + Clone) {
         for index in indexes.clone() {
             self.prefetch(index);
         }
@@ -238,7 +240,9 @@ impl Entries {
         (index, allocated_bytes)
     }
 
-    /// Returns the slot for a new entry, allocating its chunk if necessary.
+    /// Returns the slot for a new entry, allocating its chunk ("piece") if necessary and adding the size of that to
+    /// `allocated_bytes`. The first chunks double in size. The later ones have a fixed size, and are kept in arrays
+    /// ("shelves") that double instead, so that no entry ever moves.
     fn slot(&self, index: u32, allocated_bytes: &mut u64) -> Option<&OnceLock<Entry>> {
         match locate(index) {
             EntryLocation::Small { piece, offset } => {

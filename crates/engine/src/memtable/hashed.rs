@@ -89,6 +89,8 @@ struct Arena {
 
 impl Arena {
     /// Copies the key followed by the payload. Returns the copy and the newly allocated bytes.
+    ///
+    /// Small entries share a chunk of the arena, and the chunks grow with it. A large one gets its own allocation.
     fn copy_in(&mut self, key: &[u8], payload: &[u8]) -> (Bytes, u64) {
         let len = key.len() + payload.len();
         if len > ARENA_VALUE_BYTES_MAX {
@@ -126,6 +128,7 @@ impl HashMemtable {
     fn insert_data(&self, head: &Head, hash: u64, key: &[u8], payload: &[u8]) -> u64 {
         let (bytes, arena_bytes) = self.arena.lock().copy_in(key, payload);
         let mut entry = Entry::new(bytes, u16::try_from(key.len()).unwrap_or(u16::MAX), head);
+        // An entry may be inserted after later ones of other keys. This lets a search by sequence know where to stop.
         entry.set_inserted_at(self.last_sequence.load(Relaxed));
 
         let (slot, index_bytes) = self.index.slot(hash);
@@ -144,6 +147,7 @@ impl HashMemtable {
         }
         raise(&self.highest_version, head.version);
 
+        // The entry is complete before anything links to it, because readers take no lock.
         entry.set_next(next);
         let (index, list_bytes) = self.entries.push(entry);
         match (previous, slot) {
@@ -155,7 +159,7 @@ impl HashMemtable {
     }
 
     /// Includes an entry in the statistics that [`Memtable::summary`] returns.
-    fn count(&self, space: Space, head: &Head) {
+    fn add_to_summary(&self, space: Space, head: &Head) {
         if space == Space::Data {
             if head.kind == Kind::Retract {
                 self.has_retracts.store(true, Relaxed);
@@ -180,6 +184,9 @@ impl HashMemtable {
 }
 
 impl Memtable for HashMemtable {
+    /// Adds an entry and returns the newly allocated bytes. Only one thread may call this at a time. Notes (the
+    /// caller's opaque records) and clears (tombstones for the whole tree) have no key, so they go to "side" maps of
+    /// their own.
     fn insert(&self, space: Space, head: &Head, hash: u64, key: &[u8], payload: &[u8]) -> u64 {
         let insert_side = |map: &RwLock<SideMap>| {
             let content = (*head, Bytes::copy_from_slice(payload));
@@ -187,7 +194,7 @@ impl Memtable for HashMemtable {
             SIDE_ENTRY_BYTES + payload.len() as u64
         };
 
-        self.count(space, head);
+        self.add_to_summary(space, head);
         let allocated_bytes = match space {
             Space::Data => {
                 self.first_bytes.count(key);
@@ -201,7 +208,7 @@ impl Memtable for HashMemtable {
     }
 
     fn cover(&self, head: &Head) {
-        self.count(Space::Data, head);
+        self.add_to_summary(Space::Data, head);
     }
 
     fn reserve(&self, bytes: u64) {
@@ -233,6 +240,7 @@ impl Memtable for HashMemtable {
 
     /// Passes the entries of `key` with a version at or below `at` to `visit`, newest first, until it breaks.
     fn lookup(&self, key: &[u8], hash: u64, at: Version, visit: &mut Visit<'_>) -> Result<()> {
+        // A read of an old version uses shortcuts to skip the newer entries of a long list.
         let mut next =
             self.index.first(hash).map(|first| self.shortcuts.start(&self.entries, hash, first, at));
         while let Some(entry) = next.and_then(|index| self.entries.get(index)) {
@@ -259,6 +267,8 @@ impl Memtable for HashMemtable {
         self.entries.get(index).map(Entry::share)
     }
 
+    /// Passes the cursor's entries to `visit` until that breaks. Returns the entry at which it broke, or `None` at the
+    /// end.
     fn run(&self, cursor: &mut RangeCursor, visit: VisitWithKey<'_>) -> Option<MemtableEntry> {
         while let Some(index) = cursor.next(&self.entries, &self.order)
             && let Some(entry) = self.entries.get(index)
@@ -343,6 +353,7 @@ impl Memtable for HashMemtable {
         self.crossed.fetch_add(entries.min(self.entries.len().into()), Relaxed);
     }
 
+    /// Returns the memtable's statistics. Its size includes the memory that is reserved for entries yet to be inserted.
     fn summary(&self) -> Summary {
         Summary {
             bytes: self.bytes.load(Relaxed).max(self.reserved_bytes.load(Relaxed)),
@@ -350,6 +361,7 @@ impl Memtable for HashMemtable {
             first_sequence: self.first_sequence.load(Relaxed),
             last_sequence: self.last_sequence.load(Relaxed),
             largest_version: self.largest_version.load(Relaxed),
+            // This is stored inverted, so that the initial 0 means that there is none.
             smallest_version: !self.smallest_version.load(Relaxed),
             has_retracts: self.has_retracts.load(Relaxed),
             tombstones: self.tombstones.load(Relaxed),

@@ -66,7 +66,8 @@ fn part_and_bits(hash: u64) -> (usize, u32) {
     ((hash >> 32) as usize % PARTS, hash as u32)
 }
 
-/// Returns the slot with these hash bits, or the empty slot where they belong, and its content.
+/// Returns the slot with these hash bits, or the empty slot where they belong, and its content. The table uses
+/// linear probing, and its size is a power of two. A slot has the hash bits in its upper half, and is 0 if it is empty.
 fn probe(table: &[AtomicU64], bits: u32) -> Option<(&AtomicU64, u64)> {
     let mask = table.len().wrapping_sub(1);
     let start = bits as usize & mask;
@@ -126,6 +127,9 @@ impl Index {
     }
 
     /// Rehashes a partition into a larger table. Returns the size of that table in bytes.
+    ///
+    /// The outgrown table is kept, because readers may still use it. They switch once the partition's count of tables
+    /// in `sizes` is raised, which therefore happens last.
     fn grow(&self, part: usize) -> Option<u64> {
         let size = self.sizes.get(part)?;
         let next = size.load(Relaxed);

@@ -61,13 +61,14 @@ impl Order {
     /// Adds the unsorted entries of the key prefixes ("sections") that this range touches to the memtable's sorted
     /// order, so that a scan can read them. Returns the total number of entries in the memtable, or `None` if sorting
     /// would take longer than `access` allows.
-    pub(super) fn cover(&self, entries: &Entries, keys: &Keys, access: Access) -> Option<u32> {
+    pub(super) fn sort_range(&self, entries: &Entries, keys: &Keys, access: Access) -> Option<u32> {
         let len = entries.len();
         if self.covered.load(Acquire) >= len {
             return Some(len);
         }
 
         let sections = self.sections(keys);
+        // A scan that must not block gives up instead of grouping or sorting many entries, or waiting long for a lock.
         let is_brief = access == Access::Cached;
         {
             let mut unplaced = lock(&self.unplaced, access)?;
@@ -96,6 +97,7 @@ impl Order {
 
             let mut unplaced = self.unplaced.lock();
             unplaced.remove_sorted(&taken);
+            // With everything sorted, later scans can return at the first check, without a lock.
             if unplaced.is_empty() {
                 self.covered.store(unplaced.grouped, Release);
             }
@@ -117,16 +119,18 @@ impl Order {
     /// Returns the number of inserted entries.
     fn place(&self, entries: &Entries, taken: &SectionEntries, sorted_count: usize) -> usize {
         let fresh = sort(entries, taken.iter().map(|(_, section)| &section[..]));
+        // Long runs that fall into one gap are inserted in bulk. The scattered rest remains to be inserted.
         let scattered = self.splice_adjacent(entries, &fresh);
 
         let placed_count = sorted_count + fresh.len() - scattered.len();
         // Merging everything anew is cheaper than so many single insertions.
         if scattered.len() > placed_count / REBUILD_DIVISOR {
             let rebuilt = self.pieces.read().merged_with(entries, &scattered);
-            *self.change() = rebuilt;
+            *self.lock_for_change() = rebuilt;
         } else {
+            // The lock is released after each chunk, so that other scans can read in between.
             for chunk in scattered.chunks(AT_ONCE_ENTRIES) {
-                let mut pieces = self.change();
+                let mut pieces = self.lock_for_change();
                 for &index in chunk {
                     pieces.insert(entries, index);
                 }
@@ -141,6 +145,8 @@ impl Order {
         let mut scattered = Vec::new();
         while sorted.len() >= SPLICED_ENTRIES_MIN {
             let adjacent = self.pieces.read().adjacent(entries, sorted);
+            // A run that is too short is set aside with the entries after it, so that each search handles a minimum
+            // number.
             let (front, rest) = sorted.split_at(adjacent.max(SPLICED_ENTRIES_MIN));
             sorted = rest;
 
@@ -148,7 +154,7 @@ impl Order {
                 scattered.extend_from_slice(front);
             } else {
                 let new = into_pieces(entries, front.iter().copied());
-                self.change().splice(entries, new);
+                self.lock_for_change().splice(entries, new);
             }
         }
 
@@ -157,7 +163,7 @@ impl Order {
     }
 
     /// Locks the sorted order for a change, which invalidates the positions that cursors have saved.
-    fn change(&self) -> parking_lot::RwLockWriteGuard<'_, Pieces> {
+    fn lock_for_change(&self) -> parking_lot::RwLockWriteGuard<'_, Pieces> {
         let pieces = self.pieces.write();
         self.changes.fetch_add(1, Relaxed);
         pieces
@@ -202,7 +208,7 @@ mod tests {
                 for (start, length) in stretches {
                     (0..length).for_each(|last| push(&entries, &[b'k', start, last]));
                 }
-                order.cover(&entries, &(Bound::Unbounded, Bound::Unbounded), Access::Wait);
+                order.sort_range(&entries, &(Bound::Unbounded, Bound::Unbounded), Access::Wait);
             }
 
             let pieces = order.pieces.read();
@@ -226,14 +232,18 @@ mod tests {
             }
         }
         push(&entries, b"eB1");
-        assert_eq!(order.cover(&entries, &keys(b"eB", b"eB9"), Access::Cached), Some(entries.len()));
+        assert_eq!(order.sort_range(&entries, &keys(b"eB", b"eB9"), Access::Cached), Some(entries.len()));
         assert_eq!(*order.growing.lock(), 1);
-        assert_eq!(order.cover(&entries, &keys(b"eB", b"eD"), Access::Cached), None, "they are too many");
+        assert_eq!(
+            order.sort_range(&entries, &keys(b"eB", b"eD"), Access::Cached),
+            None,
+            "they are too many"
+        );
         {
             let _long_scan = order.growing.lock();
-            assert!(order.cover(&entries, &keys(b"eB", b"eB9"), Access::Cached).is_some());
+            assert!(order.sort_range(&entries, &keys(b"eB", b"eB9"), Access::Cached).is_some());
         }
-        order.cover(&entries, &(Bound::Unbounded, Bound::Unbounded), Access::Wait);
+        order.sort_range(&entries, &(Bound::Unbounded, Bound::Unbounded), Access::Wait);
         assert_eq!(
             (*order.growing.lock() as u32, order.covered.load(Acquire)),
             (entries.len(), entries.len())

@@ -79,7 +79,7 @@ impl Piece {
     /// Sets the length of the common prefix, and computes the digests that follow it.
     fn set_shared_prefix(&mut self, entries: &Entries, shared: usize) {
         self.shared = shared;
-        entries.load_early(self.placed.iter().map(|placed| placed.index));
+        entries.prefetch_with_keys(self.placed.iter().map(|placed| placed.index));
         for placed in &mut self.placed {
             placed.digest = digest(entries.get(placed.index).map_or(&[], Entry::key), shared);
         }
@@ -106,6 +106,9 @@ impl Piece {
 
     /// Returns the number of entries for which `is_before` holds. It must hold for all keys below `key`, and
     /// for none above.
+    ///
+    /// Each element caches a digest, the four key bytes after the common prefix. Only the entries whose digest equals
+    /// that of `key` are read, because each read costs cache misses.
     pub(super) fn place(&self, entries: &Entries, key: &[u8], is_before: impl Fn(&Entry) -> bool) -> usize {
         let is_before = |placed: &SortedEntry| entries.get(placed.index).is_some_and(&is_before);
 

@@ -80,6 +80,7 @@ pub(super) fn into_pieces(entries: &Entries, sorted: impl Iterator<Item = u32>) 
     pieces
 }
 
+/// Divides consecutive pieces (short sorted runs) into as few groups as `GROUP_PIECES_MAX` allows.
 fn into_groups(entries: &Entries, pieces: Vec<Piece>) -> Vec<Group> {
     // Groups of equal size keep repeated splices from leaving many small ones behind.
     let group_count = pieces.len().div_ceil(GROUP_PIECES_MAX).max(1);
@@ -115,16 +116,19 @@ impl Pieces {
         let Some(first) = new.first().and_then(Piece::first) else { return };
         let place = self.place_of(entries, first);
         let Some(group) = self.0.get_mut(place.group) else {
+            // The order is still empty.
             self.0 = into_groups(entries, new);
             return;
         };
 
+        // Split the piece that contains the gap, and put the new pieces between its halves, of which one may be empty.
         let mut pieces = std::mem::take(&mut group.pieces);
         let divided = pieces.get_mut(place.piece).expect("a position lies in a piece");
         new.push(divided.split_off(entries, place.offset));
         pieces.splice(place.piece + 1..place.piece + 1, new);
         pieces.retain(|piece| piece.first().is_some());
 
+        // Rebuilding the group updates its index of first entries, and divides it if it has become too large.
         self.0.splice(place.group..=place.group, into_groups(entries, pieces));
     }
 
@@ -210,7 +214,7 @@ impl Pieces {
     }
 
     /// Returns up to `limit` entries after `place` and advances it past them. The result is empty only at the
-    /// end.
+    /// end. It never spans two pieces (the short sorted runs that make up a group), so it may be shorter than `limit`.
     pub(super) fn ahead(&self, place: &mut SortedPosition, limit: usize) -> &[SortedEntry] {
         if place.offset == self.piece(*place).len() {
             let is_last_piece =
@@ -228,7 +232,8 @@ impl Pieces {
         taken
     }
 
-    /// Like [`Pieces::ahead`], but for the entries before `place`.
+    /// Returns up to `limit` entries before `place`, in ascending order, and moves it back past them. The result is
+    /// empty only at the start. It never spans two pieces (the short sorted runs that make up a group).
     pub(super) fn back(&self, place: &mut SortedPosition, limit: usize) -> &[SortedEntry] {
         if place.offset == 0 && place.piece > 0 {
             let before = SortedPosition { piece: place.piece - 1, ..*place };

@@ -24,7 +24,8 @@ fn list(entries: &Entries, first: Option<u32>) -> impl Iterator<Item = (u32, &En
 
 impl Shortcuts {
     /// Returns the entry at which a search for the version `at` can start, in the list that begins at `first`. Only entries
-    /// with higher versions are skipped.
+    /// with higher versions are skipped. The first `STEP` entries are searched directly, and only a longer way needs
+    /// the shortcuts of the key with this `hash`, which take a lock.
     #[inline]
     pub(super) fn start(&self, entries: &Entries, hash: u64, first: u32, at: Version) -> u32 {
         if at == Version::MAX {
@@ -54,6 +55,7 @@ impl Shortcuts {
         let newest_known = shortcuts.last().map(version);
         let newer = list(entries, Some(first)).take_while(|(_, entry)| Some(entry.version()) > newest_known);
         let newer: Vec<u32> = newer.map(|(index, _)| index).collect();
+        // `newer` is newest first, so the steps are counted from its end. An incomplete step is left for a later call.
         shortcuts.extend(newer.rchunks_exact(STEP).map(|step| step[0]));
 
         let above = shortcuts.partition_point(|index| version(index) <= at);

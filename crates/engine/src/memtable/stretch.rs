@@ -45,7 +45,8 @@ impl RangeCursor {
         backward: bool,
         access: Access,
     ) -> Option<RangeCursor> {
-        let end = order.cover(entries, &keys, access)?;
+        // `end` is the number of entries that the memtable has now. The cursor leaves out later ones.
+        let end = order.sort_range(entries, &keys, access)?;
         Some(RangeCursor {
             keys,
             backward,
@@ -59,7 +60,8 @@ impl RangeCursor {
         })
     }
 
-    /// Creates a cursor that yields the entries with the given indexes.
+    /// Creates a cursor that yields the entries with the given indexes, in that order. They are stored in reverse so
+    /// that they can be popped, and `is_over` keeps the cursor from fetching anything from the memtable's sorted order.
     pub(super) fn of(mut listed: Vec<u32>) -> RangeCursor {
         listed.reverse();
         RangeCursor {
@@ -75,7 +77,8 @@ impl RangeCursor {
         }
     }
 
-    /// Returns the index of the next entry.
+    /// Returns the index of the next entry. `portion` buffers the next few in reverse. It is refilled from the
+    /// memtable's sorted order or, for a cursor over a fixed list, from `listed`.
     #[inline]
     pub(super) fn next(&mut self, entries: &Entries, order: &Order) -> Option<u32> {
         while self.portion.is_empty() && !self.is_over {
@@ -85,7 +88,7 @@ impl RangeCursor {
         if self.portion.is_empty() && !self.listed.is_empty() {
             let from = self.listed.len().saturating_sub(LISTED_PORTION_ENTRIES);
             self.portion.extend(self.listed.drain(from..));
-            entries.load_early(self.portion.iter().copied());
+            entries.prefetch_with_keys(self.portion.iter().copied());
         }
         self.portion.pop()
     }
@@ -113,7 +116,7 @@ impl RangeCursor {
         let span =
             taken.first().zip(taken.last()).map_or(0, |(first, last)| first.index.abs_diff(last.index));
         if span as usize > 2 * taken.len() {
-            entries.load_early(taken.iter().map(|placed| placed.index));
+            entries.prefetch_with_keys(taken.iter().map(|placed| placed.index));
         }
 
         let inside = self.within_range(entries, taken);
@@ -226,7 +229,7 @@ mod tests {
             for (key, is_read) in keys {
                 expected.push(push(&entries, key));
                 if is_read {
-                    order.cover(&entries, &around(key), Access::Wait);
+                    order.sort_range(&entries, &around(key), Access::Wait);
                 }
             }
             let bound = |way: usize, key: u8| -> Bound<Bytes> {
@@ -249,7 +252,7 @@ mod tests {
             let found = std::iter::from_fn(|| {
                 if let Some((key, is_read)) = later.next() {
                     push(&entries, key);
-                    is_read.then(|| order.cover(&entries, &around(key), Access::Cached));
+                    is_read.then(|| order.sort_range(&entries, &around(key), Access::Cached));
                 }
                 stretch.next(&entries, &order)
             });

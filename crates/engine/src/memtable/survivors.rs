@@ -14,6 +14,9 @@ pub(crate) type ShadowPredicate<'h> = &'h dyn Fn(&Head) -> bool;
 
 /// Returns the entries in internal order, omitting most but not necessarily all shadowed ones. There must be
 /// no concurrent writes.
+///
+/// `hides` returns whether an entry shadows the older ones of its key for every reader. `rule` groups the keys by
+/// prefix into sections, which are sorted independently.
 pub(super) fn survivors(
     entries: &Entries,
     rule: Option<KeySections>,
@@ -33,6 +36,7 @@ pub(super) fn survivors(
             sections.entry(section(rule, entry.key())).or_default().push(index);
         }
 
+        // Pass the shadow on to the next older entry of the chain, or begin one if this entry shadows.
         if let Some(next) = entry.next().and_then(|next| hiders.get_mut(next as usize)) {
             *next = hider.or_else(|| hides(&entry.head()).then_some(index));
         }

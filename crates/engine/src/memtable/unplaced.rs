@@ -68,7 +68,8 @@ impl UnsortedEntries {
         found.map(|(section, entries)| (*section, entries.clone())).collect()
     }
 
-    /// Removes entries that have been sorted.
+    /// Removes entries that have been sorted. For each key prefix ("section"), `taken` is a copy of the start of its
+    /// list.
     pub(super) fn remove_sorted(&mut self, taken: &SectionEntries) {
         for (section, placed) in taken {
             match self.sections.get_mut(section) {

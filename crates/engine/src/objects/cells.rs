@@ -72,7 +72,7 @@ impl Cells {
         &mut self.classes[usize::from(address.class)][address.chunk as usize][address.range()]
     }
 
-    /// Adds a cell for an object of this size.
+    /// Adds a cell for an object of this size, at the end of the last chunk of the smallest size class that fits it.
     pub(super) fn add(&mut self, bytes: usize) -> Address {
         self.classes.resize_with(CLASSES, Vec::new);
         let class = class_of(bytes);
@@ -87,6 +87,7 @@ impl Cells {
         let offset = chunk.len();
         let former_capacity = chunk.capacity();
         if offset + size > former_capacity {
+            // The first chunk of a class grows gradually, because most trees have few objects.
             let capacity = if index == 0 { (offset + size).next_power_of_two() } else { CHUNK_BYTES };
             chunk.reserve_exact(capacity - offset);
             self.bytes += (chunk.capacity() - former_capacity) as u64;
@@ -105,6 +106,7 @@ impl Cells {
         let offset = last.len() - cell_bytes(address.class);
         let moved = Address { chunk: earlier.len() as u32, offset: offset as u16, ..address };
 
+        // The freed cell is in an earlier chunk, or in the last chunk, or is the last cell itself.
         match earlier.get_mut(address.chunk as usize) {
             Some(chunk) => chunk[address.range()].copy_from_slice(&last[offset..]),
             None if moved != address => last.copy_within(offset.., address.range().start),

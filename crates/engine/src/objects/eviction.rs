@@ -29,6 +29,7 @@ impl Shared {
         }
 
         let limit = cache.object_bytes_max();
+        // If a read has found no room for an object, evict somewhat more than the excess.
         let target = if cache.take_refused_object() { limit - limit / FREED_PART } else { limit };
         if cache.object_bytes() <= target {
             return;
@@ -48,6 +49,7 @@ impl Shared {
             *last_tree = tree.id;
 
             let slots = self.lock(tree).memory.table.slot_count().div_ceil(VISITED_PART);
+            // The tree's lock is taken anew for each piece, so that its reads and writes are delayed only briefly.
             for passed in (0..slots).step_by(PIECE_SLOTS) {
                 let mut locked = self.lock(tree);
                 locked.memory.table.evict(PIECE_SLOTS.min(slots - passed));

@@ -60,7 +60,7 @@ impl LockedTree<'_> {
         Some(self.memory.table.object(position))
     }
 
-    /// Finds the object of a key. An outdated one is written back and removed instead.
+    /// Finds the object of a key. One that a clear of the tree has made outdated is written back and removed instead.
     #[inline]
     pub(super) fn find_object(&mut self, hash: u64, key: &[u8]) -> Option<Position> {
         let position = self.memory.table.find(hash, key)?;
@@ -133,12 +133,13 @@ impl LockedTree<'_> {
         }
     }
 
-    /// Removes all objects, because any key may have changed.
+    /// Removes all hot objects (cached newest entries), because any key may have changed. Dirty ones are first written
+    /// to the memtable, and lookups that are under way can no longer add their results.
     pub(crate) fn forget_objects(&mut self) {
         self.write_back_all();
         self.memory.changes += 1;
 
-        // Freeing a large table takes too long for a thread that holds locks.
+        // Freeing a large table takes too long for a thread that holds locks, so the next eviction does it.
         let table = std::mem::take(&mut self.memory.table);
         let reported_bytes = std::mem::take(&mut self.memory.reported_bytes);
         if table.bytes() > 0 {

@@ -36,7 +36,8 @@ impl NewObject<'_> {
         HEADER_BYTES + self.key.len() + self.value.len()
     }
 
-    /// Writes the object to the start of `cell`.
+    /// Writes the object to the start of `cell`: a header of fixed size, the key and the value. Objects exist only in
+    /// memory, so the header uses the native byte order.
     #[inline]
     pub(super) fn write(&self, cell: &mut [u8]) {
         debug_assert!(self.is_allowed());
@@ -77,6 +78,8 @@ impl<'c> Object<'c> {
         usize::from(u16::from_ne_bytes([header[offset], header[offset + 1]]))
     }
 
+    /// Decodes the header, which begins with the version, the sequence and the expiry time. Only values become objects,
+    /// so the kind is not stored.
     #[inline]
     pub(crate) fn head(self) -> Head {
         let &[.., tag, flags] = self.header();

@@ -54,7 +54,8 @@ fn part_of(hash: u64) -> usize {
 }
 
 impl Part {
-    /// Returns the first slot with these hash bits that satisfies `is_wanted`.
+    /// Returns the first slot with these hash bits that satisfies `is_wanted`. The linear probe ends at an empty slot,
+    /// and there always is one. The number of slots is a power of two, or zero.
     #[inline]
     fn find(&self, bits: u32, is_wanted: impl Fn(&Slot) -> bool) -> Option<usize> {
         let mask = self.slots.len().wrapping_sub(1);
@@ -184,7 +185,8 @@ impl Table {
         part.place(Slot { address, bits: hash as u32, generation, is_used: false, is_dirty: false });
     }
 
-    /// Replaces an object by another one of the same key.
+    /// Replaces an object by another one of the same key. It is overwritten in place if both have the same size class,
+    /// and otherwise moves to a new cell.
     #[inline]
     pub(super) fn replace(&mut self, position: Position, object: NewObject<'_>) {
         let former = self.slot(position).address;
@@ -234,6 +236,8 @@ impl Table {
     }
 
     /// Moves the hand of a part to its next slot, and removes the object there unless it was used or is dirty.
+    /// A used object loses that mark, so the next pass may remove it. The part shrinks once it is less than an eighth
+    /// full.
     fn evict_next(&mut self, index: usize) {
         let part = &mut self.parts[index];
         if part.slots.is_empty() {

@@ -58,6 +58,7 @@ impl LockedTree<'_> {
         let &Operation { space, kind, version, expires_at, tag, key, payload, .. } = operation;
         let late = space == Space::Data && version <= self.tree.sealed_largest.load(Relaxed);
         let head = Head { version, sequence, kind, late, expires_at, tag };
+        // These two keep a concurrent lookup from caching a result that this operation makes outdated.
         self.memory.last_write = sequence;
         self.memory.changes += 1;
 
@@ -88,13 +89,16 @@ impl LockedTree<'_> {
         let fits = object.len() <= former.len() || self.shared.files.cache.lets_objects_grow();
         let can_replace = object.is_allowed() && fits && head.version >= former.head().version;
 
-        // Compaction learns of late writes from the memtable.
+        // A late write has a version that is not above all those already sealed, and compaction learns of such writes
+        // from the memtable. While dirty objects are being drained, no more may become dirty, or the drain might never
+        // end.
         let may_defer = may_defer && !head.late && self.memory.drains == 0;
         if can_replace && may_defer && (was_dirty || self.memory.dirty.has_room()) {
             self.defer(position, object);
             return;
         }
 
+        // A dirty former entry must reach the memtable before the new one.
         self.write_back_object(position);
         self.store(Space::Data, head, hash, key, value);
         if can_replace {
@@ -127,6 +131,7 @@ impl LockedTree<'_> {
         }
 
         memory.table.replace(position, object);
+        // If too many replaced entries are waiting to be dropped, they are stored in the memtable instead.
         if memory.dirty.replaced.len() > REPLACED_MAX {
             self.write_back_replaced();
         }
@@ -146,12 +151,15 @@ impl LockedTree<'_> {
             if superseding.is_in_snapshot(self.shared, replaced.object().head().sequence) {
                 self.store_replaced(&replaced);
             } else {
+                // Reads below the replacing version would miss the dropped entry, so they fail from now on.
                 self.tree.note_superseded(replaced.by_version);
                 self.memory.dirty.remove(replaced.object().len());
             }
         }
     }
 
+    /// Applies a clear of the whole tree, or its retraction: invalidates the hot objects, stores the entry in the
+    /// memtable, and updates the tree's list of clears. `first` is the first sequence of the batch.
     fn clear(&mut self, head: &Head, first: Sequence) {
         if !is_mutated(Mutation::ObjectOutlivesClear) {
             self.outdate_objects();
@@ -186,7 +194,8 @@ impl LockedTree<'_> {
         let bytes = self.memory.stored_bytes + self.memory.dirty.bytes();
         if bytes > self.memory.charged_bytes {
             self.writable().reserve(bytes);
-            if self.shared.stall.add(bytes - self.memory.charged_bytes) {
+            let needs_flush = self.shared.stall.add(bytes - self.memory.charged_bytes);
+            if needs_flush {
                 self.shared.signals.flush_wanted();
             }
             self.memory.charged_bytes = bytes;

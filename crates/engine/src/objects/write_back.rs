@@ -51,6 +51,7 @@ impl Shared {
             0 => {}
             count if access == Access::Cached && count > BRIEF_OBJECTS => return None,
             _ => {
+                // `begin_drain` does the copying. The lock stays held afterwards, so the drain can end at once.
                 locked.begin_drain(keys);
                 locked.end_drain();
             }
@@ -85,7 +86,8 @@ impl LockedTree<'_> {
         self.write_back_listed(&ALL_KEYS, usize::MAX);
     }
 
-    /// Writes back up to `count` objects of `keys`. Returns whether there may be more.
+    /// Copies the dirty hot objects of up to `count` listed keys that begin with a byte in `keys` into the memtable.
+    /// Returns whether there may be more.
     fn write_back_listed(&mut self, keys: &FirstBytes, count: usize) -> bool {
         for _ in 0..count {
             let Some(hash) = self.memory.dirty.take_listed(keys) else { return false };
@@ -107,7 +109,8 @@ impl LockedTree<'_> {
 
     /// Copies a dirty hot object into the active memtable and marks it as clean. The object stays in the hash table.
     fn write_back_dirty(&mut self, position: Position) {
-        // A memtable takes the entries of a key in the order in which they were written.
+        // A memtable takes the entries of a key in the order in which they were written, so the dirty entries that
+        // later writes have replaced go first.
         self.write_back_replaced();
 
         let memory = &mut *self.memory;
@@ -119,6 +122,7 @@ impl LockedTree<'_> {
             memtable.insert(Space::Data, &object.head(), object.hash(), object.key(), object.value());
 
         memory.dirty.remove(object.len());
+        // Charge any growth of the memtable to the write buffers.
         self.account();
     }
 

@@ -35,8 +35,10 @@ impl Content {
             self.set_len(offset + bytes.len());
         }
         while !bytes.is_empty() {
-            let (page, at) = (offset / PAGE_BYTES, offset % PAGE_BYTES);
+            let page = offset / PAGE_BYTES;
+            let at = offset % PAGE_BYTES;
             let count = bytes.len().min(PAGE_BYTES - at);
+            // An absent page stands for zeros, and a page that a clone shares is copied before it is changed.
             let page = self.pages[page].get_or_insert_with(|| Arc::new([0; PAGE_BYTES]));
             Arc::make_mut(page)[at..at + count].copy_from_slice(&bytes[..count]);
             bytes = &bytes[count..];
@@ -50,7 +52,8 @@ impl Content {
         let total = buffer.len().min(self.len - start);
         let mut done = 0;
         while done < total {
-            let (page, at) = ((start + done) / PAGE_BYTES, (start + done) % PAGE_BYTES);
+            let page = (start + done) / PAGE_BYTES;
+            let at = (start + done) % PAGE_BYTES;
             let count = (total - done).min(PAGE_BYTES - at);
             let to = &mut buffer[done..done + count];
             match &self.pages[page] {

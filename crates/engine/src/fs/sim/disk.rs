@@ -89,6 +89,7 @@ impl Disk {
         next.total_bytes = self.total_bytes;
         next.cold_one_in = self.cold_one_in;
         next.elapsed = self.elapsed;
+
         // Copy only the files that a name still refers to, each once however many names it has, and number them
         // anew.
         let mut numbers = BTreeMap::new();
@@ -100,30 +101,44 @@ impl Disk {
                 inodes.len() - 1
             })
         });
-        next.inodes.iter_mut().for_each(|inode| inode.links = 0);
+
+        // Count the links anew from the names that have survived. That also adds up the used space.
+        for inode in &mut next.inodes {
+            inode.links = 0;
+        }
         let linked: Vec<usize> = next.names.files().map(|(_, inode)| inode).collect();
-        linked.into_iter().for_each(|inode| next.link(inode));
+        for inode in linked {
+            next.link(inode);
+        }
         next
     }
 
-    /// Counts an operation and decides its outcome. Every operation calls this first.
+    /// Counts an operation, advances the simulated clock, and decides the outcome. Every operation calls this first.
+    ///
+    /// Fails if the power is already off. `Verdict::Off` means that it fails during this operation, which may then have
+    /// a partial effect. Otherwise the first injected fault that strikes decides, and faults that are used up are
+    /// removed.
     pub(super) fn gate(&mut self, operation: Operation, path: &Path) -> io::Result<Verdict> {
         if self.off {
             return Err(power_off());
         }
+
         self.operations += 1;
         self.elapsed += OPERATION_TAKES;
         if self.off_at.is_some_and(|at| self.operations >= at) {
             self.off = true;
             return Ok(Verdict::Off);
         }
+
         let struck =
             self.faults.iter_mut().find_map(|fault| fault.strikes(operation, path).then_some(fault.kind));
         self.faults.retain(|fault| fault.times > 0);
         Ok(struck.map_or(Verdict::Go, Verdict::Fail))
     }
 
-    /// For an atomic operation, returns whether it takes effect and the result that it reports.
+    /// For an atomic operation, returns whether it takes effect and the result that it reports. If the power fails
+    /// during the operation, it reports an error but may still take effect. The outer error means that the power was
+    /// off.
     pub(super) fn decide_atomic(
         &mut self,
         operation: Operation,

@@ -65,7 +65,8 @@ impl Fault {
         Fault { operation: Some(operation), path_contains, skip: 0, times: 1, kind: FaultKind::Error }
     }
 
-    /// Counts an operation and returns whether it fails.
+    /// Returns whether this fault makes an operation fail. A matching operation uses up one of `skip`, and once those
+    /// are gone, one of `times`. The caller removes the fault when `times` reaches 0.
     pub(super) fn strikes(&mut self, operation: Operation, path: &Path) -> bool {
         let matches = self.operation.is_none_or(|wanted| wanted == operation)
             && (self.path_contains.is_empty() || path.to_string_lossy().contains(&self.path_contains))

@@ -137,7 +137,8 @@ impl Change {
         }
     }
 
-    /// Applies a random subset of the change's sectors.
+    /// Applies a random subset of the change's sectors, as a power failure during the write would. A change of the
+    /// length is atomic, so it is applied completely or not at all.
     fn tear(&self, to: &mut Content, dice: &mut Dice) {
         match self {
             Change::Length(len) if dice.coin() => to.set_len(*len),

@@ -188,6 +188,7 @@ impl SimFs {
 }
 
 impl Fs for SimFs {
+    /// Creates an empty file. If the simulated power fails meanwhile, the file may exist although an error is returned.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let mut disk = self.disk.lock();
         let (takes_effect, answer) = disk.decide_atomic(Operation::Create, path)?;
@@ -211,6 +212,8 @@ impl Fs for SimFs {
         Ok(self.handle(inode, path))
     }
 
+    /// Renames a file or directory, replacing a file but not a directory. An injected fault prevents the rename. If the
+    /// simulated power fails meanwhile, it may take effect although an error is returned.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut disk = self.disk.lock();
         let (takes_effect, answer) = disk.decide_atomic(Operation::Name, to)?;
@@ -225,11 +228,15 @@ impl Fs for SimFs {
         };
         if takes_effect && from != to {
             disk.names.rename(from, to);
-            replaced.into_iter().for_each(|inode| disk.unlink(inode));
+            if let Some(inode) = replaced {
+                disk.unlink(inode);
+            }
         }
         answer
     }
 
+    /// Gives a file a further name. If the simulated power fails meanwhile, the link may exist although an error is
+    /// returned.
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut disk = self.disk.lock();
         let (takes_effect, answer) = disk.decide_atomic(Operation::Name, to)?;
@@ -256,6 +263,8 @@ impl Fs for SimFs {
         answer
     }
 
+    /// Removes an empty directory. If the simulated power fails meanwhile, it may be gone although an error is
+    /// returned.
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
         let mut disk = self.disk.lock();
         let (takes_effect, answer) = disk.decide_atomic(Operation::Name, path)?;
@@ -273,6 +282,8 @@ impl Fs for SimFs {
         answer
     }
 
+    /// Creates a directory and its missing parents, outermost first. If the simulated power fails meanwhile, they may
+    /// exist although an error is returned.
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut disk = self.disk.lock();
         let (takes_effect, answer) = disk.decide_atomic(Operation::Name, path)?;
@@ -280,7 +291,9 @@ impl Fs for SimFs {
             path.ancestors().take_while(|folder| disk.names.get(folder).is_none()).collect();
         missing.reverse();
         if takes_effect {
-            missing.into_iter().for_each(|folder| disk.names.add(folder, Node::Dir));
+            for folder in missing {
+                disk.names.add(folder, Node::Dir);
+            }
         }
         answer
     }
@@ -304,6 +317,8 @@ impl Fs for SimFs {
         Ok(disk.names.get(path).is_some())
     }
 
+    /// Makes the entries of a directory durable. If the simulated power fails meanwhile, that may happen although an
+    /// error is returned.
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut disk = self.disk.lock();
         let (takes_effect, answer) = disk.decide_atomic(Operation::SyncDir, dir)?;
@@ -379,6 +394,8 @@ struct SimFile {
 }
 
 impl SimFile {
+    /// Reads at `offset`, subject to the injected faults. A misdirected read succeeds with the expected length, but
+    /// returns the bytes of a random other offset.
     fn read(&self, disk: &mut Disk, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let verdict = disk.gate(Operation::Read, &self.path)?;
         let inode = &disk.inodes[self.inode];
@@ -395,16 +412,18 @@ impl SimFile {
         }
     }
 
-    fn change_len(&self, len: u64, shrink: bool) -> io::Result<()> {
+    /// Extends the file with zeros to `len`, or truncates it if `may_shrink` is set, and accounts for the space on the
+    /// device. If the simulated power fails meanwhile, the change may take effect although an error is returned.
+    fn change_len(&self, len: u64, may_shrink: bool) -> io::Result<()> {
         let len = usize::try_from(len).map_err(|_| full())?;
         let mut disk = self.disk.lock();
         let (takes_effect, answer) = disk.decide_atomic(Operation::Allocate, &self.path)?;
         if takes_effect {
-            let now = disk.inodes[self.inode].len();
-            if len > now {
+            let old_len = disk.inodes[self.inode].len();
+            if len > old_len {
                 disk.claim(self.inode, len)?;
                 disk.inodes[self.inode].set_len(len);
-            } else if shrink && len < now {
+            } else if may_shrink && len < old_len {
                 disk.give_back(self.inode, len);
                 disk.inodes[self.inode].set_len(len);
             }
@@ -431,7 +450,9 @@ impl File for SimFile {
         let offset = usize::try_from(offset).map_err(|_| full())?;
         let mut disk = self.disk.lock();
         let verdict = disk.gate(Operation::Write, &self.path)?;
-        // A failing write stops at a random point.
+
+        // A failing write stops at a random point. So does a short one, whose rest is then written by a second
+        // operation.
         let (count, answer) = match verdict {
             Verdict::Fail(FaultKind::Short) => {
                 let count = disk.dice.index(bytes.len() + 1);
@@ -449,6 +470,9 @@ impl File for SimFile {
         answer
     }
 
+    /// Makes the changes durable that were pending when the sync began. A sync that an injected fault fails makes only
+    /// a random part of them durable, and forgets the rest. If the power fails meanwhile, it completes or has no
+    /// effect.
     fn sync(&self) -> io::Result<()> {
         let mut disk = self.disk.lock();
         let mut verdict = disk.gate(Operation::Sync, &self.path)?;
@@ -457,7 +481,9 @@ impl File for SimFile {
             let Disk { inodes, dice, .. } = &mut *disk;
             inodes[self.inode].fail_sync(dice);
         }
+
         let changes_at_start = disk.inodes[self.inode].unsynced();
+        // A test may have scheduled a slow sync. Its callback runs without the lock, so it can write or cut the power.
         if verdict != Verdict::Off
             && let Some(slow) =
                 disk.slow.take_if(|slow| self.path.to_string_lossy().contains(&slow.path_contains))
@@ -468,6 +494,7 @@ impl File for SimFile {
             disk = self.disk.lock();
             verdict = if disk.off { Verdict::Off } else { verdict };
         }
+
         let disk = &mut *disk;
         let inode = &mut disk.inodes[self.inode];
         match verdict {

@@ -78,7 +78,10 @@ impl Names {
         for change in synced {
             change.apply(&mut self.durable);
             if let Change::Rename { from, to, node: Node::Dir } = &change {
-                self.pending.iter_mut().for_each(|pending| pending.follow(from, to));
+                // The unsynced changes within the renamed directory must apply to its new durable name.
+                for pending in &mut self.pending {
+                    pending.follow(from, to);
+                }
             }
         }
     }
@@ -105,6 +108,7 @@ impl Names {
                 change.apply(&mut map);
             }
         }
+
         let reachable = |path: &Path| {
             path.ancestors().skip(1).all(|folder| is_root(folder) || map.get(folder) == Some(&Node::Dir))
         };
@@ -132,6 +136,8 @@ impl Names {
 }
 
 impl Change {
+    /// Applies the change to a set of directory entries. A rename also moves everything below the old path, and creates
+    /// the new name even if the old one is absent, as it may be after a power failure.
     fn apply(&self, map: &mut Map) {
         match self {
             Change::Add(path, node) => {

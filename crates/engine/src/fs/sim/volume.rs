@@ -49,9 +49,12 @@ impl Size {
 }
 
 impl Extent {
+    /// Changes the size of the file in the device's account. Fails if it would grow beyond the free space. Shrinking
+    /// always succeeds, even if the device holds more than its size.
     fn resize(&self, change: impl FnOnce(Size) -> Size) -> io::Result<()> {
         let mut size = self.size.lock();
-        let (old, new) = (*size, change(*size));
+        let old = *size;
+        let new = change(old);
         let total_bytes = self.device.total_bytes.load(Relaxed);
         let resized =
             |used: u64| Some(used - old.bytes() + new.bytes()).filter(|now| *now <= total_bytes.max(used));

@@ -118,7 +118,8 @@ impl Scan {
     }
 
     /// Visits keys until the visit ends, or until it has met so many older entries of one key that it should seek. In
-    /// that case `forward.skipped` has reached `SKIPPED_VERSIONS_MAX`, and the result is meaningless.
+    /// that case `forward.skipped` has reached `SKIPPED_VERSIONS_MAX`, and the result is meaningless. After each key,
+    /// the limit on examined entries is reset to `entries`.
     fn visit_until_seek(
         &mut self,
         entries: u64,
@@ -148,6 +149,8 @@ impl Scan {
                 return ControlFlow::Break(());
             }
 
+            // Skip an entry that the reader does not see, that is not the newest of its key, or that is an unwanted
+            // deletion.
             if !view.admits(head.version, head.sequence) || !forward.decides(head) || !filter.includes(head) {
                 return ControlFlow::Continue(());
             }
@@ -166,10 +169,11 @@ impl Scan {
             }
 
             let found = FoundVersion::of(head);
-            limit.count(key, value.bytes);
+            limit.deduct_bytes(key, value.bytes);
             waste.count_returned(found);
             if each(key, found, value).is_break() {
                 visited = Ok(Visited::Enough);
+                // The merge stays at the entry at which the visit breaks, and this one must not be visited again.
                 *needs_advance = true;
                 return ControlFlow::Break(());
             }
