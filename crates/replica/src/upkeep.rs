@@ -34,14 +34,17 @@ impl ShardReplica {
         passed: TrustedTime,
         out: &mut Outbox,
     ) -> kvorum_engine::Result<()> {
+        // Records are queued only while a rebuilding replica waits for its empty tree.
         if self.halted.is_some() || !self.queued_records.is_empty() {
             return Ok(());
         }
 
+        // A full disk suspends the grace period of tombstones, so that they can be purged sooner.
         if self.store.out_of_space().is_some() {
             self.floors.short_of_space_until = now.after_micros(self.config.tombstone_micros);
         }
 
+        // Samples of the applied index must reach back over the longer of the two retention periods.
         self.floors.longest_micros = history_micros.max(self.config.tombstone_micros);
         let history = self.raise_history(now, history_micros, OpId::from_version(u64::MAX))?;
         // An idle group must leave the room for cached items to the busy ones.
@@ -56,6 +59,7 @@ impl ShardReplica {
             self.floors.tombstones = tombstones;
         }
 
+        // An entry is freed only if it has also expired by the group's time at the durable applied index.
         let passed = passed.at_most(self.floors.time_ms);
         for tree in self.trees.as_slice() {
             passed.free_expired_keeping(tree, retention.time_ms)?;
@@ -78,6 +82,9 @@ impl ShardReplica {
     /// knows of something that may need them, such as a member that is behind. Call this several times a second
     /// while the group is busy, so that flushes need not write those versions.
     ///
+    /// Does nothing while the replica has no leader, is catching up or rebuilding, or is sealed for a split or merge,
+    /// nor within `TRIM_EVERY_MICROS` of the last trim.
+    ///
     /// # Errors
     /// Returns `Invalid` if the tree was dropped.
     pub fn trim_history(
@@ -98,6 +105,7 @@ impl ShardReplica {
         self.floors.trimmed_next = now.after_micros(TRIM_EVERY_MICROS);
         self.floors.longest_micros = self.floors.longest_micros.max(history_micros);
 
+        // Only the leader knows how far the other members are.
         let slowest = self.replica.slowest_applied().unwrap_or(self.replica.applied().op);
         self.raise_history(now, history_micros, slowest)?;
         self.announce_watermarks(now, out);
@@ -119,7 +127,8 @@ impl ShardReplica {
     fn raise_history(&mut self, now: Moment, micros: u64, limit: OpId) -> kvorum_engine::Result<OpId> {
         self.floors.sample(now, self.floors.longest_micros);
         let pinned = self.sources.lowest_needed().min(self.pause.lowest_needed(now));
-        let history = self.floors.aged(now, micros).min(pinned).min(self.replica.floor_limit()).min(limit);
+        let old_enough = self.floors.aged(now, micros);
+        let history = old_enough.min(pinned).min(self.replica.floor_limit()).min(limit);
 
         let retention = self.retention();
         for tree in self.trees.as_slice() {

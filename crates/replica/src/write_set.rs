@@ -67,6 +67,7 @@ impl WriteSet {
 
     /// Creates an empty set with room for `keys` keys that take `bytes` bytes together with their values.
     pub fn with_capacity(keys: usize, bytes: usize) -> WriteSet {
+        // The encoding begins with a byte of flags.
         let mut bytes = Vec::with_capacity(1 + bytes);
         bytes.push(0);
         WriteSet {
@@ -120,7 +121,8 @@ impl WriteSet {
         self.hashes.len()
     }
 
-    /// Returns the user keys that are written and the shards that are cleared, by shard offset.
+    /// Returns the user keys that are written and the shards that are cleared, by shard offset, for the change history.
+    /// The set is the same afterwards: its buffer is only taken out while it is decoded.
     pub(super) fn changed_keys(&mut self) -> BTreeMap<u16, ChangedKeys> {
         let mut shards = BTreeMap::<u16, ChangedKeys>::new();
         for shard in &self.cleared {
@@ -133,11 +135,13 @@ impl WriteSet {
             let keys = shards.entry(write.shard).or_default();
             match write.key.strip_prefix(&[KeyKind::User as u8]) {
                 Some(key) => keys.add_write(key, write.value.map(|value| (write.tag, value))),
+                // Any other entry of the tree, such as an element of a collection.
                 None => keys.add_entry(write.key, write.value.map_or(0, <[u8]>::len)),
             }
         }
 
         shards.retain(|_, keys| !keys.is_empty());
+        // With records of its changed elements, a large item might not fit into a message.
         if bytes.len() > ELEMENTS_RECORDED_BYTES_MAX {
             for keys in shards.values_mut() {
                 keys.omit_elements();
@@ -170,10 +174,12 @@ impl WriteSet {
     pub(super) fn finish(mut self) -> Payload {
         match self.cleared.as_slice() {
             [] => {}
+            // A clear of only the group's first shard has a flag of its own and needs no list.
             [0] => self.set_flag(CLEARS),
             cleared => {
                 let mut list = Vec::new();
                 put_shards(&mut list, cleared);
+                // The list goes between the byte of flags and the writes.
                 self.bytes.splice(1..1, list);
                 self.set_flag(LISTS_CLEARS);
             }
@@ -208,7 +214,8 @@ fn read_head(reader: &mut Reader<'_>) -> Result<Vec<u16>, Expected> {
     }
 }
 
-/// Appends the fields of a write that precede its value.
+/// Appends the fields of a write that precede its value. A shard offset of 0 and an absent expiry time are left out,
+/// and two bits of the first byte say which of them follow.
 fn push_head(out: &mut Vec<u8>, kind: u8, shard: u16, tree_key: &[u8], expires_at: Option<u64>, tag: u8) {
     let kind = if shard > 0 { kind | HAS_SHARD } else { kind };
     out.push(if expires_at.is_some() { kind | EXPIRES } else { kind });
@@ -232,6 +239,7 @@ pub(super) fn push_write<B: AsRef<[u8]>>(out: &mut Vec<u8>, write: &Write<B>) {
     }
 }
 
+/// Returns the keys that an item affects: all keys if it clears a shard, and otherwise those with these hashes.
 pub(super) fn keys_of(clears: bool, hashes: &[KeyHash]) -> Keys {
     if clears { Keys::All } else { Keys::Of(ShortList::of(hashes)) }
 }
@@ -275,6 +283,7 @@ impl<'b> Write<&'b [u8]> {
 }
 
 impl<B: AsRef<[u8]>> Write<B> {
+    /// Adds this put or delete to `batch`, for the tree of its shard.
     pub(super) fn add_to(&self, batch: &mut Batch, trees: &Trees, version: u64) {
         // The shard's tree always exists, because the shard offsets of received writes are validated on
         // arrival.
@@ -290,7 +299,9 @@ impl<B: AsRef<[u8]>> Write<B> {
 /// Returns each write of a valid payload together with its encoding.
 fn encoded_writes(payload: &Bytes) -> impl Iterator<Item = (&[u8], Write<&[u8]>)> {
     let mut reader = Reader::new(payload);
+    // Skip the flags and the list of cleared shards.
     let _cleared = read_head(&mut reader);
+
     // The payload was validated when it was created, so decoding stops only at its end.
     std::iter::from_fn(move || {
         if reader.is_done() {
@@ -320,7 +331,7 @@ pub(super) struct Payload {
 }
 
 impl Payload {
-    /// Validates untrusted bytes as a payload.
+    /// Validates untrusted bytes as a payload by decoding every write, and collects the hashes and sizes of its keys.
     pub(super) fn parse(bytes: Bytes) -> Result<Payload, Expected> {
         let mut reader = Reader::new(&bytes);
         let cleared = read_head(&mut reader)?;
@@ -389,6 +400,7 @@ impl Payload {
         sum
     }
 
+    /// Adds the clears and then the writes to `batch`, all with the version of `op`.
     pub(super) fn add_to(&self, batch: &mut Batch, trees: &Trees, op: OpId) {
         for tree in self.cleared.iter().filter_map(|shard| trees.get(*shard)) {
             batch.clear(tree, op.version());

@@ -44,6 +44,7 @@ impl Scripts {
         self.digests.insert(HashedText::new(script.text()).hash, script.digest());
         self.by_digest.insert(script.digest(), script, bytes);
 
+        // An eviction leaves the script's entry in `digests`. Remove such entries once they are the majority.
         if self.digests.len() > 2 * self.by_digest.len() {
             self.digests.retain(|_, digest| self.by_digest.contains(digest));
         }

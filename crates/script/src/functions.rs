@@ -38,7 +38,8 @@ fn is_name(name: &str) -> bool {
 }
 
 impl FunctionLibrary {
-    /// Parses the first line of a library; the errors are those of `FUNCTION LOAD`.
+    /// Parses the first line of a library, such as `#!lua name=mylib`, without compiling the code. The errors are those
+    /// of `FUNCTION LOAD`.
     pub fn new(text: Bytes) -> Result<FunctionLibrary, ErrorReply> {
         let error = |text: &str| ErrorReply::new(format!("ERR {text}"));
         if !text.starts_with(b"#!") {
@@ -92,13 +93,13 @@ impl FunctionLibrary {
     }
 }
 
-/// Runs a library's code and returns the functions that it registers.
+/// Runs a library's code, with restricted globals and an instruction limit, and returns the functions that it registers.
 pub(crate) fn load(
     sandbox: &Sandbox,
     library: &FunctionLibrary,
 ) -> Result<Vec<RegisteredFunction>, ErrorReply> {
     let fail = |text: String| ErrorReply::new(format!("ERR Error registering functions: {text}"));
-    let (globals, open): (Table, Function) =
+    let (globals, expose_all_globals): (Table, Function) =
         sandbox.library_globals.call(()).map_err(|error| fail(error.to_string()))?;
 
     let text = library.text.get(library.lua_at..).expect_or_default();
@@ -112,22 +113,28 @@ pub(crate) fn load(
     })?;
 
     let meter = &sandbox.meter;
+    // `redis.register_function` adds to this list, and fails while there is none.
     meter.registered.replace(Some(Vec::new()));
-    meter.start(LOAD_INSTRUCTIONS_MAX, 0, true);
+    let seed = 0;
+    let is_read_only = true;
+    meter.start(LOAD_INSTRUCTIONS_MAX, seed, is_read_only);
+
+    // The sandbox's `run` returns whether the chunk has succeeded, and its result or the value that it raised.
     let outcome = sandbox
         .lua
         .registry_value::<Function>(&sandbox.run)
         .and_then(|run| run.call::<(bool, Value)>(&chunk));
     let failure = match outcome {
         Ok((true, _)) => None,
-        Ok((false, value)) => {
-            Some(thrown(&sandbox.lua, meter, value).map_or_else(|_| String::new(), |value| describe(&value)))
-        }
+        Ok((false, value)) => Some(
+            thrown(&sandbox.lua, meter, value).map_or_else(|_| String::new(), |value| error_message(&value)),
+        ),
         Err(error) => Some(format!("ERR {error}")),
     };
 
     let registered = meter.registered.take().unwrap_or_default();
-    if meter.finish().is_some() {
+    let was_ended_early = meter.finish().is_some();
+    if was_ended_early {
         return Err(fail("ERR FUNCTION LOAD timeout".to_owned()));
     }
     if let Some(text) = failure {
@@ -138,12 +145,13 @@ pub(crate) fn load(
     }
 
     // The library has loaded, so its functions may now see the remaining globals.
-    open.call::<()>(()).map_err(|error| fail(error.to_string()))?;
+    expose_all_globals.call::<()>(()).map_err(|error| fail(error.to_string()))?;
     Ok(registered)
 }
 
-/// Formats an error value as text.
-fn describe(value: &Value) -> String {
+/// Formats a raised Lua value as an error message: the field `err` of a table, which has its own error code, or a
+/// string after `ERR`.
+fn error_message(value: &Value) -> String {
     let text = match value {
         Value::Table(table) => table.raw_get::<Value>("err").ok(),
         _ => None,
@@ -155,11 +163,12 @@ fn describe(value: &Value) -> String {
     }
 }
 
-/// Fills the `redis` table that a library sees while it is loading.
+/// Fills the `redis` table that a function library sees while it is loading. It gets `register_function`, and from the
+/// full table `redis` only `log`, the log levels and the version.
 pub(crate) fn open(library: &Library<'_>, redis: &Table) -> mlua::Result<()> {
     redis.for_each(|name: String, value: Value| {
-        let is_constant = name.starts_with("LOG_") || name.starts_with("REDIS_") || name == "log";
-        if is_constant { library.table.raw_set(name, value) } else { Ok(()) }
+        let is_available = name.starts_with("LOG_") || name.starts_with("REDIS_") || name == "log";
+        if is_available { library.table.raw_set(name, value) } else { Ok(()) }
     })?;
 
     library.function("register_function", |arguments, meter| {
@@ -196,6 +205,7 @@ fn register(meter: &Rc<Meter>, new: RegisteredFunction) -> mlua::Result<()> {
     Ok(())
 }
 
+/// Returns a string, or a number as Lua formats it. Returns `None` for other types.
 fn text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.to_string_lossy()),

@@ -20,15 +20,16 @@ const HOOK_SLOTS: c_int = 64;
 /// The function through which mlua calls the global hook. It is the same for all Lua states.
 static MLUA_HOOK: OnceLock<ffi::lua_Hook> = OnceLock::new();
 
-/// Wraps the global hook of `lua`, which must be set to run after every [`HOOK_INSTRUCTIONS`]. Coroutines inherit the
-/// wrapper. Must be called while no Lua code is running.
+/// Replaces mlua's global hook with [`call_if_room`], which postpones it while Lua's stack is too full for it. The hook
+/// must be set to run after every [`HOOK_INSTRUCTIONS`]. Coroutines inherit the wrapper. Must be called while no Lua
+/// code is running.
 pub(crate) fn postpone_on_full_stack(lua: &Lua) -> Result<()> {
     let wrap = |state| {
         // SAFETY: `state` is the main thread, and these calls only read and write its fields.
         unsafe {
             if let Some(hook) = ffi::lua_gethook(state) {
                 MLUA_HOOK.get_or_init(|| hook);
-                run_after(state, HOOK_INSTRUCTIONS as c_int);
+                schedule_hook_after(state, HOOK_INSTRUCTIONS as c_int);
             }
         }
     };
@@ -40,22 +41,23 @@ pub(crate) fn postpone_on_full_stack(lua: &Lua) -> Result<()> {
 ///
 /// # Safety
 /// `state` must be a live Lua thread.
-unsafe fn run_after(state: *mut ffi::lua_State, instructions: c_int) {
+unsafe fn schedule_hook_after(state: *mut ffi::lua_State, instructions: c_int) {
     // SAFETY: the caller provides a live thread.
     unsafe { ffi::lua_sethook(state, Some(call_if_room), ffi::LUA_MASKCOUNT, instructions) };
 }
 
-/// Calls mlua's hook, or tries again after the next instruction, so that no loop can evade it.
+/// Calls mlua's hook, which counts instructions, if Lua's stack has enough free slots for it. Otherwise tries again
+/// after the very next instruction, so that no loop can evade the hook.
 unsafe extern "C-unwind" fn call_if_room(state: *mut ffi::lua_State, event: *mut ffi::lua_Debug) {
     // SAFETY: Lua passes the running thread and its event. An error that mlua's hook raises crosses only this frame,
     // which owns nothing.
     unsafe {
         if ffi::lua_gettop(state) > STACK_SLOTS - HOOK_SLOTS {
-            run_after(state, 1);
+            schedule_hook_after(state, 1);
             return;
         }
 
-        run_after(state, HOOK_INSTRUCTIONS as c_int);
+        schedule_hook_after(state, HOOK_INSTRUCTIONS as c_int);
         if let Some(hook) = MLUA_HOOK.get() {
             hook(state, event);
         }

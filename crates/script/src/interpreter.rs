@@ -132,19 +132,24 @@ impl Interpreter {
     /// error reply. `Err` means that it was ended early, which includes running out of memory if the host can run it
     /// again with more.
     fn call(&self, job: &Job<'_>, call: &Call<'_>, host: &mut dyn Host) -> Result<Reply, Ended> {
+        // A script that declares flags without `no-writes` is refused at once. One without a `#!lua` line may run, and
+        // fails only if it calls a write command.
         if call.read_only && !job.flags.undeclared && !job.flags.no_writes {
             let text = "ERR Can not execute a script with write flag using *_ro command.";
             return Ok(Reply::Error(ErrorReply::new(text)));
         }
 
+        // The callers have created the Lua state while they compiled the job.
         let Some(sandbox) = &self.sandbox else { return Ok(Reply::Error(no_memory(self.limits))) };
         let lua = &sandbox.lua;
         let meter = &sandbox.meter;
+
         host.begin(job.flags);
         meter.start(call.instructions_max, call.seed, call.read_only || job.flags.no_writes);
         let run = || sandbox.main.with_stack(|stack| run_job(sandbox, stack, job, call));
         let result = run_with_host(host, || with_commands(lua, meter, run));
 
+        // The reason for an early end takes precedence over the error with which it unwound the script.
         if let Some(ended) = meter.finish() {
             return Err(ended);
         }
@@ -162,7 +167,7 @@ impl Interpreter {
     /// Returns the functions that a library registers, from the cache or else by running its code. The Lua state is first
     /// cleaned up or replaced if it lacks free memory.
     fn prepare_library(&mut self, library: &FunctionLibrary) -> Result<Rc<[RegisteredFunction]>, ErrorReply> {
-        let sandbox = self.state()?;
+        let sandbox = self.ready_sandbox()?;
         let digest = library.digest();
         if let Some(functions) = self.libraries.get(&digest) {
             return Ok(functions);
@@ -183,7 +188,7 @@ impl Interpreter {
     }
 
     /// Returns a Lua state with enough free memory for a script, creating it if necessary.
-    fn state(&mut self) -> Result<Rc<Sandbox>, ErrorReply> {
+    fn ready_sandbox(&mut self) -> Result<Rc<Sandbox>, ErrorReply> {
         self.make_room();
         if let Some(sandbox) = &self.sandbox {
             return Ok(sandbox.clone());
@@ -197,7 +202,7 @@ impl Interpreter {
     /// Returns the compiled form of a script, from the cache or else by compiling it. The Lua state is first cleaned up
     /// or replaced if it lacks free memory.
     fn prepare(&mut self, script: &Script) -> Result<Rc<RegistryKey>, ErrorReply> {
-        let sandbox = self.state()?;
+        let sandbox = self.ready_sandbox()?;
         let digest = script.digest();
         if let Some(function) = self.compiled.get(&digest) {
             return Ok(function);
@@ -215,8 +220,8 @@ impl Interpreter {
         Ok(function)
     }
 
-    /// Cleans up after earlier scripts, and discards the state if more than half of its memory is still in
-    /// use.
+    /// Cleans up after earlier scripts, and collects garbage if more than half of the memory limit is in use. Discards
+    /// the Lua state, with everything that was compiled in it, if that fails or leaves more than half in use.
     fn make_room(&mut self) {
         let Some(sandbox) = &self.sandbox else { return };
         let is_full = || sandbox.lua.used_memory() > self.limits.memory_bytes_max / 2;
@@ -240,6 +245,7 @@ impl Interpreter {
         }
     }
 
+    /// Drops the Lua state, and the cached scripts and libraries, which refer to it.
     fn discard(&mut self) {
         self.compiled.clear();
         self.libraries.clear();
@@ -259,6 +265,7 @@ fn run_job(sandbox: &Sandbox, stack: &Stack<'_>, job: &Job<'_>, call: &Call<'_>)
             false => stack.push(Item::Nil),
         };
 
+        // For a function, this sets the globals to nil, which removes those of an earlier script.
         stack.push_registered(&sandbox.globals)?;
         set_field(stack, || stack.push(Item::String(b"KEYS")), || push_words(call.keys, !job.is_library))?;
         set_field(stack, || stack.push(Item::String(b"ARGV")), || push_words(call.args, !job.is_library))?;
@@ -271,6 +278,7 @@ fn run_job(sandbox: &Sandbox, stack: &Stack<'_>, job: &Job<'_>, call: &Call<'_>)
 
     // This calls the sandbox's `run` with three arguments: the script or function, and its two parameters.
     let has_succeeded = stack.call_protected(3);
+    // The result or the raised value is now on top of the stack.
     meter.measured(lua, stack, 0, |stack| {
         if has_succeeded {
             return stack.pop(|value| Converter::new(meter, stack).reply(value, 0));
@@ -290,6 +298,7 @@ fn no_memory(limits: Limits) -> ErrorReply {
 
 /// Builds the error reply for a value raised by a script, including the position of the error.
 fn failure(sandbox: &Sandbox, name: &str, raised: Value) -> mlua::Result<ErrorReply> {
+    // An error of a Rust function is opaque until it is converted to the Lua value that it stands for.
     let raised = thrown(&sandbox.lua, &sandbox.meter, raised)?;
     let text = match &raised {
         Value::Table(table) => match plain_text(&table.raw_get("err")?) {
@@ -306,6 +315,7 @@ fn failure(sandbox: &Sandbox, name: &str, raised: Value) -> mlua::Result<ErrorRe
     Ok(ErrorReply::of_script(text))
 }
 
+/// Returns the text of a string, number or boolean, and `None` for other types.
 fn plain_text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.to_string_lossy()),
@@ -334,7 +344,7 @@ mod tests {
     #[test]
     fn a_state_without_free_handles_is_replaced() {
         let mut interpreter = Interpreter::new(Limits::default());
-        let sandbox = interpreter.state().unwrap();
+        let sandbox = interpreter.ready_sandbox().unwrap();
         let leaked: Vec<_> = std::iter::from_fn(|| sandbox.lua.create_table().ok()).collect();
         assert!(interpreter.check(&script(1)).is_err(), "{} handles were not all", leaked.len());
         interpreter.check(&script(1)).unwrap();

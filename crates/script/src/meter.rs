@@ -61,6 +61,7 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
+    /// Creates a meter for a Lua state with this memory limit. No instruction limit applies until a script starts.
     pub(crate) fn new(bytes_max: usize) -> Meter {
         Meter {
             used: Cell::new(0),
@@ -110,7 +111,8 @@ impl Meter {
         Raised::Ended.into()
     }
 
-    /// Ends a script that has run out of memory, if its host can run it again with more.
+    /// Ends a script that has run out of memory, if its host can run it again with more. Otherwise tells the host that
+    /// the script goes on after the error.
     pub(crate) fn request_more_memory(&self) -> mlua::Result<()> {
         if with_host(|host| host.has_more_memory()) == Some(true) {
             return Err(self.end(Ended::OverBudget));
@@ -125,7 +127,8 @@ impl Meter {
     }
 
     /// Charges `steps`, each worth about one Lua instruction, against the script's instruction limit. Fails
-    /// if the script must end.
+    /// if the script must end: because it is over that limit, or because the host, which is asked every
+    /// `INTERRUPT_CHECK_STEPS`, interrupts it.
     pub(crate) fn charge(&self, steps: u64) -> mlua::Result<()> {
         self.check()?;
         let used = self.used.get().saturating_add(steps);
@@ -166,10 +169,11 @@ impl Meter {
         if total > self.bytes_max {
             return Err(out_of_memory());
         }
-        self.report_memory(total)
+        self.reserve_with_host(total)
     }
 
-    fn report_memory(&self, total: usize) -> mlua::Result<()> {
+    /// Asks the host for `total` bytes of Lua memory if that is more than usual. The host may wait, or end the script.
+    fn reserve_with_host(&self, total: usize) -> mlua::Result<()> {
         if total > USUAL_MEMORY_BYTES {
             with_host(|host| host.reserve_memory(total)).transpose().map_err(|ended| self.end(ended))?;
         }
@@ -181,7 +185,7 @@ impl Meter {
     /// collection.
     pub(crate) fn collect(&self, lua: &Lua) -> mlua::Result<()> {
         let used = lua.used_memory();
-        self.report_memory(used)?;
+        self.reserve_with_host(used)?;
 
         if used > self.bytes_max / 2 && used > self.collected.get().saturating_add(self.bytes_max / 8) {
             self.charge(used as u64 / COLLECTED_BYTES_PER_STEP)?;

@@ -5,27 +5,29 @@ use std::fmt::Write as _;
 /// The number of significant digits with which Lua formats numbers.
 pub(crate) const LUA_DIGITS: usize = 14;
 
-/// Formats a number like C's `%.{digits}g`.
+/// Formats a number like C's `%.{digits}g`: with `digits` significant digits and no trailing zeros, and in scientific
+/// notation if the exponent is below -4 or at least `digits`.
 pub(crate) fn general(number: f64, digits: usize) -> String {
     if let Some(text) = non_finite_text(number) {
         return text.to_owned();
     }
 
     let digits = digits.max(1);
-    let exact = format!("{number:.*e}", digits - 1);
-    let (mantissa, exponent) = exact.split_once('e').unwrap_or((&exact, "0"));
+    // The notation depends on the exponent after rounding, so format the number in scientific notation first.
+    let scientific = format!("{number:.*e}", digits - 1);
+    let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let exponent: i32 = exponent.parse().unwrap_or_default();
     let precision = i32::try_from(digits).unwrap_or(i32::MAX);
 
     if exponent < -4 || exponent >= precision {
-        let mut text = without_zeros(mantissa).to_owned();
+        let mut text = without_trailing_zeros(mantissa).to_owned();
         let sign = if exponent < 0 { '-' } else { '+' };
         let _ = write!(text, "e{sign}{:02}", exponent.abs());
         return text;
     }
 
     let decimals = usize::try_from(precision - 1 - exponent).unwrap_or_default();
-    without_zeros(&format!("{number:.decimals$}")).to_owned()
+    without_trailing_zeros(&format!("{number:.decimals$}")).to_owned()
 }
 
 /// Returns C's text for NaN and the infinities.
@@ -38,7 +40,7 @@ fn non_finite_text(number: f64) -> Option<&'static str> {
     }
 }
 
-fn without_zeros(text: &str) -> &str {
+fn without_trailing_zeros(text: &str) -> &str {
     if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }
 }
 
@@ -97,7 +99,8 @@ pub(crate) fn leading(text: &[u8]) -> Option<(f64, usize)> {
     Some((if is_negative { -magnitude } else { magnitude }, sign_length + length))
 }
 
-/// Like [`leading`], for a number without a sign.
+/// Parses the unsigned number at the start of `text` like C's `strtod`: an infinity, NaN, or a hexadecimal or decimal
+/// number. Returns the number and its length in bytes.
 fn magnitude(text: &[u8]) -> Option<(f64, usize)> {
     let starts = |word: &[u8]| text.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word));
     for (word, number) in [("infinity", f64::INFINITY), ("inf", f64::INFINITY), ("nan", f64::NAN)] {
@@ -139,9 +142,11 @@ fn magnitude(text: &[u8]) -> Option<(f64, usize)> {
     Some((number, end))
 }
 
-/// Parses the digits after `0x`, with an optional fraction and binary exponent.
+/// Parses the digits after `0x`, with an optional fraction and binary exponent such as `p-3`. Returns the number and its
+/// length in bytes, or `None` if there are no digits.
 fn hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
     let mut number = 0.0;
+    // The power of two by which `number` is multiplied. Each digit of the fraction lowers it by four.
     let mut scale = 0;
     let mut at = 0;
     let mut has_digits = false;
@@ -170,6 +175,7 @@ fn hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
         let digits: Vec<u8> =
             text.get(at + 1 + sign..)?.iter().copied().take_while(u8::is_ascii_digit).collect();
         if !digits.is_empty() {
+            // The exponent is capped, so that adding it cannot overflow.
             let exponent: i32 = String::from_utf8(digits.clone()).ok()?.parse().unwrap_or(i32::MAX / 2);
             let exponent = exponent.min(i32::MAX / 2);
             scale += if text.get(at + 1) == Some(&b'-') { -exponent } else { exponent };

@@ -78,7 +78,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Returns the pattern byte at `at`, or 0 past the end. A NUL byte in the pattern also ends it.
-    fn item(&self, at: usize) -> u8 {
+    fn pattern_byte(&self, at: usize) -> u8 {
         self.pattern.get(at).copied().unwrap_or(0)
     }
 
@@ -87,7 +87,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Counts the work of reading this many bytes within one step.
-    fn count_bytes(&mut self, bytes: usize) -> mlua::Result<()> {
+    fn charge_bytes(&mut self, bytes: usize) -> mlua::Result<()> {
         self.add_steps(bytes / BYTES_PER_STEP)
     }
 
@@ -107,17 +107,17 @@ impl<'a> Matcher<'a> {
             return malformed("pattern too complex");
         }
 
-        let found = self.rest(at, item);
+        let found = self.match_items(at, item);
         self.depth -= 1;
         found
     }
 
     /// Matches the Lua pattern from the offset `item` on against the text from `at` on, and returns the end of the match,
     /// or `None` if there is none. Unlike [`Matcher::matches`], it does not check the recursion depth.
-    fn rest(&mut self, mut at: usize, mut item: usize) -> Found {
+    fn match_items(&mut self, mut at: usize, mut item: usize) -> Found {
         loop {
             self.step()?;
-            match (self.item(item), self.item(item + 1)) {
+            match (self.pattern_byte(item), self.pattern_byte(item + 1)) {
                 (0, _) => return Ok(Some(at)),
                 (b'(', b')') => return self.open(at, item + 2, Capture::Place(at)),
                 (b'(', _) => return self.open(at, item + 1, Capture::Open(at)),
@@ -134,7 +134,7 @@ impl<'a> Matcher<'a> {
                     Some(end) => item = end,
                     None => return Ok(None),
                 },
-                (ESCAPE, digit @ b'0'..=b'9') => match self.repeated(at, digit)? {
+                (ESCAPE, digit @ b'0'..=b'9') => match self.back_reference(at, digit)? {
                     Some(end) => {
                         at = end;
                         item += 2;
@@ -144,10 +144,10 @@ impl<'a> Matcher<'a> {
                 _ => {
                     // A class that matches one byte, and then its optional quantifier at `end`.
                     let end = self.class_end(item)?;
-                    self.count_bytes(end - item)?;
+                    self.charge_bytes(end - item)?;
 
                     let fits = self.fits(at, item, end);
-                    match self.item(end) {
+                    match self.pattern_byte(end) {
                         b'?' => {
                             if fits && let Some(found) = self.matches(at + 1, end + 1)? {
                                 return Ok(Some(found));
@@ -169,7 +169,8 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Begins a capture and matches the rest of the pattern. Removes the capture again if that fails.
+    /// Begins a capture and matches the pattern from `item` on against the text from `at` on. Removes the capture again
+    /// if that fails, so that the caller can backtrack.
     fn open(&mut self, at: usize, item: usize, capture: Capture) -> Found {
         if self.captures.len() >= CAPTURES_MAX {
             return malformed("too many captures");
@@ -184,7 +185,8 @@ impl<'a> Matcher<'a> {
         Ok(found)
     }
 
-    /// Ends the innermost open capture and matches the rest of the pattern. Reopens the capture if that fails.
+    /// Ends the innermost open capture at the text offset `at`, and matches the pattern from `item` on. Reopens the
+    /// capture if that fails, so that the caller can backtrack.
     fn close(&mut self, at: usize, item: usize) -> Found {
         let open = self.captures.iter().rposition(|capture| matches!(capture, Capture::Open(_)));
         let Some((level, Capture::Open(start))) =
@@ -207,10 +209,11 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Matches `%bxy`: from an `x` to the `y` that balances it.
+    /// Matches `%bxy`: from an `x` at the text offset `at` to the `y` that balances it. `item` is the offset of `x` in
+    /// the pattern. Returns the text offset after the `y`.
     fn balanced(&mut self, at: usize, item: usize) -> Found {
-        let open = self.item(item);
-        let close = self.item(item + 1);
+        let open = self.pattern_byte(item);
+        let close = self.pattern_byte(item + 1);
         if open == 0 || close == 0 {
             return malformed("unbalanced pattern");
         }
@@ -234,14 +237,15 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches `%f[set]`. Returns the end of the pattern item if the current byte is in the set and the
-    /// previous one is not.
+    /// previous one is not. `at` is an offset in the text, and `item` that of the set in the pattern. Beyond its ends,
+    /// the text counts as NUL bytes.
     fn frontier(&mut self, at: usize, item: usize) -> Found {
-        if self.item(item) != b'[' {
+        if self.pattern_byte(item) != b'[' {
             return malformed("missing '[' after '%f' in pattern");
         }
 
         let end = self.class_end(item)?;
-        self.count_bytes(end - item)?;
+        self.charge_bytes(end - item)?;
 
         let byte = |place: Option<usize>| place.and_then(|place| self.text.get(place)).copied().unwrap_or(0);
         let begins = !self.in_set(byte(at.checked_sub(1)), item, end - 1)
@@ -249,8 +253,8 @@ impl<'a> Matcher<'a> {
         Ok(begins.then_some(end))
     }
 
-    /// Matches a back-reference such as `%1`.
-    fn repeated(&mut self, at: usize, digit: u8) -> Found {
+    /// Matches a back-reference such as `%1`, the text of an earlier capture, at `at`. Returns the offset after it.
+    fn back_reference(&mut self, at: usize, digit: u8) -> Found {
         let capture = digit.checked_sub(b'1').and_then(|level| self.captures.get(usize::from(level)));
         let captured = match capture {
             Some(Capture::Part(start, end)) => self.text.get(*start..*end),
@@ -261,7 +265,7 @@ impl<'a> Matcher<'a> {
 
         let captured = captured.unwrap_or_default();
         let fits = self.text.get(at..).is_some_and(|rest| rest.starts_with(captured));
-        self.count_bytes(captured.len().min(self.text.len().saturating_sub(at)))?;
+        self.charge_bytes(captured.len().min(self.text.len().saturating_sub(at)))?;
         Ok(fits.then_some(at + captured.len()))
     }
 
@@ -271,7 +275,7 @@ impl<'a> Matcher<'a> {
         let mut count = 0;
         while self.fits(at + count, item, end) {
             self.step()?;
-            self.count_bytes(end - item)?;
+            self.charge_bytes(end - item)?;
             count += 1;
         }
 
@@ -294,7 +298,7 @@ impl<'a> Matcher<'a> {
                 return Ok(Some(found));
             }
 
-            self.count_bytes(end - item)?;
+            self.charge_bytes(end - item)?;
             if !self.fits(at, item, end) {
                 return Ok(None);
             }
@@ -302,20 +306,22 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Returns the end of the single-character class that starts at `item`.
+    /// Returns the pattern offset after the single-character class that starts at `item`: an escape such as `%d`, a set
+    /// in brackets, or one byte.
     fn class_end(&self, item: usize) -> mlua::Result<usize> {
-        match self.item(item) {
-            ESCAPE if self.item(item + 1) == 0 => malformed("malformed pattern (ends with '%')"),
+        match self.pattern_byte(item) {
+            ESCAPE if self.pattern_byte(item + 1) == 0 => malformed("malformed pattern (ends with '%')"),
             ESCAPE => Ok(item + 2),
             b'[' => {
-                let mut at = item + 1 + usize::from(self.item(item + 1) == b'^');
+                // The loop consumes a byte before it looks for `]`, so a `]` at the start is a member of the set.
+                let mut at = item + 1 + usize::from(self.pattern_byte(item + 1) == b'^');
                 loop {
-                    match self.item(at) {
+                    match self.pattern_byte(at) {
                         0 => return malformed("malformed pattern (missing ']')"),
-                        ESCAPE if self.item(at + 1) != 0 => at += 2,
+                        ESCAPE if self.pattern_byte(at + 1) != 0 => at += 2,
                         _ => at += 1,
                     }
-                    if self.item(at) == b']' {
+                    if self.pattern_byte(at) == b']' {
                         return Ok(at + 1);
                     }
                 }
@@ -327,28 +333,29 @@ impl<'a> Matcher<'a> {
     /// Returns whether the text byte at `at` matches the character class from `item` to `end`.
     fn fits(&self, at: usize, item: usize, end: usize) -> bool {
         let Some(byte) = self.text.get(at).copied() else { return false };
-        match self.item(item) {
+        match self.pattern_byte(item) {
             b'.' => true,
-            ESCAPE => in_class(byte, self.item(item + 1)),
+            ESCAPE => in_class(byte, self.pattern_byte(item + 1)),
             b'[' => self.in_set(byte, item, end - 1),
             exact => exact == byte,
         }
     }
 
-    /// Returns whether `byte` matches the set whose brackets are at `item` and `last`.
+    /// Returns whether `byte` matches the set whose brackets are at the pattern offsets `item` and `last`. A set holds
+    /// classes such as `%d`, ranges such as `a-z` and single bytes, and a leading `^` inverts it.
     fn in_set(&self, byte: u8, item: usize, last: usize) -> bool {
-        let inverted = self.item(item + 1) == b'^';
+        let inverted = self.pattern_byte(item + 1) == b'^';
         let mut at = item + 1 + usize::from(inverted);
 
         while at < last {
-            let pattern_byte = self.item(at);
+            let pattern_byte = self.pattern_byte(at);
             if pattern_byte == ESCAPE {
-                if in_class(byte, self.item(at + 1)) {
+                if in_class(byte, self.pattern_byte(at + 1)) {
                     return !inverted;
                 }
                 at += 2;
-            } else if self.item(at + 1) == b'-' && at + 2 < last {
-                if (pattern_byte..=self.item(at + 2)).contains(&byte) {
+            } else if self.pattern_byte(at + 1) == b'-' && at + 2 < last {
+                if (pattern_byte..=self.pattern_byte(at + 2)).contains(&byte) {
                     return !inverted;
                 }
                 at += 3;
@@ -375,6 +382,7 @@ fn in_class(byte: u8, class: u8) -> bool {
         b'w' => byte.is_ascii_alphanumeric(),
         b'x' => byte.is_ascii_hexdigit(),
         b'z' => byte == 0,
+        // Any other escaped byte, as in `%.`, stands for itself.
         _ => return class == byte,
     };
     fits != class.is_ascii_uppercase()

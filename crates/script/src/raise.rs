@@ -57,13 +57,14 @@ pub(crate) fn out_of_memory() -> Error {
 }
 
 /// Converts a caught error to the value that Redis would have raised. Fails if the script has been ended,
-/// which it must not be able to catch.
+/// which it must not be able to catch. A memory error ends it too if the host can run it again with more memory.
 pub(crate) fn thrown(lua: &Lua, meter: &Meter, caught: Value) -> mlua::Result<Value> {
     meter.check()?;
     if is_memory_error(&caught) {
         meter.request_more_memory()?;
     }
 
+    // Only the errors of Rust functions are opaque objects. Any other value was raised by Lua code, and stays as it is.
     let error = match caught {
         Value::Error(error) => error,
         other => return Ok(other),
@@ -224,7 +225,8 @@ impl Arguments<'_> {
         self.bad(place, &format!("{expected} expected, got {found}"))
     }
 
-    /// Returns Lua's "bad argument" error, with `what` as the reason.
+    /// Returns Lua's "bad argument" error for the argument at the 1-based position `place`, with `what` as the reason.
+    /// The name of the running function is taken from Lua's call stack.
     pub(crate) fn bad(&self, place: usize, what: &str) -> Error {
         let mut place = place;
         let mut name = "?".to_owned();
@@ -235,6 +237,7 @@ impl Arguments<'_> {
 
         if let Some((found, is_method)) = found {
             name = found.unwrap_or(name);
+            // In a call such as `text:find(…)`, Lua does not count the receiver as an argument.
             if is_method {
                 place = place.saturating_sub(1);
                 if place == 0 {

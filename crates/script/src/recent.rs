@@ -35,7 +35,7 @@ impl<V: Clone> LruCache<V> {
     }
 
     /// Adds a value of size `bytes`, unless the digest is already cached or the value exceeds the limit by
-    /// itself.
+    /// itself. Then evicts the least recently used values until the cache is within its limits.
     pub(crate) fn insert(&mut self, digest: Digest, value: V, bytes: usize) {
         if bytes > self.bytes_max || self.get(&digest).is_some() {
             return;

@@ -12,6 +12,9 @@ const REPLY_DEPTH_MAX: usize = 128;
 const ELEMENT_BYTES: usize = 64;
 
 /// Pushes the value that a script sees for a command's reply after `redis.setresp(protocol)`.
+///
+/// A status or an error becomes a table with the single field `ok` or `err`. In RESP3, so do the types that Lua lacks,
+/// with a field such as `map`, `set` or `double`. In RESP2 they become sequences or strings, and nil becomes `false`.
 pub(crate) fn push_reply(stack: &Unlimited<'_>, reply: &Reply, protocol: u8) -> mlua::Result<()> {
     let is_resp3 = protocol == 3;
     let string = |bytes: &[u8]| stack.push(Item::String(bytes));
@@ -36,6 +39,8 @@ pub(crate) fn push_reply(stack: &Unlimited<'_>, reply: &Reply, protocol: u8) -> 
             stack.push_table(0, 0)?;
             pairs.iter().try_for_each(|(key, value)| set_field(stack, || push(key), || push(value)))
         }),
+        // `Strings` is a packed list. It is unpacked into an ordinary reply unless it becomes a flat sequence of
+        // strings.
         Reply::Strings(strings) if strings.container() == Container::Scores => push(&strings.unpack()),
         Reply::Strings(strings) if is_resp3 && strings.container() != Container::Array => {
             push(&strings.unpack())
@@ -58,6 +63,7 @@ pub(crate) fn push_reply(stack: &Unlimited<'_>, reply: &Reply, protocol: u8) -> 
             set_field(stack, || string(b"format"), || string(b"txt"))
         }),
         Reply::Verbatim(text) => string(text.as_bytes()),
+        // This holds the reply for RESP2 and then the one for RESP3.
         Reply::ByProtocol(both) => push(&both[usize::from(is_resp3)]),
         Reply::Publishing(publishing) => push(&publishing.reply),
     }
@@ -139,7 +145,9 @@ impl<'m> Converter<'m> {
         Converter { meter, stack, bytes: 0 }
     }
 
-    /// Converts a value to a reply. Fails if the script has been ended or the reply is too large.
+    /// Converts a Lua value to a reply by the rules of Redis: a number is truncated to an integer, and in RESP2 `true`
+    /// becomes 1 and `false` nil. `depth` is the number of enclosing tables. Fails if the script has been ended or the
+    /// reply is too large.
     pub(crate) fn reply(&mut self, value: Item<'_>, depth: usize) -> mlua::Result<Reply> {
         self.meter.charge(1)?;
         self.add_bytes(ELEMENT_BYTES)?;
@@ -170,6 +178,7 @@ impl<'m> Converter<'m> {
     /// an array of its elements up to the first nil.
     fn table(&mut self, table: StackTable, depth: usize) -> mlua::Result<Reply> {
         let stack = self.stack;
+        // For a short array, one pass over its keys is cheaper than looking up each special field.
         if !stack.is_short_without_fields(table)?
             && let Some(reply) = self.by_field(table, depth)?
         {
@@ -177,7 +186,10 @@ impl<'m> Converter<'m> {
         }
 
         let mut items = Vec::new();
-        let mut convert = |item: Item<'_>| (!matches!(item, Item::Nil)).then(|| self.reply(item, depth));
+        let mut convert = |item: Item<'_>| match item {
+            Item::Nil => None,
+            item => Some(self.reply(item, depth)),
+        };
         while let Some(item) = stack.element(table, items.len() + 1, &mut convert)? {
             items.push(item?);
         }
@@ -204,7 +216,8 @@ impl<'m> Converter<'m> {
         Ok(text)
     }
 
-    /// Returns the reply for a table that stands for a single value, such as an error or a status.
+    /// Returns the reply for a table that stands for a single value, by the first of the fields `err`, `ok`, `double`,
+    /// `big_number` and `verbatim_string` that has the right type. Returns `None` if there is none.
     fn scalar(&mut self, table: StackTable) -> mlua::Result<Option<Reply>> {
         let stack = self.stack;
         let in_one_line = |text: String| text.replace(['\r', '\n'], " ");
@@ -225,11 +238,13 @@ impl<'m> Converter<'m> {
 
         stack.field(table, "verbatim_string", |parts| {
             let Item::Table(parts) = parts else { return Ok(None) };
+            // The field `format` must be a string, but its value is not used.
             let format = stack.field(parts, "format", text_of)?;
             Ok(format.and(self.text(parts, "string")?).map(Reply::Verbatim))
         })?
     }
 
+    /// Converts the field `map` of a script's result to a map reply. Returns `None` if it is not a table.
     fn map(&mut self, fields: Item<'_>, depth: usize) -> mlua::Result<Option<Reply>> {
         let Item::Table(fields) = fields else { return Ok(None) };
 
@@ -241,6 +256,7 @@ impl<'m> Converter<'m> {
         Ok(Some(Reply::Map(pairs)))
     }
 
+    /// Converts the keys of the field `set` of a script's result to a set reply. Returns `None` if it is not a table.
     fn set(&mut self, members: Item<'_>, depth: usize) -> mlua::Result<Option<Reply>> {
         let Item::Table(members) = members else { return Ok(None) };
 

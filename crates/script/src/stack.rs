@@ -55,7 +55,8 @@ pub(crate) trait StackFunction {
     fn call(stack: &mut Stack<'_>) -> bool;
 }
 
-/// Creates the Lua function for `F`. After a failure it calls `raise`, which raises the error.
+/// Creates a Lua function that runs `F` directly on Lua's stack and returns one result. If `F` reports a failure, the
+/// function calls `raise`, its upvalue, which raises the error after the frames of `F` have returned.
 pub(crate) fn create_function<F: StackFunction>(lua: &Lua, raise: &Function) -> Result<Function> {
     unsafe extern "C-unwind" fn call<F: StackFunction>(state: *mut ffi::lua_State) -> c_int {
         if !F::call(&mut Stack { state, lua: PhantomData }) {
@@ -92,6 +93,7 @@ impl MainThread {
             let height = ffi::lua_gettop(state);
             let mut are_empty =
                 ffi::lua_rawgeti(state, ffi::LUA_REGISTRYINDEX, key.id().into()) == ffi::LUA_TTABLE;
+            // The sequence is now at `height + 1`, and each of its tables in turn at `height + 2`.
             let mut place = 1;
             while are_empty && ffi::lua_rawgeti(state, height + 1, place) == ffi::LUA_TTABLE {
                 ffi::lua_pushnil(state);
@@ -159,6 +161,7 @@ impl Stack<'_> {
         lua: &Lua,
         work: impl FnOnce(&Unlimited<'_>) -> Result<T>,
     ) -> Result<T> {
+        // A limit of 0 means none. The call returns the previous limit.
         let limit = lua.set_memory_limit(0)?;
         let unlimited = Unlimited(self);
         let result = unlimited.check_call_depth().and_then(|()| work(&unlimited));
@@ -185,7 +188,8 @@ impl Stack<'_> {
 }
 
 impl Unlimited<'_> {
-    /// Fails if calls are nested too deeply for the collector to call a finalizer.
+    /// Fails if calls are nested too deeply for the collector to call a finalizer. Any allocation may do that, and the
+    /// resulting Lua error would jump across Rust frames.
     fn check_call_depth(&self) -> Result<()> {
         unsafe extern "C-unwind" fn nothing(_: *mut ffi::lua_State) -> c_int {
             0
@@ -196,6 +200,7 @@ impl Unlimited<'_> {
             // A coroutine also counts the calls of the threads that have resumed it.
             let is_main = ffi::lua_pushthread(state) != 0;
             ffi::lua_pop(state, 1);
+            // `lua_getstack` returns 0 if there is no frame at that depth.
             let mut frame = MaybeUninit::<ffi::lua_Debug>::uninit();
             is_main && ffi::lua_getstack(state, SHALLOW_CALLS, frame.as_mut_ptr()) == 0
         };
@@ -203,6 +208,7 @@ impl Unlimited<'_> {
             return Ok(());
         }
 
+        // Otherwise find out by trying one more call, of a function that does nothing.
         // SAFETY: the call is protected, and there is room for its error.
         if unsafe { ffi::lua_cpcall(state, nothing, std::ptr::null_mut()) } == ffi::LUA_OK {
             return Ok(());
@@ -267,6 +273,7 @@ impl Unlimited<'_> {
     pub(crate) fn set_field(&self) -> Result<()> {
         let height = self.0.height();
         assert!(height >= 3 && matches!(self.0.item(height - 2), Item::Table(_)));
+        // For these keys `lua_rawset` would raise a Lua error, which must not jump across Rust frames.
         match self.0.item(height - 1) {
             Item::Nil => return Err(Error::runtime("table index is nil")),
             Item::Number(number) if number.is_nan() => return Err(Error::runtime("table index is NaN")),

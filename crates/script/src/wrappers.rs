@@ -23,7 +23,9 @@ pub(crate) fn guarded_inserts() -> u64 {
     GUARDED_INSERTS.get()
 }
 
-/// Wraps `table.insert`, for [`guarded_inserts`] and [`check_shift`].
+/// Wraps `table.insert`. The wrapper counts the calls on a table with a metatable, which may be a read-only proxy that
+/// must be cleared afterwards (see [`guarded_inserts`]). If a position is given, it also refuses one that would shift
+/// too many elements (see [`check_shift`]).
 pub(crate) fn counting_insert(lua: &Lua, insert: &Function) -> Result<Function> {
     unsafe extern "C-unwind" fn call(state: *mut ffi::lua_State) -> c_int {
         // SAFETY: a C function has 20 free slots, and the closure's upvalue is the original.
@@ -41,7 +43,7 @@ pub(crate) fn counting_insert(lua: &Lua, insert: &Function) -> Result<Function> 
     wrap(lua, insert, call)
 }
 
-/// Wraps `table.remove`, for [`check_shift`].
+/// Wraps `table.remove`, so that it refuses a position that would shift too many elements (see [`check_shift`]).
 pub(crate) fn checked_remove(lua: &Lua, remove: &Function) -> Result<Function> {
     unsafe extern "C-unwind" fn call(state: *mut ffi::lua_State) -> c_int {
         // SAFETY: the arguments are on the stack, and the closure's upvalue is the original.
@@ -72,6 +74,7 @@ unsafe fn check_shift(state: *mut ffi::lua_State) {
         let length = ffi::lua_objlen(state, 1) as c_int;
         let position = ffi::lua_tointeger_(state, 2) as c_int;
         let shifted = i64::from(length) - i64::from(position);
+        // `LUA_GCCOUNT` gives the memory in use in KiB, which bounds the number of elements that can exist.
         if shifted > SHORT_SHIFT
             && shifted > i64::from(ffi::lua_gc(state, ffi::LUA_GCCOUNT, 0)) * ELEMENTS_PER_KIB
         {
@@ -100,6 +103,7 @@ pub(crate) fn quick_tonumber(lua: &Lua, tonumber: &Function) -> Result<Function>
     wrap(lua, tonumber, call)
 }
 
+/// Parses a number that consists only of digits, a point and a minus sign.
 fn plain_decimal(text: &[u8]) -> Option<f64> {
     let is_plain = text.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'.' | b'-'));
     if !is_plain {
@@ -113,6 +117,8 @@ fn wrap(lua: &Lua, original: &Function, wrapper: ffi::lua_CFunction) -> Result<F
     unsafe { lua.exec_raw(original, |state| ffi::lua_pushcclosure(state, wrapper, 1)) }
 }
 
+/// Runs the wrapped function in the wrapper's own frame, and returns the number of its results.
+///
 /// # Safety
 /// The first upvalue of the running closure must be a C function that uses no upvalues.
 unsafe fn call_original(state: *mut ffi::lua_State) -> c_int {

@@ -19,7 +19,7 @@ impl<'a> Arguments<'a> {
         self.rest.split_off_first().copied()
     }
 
-    /// Returns the next argument in upper case.
+    /// Consumes the next argument and returns it in upper case, shortened and escaped so that an error can repeat it.
     pub(crate) fn keyword(&mut self) -> Option<String> {
         self.next().map(|word| quoted(word).to_ascii_uppercase())
     }
@@ -56,8 +56,8 @@ impl<'a> Arguments<'a> {
             .ok_or_else(|| invalid(format!("{option} has fewer than {count} arguments")))
     }
 
-    /// Reads the value of `LANGUAGE`.
-    pub(crate) fn english(&mut self) -> Result<()> {
+    /// Reads the value of `LANGUAGE`, and fails unless it is English, the only supported one.
+    pub(crate) fn expect_english(&mut self) -> Result<()> {
         let language = self.value("LANGUAGE")?;
         if language.eq_ignore_ascii_case(b"english") {
             return Ok(());
@@ -72,6 +72,7 @@ pub(crate) fn number(text: &[u8]) -> Option<f64> {
     (!number.is_nan()).then_some(number + 0.0)
 }
 
+/// Parses a finite number that is not negative.
 pub(crate) fn weight(text: &[u8]) -> Option<f64> {
     number(text).filter(|weight| weight.is_finite() && *weight >= 0.0)
 }

@@ -102,7 +102,8 @@ impl Document {
         encoded
     }
 
-    /// Reads the stored form. Returns `None` if it is malformed.
+    /// Reads the stored form: for each field of the schema, a count and that many length-prefixed values. Returns
+    /// `None` if it is malformed.
     pub fn decode(schema: &Schema, mut encoded: Bytes) -> Option<Document> {
         let mut all = Vec::with_capacity(schema.fields.len());
         for _ in &schema.fields {
@@ -138,7 +139,8 @@ impl Document {
         self.values(field).iter().filter_map(|value| Some(f64::from_le_bytes(*value.first_chunk()?)))
     }
 
-    /// Returns the tags of a field, in the form in which they are compared.
+    /// Returns the tags of the field at `position` in the schema: its values split at the field's separator, if it has
+    /// one, and normalized for comparison. Empty tags are skipped unless the field has `INDEXEMPTY`.
     pub(crate) fn tags<'d>(
         &'d self,
         schema: &'d Schema,
@@ -157,6 +159,7 @@ impl Document {
     }
 }
 
+/// Returns a tag without surrounding spaces, and in lower case unless the field has `CASESENSITIVE`.
 pub(crate) fn normalized_tag<'t>(field: &Field, tag: &'t [u8]) -> Cow<'t, [u8]> {
     let tag = tag.trim_ascii();
     if field.has(Flag::CaseSensitive) { Cow::Borrowed(tag) } else { lower_case(tag) }
@@ -172,14 +175,18 @@ fn of_hash(field: &Field, pairs: &[(Bytes, Bytes)]) -> Option<Vec<Bytes>> {
     let value = match &field.kind {
         FieldKind::Text { .. } | FieldKind::Tag { .. } => value.clone(),
         FieldKind::Numeric => stored_number(number(value)?),
-        FieldKind::Vector(vector) => vector.checked(value).map(|_| value.clone())?,
+        FieldKind::Vector(vector) => {
+            // The blob is decoded only to validate it, and is stored as it is.
+            vector.decode_valid(value)?;
+            value.clone()
+        }
     };
     Some(vec![value])
 }
 
 /// Converts the JSON values that a field's path has selected to their stored form. Arrays other than vectors are
 /// flattened and nulls are skipped; a value of the wrong type fails with `Unfit`. A path can select a value many times,
-/// so the results count towards `room`.
+/// so the size of each result is subtracted from `room`, the bytes left. Fails with `TooLarge` if they run out.
 fn of_json(field: &Field, selected: Vec<JsonValue<'_>>, room: &mut u64) -> Result<Vec<Bytes>, Failure> {
     let mut values = Vec::new();
     for value in selected {
@@ -220,6 +227,8 @@ fn stored_number(number: f64) -> Bytes {
     Bytes::copy_from_slice(&(number + 0.0).to_le_bytes())
 }
 
+/// Encodes the elements of a JSON array as a vector of `field`. Returns `None` if their count is wrong, or if one is
+/// not a number that the field's type can hold.
 fn stored_vector(field: &VectorField, numbers: &[JsonValue<'_>]) -> Option<Bytes> {
     let mut blob = Vec::with_capacity(field.bytes());
     for value in numbers {
@@ -229,5 +238,8 @@ fn stored_vector(field: &VectorField, numbers: &[JsonValue<'_>]) -> Option<Bytes
         }
         field.push(&mut blob, number);
     }
-    field.checked(&blob).map(|_| Bytes::from(blob))
+
+    // This checks the length, and that rounding has not made a component infinite.
+    field.decode_valid(&blob)?;
+    Some(Bytes::from(blob))
 }

@@ -26,7 +26,7 @@ const ABSENT_FIGURES: [&str; 14] = [
     "offset_bits_per_record_avg",
 ];
 
-/// Describes an index. `indexed` is the fraction of the shards whose index is complete.
+/// Returns the reply of `FT.INFO` for an index. `indexed` is the fraction of the shards whose index is complete.
 pub fn describe(name: &str, schema: &Schema, totals: Totals, indexed: f64) -> Reply {
     let key_type = match schema.key_type {
         KeyType::Hash => "HASH",
@@ -45,6 +45,7 @@ pub fn describe(name: &str, schema: &Schema, totals: Totals, indexed: f64) -> Re
         ("attributes", Reply::Array(schema.fields.iter().map(attribute).collect())),
         ("num_docs", Reply::count(totals.documents as usize)),
     ];
+    // Figures about structures that only Redis has are reported as 0, because some clients read the reply by position.
     entries.extend(ABSENT_FIGURES.map(|name| (name, Reply::Integer(0))));
     entries.extend([
         ("hash_indexing_failures", Reply::count(totals.failures as usize)),
@@ -85,6 +86,7 @@ fn attribute(field: &Field) -> Reply {
     Reply::by_protocol(flat, map(entries))
 }
 
+/// Returns the settings of a vector field for `FT.INFO`.
 fn vector_entries(vector: &VectorField) -> Vec<(&'static str, Reply)> {
     let mut entries = vec![
         ("algorithm", Reply::bulk(&vector.algorithm)),
@@ -93,7 +95,8 @@ fn vector_entries(vector: &VectorField) -> Vec<(&'static str, Reply)> {
         ("distance_metric", name_of(&METRICS, &vector.metric)),
     ];
     if vector.algorithm == "HNSW" {
-        entries.extend(["M", "ef_construction"].into_iter().zip(vector.graph.map(Reply::count)));
+        let [max_edges, ef_construction] = vector.graph;
+        entries.extend([("M", Reply::count(max_edges)), ("ef_construction", Reply::count(ef_construction))]);
     }
     entries
 }

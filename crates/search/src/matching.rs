@@ -74,6 +74,7 @@ impl<'d> Evaluation<'d> {
         Ok(is_match.then_some(0.0))
     }
 
+    /// Returns the sum of the scores of `parts`, or `None` unless all of them match.
     fn score_of_all(&self, parts: &[Expression]) -> Result<Option<f64>> {
         let mut sum = 0.0;
         for part in parts {
@@ -83,6 +84,7 @@ impl<'d> Evaluation<'d> {
         Ok(Some(sum))
     }
 
+    /// Returns the sum of the scores of those `parts` that match, or `None` if none does.
     fn score_of_any(&self, parts: &[Expression]) -> Result<Option<f64>> {
         let mut sum = None;
         for part in parts {
@@ -104,7 +106,8 @@ impl<'d> Evaluation<'d> {
 
             for pattern in patterns {
                 self.meter.spend(pattern.steps(tag.len()))?;
-                if pattern.matches(&tag, false) {
+                let is_stemmed = false;
+                if pattern.matches(&tag, is_stemmed) {
                     return Ok(true);
                 }
             }
@@ -116,6 +119,7 @@ impl<'d> Evaluation<'d> {
     /// and then cached.
     fn texts(&self) -> Result<&[Text]> {
         if let Some(texts) = self.texts.get() {
+            // Charge for the caller's pass over the cached texts.
             self.meter.spend(texts.len())?;
             return Ok(texts);
         }
@@ -134,8 +138,8 @@ impl<'d> Evaluation<'d> {
         Ok(self.texts.get_or_init(|| texts))
     }
 
-    /// Returns the number of words that match a term, each multiplied by the weight of its field, or `None` if no word
-    /// matches.
+    /// Returns the number of the document's words that match the query term with this index, each multiplied by the
+    /// weight of its field, or `None` if no word matches. Only the term's own fields are searched.
     fn frequency(&self, term: usize) -> Result<Option<f64>> {
         let term = &self.query.terms[term];
         let mut frequency = None;
@@ -178,6 +182,7 @@ impl<'d> Evaluation<'d> {
         Ok(Some(rarity * frequency * (K1 + 1.0) / saturation))
     }
 
+    /// Returns the sum of the scores of the query terms with these indexes, or `None` unless they occur as a phrase.
     fn score_of_phrase(&self, terms: &[usize]) -> Result<Option<f64>> {
         if !self.has_phrase(terms)? {
             return Ok(None);
@@ -194,15 +199,17 @@ impl<'d> Evaluation<'d> {
     /// stemming.
     fn has_phrase(&self, terms: &[usize]) -> Result<bool> {
         let query_terms = &self.query.terms;
+        // All terms of a phrase have the same fields.
         let fields = &query_terms[terms[0]].fields;
+        let is_stemmed = false;
 
         for text in self.texts()?.iter().filter(|text| fields.binary_search(&text.field).is_ok()) {
             let mut rest = text.words.iter();
             // Try each word at which a phrase of this length can start.
             for _ in terms.len()..=text.words.len() {
                 self.meter.spend(terms.len())?;
-                if rest.clone().zip(terms).all(|(word, term)| query_terms[*term].pattern.matches(word, false))
-                {
+                let mut pairs = rest.clone().zip(terms);
+                if pairs.all(|(word, term)| query_terms[*term].pattern.matches(word, is_stemmed)) {
                     return Ok(true);
                 }
                 rest.next();

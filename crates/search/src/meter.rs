@@ -33,6 +33,7 @@ impl<'m> Meter<'m> {
     /// Reads the clock at once, after work of unknown length. Once that has failed, every further step fails.
     pub fn check(&self) -> Result<()> {
         let is_late = (self.is_late)();
+        // Past the deadline the count stays at the threshold, so that every later `spend` reads the clock and fails.
         self.steps.set(if is_late { STEPS_PER_CHECK } else { 0 });
         if is_late { Err(timed_out()) } else { Ok(()) }
     }

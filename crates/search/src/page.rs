@@ -13,7 +13,8 @@ pub struct Outline {
 }
 
 impl Search<'_> {
-    /// Returns the options that turn this search into its first round, unless one round is cheaper.
+    /// Returns the options for a first round that finds the keys of the page without their contents, so that no group
+    /// loads documents that the offset skips. Returns `None` if a single round loads nothing in vain for that reason.
     pub fn outline_options(&self) -> Option<Vec<Bytes>> {
         let skips_contents = self.options.offset > 0 && self.options.count > 0 && !self.options.no_content;
         skips_contents.then(|| vec![Bytes::from_static(b"NOCONTENT")])
@@ -27,7 +28,8 @@ impl Search<'_> {
 }
 
 impl Outline {
-    /// Returns the options that restrict the search to the keys of this page, unless it has none.
+    /// Returns the options for the second round, which repeats the search for only the keys of this page to load their
+    /// contents: `LIMIT 0 n INKEYS n key…`. Returns `None` if the page is empty.
     pub fn content_options(&self) -> Option<Vec<Bytes>> {
         if self.page.hits.is_empty() {
             return None;
@@ -39,7 +41,9 @@ impl Outline {
         Some(options)
     }
 
-    /// Adds the contents from the second round. Returns `None` if a write has removed a hit or changed its place.
+    /// Completes the page, whose hits a first round has found without contents, with the contents in `parts`, the
+    /// results of the second round. Returns `None` if a write in between has removed a hit or changed what it is ranked
+    /// by.
     pub fn fill(self, parts: Vec<Part>) -> Option<Part> {
         let loaded = parts.into_iter().flat_map(|part| part.hits);
         let mut loaded: BTreeMap<Bytes, Hit> = loaded.map(|hit| (hit.key.clone(), hit)).collect();

@@ -38,7 +38,8 @@ pub struct Part {
 }
 
 impl Totals {
-    /// Returns what one key adds to the totals.
+    /// Returns what one key adds to the totals. A key without a document does not fit the schema, and counts as a
+    /// failure.
     pub fn of(schema: &Schema, document: Option<&Document>) -> Totals {
         match document {
             Some(document) => Totals { documents: 1, words: document.length(schema), failures: 0 },
@@ -108,6 +109,8 @@ impl Part {
 }
 
 impl Hit {
+    /// Encodes the hit for another node as `[key, score, sort value, content, distances…]`. Floats are sent as their
+    /// bits, so that hits have the same order on every node.
     fn into_reply(self) -> Reply {
         let sort_value = match self.sort_value {
             Some(SortValue::Number(number)) => bits(number),
@@ -120,6 +123,7 @@ impl Hit {
         Reply::Array(head.into_iter().chain(distances).collect())
     }
 
+    /// Reads the result of [`Hit::into_reply`]. Returns `None` if it is malformed.
     fn from_reply(reply: Reply) -> Option<Hit> {
         let Reply::Array(items) = reply else { return None };
         let mut items = items.into_iter();
@@ -133,6 +137,7 @@ impl Hit {
         let Reply::Map(content) = items.next()? else { return None };
 
         let distances = items.map(|distance| float(&distance)).collect();
+        // The shard is needed only to load the content, which the sender has done.
         Some(Hit { key, shard: 0, score, distances, sort_value, content })
     }
 }

@@ -40,6 +40,7 @@ impl Plan {
         }
     }
 
+    /// Returns the index lookups for a search's filter, restricted to the keys of `INKEYS` if it has that option.
     pub(crate) fn of_search(search: &Search<'_>) -> Plan {
         let plan = Plan::of(&search.query.filter, &search.query, search.schema);
         match &search.options.keys {
@@ -72,12 +73,13 @@ impl Plan {
                 let of_patterns = patterns.iter().map(|pattern| of_pattern(*field, TermKind::Tag, pattern));
                 union(of_exact.chain(of_patterns).collect())
             }
-            // `FILTER` can name such a field.
+            // A field with `NOINDEX` has no terms. A query cannot name it, but the option `FILTER` can.
             Expression::Numbers { field, .. } if schema.fields[*field].has(Flag::NoIndex) => Plan::All,
             Expression::Numbers { field, low, high } => {
                 let low = included_end(*low, f64::next_up).unwrap_or(f64::NEG_INFINITY);
                 let high = included_end(*high, f64::next_down).unwrap_or(f64::INFINITY);
                 if low > high {
+                    // An empty union has no documents.
                     return Plan::Union(Vec::new());
                 }
                 Plan::Terms(TermRange { first: number_term(*field, low), last: number_term(*field, high) })
@@ -96,6 +98,7 @@ impl Plan {
                 && !schema.fields[*field].has(Flag::NoStem)
             {
                 parts.push(beginning_with(text_term(*field, TermKind::Stem, stem)));
+                // A word that is its own stem is indexed only as a word.
                 if stem != word {
                     parts.push(beginning_with(text_term(*field, TermKind::Word, stem)));
                 }
@@ -123,8 +126,9 @@ fn beginning_with(prefix: Vec<u8>) -> Plan {
     Plan::Terms(TermRange { first: prefix.clone(), last: prefix })
 }
 
-/// Returns the last number that an end of a range includes. `step_inward` returns the neighbour of an excluded one,
-/// which most documents may have, as in `@n>0`.
+/// Returns the last number that an end of a range includes, or `None` if it is unbounded. `step_inward` returns the
+/// neighbour of an excluded number. Reading the excluded number too could be costly, because most documents may have it,
+/// as in `@n>0`.
 fn included_end(bound: Bound<f64>, step_inward: fn(f64) -> f64) -> Option<f64> {
     match bound {
         Bound::Included(number) => Some(number),

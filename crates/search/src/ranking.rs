@@ -31,7 +31,9 @@ pub(crate) enum SortValue {
 }
 
 impl SortValue {
-    /// Returns the value by which a document is sorted, if the search is sorted by a field.
+    /// Returns the value by which a document is sorted, if the search is sorted by a field and the document has a value
+    /// in it. Of several values the first is used. The text of a `SORTABLE` field is converted to lower case, unless
+    /// the field has `UNF` or `CASESENSITIVE`.
     pub(crate) fn of(search: &Search<'_>, document: &Document) -> Option<SortValue> {
         let SortBy::Field(position) = search.order.by else { return None };
         let field = &search.schema.fields[position];
@@ -87,6 +89,7 @@ impl Order {
         by_value.then_with(|| one.key.cmp(&other.key))
     }
 
+    /// Compares two optional values in this order's direction. An absent value comes last in either direction.
     fn missing_last<T>(
         self,
         one: Option<&T>,
@@ -106,11 +109,13 @@ impl Search<'_> {
     /// are selected. With `KNN` that is the distance, even if the reply is then sorted otherwise.
     pub(crate) fn selection(&self) -> (usize, Order) {
         let page_end = if self.options.count == 0 { 0 } else { self.options.offset + self.options.count };
-        let Some(nearest) = self.query.nearest.filter(|_| page_end > 0) else {
-            return (page_end, self.order);
-        };
+        if page_end == 0 {
+            return (0, self.order);
+        }
+        let Some(nearest) = self.query.nearest else { return (page_end, self.order) };
 
         let by_distance = Order { by: SortBy::Distance(nearest.probe), is_descending: false };
+        // If the reply is sorted otherwise, any of the nearest neighbours may end up on the page.
         let count = if self.order == by_distance { nearest.count.min(page_end) } else { nearest.count };
         (count, by_distance)
     }
@@ -121,6 +126,7 @@ impl Search<'_> {
         hits.sort_unstable_by(|one, other| selection.compare(one, other));
         hits.truncate(count);
 
+        // With `KNN`, the hits were selected by distance, but `SORTBY` may order them otherwise.
         hits.sort_by(|one, other| self.order.compare(one, other));
         hits.into_iter().skip(self.options.offset).take(self.options.count).collect()
     }
@@ -149,7 +155,7 @@ impl Best {
         self.hits.push(hit);
 
         if self.hits.len() > self.count.saturating_mul(2) || self.bytes > self.bytes_max {
-            self.shorten();
+            self.keep_best();
             // The other half is room for further hits.
             if self.bytes > self.bytes_max / 2 {
                 return Err(too_large(self.bytes_max));
@@ -158,7 +164,8 @@ impl Best {
         Ok(())
     }
 
-    fn shorten(&mut self) {
+    /// Drops all but the first `count` hits in the order, without sorting them, and updates their total size.
+    fn keep_best(&mut self) {
         if self.hits.len() > self.count {
             let order = self.order;
             self.hits.select_nth_unstable_by(self.count, |one, other| order.compare(one, other));
@@ -168,7 +175,7 @@ impl Best {
     }
 
     pub(crate) fn into_sorted(mut self) -> Vec<Hit> {
-        self.shorten();
+        self.keep_best();
         let order = self.order;
         self.hits.sort_unstable_by(|one, other| order.compare(one, other));
         self.hits

@@ -7,11 +7,13 @@ use bytes::Bytes;
 use kvorum_model::Reply;
 
 impl Search<'_> {
-    /// Returns the number of matches in all parts, and the hits of the page.
+    /// Merges the results of the replica groups. Returns the number of matches, which `KNN` limits to its count, and the
+    /// hits of the page that `LIMIT` asks for.
     pub(crate) fn merge(&self, parts: Vec<Part>) -> (u64, Vec<Hit>) {
         let matches: u64 = parts.iter().fold(0, |sum, part| part.matches.saturating_add(sum));
         let total = self.query.nearest.map_or(matches, |nearest| matches.min(nearest.count as u64));
 
+        // A part that is the only one has been reduced to the page already.
         let is_paged = parts.iter().any(|part| part.is_whole);
         let hits = parts.into_iter().flat_map(|part| part.hits).collect();
         (total, if is_paged { hits } else { self.page(hits) })
@@ -23,7 +25,9 @@ impl Search<'_> {
         hits.into_iter().map(|hit| hit.key).collect()
     }
 
-    /// Returns the reply, which is a map in RESP3 and a flat array in RESP2.
+    /// Merges the results of the replica groups into the reply of `FT.SEARCH`. It is built in both forms, a map for
+    /// RESP3 and a flat array for RESP2. The RESP3 entries that are always empty are there to match the format of
+    /// Redis.
     pub fn reply(&self, parts: Vec<Part>) -> Reply {
         let (total, hits) = self.merge(parts);
         let total = Reply::Integer(i64::try_from(total).unwrap_or(i64::MAX));

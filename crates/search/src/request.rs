@@ -61,7 +61,8 @@ pub(crate) enum SortBy {
 }
 
 impl<'s> Search<'s> {
-    /// Parses the query and the options that follow it.
+    /// Parses the arguments of `FT.SEARCH` after the name of the index: the query and its options. The options are read
+    /// first, because some of them, such as `DIALECT` and `PARAMS`, change the meaning of the query.
     pub fn parse(schema: &'s Schema, words: &[impl AsRef<[u8]>]) -> Result<Search<'s>> {
         let words: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
         let mut arguments = Arguments::new(&words);
@@ -75,13 +76,15 @@ impl<'s> Search<'s> {
             text_fields: schema.text_fields(),
         };
         while let Some(option) = arguments.keyword() {
-            if !read_setting(&mut settings, schema, &option, &mut arguments)? {
+            let is_query_setting = read_setting(&mut settings, schema, &option, &mut arguments)?;
+            if !is_query_setting {
                 options.read(schema, &option, &mut arguments)?;
             }
         }
         options.returns_arrays = settings.dialect >= 3;
 
         let mut query = query::parse(text, schema, &settings)?;
+        // The ranges of `FILTER` options become further conditions of the query.
         if !options.filters.is_empty() {
             options.filters.push(query.filter);
             query.filter = Expression::And(std::mem::take(&mut options.filters));
@@ -113,7 +116,7 @@ fn read_setting<'a>(
 ) -> Result<bool> {
     match option {
         "VERBATIM" => settings.is_verbatim = true,
-        "LANGUAGE" => arguments.english()?,
+        "LANGUAGE" => arguments.expect_english()?,
         "DIALECT" => {
             settings.dialect = arguments.count(option)?;
             if !(1..=4).contains(&settings.dialect) {
@@ -121,6 +124,7 @@ fn read_setting<'a>(
             }
         }
         "INFIELDS" => {
+            // An empty list restricts nothing.
             let names = arguments.list(option)?;
             settings
                 .text_fields

@@ -24,7 +24,8 @@ impl Room {
         Ok(())
     }
 
-    fn add(&mut self, fields: &mut Vec<(Reply, Reply)>, name: &[u8], value: Reply) -> Result<()> {
+    /// Appends a name and its value to `fields`, or fails if there is no room left for them.
+    fn push_field(&mut self, fields: &mut Vec<(Reply, Reply)>, name: &[u8], value: Reply) -> Result<()> {
         let value_bytes = if let Reply::Bulk(value) = &value { value.len() } else { 0 };
         self.take(2 * size_of::<Reply>() + name.len() + value_bytes)?;
         fields.push((Reply::bulk(name), value));
@@ -39,7 +40,8 @@ impl Search<'_> {
         Some(returned.iter().map(|(name, _)| self.identifier_of(name)).collect())
     }
 
-    /// Resolves a name of the schema. Any other is itself the field of a hash, or a path.
+    /// Returns the hash field or JSON path that a name of the schema stands for. Any other name is taken to be such a
+    /// field or path itself.
     fn identifier_of<'n>(&'n self, name: &'n [u8]) -> &'n [u8] {
         self.schema.field(name).map_or(name, |field| &self.schema.fields[field].identifier)
     }
@@ -59,6 +61,7 @@ impl Search<'_> {
         let Some(returned) = &self.options.returned else { return self.all_fields(hit, content, room) };
 
         let mut fields = Vec::new();
+        // A JSON document is parsed at most once, and only if a path other than `$` is returned.
         let parsed = OnceCell::new();
         for (source, name) in returned {
             let probe = self.query.probes.iter().position(|probe| probe.name.as_ref() == Some(source));
@@ -79,18 +82,19 @@ impl Search<'_> {
                 (None, Content::Json(_)) => None,
             };
             if let Some(value) = value {
-                room.add(&mut fields, name, value)?;
+                room.push_field(&mut fields, name, value)?;
             }
         }
         Ok(fields)
     }
 
-    /// Returns the distances, the value by which a JSON document is sorted, and the whole content.
+    /// Returns the names and values that the reply has for a hit if the search has no `RETURN`: the named vector
+    /// distances, the value of the `SORTBY` field, and the whole content. Fails if they exceed `room`.
     fn all_fields(&self, hit: &Hit, content: &Content, room: &mut Room) -> Result<Vec<(Reply, Reply)>> {
         let mut fields = Vec::new();
         for (position, probe) in self.query.probes.iter().enumerate() {
             if let Some((name, distance)) = probe.name.as_ref().zip(hit.distance(position)) {
-                room.add(&mut fields, name, distance_reply(distance))?;
+                room.push_field(&mut fields, name, distance_reply(distance))?;
             }
         }
 
@@ -100,21 +104,22 @@ impl Search<'_> {
             let field = &self.schema.fields[field];
             // Otherwise the fields of the hash, which follow, include the value under this name.
             if self.schema.key_type == KeyType::Json || field.name != field.identifier {
-                room.add(&mut fields, &field.name, Reply::Bulk(value.text()))?;
+                room.push_field(&mut fields, &field.name, Reply::Bulk(value.text()))?;
             }
         }
 
         match content {
-            Content::Json(text) => room.add(&mut fields, b"$", self.whole_document(text))?,
+            Content::Json(text) => room.push_field(&mut fields, b"$", self.whole_document(text))?,
             Content::Hash(pairs) => {
                 for (name, value) in pairs {
-                    room.add(&mut fields, name, Reply::bulk(value))?;
+                    room.push_field(&mut fields, name, Reply::bulk(value))?;
                 }
             }
         }
         Ok(fields)
     }
 
+    /// Returns the text of a JSON document as the result of the path `$`, which from dialect 3 is an array.
     fn whole_document(&self, text: &[u8]) -> Reply {
         if self.options.returns_arrays {
             Reply::Bulk([b"[", text, b"]"].concat().into())
@@ -154,6 +159,7 @@ impl SortValue {
     }
 }
 
+/// Formats a vector distance with `DISTANCE_DIGITS` significant digits.
 fn distance_reply(distance: f64) -> Reply {
     let rounded = format!("{distance:.*e}", DISTANCE_DIGITS - 1).parse().unwrap_or(distance);
     Reply::bulk(double_text(rounded))

@@ -42,7 +42,8 @@ pub trait Source {
     fn with_parse_memory(&self, parse: &mut dyn FnMut(u64) -> Result<()>) -> Result<()>;
 }
 
-/// Returns the totals of all documents of a shard.
+/// Returns the totals of all documents of a shard: those in its index, and those whose index entries are missing or
+/// stale.
 pub fn totals(schema: &Schema, source: &impl Source) -> Result<Totals> {
     let mut totals = source.indexed_totals()?;
     source.visit_unindexed(&Plan::All, &mut |_, document| {
@@ -52,9 +53,11 @@ pub fn totals(schema: &Schema, source: &impl Source) -> Result<Totals> {
     Ok(totals)
 }
 
-/// Counts the documents, their words, and the documents with the stem of each term of the query.
+/// Returns the statistics that BM25 scores need: the number of documents, of their words, and of the documents with the
+/// stem of each term of the query. Each shard's index has these counts, except for the documents whose index entries
+/// are missing or stale (*unindexed*), which are read and counted here.
 pub fn statistics(search: &Search<'_>, sources: &[impl Source], meter: &Meter<'_>) -> Result<Statistics> {
-    // No document has the empty stem.
+    // A pattern without a stem keeps its position in the list with the empty stem, which no document has.
     let stems: Vec<Vec<u8>> =
         search.query.terms.iter().map(|term| term.pattern.stem().unwrap_or_default()).collect();
     let mut statistics = Statistics::default();
@@ -63,9 +66,12 @@ pub fn statistics(search: &Search<'_>, sources: &[impl Source], meter: &Meter<'_
         statistics
             .add(&Statistics { totals: source.indexed_totals()?, matches: source.count_indexed(&stems)? });
         source.visit_unindexed(&Plan::All, &mut |_, document| {
-            let found =
-                document.map(|document| document.has_stems(search.schema, &stems, meter)).transpose()?;
-            let matches = found.into_iter().flatten().map(u64::from).collect();
+            let has_stems = match document {
+                Some(document) => document.has_stems(search.schema, &stems, meter)?,
+                // The key does not fit the schema.
+                None => Vec::new(),
+            };
+            let matches = has_stems.into_iter().map(u64::from).collect();
             statistics.add(&Statistics { totals: Totals::of(search.schema, document), matches });
             Ok(())
         })?;
@@ -85,9 +91,15 @@ pub fn find(
     meter: &Meter<'_>,
     bytes_max: usize,
 ) -> Result<Part> {
-    let own = (shared.is_none() && search.needs_statistics()).then(|| statistics(search, sources, meter));
-    let own = own.transpose()?;
-    let statistics = shared.or(own.as_ref()).filter(|_| search.needs_statistics());
+    let own_statistics;
+    let statistics = if !search.needs_statistics() {
+        None
+    } else if shared.is_some() {
+        shared
+    } else {
+        own_statistics = statistics(search, sources, meter)?;
+        Some(&own_statistics)
+    };
 
     let mut plan = Plan::of_search(search);
     let mut best = Best::new(search, bytes_max);
@@ -100,6 +112,7 @@ pub fn find(
             best.add(Hit { shard, ..hit })
         };
         source.visit_indexed(&mut plan, &mut consider)?;
+        // These are the documents whose index entries are missing or stale.
         source.visit_unindexed(&plan, &mut consider)?;
     }
 
@@ -135,8 +148,9 @@ impl Search<'_> {
         let score = score * self.schema.score;
         Ok(Some(Hit {
             key: Bytes::copy_from_slice(key),
+            // The caller sets the shard.
             shard: 0,
-            // Extreme weights can overflow.
+            // Extreme weights can overflow, and an infinity can then turn into NaN.
             score: if score.is_nan() { f64::INFINITY } else { score },
             distances: (0..self.query.probes.len()).map(|probe| evaluation.distance(probe)).collect(),
             sort_value: SortValue::of(self, document),

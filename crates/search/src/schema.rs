@@ -92,6 +92,7 @@ impl Schema {
         while !arguments.accept("SCHEMA") {
             schema.read_option(&mut arguments)?;
         }
+        // Without `PREFIX`, the index covers all keys, as the empty prefix does.
         if schema.prefixes.is_empty() {
             schema.prefixes.push(Vec::new());
         }
@@ -138,8 +139,9 @@ impl Schema {
                 self.prefixes = arguments.list(&option)?.iter().map(|prefix| prefix.to_vec()).collect();
             }
             "SCORE" => self.score = arguments.weight(&option)?,
-            "LANGUAGE" => arguments.english()?,
+            "LANGUAGE" => arguments.expect_english()?,
             "STOPWORDS" => self.stopwords = Stopwords::custom(arguments.list(&option)?),
+            // These have no effect, and are kept only for `FT.INFO`.
             "MAXTEXTFIELDS" | "NOHL" => self.options.push(option),
             _ => return Err(unsupported(&format!("the option {option} of FT.CREATE"))),
         }
@@ -151,7 +153,7 @@ impl Schema {
         self.key_type
     }
 
-    /// Returns whether a key that begins with one of the prefixes is a document.
+    /// Returns whether a key is a document, judging by its type and length. The caller must have checked its prefix.
     pub fn covers(&self, key: &[u8], value_type: ValueType) -> bool {
         let wanted = match self.key_type {
             KeyType::Hash => ValueType::Hash,
@@ -198,6 +200,7 @@ impl Field {
         let missing_type = || invalid(format!("the field {} has no type", quoted(name)));
         let kind = match arguments.keyword().ok_or_else(missing_type)?.as_str() {
             "TEXT" => FieldKind::Text { weight: 1.0 },
+            // By default a hash value is split at commas, and a JSON value is not split.
             "TAG" => FieldKind::Tag { separator: (key_type == KeyType::Hash).then_some(b',') },
             "NUMERIC" => FieldKind::Numeric,
             "VECTOR" => FieldKind::Vector(VectorField::parse(arguments)?),

@@ -31,6 +31,7 @@ pub(crate) enum TermKind {
     Missing = b'm',
 }
 
+/// Returns the first bytes of an index term: the field's position and the kind of term.
 pub(crate) fn head(field: usize, kind: TermKind) -> Vec<u8> {
     let [high, low] = (field as u16).to_be_bytes();
     vec![high, low, kind as u8]
@@ -50,6 +51,7 @@ pub(crate) fn text_term(field: usize, kind: TermKind, text: &[u8]) -> Vec<u8> {
     term
 }
 
+/// Returns the index term for a number in `field`.
 pub(crate) fn number_term(field: usize, number: f64) -> Vec<u8> {
     let bits = number.to_bits();
     // Transform the bits so that their big-endian bytes sort like the numbers.
@@ -60,7 +62,8 @@ pub(crate) fn number_term(field: usize, number: f64) -> Vec<u8> {
     term
 }
 
-/// Returns the length of the term at the start of `bytes`, or `None` if there is none.
+/// Returns the length of the index term at the start of `bytes`, or `None` if it is incomplete. After two bytes for the
+/// field and one for the kind, a term has nothing, a number of eight bytes, or a text that ends with a zero byte.
 pub fn term_length(bytes: &[u8]) -> Option<usize> {
     let ([_, _, kind], rest) = bytes.split_first_chunk::<HEAD_BYTES>()?;
     let length = match *kind {
@@ -72,7 +75,8 @@ pub fn term_length(bytes: &[u8]) -> Option<usize> {
 }
 
 impl Document {
-    /// Returns the terms under which an index lists this document.
+    /// Returns the terms under which an index lists this document: its words, stems, tags and numbers, and a marker for
+    /// each absent field with `INDEXMISSING`. Vectors are not indexed.
     pub fn terms(&self, schema: &Schema) -> BTreeSet<Vec<u8>> {
         let mut terms = BTreeSet::new();
         for (position, field) in schema.fields.iter().enumerate() {

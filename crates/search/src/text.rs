@@ -54,7 +54,8 @@ pub(crate) fn word_length(text: &[u8]) -> usize {
     }
 }
 
-/// Removes the backslashes before characters that are not part of words.
+/// Removes each backslash that escapes punctuation (including `_`), a space or a control character. One before a letter
+/// or a digit is kept.
 pub(crate) fn unescaped(text: &[u8]) -> Cow<'_, [u8]> {
     if !text.contains(&b'\\') {
         return Cow::Borrowed(text);
@@ -69,6 +70,8 @@ pub(crate) fn unescaped(text: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(result)
 }
 
+/// Converts a text to lower case, without a copy if it is ASCII and has no capitals. Of invalid UTF-8, only the ASCII
+/// letters are converted.
 pub(crate) fn lower_case(text: &[u8]) -> Cow<'_, [u8]> {
     if text.iter().all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase()) {
         return Cow::Borrowed(text);
@@ -100,6 +103,7 @@ pub(crate) fn words<'t>(mut text: &'t [u8], stopwords: &'t Stopwords) -> impl It
         while !text.is_empty() {
             let length = word_length(text);
             let word = &text[..length];
+            // A length of 0 means that the next byte is a separator, which is skipped.
             text = &text[length.max(1)..];
             if length > 0 {
                 return Some(normalized(word));
@@ -110,12 +114,16 @@ pub(crate) fn words<'t>(mut text: &'t [u8], stopwords: &'t Stopwords) -> impl It
     std::iter::from_fn(next).filter(|word| !stopwords.contains(word))
 }
 
-/// Returns the English stem of a normalized word. Both begin with the same byte.
+/// Returns the English stem of a normalized word. A word that is very long, is not UTF-8 or does not begin with an ASCII
+/// letter is its own stem.
+///
+/// A stem always begins with the same byte as its word, so that [`has_stem`] can reject most words without stemming
+/// them.
 pub(crate) fn stem(word: &[u8]) -> Cow<'_, [u8]> {
-    let is_stemmed = word.len() <= STEMMED_BYTES_MAX && word.first().is_some_and(u8::is_ascii_lowercase);
-    let Some(text) = std::str::from_utf8(word).ok().filter(|_| is_stemmed) else {
+    if word.len() > STEMMED_BYTES_MAX || !word.first().is_some_and(u8::is_ascii_lowercase) {
         return Cow::Borrowed(word);
-    };
+    }
+    let Ok(text) = std::str::from_utf8(word) else { return Cow::Borrowed(word) };
 
     match Stemmer::new(Algorithm::English).stem(text) {
         stem if stem.as_bytes().first() != word.first() => Cow::Borrowed(word),
@@ -140,6 +148,7 @@ pub(crate) struct WordList {
 const LONG_WORD: u8 = u8::MAX;
 
 impl WordList {
+    /// Appends a word after its length, which is one byte, or for a long word `LONG_WORD` and a `u32`.
     pub(crate) fn push(&mut self, word: &[u8]) {
         if word.len() < LONG_WORD.into() {
             self.encoded.push(word.len() as u8);
@@ -155,6 +164,7 @@ impl WordList {
         self.len
     }
 
+    /// Returns the words in order. Each is stored after its length, which is one byte, or `LONG_WORD` and a `u32`.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> + Clone {
         let mut rest = &self.encoded[..];
         std::iter::from_fn(move || {

@@ -54,7 +54,8 @@ pub(crate) const METRICS: [(Metric, &str); 3] =
     [(Metric::L2, "L2"), (Metric::InnerProduct, "IP"), (Metric::Cosine, "COSINE")];
 
 impl VectorField {
-    /// Parses the arguments that follow `VECTOR`.
+    /// Parses the arguments that follow `VECTOR` in `FT.CREATE`: the algorithm, and a counted list of options and
+    /// values.
     pub(crate) fn parse(arguments: &mut Arguments<'_>) -> Result<VectorField> {
         let algorithm = arguments.keyword().unwrap_or_default();
         if algorithm != "FLAT" && algorithm != "HNSW" {
@@ -102,8 +103,12 @@ impl VectorField {
     }
 
     /// Returns the numbers of a vector, or `None` if it has another size or a number that is not finite.
-    pub(crate) fn checked(&self, blob: &[u8]) -> Option<Vec<f64>> {
-        let numbers = (blob.len() == self.bytes()).then(|| self.numbers(blob))?;
+    pub(crate) fn decode_valid(&self, blob: &[u8]) -> Option<Vec<f64>> {
+        if blob.len() != self.bytes() {
+            return None;
+        }
+
+        let numbers = self.numbers(blob);
         numbers.iter().all(|number| number.is_finite()).then_some(numbers)
     }
 
@@ -157,6 +162,7 @@ impl VectorField {
             Metric::InnerProduct => 1.0 - product(query, &other),
             Metric::Cosine => {
                 let lengths = (product(query, query) * product(&other, &other)).sqrt();
+                // A zero vector has no angle, and counts as orthogonal. The clamp removes rounding errors.
                 if lengths == 0.0 { 1.0 } else { (1.0 - product(query, &other) / lengths).clamp(0.0, 2.0) }
             }
         };
@@ -170,6 +176,7 @@ impl VectorField {
     }
 }
 
+/// Reads the value of `option`, which must be one of the keywords in `names`, and returns what it stands for.
 fn one_of<T: Copy>(names: &[(T, &str)], option: &str, arguments: &mut Arguments<'_>) -> Result<T> {
     let word = arguments.keyword().unwrap_or_default();
     let found = names.iter().find(|(_, name)| *name == word);

@@ -13,7 +13,8 @@ type Read<T> = Result<T, Expected>;
 /// The minimum encoded size of an item.
 const ITEM_BYTES_MIN: usize = 19;
 
-/// Decodes a message's kind and fields. The kinds that `large_message` handles are passed on to it.
+/// Decodes a message's kind and fields. The fields are read in the order in which they are written here, which is their
+/// order on the wire. An error names what was expected. The kinds with larger fields are passed on to `large_message`.
 pub(super) fn message(reader: &mut Reader<'_>) -> Read<Message> {
     let kind = reader.u8("a kind of message")?;
     match kind {
@@ -26,7 +27,7 @@ pub(super) fn message(reader: &mut Reader<'_>) -> Read<Message> {
             last: number(reader)?,
             applied: op(reader)?,
         }),
-        kind::POINT => Ok(Message::CommitIndex {
+        kind::COMMIT_INDEX => Ok(Message::CommitIndex {
             epoch: epoch(reader)?,
             commit_index: op(reader)?,
             digest: digest(reader)?,
@@ -35,7 +36,7 @@ pub(super) fn message(reader: &mut Reader<'_>) -> Read<Message> {
         kind::REACHED => {
             Ok(Message::Reached { epoch: epoch(reader)?, commit_index: op(reader)?, digest: digest(reader)? })
         }
-        kind::LACK => {
+        kind::MISSING => {
             Ok(Message::Missing { epoch: epoch(reader)?, first: number(reader)?, last: number(reader)? })
         }
         kind::PING => Ok(Message::Ping { epoch: epoch(reader)?, round: number(reader)? }),
@@ -49,8 +50,10 @@ pub(super) fn message(reader: &mut Reader<'_>) -> Read<Message> {
         kind::QUARANTINE => Ok(Message::Quarantine { epoch: epoch(reader)?, commit_index: op(reader)? }),
         kind::ANNOUNCE => Ok(Message::Announce { promise: promise(reader)? }),
         kind::CANNOT_SERVE => Ok(Message::CannotServe { transfer: transfer(reader)? }),
-        kind::ASK_POINT => Ok(Message::AskCommitIndex { epoch: epoch(reader)?, sent: moment(reader)? }),
-        kind::POINT_AT => Ok(Message::CommitIndexAt {
+        kind::ASK_COMMIT_INDEX => {
+            Ok(Message::AskCommitIndex { epoch: epoch(reader)?, sent: moment(reader)? })
+        }
+        kind::COMMIT_INDEX_AT => Ok(Message::CommitIndexAt {
             epoch: epoch(reader)?,
             sent: moment(reader)?,
             committed: op(reader)?,
@@ -61,6 +64,9 @@ pub(super) fn message(reader: &mut Reader<'_>) -> Read<Message> {
 
 /// Decodes the fields of a message whose `kind` has been read, for the kinds that `message` does not decode itself.
 /// Fails for an unknown kind.
+///
+/// The first argument of `Reader::list` is the minimum encoded size of an element, with which it rejects a count that
+/// the remaining bytes cannot hold.
 fn large_message(kind: u8, reader: &mut Reader<'_>) -> Read<Message> {
     match kind {
         kind::GATHER => {
@@ -172,6 +178,7 @@ fn hashes(reader: &mut Reader<'_>) -> Read<ShortList<KeyHash>> {
     Ok(ShortList::of(&keys))
 }
 
+/// Decodes the description of a log item, without its writes. A flag marks an item that affects all keys.
 fn item(reader: &mut Reader<'_>) -> Read<Item> {
     let op = op(reader)?;
     let time = number(reader)?;
@@ -189,6 +196,7 @@ fn members(reader: &mut Reader<'_>) -> Read<Members> {
     Ok(Members::of(&list))
 }
 
+/// Decodes the old and the new members of a group, neither of which may be empty.
 fn membership(reader: &mut Reader<'_>) -> Read<Membership> {
     let old = members(reader)?;
     let new = members(reader)?;
@@ -198,11 +206,13 @@ fn membership(reader: &mut Reader<'_>) -> Read<Membership> {
     Ok(Membership { old, new })
 }
 
+/// Decodes the fields of an `Adopt` message, whose kind has been read.
 fn adopt(reader: &mut Reader<'_>) -> Read<Message> {
     let promise = promise(reader)?;
     let basis_epoch = epoch(reader)?;
     let applied = applied(reader)?;
 
+    // Each element has at least an item, one byte for the count of its holders, and one for the flag.
     let basis = reader.list(ITEM_BYTES_MIN + 2, "items of the basis", |reader| {
         Ok(BasisItem {
             item: item(reader)?,
@@ -230,6 +240,8 @@ fn cursor(reader: &mut Reader<'_>) -> Read<std::sync::Arc<[u8]>> {
     Ok(reader.slice(length, "a cursor")?.into())
 }
 
+/// Decodes the fields of a `Piece` message, one chunk of a transfer between replicas. Its kind has been read, and its
+/// payload is left in the reader.
 fn piece(reader: &mut Reader<'_>) -> Read<Message> {
     let transfer = transfer(reader)?;
     let epoch = epoch(reader)?;

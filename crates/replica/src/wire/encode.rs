@@ -14,39 +14,39 @@ pub(super) fn message(out: &mut Vec<u8>, message: &Message) {
         Message::Gather(gather) => put_gather(out, gather),
         Message::Promised(promised) => put_promised(out, promised),
         Message::Refused { epoch, promised } => {
-            begin(out, kind::REFUSED, *epoch);
+            put_kind_and_epoch(out, kind::REFUSED, *epoch);
             put_epoch(out, *promised);
         }
         Message::Adopt(adopt) => put_adopt(out, adopt),
         Message::Adopted { epoch, applied, replica_state } => {
-            begin(out, kind::ADOPTED, *epoch);
+            put_kind_and_epoch(out, kind::ADOPTED, *epoch);
             put_op(out, *applied);
             put_replica_state(out, *replica_state);
         }
         Message::Write { epoch, item, commit_index } => {
-            begin(out, kind::WRITE, *epoch);
+            put_kind_and_epoch(out, kind::WRITE, *epoch);
             put_item(out, item);
             put_op(out, *commit_index);
         }
         Message::Ack { epoch, first, last, applied } => {
-            begin(out, kind::ACK, *epoch);
+            put_kind_and_epoch(out, kind::ACK, *epoch);
             put_varint(out, *first);
             put_varint(out, *last);
             put_op(out, *applied);
         }
         Message::CommitIndex { epoch, commit_index, digest, head } => {
-            begin(out, kind::POINT, *epoch);
+            put_kind_and_epoch(out, kind::COMMIT_INDEX, *epoch);
             put_op(out, *commit_index);
             put_u64(out, digest.0);
             put_varint(out, *head);
         }
         Message::Reached { epoch, commit_index, digest } => {
-            begin(out, kind::REACHED, *epoch);
+            put_kind_and_epoch(out, kind::REACHED, *epoch);
             put_op(out, *commit_index);
             put_u64(out, digest.0);
         }
         Message::Missing { epoch, first, last } => {
-            begin(out, kind::LACK, *epoch);
+            put_kind_and_epoch(out, kind::MISSING, *epoch);
             put_varint(out, *first);
             put_varint(out, *last);
         }
@@ -63,7 +63,7 @@ fn rare_message(out: &mut Vec<u8>, message: &Message) {
         }
         Message::Hello(hello) => put_hello(out, hello),
         Message::Resume { epoch, upto, sources } => {
-            begin(out, kind::RESUME, *epoch);
+            put_kind_and_epoch(out, kind::RESUME, *epoch);
             put_applied(out, upto);
             put_stores(out, sources.as_slice());
         }
@@ -75,13 +75,13 @@ fn rare_message(out: &mut Vec<u8>, message: &Message) {
             put_transfer(out, *transfer);
         }
         Message::AskRead(ask) => {
-            begin(out, kind::ASK_READ, ask.epoch);
+            put_kind_and_epoch(out, kind::ASK_READ, ask.epoch);
             put_varint(out, ask.id);
             put_op(out, ask.applied);
             put_read_scope(out, &ask.what);
         }
         Message::ReadAnswer(answer) => {
-            begin(out, kind::READ_ANSWER, answer.epoch);
+            put_kind_and_epoch(out, kind::READ_ANSWER, answer.epoch);
             put_varint(out, answer.id);
             put_varint(out, answer.keys.as_slice().len() as u64);
             for state in answer.keys.as_slice() {
@@ -89,24 +89,24 @@ fn rare_message(out: &mut Vec<u8>, message: &Message) {
             }
         }
         Message::AskCommitIndex { epoch, sent } => {
-            begin(out, kind::ASK_POINT, *epoch);
+            put_kind_and_epoch(out, kind::ASK_COMMIT_INDEX, *epoch);
             put_u64(out, sent.0);
         }
         Message::CommitIndexAt { epoch, sent, committed } => {
-            begin(out, kind::POINT_AT, *epoch);
+            put_kind_and_epoch(out, kind::COMMIT_INDEX_AT, *epoch);
             put_u64(out, sent.0);
             put_op(out, *committed);
         }
         Message::Quarantine { epoch, commit_index } => {
-            begin(out, kind::QUARANTINE, *epoch);
+            put_kind_and_epoch(out, kind::QUARANTINE, *epoch);
             put_op(out, *commit_index);
         }
         Message::Ping { epoch, round } => {
-            begin(out, kind::PING, *epoch);
+            put_kind_and_epoch(out, kind::PING, *epoch);
             put_varint(out, *round);
         }
         Message::Pong { epoch, round } => {
-            begin(out, kind::PONG, *epoch);
+            put_kind_and_epoch(out, kind::PONG, *epoch);
             put_varint(out, *round);
         }
         // The remaining, frequent kinds of message are encoded by the function `message`.
@@ -114,7 +114,8 @@ fn rare_message(out: &mut Vec<u8>, message: &Message) {
     }
 }
 
-fn begin(out: &mut Vec<u8>, kind: u8, epoch: Epoch) {
+/// Appends the kind of a message and the epoch that is its first field.
+fn put_kind_and_epoch(out: &mut Vec<u8>, kind: u8, epoch: Epoch) {
     out.push(kind);
     put_epoch(out, epoch);
 }
@@ -168,6 +169,8 @@ fn put_transfer(out: &mut Vec<u8>, transfer: TransferId) {
     put_varint(out, transfer.number);
 }
 
+/// Appends the description of a log item, without its writes. Its keys are the flag 1 for all keys, or else the flag 0
+/// and a list of hashes.
 fn put_item(out: &mut Vec<u8>, item: &Item) {
     put_op(out, item.op);
     put_varint(out, item.time);
@@ -202,6 +205,7 @@ fn put_gather(out: &mut Vec<u8>, gather: &Gather) {
     put_membership(out, &gather.membership);
 }
 
+/// Appends the kind and fields of a `Promised` message.
 fn put_promised(out: &mut Vec<u8>, promised: &Promised) {
     out.push(kind::PROMISED);
     put_promise(out, &promised.promise);
@@ -216,6 +220,7 @@ fn put_promised(out: &mut Vec<u8>, promised: &Promised) {
     put_replica_state(out, promised.replica_state);
 }
 
+/// Appends the kind and fields of an `Adopt` message.
 fn put_adopt(out: &mut Vec<u8>, adopt: &Adopt) {
     out.push(kind::ADOPT);
     put_promise(out, &adopt.promise);
@@ -234,6 +239,7 @@ fn put_adopt(out: &mut Vec<u8>, adopt: &Adopt) {
     put_op(out, adopt.head);
 }
 
+/// Appends the kind and fields of a `Hello` message.
 fn put_hello(out: &mut Vec<u8>, hello: &Hello) {
     out.push(kind::HELLO);
     put_epoch(out, hello.promised);
@@ -249,6 +255,7 @@ fn put_hello(out: &mut Vec<u8>, hello: &Hello) {
     put_replica_state(out, hello.replica_state);
 }
 
+/// Appends what a `Fetch` message asks for: a flag for the variant, and then its fields.
 fn put_want(out: &mut Vec<u8>, want: &Want) {
     match want {
         Want::Items(ops) => {
@@ -292,6 +299,7 @@ fn put_preparing(out: &mut Vec<u8>, transfer: TransferId) {
     out.push(0);
 }
 
+/// Appends the kind and fields of a `Piece` message, one chunk of a transfer between replicas, without its payload.
 fn put_piece(out: &mut Vec<u8>, piece: &Piece) {
     out.push(kind::PIECE);
     put_transfer(out, piece.transfer);

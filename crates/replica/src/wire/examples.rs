@@ -16,11 +16,13 @@ const SHARD: ShardId = ShardId { namespace: 0, index: 7 };
 pub(super) struct Draw(pub(super) fastrand::Rng);
 
 impl Draw {
+    /// Returns a list of up to four elements, each drawn by `one`.
     fn some<T>(&mut self, mut one: impl FnMut(&mut Self) -> T) -> Vec<T> {
         let count = self.0.usize(0..5);
         (0..count).map(|_| one(self)).collect()
     }
 
+    /// Returns a number with a random bit length, so that varints of all sizes occur.
     fn u64(&mut self) -> u64 {
         self.0.u64(..) >> self.0.u32(0..64)
     }
@@ -89,6 +91,7 @@ impl Draw {
         [TransferKind::Items, TransferKind::Delta, TransferKind::Files][self.0.usize(..3)]
     }
 
+    /// Returns a message of this kind with random fields.
     pub(super) fn message(&mut self, kind: u8) -> Message {
         let epoch = self.epoch();
         match kind {
@@ -118,14 +121,14 @@ impl Draw {
             }
             kind::WRITE => Message::Write { epoch, item: self.item(), commit_index: self.op() },
             kind::ACK => Message::Ack { epoch, first: self.u64(), last: self.u64(), applied: self.op() },
-            kind::POINT => Message::CommitIndex {
+            kind::COMMIT_INDEX => Message::CommitIndex {
                 epoch,
                 commit_index: self.op(),
                 digest: Digest(self.u64()),
                 head: self.u64(),
             },
             kind::REACHED => Message::Reached { epoch, commit_index: self.op(), digest: Digest(self.u64()) },
-            kind::LACK => Message::Missing { epoch, first: self.u64(), last: self.u64() },
+            kind::MISSING => Message::Missing { epoch, first: self.u64(), last: self.u64() },
             kind::ANNOUNCE => Message::Announce { promise: self.promise() },
             kind::HELLO => Message::Hello(Box::new(Hello {
                 promised: self.epoch(),
@@ -134,11 +137,13 @@ impl Draw {
                 held: self.some(|draw| (draw.u64(), draw.u64())),
                 replica_state: self.replica_state(),
             })),
-            kind => self.rest(kind, epoch),
+            kind => self.message_of_other_kind(kind, epoch),
         }
     }
 
-    fn rest(&mut self, kind: u8, epoch: Epoch) -> Message {
+    /// Returns a message with random fields, for the kinds that `message` does not handle itself. An unknown kind gives
+    /// a `Quarantine` message.
+    fn message_of_other_kind(&mut self, kind: u8, epoch: Epoch) -> Message {
         match kind {
             kind::RESUME => Message::Resume { epoch, upto: self.applied(), sources: self.stores() },
             kind::FETCH => {
@@ -179,8 +184,8 @@ impl Draw {
                 let keys = ShortList::of(&self.some(state));
                 Message::ReadAnswer(Box::new(ReadAnswer { epoch, id: self.u64(), keys }))
             }
-            kind::ASK_POINT => Message::AskCommitIndex { epoch, sent: Moment(self.u64()) },
-            kind::POINT_AT => {
+            kind::ASK_COMMIT_INDEX => Message::AskCommitIndex { epoch, sent: Moment(self.u64()) },
+            kind::COMMIT_INDEX_AT => {
                 Message::CommitIndexAt { epoch, sent: Moment(self.u64()), committed: self.op() }
             }
             _ => Message::Quarantine { epoch, commit_index: self.op() },

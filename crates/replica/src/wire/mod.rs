@@ -68,9 +68,9 @@ mod kind {
     pub(super) const ADOPTED: u8 = 5;
     pub(super) const WRITE: u8 = 6;
     pub(super) const ACK: u8 = 7;
-    pub(super) const POINT: u8 = 8;
+    pub(super) const COMMIT_INDEX: u8 = 8;
     pub(super) const REACHED: u8 = 9;
-    pub(super) const LACK: u8 = 10;
+    pub(super) const MISSING: u8 = 10;
     pub(super) const ANNOUNCE: u8 = 11;
     pub(super) const HELLO: u8 = 12;
     pub(super) const RESUME: u8 = 13;
@@ -81,8 +81,8 @@ mod kind {
     pub(super) const PONG: u8 = 18;
     pub(super) const ASK_READ: u8 = 19;
     pub(super) const READ_ANSWER: u8 = 20;
-    pub(super) const ASK_POINT: u8 = 21;
-    pub(super) const POINT_AT: u8 = 22;
+    pub(super) const ASK_COMMIT_INDEX: u8 = 21;
+    pub(super) const COMMIT_INDEX_AT: u8 = 22;
     pub(super) const QUARANTINE: u8 = 23;
 }
 
@@ -94,6 +94,8 @@ pub fn encode(shard: ShardId, message: &ShardMessage, out: &mut Vec<u8>) {
     out.reserve(FIELDS_BYTES + message.payload.len());
 
     out.extend_from_slice(&shard.namespace.to_le_bytes());
+    // The origin is the epoch in which a split or merge created the group. It is left out if it is zero, and a bit
+    // of the shard index says whether it follows.
     if message.origin == Epoch::ZERO {
         out.extend_from_slice(&shard.index.to_le_bytes());
     } else {
@@ -147,10 +149,12 @@ pub fn decode(body: &Bytes) -> Result<(ShardId, ShardMessage), Expected> {
     let origin = if index & HAS_ORIGIN == 0 {
         Epoch::ZERO
     } else {
+        // The encoder leaves out an origin of zero, so an explicit zero is invalid.
         Epoch::new(reader.u32("an origin")?).filter(|origin| *origin > Epoch::ZERO).ok_or("an origin")?
     };
 
     let message = decode::message(&mut reader)?;
+    // `Preparing` has no kind of its own. It is sent as a piece with a reserved number, which earlier releases ignore.
     if let Message::Piece(piece) = &message
         && piece.number == PREPARING
     {

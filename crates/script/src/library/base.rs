@@ -23,10 +23,12 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
     library.function("gcinfo", |arguments, _| Ok(arguments.lua.used_memory() / 1024))
 }
 
-/// Returns the table of Rust helpers that the sandbox's Lua code uses.
+/// Returns the table of Rust helpers with which `globals.lua` implements `pcall`, `xpcall` and coroutines. Scripts
+/// cannot see it.
 pub(crate) fn helpers(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
     let library = Library::new(lua, meter)?;
     library.table.raw_set("nearly_full_kib", (meter.bytes_max / 1024).saturating_sub(SPARE_KIB))?;
+    // `check` fails if the script has been ended, and `room` also if the thread's stack is nearly used up.
     library.function("check", |_, meter| meter.check())?;
     library.function("room", |_, meter| meter.check_stack())?;
 
@@ -40,6 +42,7 @@ pub(crate) fn helpers(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
     })?;
 
     library.function("position", |arguments, _| Ok(position(arguments.lua)))?;
+    // Turns the opaque error of a Rust function into the Lua value that Redis would have raised.
     library.function("thrown", |arguments, meter| {
         thrown(arguments.lua, meter, arguments.get(1).cloned().unwrap_or_default())
     })?;
@@ -66,6 +69,7 @@ pub(crate) fn helpers(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
 /// Compiles source text. Binary chunks are refused, because they could compromise the process. As in Lua,
 /// returns nil and the message on error.
 fn compile(lua: &Lua, text: &[u8], name: &[u8]) -> mlua::Result<MultiValue> {
+    // Lua takes the chunk name as a C string, which ends at a NUL byte.
     let name = name.split(|byte| *byte == 0).next().unwrap_or_default();
     let name = String::from_utf8_lossy(name).into_owned();
     let compiled = lua.load(text).set_name(name).set_mode(ChunkMode::Text).into_function();
@@ -89,6 +93,7 @@ fn load(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<MultiValue
 
     let mut text = Output::new(meter);
     loop {
+        // The reader is script code, which may call `load` again.
         meter.check_stack()?;
         let part = match reader.call::<Value>(()) {
             Ok(part) => part,
@@ -126,6 +131,7 @@ fn collect(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<Value> 
             lua.gc_collect()?;
             Ok(if option == "step" { Value::Boolean(true) } else { Value::Integer(0) })
         }
+        // These options are ignored. The results are constants, so that scripts that use them still run.
         "stop" | "restart" => Ok(Value::Integer(0)),
         "setpause" | "setstepmul" => Ok(Value::Integer(200)),
         _ => Err(arguments.bad(1, &format!("invalid option '{option}'"))),

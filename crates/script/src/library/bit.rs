@@ -33,14 +33,16 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
     library.function("bnot", |arguments, _| Ok((!bits(arguments, 1)?).cast_signed()))?;
     library.function("bswap", |arguments, _| Ok(bits(arguments, 1)?.swap_bytes().cast_signed()))?;
 
+    // `band`, `bor` and `bxor` combine any number of arguments.
     for (name, join) in JOINS {
         library.function(name, move |arguments, _| {
             let first = bits(arguments, 1)?;
-            let add = |all, place| -> mlua::Result<u32> { Ok(join(all, bits(arguments, place)?)) };
-            (2..=arguments.len()).try_fold(first, add).map(u32::cast_signed)
+            let combine = |all, place| -> mlua::Result<u32> { Ok(join(all, bits(arguments, place)?)) };
+            (2..=arguments.len()).try_fold(first, combine).map(u32::cast_signed)
         })?;
     }
 
+    // Shifts and rotations use only the lowest five bits of their count.
     for (name, shift) in SHIFTS {
         library.function(name, move |arguments, _| {
             Ok(shift(bits(arguments, 1)?, bits(arguments, 2)? & 31).cast_signed())

@@ -57,7 +57,8 @@ fn no_script() -> mlua::Error {
     raised("commands can only be called while a script runs")
 }
 
-/// Calls `run` with the words of a command, which the script has passed as strings or numbers.
+/// Calls `run` with the words of a command, which the script has passed as strings or numbers. Returns an error message
+/// instead if there are no arguments or one has another type.
 fn with_words<'s, T>(
     arguments: impl ExactSizeIterator<Item = Item<'s>>,
     run: impl FnOnce(Args<'_>) -> T,
@@ -90,12 +91,17 @@ fn with_words<'s, T>(
 struct Command<const RAISES: bool>;
 
 impl<const RAISES: bool> StackFunction for Command<RAISES> {
-    /// Executes the command on the stack. After an error or a panic, stores it in the meter to be raised later, and
-    /// returns `false`. Also returns `false` if no script is running.
+    /// Executes the command on the stack, pushes its reply and returns `true`. This function must not unwind, so it
+    /// stores an error or a panic in the meter to be raised later, and returns `false`. Also returns `false` if no
+    /// script is running.
     fn call(stack: &mut Stack<'_>) -> bool {
         let call = |running: Running<'_>| {
             let outcome = catch_unwind(AssertUnwindSafe(|| command(running, stack, RAISES)));
-            let failure = outcome.map(Result::err).transpose();
+            let failure = match outcome {
+                Ok(Ok(())) => None,
+                Ok(Err(error)) => Some(Ok(error)),
+                Err(panic) => Some(Err(panic)),
+            };
             let has_succeeded = failure.is_none();
             running.meter.failure.set(failure);
             has_succeeded
@@ -104,14 +110,21 @@ impl<const RAISES: bool> StackFunction for Command<RAISES> {
     }
 }
 
-/// Executes the command whose words are on the stack, and pushes its reply.
+/// Executes the command whose words are on the stack, and replaces them with its reply. An error reply is raised if
+/// `raises` is set, as by `redis.call`, and is otherwise pushed as a table with the field `err`, as by `redis.pcall`.
 fn command(Running { lua, meter }: Running<'_>, stack: &mut Stack<'_>, raises: bool) -> mlua::Result<()> {
     meter.charge(CALL_STEPS)?;
     let outcome = with_words(stack.items(), |words| execute(meter, words));
 
     // The arguments may have filled the stack.
     stack.clear();
-    match outcome.unwrap_or_else(|text| Ok(Err(format!("ERR {text}"))))? {
+
+    let reply_or_error = match outcome {
+        Ok(executed) => executed?,
+        // Invalid arguments are treated like an error reply.
+        Err(text) => Err(format!("ERR {text}")),
+    };
+    match reply_or_error {
         Ok(reply) => meter
             .measured(lua, stack, lua_bytes(&reply), |stack| push_reply(stack, &reply, meter.protocol.get())),
         Err(text) if raises => Err(Raised::Reply(text).into()),
@@ -121,7 +134,8 @@ fn command(Running { lua, meter }: Running<'_>, stack: &mut Stack<'_>, raises: b
     }
 }
 
-/// Executes a command; returns its reply or the text of its error.
+/// Has the host execute a command if scripts may call it, and returns its reply or the text of its error reply. The
+/// outer error means that the host has ended the script, or that there is no host.
 fn execute(meter: &Meter, words: Args<'_>) -> mlua::Result<Result<Reply, String>> {
     let command = match admitted(words, meter.is_read_only.get()) {
         Ok(command) => command,
@@ -154,8 +168,9 @@ fn admitted(words: Args<'_>, is_read_only: bool) -> Result<&'static CommandSpec,
     Ok(command)
 }
 
-/// Implements `redis.acl_check_cmd`.
+/// Implements `redis.acl_check_cmd`: asks the host whether the script's user may execute the command in `arguments`.
 fn allows(arguments: &MultiValue) -> mlua::Result<bool> {
+    // The items borrow the bytes of the strings, so the guards for those bytes must be kept in a list first.
     let texts: Vec<_> = arguments.iter().map(|value| value.as_string().map(LuaString::as_bytes)).collect();
     let items = arguments.iter().zip(&texts).map(|(value, text)| match (value, text) {
         (_, Some(text)) => Item::String(text),
@@ -171,7 +186,8 @@ fn allows(arguments: &MultiValue) -> mlua::Result<bool> {
     with_words(items, allows).map_err(raised)?
 }
 
-/// Implements `redis.log`.
+/// Implements `redis.log(level, ...)`: joins the string and number arguments with spaces, and passes the line to the
+/// host.
 fn log(lua: &Lua, line: &MultiValue) -> mlua::Result<()> {
     if line.len() < 2 {
         return Err(raised("redis.log() requires two arguments or more."));

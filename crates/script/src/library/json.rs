@@ -29,6 +29,7 @@ fn fill(library: &Library<'_>, config: &Rc<Config>) -> mlua::Result<()> {
         writer.value(&value, 0)?;
         arguments.lua.create_string(&writer.output.bytes)
     })?;
+
     let settings = Rc::clone(config);
     library.function("decode", move |arguments, meter| {
         if arguments.len() != 1 {
@@ -37,54 +38,62 @@ fn fill(library: &Library<'_>, config: &Rc<Config>) -> mlua::Result<()> {
         let text = arguments.string(1)?;
         Reader::new(arguments.lua, &text.as_bytes(), &settings, meter).document()
     })?;
+
+    // `cjson.new` creates another instance with its own default settings.
     library.function("new", |arguments, meter| {
         let fresh = Library::new(arguments.lua, meter)?;
         fill(&fresh, &Rc::new(Config::default()))?;
         Ok(fresh.table)
     })?;
+
     library.table.raw_set("null", Value::NULL)?;
     library.table.raw_set("_NAME", "cjson")?;
     library.table.raw_set("_VERSION", "2.1.0")?;
-    settings_functions(library, config)
+    add_settings_functions(library, config)
 }
 
-/// Adds the functions with which a script reads and changes the settings of one `cjson` instance.
-fn settings_functions(library: &Library<'_>, config: &Rc<Config>) -> mlua::Result<()> {
+/// Adds the functions with which a script reads and changes the settings of one `cjson` instance. Each changes a setting
+/// only if its argument is given, and returns the current value.
+///
+/// The three numbers for `integer_setting` are the lowest and highest accepted value, and the cap to which a higher
+/// accepted value is lowered.
+fn add_settings_functions(library: &Library<'_>, config: &Rc<Config>) -> mlua::Result<()> {
     let settings = Rc::clone(config);
     library.function("encode_sparse_array", move |arguments, _| {
-        at_most(arguments, 3)?;
+        check_argument_count(arguments, 3)?;
         let convert = boolean_setting(arguments, 1, &settings.sparse_convert)?;
         let ratio = integer_setting(arguments, 2, &settings.sparse_ratio, 0, i32::MAX, i32::MAX)?;
-        Ok((convert, ratio, integer_setting(arguments, 3, &settings.sparse_safe, 0, i32::MAX, i32::MAX)?))
+        let safe = integer_setting(arguments, 3, &settings.sparse_safe, 0, i32::MAX, i32::MAX)?;
+        Ok((convert, ratio, safe))
     })?;
     let settings = Rc::clone(config);
     library.function("encode_max_depth", move |arguments, _| {
-        at_most(arguments, 1)?;
+        check_argument_count(arguments, 1)?;
         integer_setting(arguments, 1, &settings.encode_depth_max, 1, i32::MAX, DEPTH_MAX)
     })?;
     let settings = Rc::clone(config);
     library.function("decode_max_depth", move |arguments, _| {
-        at_most(arguments, 1)?;
+        check_argument_count(arguments, 1)?;
         integer_setting(arguments, 1, &settings.decode_depth_max, 1, i32::MAX, DEPTH_MAX)
     })?;
     let settings = Rc::clone(config);
     library.function("encode_number_precision", move |arguments, _| {
-        at_most(arguments, 1)?;
+        check_argument_count(arguments, 1)?;
         integer_setting(arguments, 1, &settings.precision, 1, 14, 14)
     })?;
     let settings = Rc::clone(config);
     library.function("encode_keep_buffer", move |arguments, _| {
-        at_most(arguments, 1)?;
+        check_argument_count(arguments, 1)?;
         boolean_setting(arguments, 1, &settings.keeps_buffer)
     })?;
     let settings = Rc::clone(config);
     library.function("decode_invalid_numbers", move |arguments, _| {
-        at_most(arguments, 1)?;
+        check_argument_count(arguments, 1)?;
         boolean_setting(arguments, 1, &settings.reads_invalid)
     })?;
     let settings = Rc::clone(config);
     library.function("encode_invalid_numbers", move |arguments, _| {
-        at_most(arguments, 1)?;
+        check_argument_count(arguments, 1)?;
         if !arguments.lacks(1) {
             settings.invalid.set(match arguments.get(1) {
                 Some(Value::Boolean(false)) => InvalidNumbers::Refuse,
@@ -105,26 +114,26 @@ fn settings_functions(library: &Library<'_>, config: &Rc<Config>) -> mlua::Resul
     })
 }
 
-fn at_most(arguments: &Arguments<'_>, count: usize) -> mlua::Result<()> {
+fn check_argument_count(arguments: &Arguments<'_>, count: usize) -> mlua::Result<()> {
     if arguments.len() > count { Err(arguments.bad(count + 1, "found too many arguments")) } else { Ok(()) }
 }
 
 /// Updates an integer setting from the optional argument at `place`, and returns its current value. A value outside
-/// `low..=high` is an error, and one above `most` is silently lowered to it.
+/// `low..=high` is an error, and one above `cap` is silently lowered to it.
 fn integer_setting(
     arguments: &Arguments<'_>,
     place: usize,
     setting: &Cell<i32>,
     low: i32,
     high: i32,
-    most: i32,
+    cap: i32,
 ) -> mlua::Result<i32> {
     if !arguments.lacks(place) {
         let value =
             i32::try_from(arguments.integer(place)?).ok().filter(|value| (low..=high).contains(value));
         let value =
             value.ok_or_else(|| arguments.bad(1, &format!("expected integer between {low} and {high}")))?;
-        setting.set(value.min(most));
+        setting.set(value.min(cap));
     }
     Ok(setting.get())
 }
@@ -156,6 +165,7 @@ impl Writer<'_> {
         Err(error_at(self.lua, format!("Cannot serialise {}: {why}", type_name(value))))
     }
 
+    /// Writes a Lua value as JSON. `depth` is the number of tables that enclose it.
     fn value(&mut self, value: &Value, depth: i32) -> mlua::Result<()> {
         self.meter.charge(1)?;
         match value {
@@ -165,6 +175,7 @@ impl Writer<'_> {
             Value::Boolean(truth) => self.output.extend(if *truth { b"true" } else { b"false" }),
             Value::Table(table) => self.table(table, depth + 1),
             Value::Nil => self.output.extend(b"null"),
+            // This is `cjson.null`.
             Value::LightUserData(pointer) if pointer.0.is_null() => self.output.extend(b"null"),
             _ => self.refuse(value, "type not supported"),
         }
@@ -239,7 +250,8 @@ impl Writer<'_> {
     /// Returns the length of a table if it is an array, and zero or less otherwise. An excessively sparse array is an
     /// error, unless the settings convert it to an object.
     fn array_length(&self, table: &Table) -> mlua::Result<i32> {
-        let (mut highest_key, mut count) = (0, 0i32);
+        let mut highest_key = 0;
+        let mut count = 0i32;
         for pair in table.pairs::<Value, Value>() {
             self.meter.charge(1)?;
             let (key, _) = pair?;
@@ -250,6 +262,7 @@ impl Writer<'_> {
                     highest_key = i32::try_from(key).map_or(i32::MIN, |key| key.max(highest_key));
                     count = count.saturating_add(1);
                 }
+                // mlua passes a whole number as a float only if it is too large for an integer.
                 Value::Number(key) if key >= 1.0 && key.floor() == key => {
                     highest_key = i32::MIN;
                     count = count.saturating_add(1);
@@ -257,11 +270,13 @@ impl Writer<'_> {
                 _ => return Ok(-1),
             }
         }
+
+        // A ratio of 0 turns the check off, and an array of up to `sparse_safe` elements always passes it.
         let ratio = self.config.sparse_ratio.get();
-        if ratio > 0
+        let is_too_sparse = ratio > 0
             && highest_key > count.saturating_mul(ratio)
-            && highest_key > self.config.sparse_safe.get()
-        {
+            && highest_key > self.config.sparse_safe.get();
+        if is_too_sparse {
             if !self.config.sparse_convert.get() {
                 return Err(error_at(self.lua, "Cannot serialise table: excessively sparse array"));
             }
@@ -270,6 +285,8 @@ impl Writer<'_> {
         Ok(highest_key)
     }
 
+    /// Writes a Lua table as a JSON object. Number keys are written in quotes, and keys that are neither numbers nor
+    /// strings are an error.
     fn object(&mut self, table: &Table, depth: i32) -> mlua::Result<()> {
         self.output.push(b'{')?;
         for (place, pair) in table.pairs::<Value, Value>().enumerate() {

@@ -59,6 +59,7 @@ impl<'a> Reader<'a> {
 
     /// Parses the input, which must contain exactly one value.
     pub(crate) fn document(&mut self) -> mlua::Result<Value> {
+        // JSON begins with an ASCII character, so in UTF-16 or UTF-32 one of its first two bytes is zero.
         if self.text.len() >= 2 && self.text.iter().take(2).any(|byte| *byte == 0) {
             return Err(error_at(self.lua, "JSON parser does not support UTF-16 or UTF-32"));
         }
@@ -76,20 +77,24 @@ impl<'a> Reader<'a> {
     }
 
     fn expected<T>(&self, what: &str, found: &Token) -> mlua::Result<T> {
-        let (found, character) = (found.name(), self.token_at + 1);
+        let found = found.name();
+        let character = self.token_at + 1;
         Err(error_at(self.lua, format!("Expected {what} but found {found} at character {character}")))
     }
 
-    fn deeper(&mut self) -> mlua::Result<()> {
+    /// Counts one more level of nesting, and fails if that exceeds the configured maximum.
+    fn enter_nested(&mut self) -> mlua::Result<()> {
         self.depth += 1;
         if self.depth > self.config.decode_depth_max.get() {
-            let (depth, at) = (self.depth, self.at);
+            let depth = self.depth;
+            let at = self.at;
             let text = format!("Found too many nested data structures ({depth}) at character {at}");
             return Err(error_at(self.lua, text));
         }
         Ok(())
     }
 
+    /// Parses the JSON value that begins with `token`, which has been consumed, into a Lua value.
     fn value(&mut self, token: Token) -> mlua::Result<Value> {
         self.meter.charge(1)?;
         match token {
@@ -105,7 +110,7 @@ impl<'a> Reader<'a> {
 
     /// Parses the rest of a JSON object, after its `{`, into a Lua table.
     fn object(&mut self) -> mlua::Result<Value> {
-        self.deeper()?;
+        self.enter_nested()?;
         let table = self.lua.create_table()?;
         let mut token = self.token();
         if !matches!(token, Token::ObjectEnd) {
@@ -133,7 +138,7 @@ impl<'a> Reader<'a> {
 
     /// Parses the rest of a JSON array, after its `[`, into a Lua table.
     fn array(&mut self) -> mlua::Result<Value> {
-        self.deeper()?;
+        self.enter_nested()?;
         let table = self.lua.create_table()?;
         let mut token = self.token();
         if !matches!(token, Token::ArrayEnd) {
@@ -185,6 +190,7 @@ impl<'a> Reader<'a> {
         token
     }
 
+    /// Consumes a number, in any form that C's `strtod` accepts.
     fn number(&mut self) -> Token {
         match leading(self.text.get(self.at..).unwrap_or_default()) {
             Some((number, length)) => {
@@ -195,6 +201,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Returns an error token, and records the current offset as its position.
     fn wrong(&mut self, what: &'static str) -> Token {
         self.token_at = self.at;
         Token::Wrong(what)
@@ -211,7 +218,7 @@ impl<'a> Reader<'a> {
                 0 => return self.wrong("unexpected end of string"),
                 b'\\' => {
                     let plain = match self.byte(self.at + 1) {
-                        b'u' => match self.character(&mut text) {
+                        b'u' => match self.unicode_escape(&mut text) {
                             Some(length) => {
                                 self.at += length;
                                 continue;
@@ -240,18 +247,21 @@ impl<'a> Reader<'a> {
     }
 
     /// Decodes a `\uXXXX` escape or a surrogate pair of them, appends the character to `text`, and returns
-    /// the length of the escape.
-    fn character(&self, text: &mut Vec<u8>) -> Option<usize> {
+    /// the length of the escape. Returns `None` if it is malformed.
+    fn unicode_escape(&self, text: &mut Vec<u8>) -> Option<usize> {
         let code_unit_at = |at: usize| {
             let digits = self.text.get(at + 2..at + 6)?;
             digits.iter().try_fold(0, |sum, digit| Some(sum * 16 + char::from(*digit).to_digit(16)?))
         };
         let first = code_unit_at(self.at)?;
         let (code, length) = match first {
+            // A high surrogate, which must be followed by the escape of a low one.
             0xD800..0xDC00 => {
                 let next = self.at + 6;
-                let second = code_unit_at(next).filter(|second| (0xDC00..0xE000).contains(second));
-                let second = second.filter(|_| self.byte(next) == b'\\' && self.byte(next + 1) == b'u')?;
+                let second = code_unit_at(next).filter(|second| (0xDC00..0xE000).contains(second))?;
+                if self.byte(next) != b'\\' || self.byte(next + 1) != b'u' {
+                    return None;
+                }
                 (((first & 0x3FF) << 10 | (second & 0x3FF)) + 0x1_0000, 12)
             }
             _ => (first, 6),
@@ -271,6 +281,7 @@ fn is_invalid_json_number(text: &[u8]) -> bool {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     match digits {
         [b'0', b'x' | b'X' | b'0'..=b'9', ..] => true,
+        // Any other digit begins an ordinary number, and no lower byte can begin `inf` or `nan`.
         [first, ..] if *first <= b'9' => false,
         _ => digits
             .get(..3)

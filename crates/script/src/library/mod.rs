@@ -33,7 +33,8 @@ impl<'l> Library<'l> {
         Ok(Library { lua, meter, table: lua.create_table()? })
     }
 
-    /// Adds a function.
+    /// Adds a Lua function called `name` to the table. It calls `run` with its arguments and the meter, through which
+    /// `run` charges its cost to the running script.
     pub(crate) fn function<R: IntoLuaMulti>(
         &self,
         name: &str,

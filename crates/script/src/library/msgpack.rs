@@ -56,6 +56,7 @@ const ARRAY: Head = Head { short: 0x90, short_max: 15, tag8: None, tag16: 0xdc, 
 const MAP: Head = Head { short: 0x80, short_max: 15, tag8: None, tag16: 0xde, tag32: 0xdf };
 
 impl Writer<'_> {
+    /// Writes the shortest MessagePack header for a string, array or map of this length.
     fn head(&mut self, head: &Head, length: usize) -> mlua::Result<()> {
         let [.., b3, b2, b1, b0] = (length as u64).to_be_bytes();
         match (length, head.tag8) {

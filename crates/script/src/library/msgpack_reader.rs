@@ -65,9 +65,9 @@ impl<'a> Reader<'a> {
             0xce => number(self.unsigned(4)?.cast_signed()),
             // Numbers above 2^63 read as negative ones, as in Redis.
             0xcf | 0xd3 => number(self.unsigned(8)?.cast_signed()),
-            0xd0 => number(extended(self.unsigned(1)?, 8)),
-            0xd1 => number(extended(self.unsigned(2)?, 16)),
-            0xd2 => number(extended(self.unsigned(4)?, 32)),
+            0xd0 => number(sign_extended(self.unsigned(1)?, 8)),
+            0xd1 => number(sign_extended(self.unsigned(2)?, 16)),
+            0xd2 => number(sign_extended(self.unsigned(4)?, 32)),
             0xca => {
                 let bits = u32::try_from(self.unsigned(4)?).unwrap_or_default();
                 Ok(Value::Number(f32::from_bits(bits).into()))
@@ -81,7 +81,7 @@ impl<'a> Reader<'a> {
             0xde => self.length(2).and_then(|length| self.map(length, depth)),
             0xdf => self.length(4).and_then(|length| self.map(length, depth)),
             0x00..=0x7f => number(tag.cast_signed()),
-            0xe0..=0xff => number(extended(tag, 8)),
+            0xe0..=0xff => number(sign_extended(tag, 8)),
             0xa0..=0xbf => self.string(short_length),
             0x90..=0x9f => self.array(short_length & 0xf, depth),
             0x80..=0x8f => self.map(short_length & 0xf, depth),
@@ -102,6 +102,7 @@ impl<'a> Reader<'a> {
         Ok(Value::Table(table))
     }
 
+    /// Decodes `length` pairs of a key and a value into a Lua table. A nil or NaN key is an error, as in Lua.
     fn map(&mut self, length: usize, depth: usize) -> mlua::Result<Value> {
         let table = self.lua.create_table()?;
         for _ in 0..length {
@@ -120,7 +121,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Sign-extends a number of `bits` bits.
-fn extended(number: u64, bits: u32) -> i64 {
+fn sign_extended(number: u64, bits: u32) -> i64 {
     number.cast_signed() << (64 - bits) >> (64 - bits)
 }
 
@@ -152,6 +153,7 @@ fn read(
     let text = arguments.string(1)?;
     let text = text.as_bytes();
     let length = text.len();
+    // As in Redis, a limit of 0 at offset 0 also requests all values.
     let reads_all = limit.is_none() || (limit == Some(0) && offset == 0);
 
     let (Ok(start), Ok(count_max)) = (usize::try_from(offset), usize::try_from(limit.unwrap_or(0))) else {
@@ -165,6 +167,7 @@ fn read(
 
     let count_max = if reads_all { usize::MAX } else { count_max };
     let mut reader = Reader { lua: arguments.lua, rest, meter };
+    // The nil is a placeholder for the next offset, which is known only at the end.
     let mut values = if reads_all { Vec::new() } else { vec![Value::Nil] };
     let mut count = 0;
 

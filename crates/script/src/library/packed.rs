@@ -75,7 +75,8 @@ impl<'a> Format<'a> {
         number.ok_or_else(|| error_at(self.arguments.lua, "integral size overflow"))
     }
 
-    /// Returns the number of padding bytes needed to align an element at offset `at`.
+    /// Returns the number of padding bytes needed to align an element at offset `at`. It is aligned to its own size,
+    /// but at most to the format's current alignment. Strings are not aligned.
     fn padding(&self, at: usize, option: &Element) -> usize {
         if option.bytes == 0 || option.letter == b'c' {
             return 0;
@@ -87,7 +88,7 @@ impl<'a> Format<'a> {
     }
 
     /// Applies an option that sets the byte order or the alignment.
-    fn control(&mut self, letter: u8) -> mlua::Result<()> {
+    fn apply_setting(&mut self, letter: u8) -> mlua::Result<()> {
         match letter {
             b' ' => {}
             b'>' => self.big_endian = true,
@@ -109,7 +110,7 @@ impl<'a> Format<'a> {
     }
 
     /// Converts between little-endian order and the format's byte order.
-    fn ordered(&self, mut bytes: Vec<u8>) -> Vec<u8> {
+    fn in_byte_order(&self, mut bytes: Vec<u8>) -> Vec<u8> {
         if self.big_endian {
             bytes.reverse();
         }
@@ -130,6 +131,7 @@ fn pack(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<LuaString>
     let mut format = Format::new(arguments, &text);
     let mut output = Output::new(meter);
 
+    // The position of the last argument that was used, which at first is the format.
     let mut place = 1;
     while let Some(option) = format.next()? {
         meter.charge(1)?;
@@ -148,17 +150,18 @@ fn pack(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<LuaString>
                 let value = to_unsigned(arguments.number(place)?);
                 let mut bytes = value.to_le_bytes().to_vec();
                 bytes.resize(option.bytes, 0);
-                output.extend(&format.ordered(bytes))?;
+                output.extend(&format.in_byte_order(bytes))?;
             }
             b'x' => output.push(0)?,
             b'f' => {
                 let number = arguments.number(place)? as f32;
-                output.extend(&format.ordered(number.to_le_bytes().to_vec()))?;
+                output.extend(&format.in_byte_order(number.to_le_bytes().to_vec()))?;
             }
             b'd' => {
                 let number = arguments.number(place)?;
-                output.extend(&format.ordered(number.to_le_bytes().to_vec()))?;
+                output.extend(&format.in_byte_order(number.to_le_bytes().to_vec()))?;
             }
+            // `cN` takes the first N bytes of a string, `c0` all of it, and `s` all of it with a terminating NUL.
             b'c' | b's' => {
                 let text = arguments.string(place)?;
                 let text = text.as_bytes();
@@ -169,14 +172,14 @@ fn pack(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<LuaString>
                     output.push(0)?;
                 }
             }
-            letter => format.control(letter)?,
+            letter => format.apply_setting(letter)?,
         }
     }
 
     arguments.lua.create_string(&output.bytes)
 }
 
-/// Decodes a little-endian integer.
+/// Decodes a little-endian integer into a Lua number. Only its lowest eight bytes count.
 fn integer(bytes: &[u8], signed: bool) -> f64 {
     let value = bytes.iter().rev().fold(0u64, |sum, byte| sum << 8 | u64::from(*byte));
     if !signed {
@@ -221,16 +224,17 @@ fn unpack(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<MultiVal
         let mut consumed = option.bytes;
         match option.letter {
             letter @ (b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I') => {
-                let bytes = format.ordered(bytes.to_vec());
-                values.push(Value::Number(integer(&bytes, letter.is_ascii_lowercase())));
+                let bytes = format.in_byte_order(bytes.to_vec());
+                let is_signed = letter.is_ascii_lowercase();
+                values.push(Value::Number(integer(&bytes, is_signed)));
             }
             b'x' => {}
             b'f' => {
-                let bytes = format.ordered(bytes.to_vec()).try_into().unwrap_or_default();
+                let bytes = format.in_byte_order(bytes.to_vec()).try_into().unwrap_or_default();
                 values.push(Value::Number(f32::from_le_bytes(bytes).into()));
             }
             b'd' => {
-                let bytes = format.ordered(bytes.to_vec()).try_into().unwrap_or_default();
+                let bytes = format.in_byte_order(bytes.to_vec()).try_into().unwrap_or_default();
                 values.push(Value::Number(f64::from_le_bytes(bytes)));
             }
             b'c' => {
@@ -250,7 +254,7 @@ fn unpack(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<MultiVal
                 values.push(Value::String(arguments.lua.create_string(part(end)?)?));
                 consumed = end + 1;
             }
-            letter => format.control(letter)?,
+            letter => format.apply_setting(letter)?,
         }
 
         position += consumed;
@@ -273,7 +277,7 @@ fn size(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<usize> {
         match option.letter {
             b's' => return Err(arguments.bad(1, "option 's' has no fixed size")),
             b'c' if option.bytes == 0 => return Err(arguments.bad(1, "option 'c0' has no fixed size")),
-            letter if !letter.is_ascii_alphanumeric() => format.control(letter)?,
+            letter if !letter.is_ascii_alphanumeric() => format.apply_setting(letter)?,
             _ => {}
         }
         position = position.saturating_add(option.bytes);

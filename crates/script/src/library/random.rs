@@ -38,14 +38,14 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
 /// `m, n` one from `m` to `n`.
 fn draw(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<f64> {
     let drawn = next(meter);
-    let (place, low, high) = match arguments.len() {
+    let (high_argument, low, high) = match arguments.len() {
         0 => return Ok(drawn),
         1 => (1, 1, int(arguments, 1)?),
         2 => (2, int(arguments, 1)?, int(arguments, 2)?),
         _ => return Err(error_at(arguments.lua, "wrong number of arguments")),
     };
     if low > high {
-        return Err(arguments.bad(place, "interval is empty"));
+        return Err(arguments.bad(high_argument, "interval is empty"));
     }
     let width = f64::from(high.wrapping_sub(low).wrapping_add(1));
     Ok((drawn * width).floor() + f64::from(low))

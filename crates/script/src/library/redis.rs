@@ -30,7 +30,7 @@ pub(crate) fn raised(text: &str) -> mlua::Error {
 }
 
 /// Creates a table with a single field, the form of status and error replies.
-pub(crate) fn single(
+pub(crate) fn table_with_field(
     arguments: &Arguments<'_>,
     name: &str,
     value: impl mlua::IntoLua,
@@ -62,13 +62,13 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
     library.function("error_reply", |arguments, _| match arguments.get(1) {
         Some(Value::String(text)) if arguments.len() == 1 => {
             let text = text.to_string_lossy();
-            single(arguments, "err", error_text(text.strip_prefix('-').unwrap_or(&text)))
+            table_with_field(arguments, "err", error_text(text.strip_prefix('-').unwrap_or(&text)))
         }
-        _ => single(arguments, "err", "ERR wrong number or type of arguments"),
+        _ => table_with_field(arguments, "err", "ERR wrong number or type of arguments"),
     })?;
     library.function("status_reply", |arguments, _| match arguments.get(1) {
-        Some(Value::String(text)) if arguments.len() == 1 => single(arguments, "ok", text),
-        _ => single(arguments, "err", "ERR wrong number or type of arguments"),
+        Some(Value::String(text)) if arguments.len() == 1 => table_with_field(arguments, "ok", text),
+        _ => table_with_field(arguments, "err", "ERR wrong number or type of arguments"),
     })?;
 
     library.function("setresp", |arguments, meter| {
@@ -82,7 +82,9 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
         Ok(())
     })?;
 
+    // Add `call`, `pcall` and the other functions that need the host.
     calls::open(library)?;
+
     // Effects are always replicated to all replicas, so this only validates its argument.
     library.function("set_repl", |arguments, _| {
         if arguments.len() != 1 {

@@ -24,7 +24,7 @@ pub(crate) fn open(library: &Library<'_>, protected_call: Function) -> mlua::Res
 }
 
 /// Prefixes the error for a malformed pattern with the script's position.
-fn located(lua: &Lua, error: Error) -> Error {
+fn with_position(lua: &Lua, error: Error) -> Error {
     match &error {
         Error::ExternalError(inner) => match inner.downcast_ref::<Raised>() {
             Some(Raised::Text(text)) => error_at(lua, String::from_utf8_lossy(text)),
@@ -47,6 +47,7 @@ fn start(init: i64, length: usize) -> usize {
     }
 }
 
+/// Converts a capture to its Lua value: the captured part of `text`, or a 1-based position for `()`.
 fn captured(lua: &Lua, text: &[u8], capture: Capture) -> mlua::Result<Value> {
     match capture {
         Capture::Place(at) | Capture::Open(at) => Ok(place(at + 1)),
@@ -56,7 +57,7 @@ fn captured(lua: &Lua, text: &[u8], capture: Capture) -> mlua::Result<Value> {
     }
 }
 
-/// Returns all captures of a match. If there are none and `whole` is set, returns the whole match.
+/// Returns all captures of the match at `from..to`. If there are none and `whole` is set, returns the whole match.
 fn all_captures(
     lua: &Lua,
     text: &[u8],
@@ -69,7 +70,8 @@ fn all_captures(
     (0..count).map(|index| captured(lua, text, matcher.capture(index, from, to)?)).collect()
 }
 
-/// Returns the offset of the first occurrence of `part` at or after `from`.
+/// Returns the offset of the first occurrence of `part` at or after `from`, and charges the script for the bytes that
+/// are scanned and compared.
 fn plain_find(text: &[u8], part: &[u8], from: usize, meter: &Meter) -> mlua::Result<Option<usize>> {
     let rest = text.get(from..).unwrap_or_default();
     let Some((first, _)) = part.split_first() else { return Ok(Some(from)) };
@@ -82,6 +84,7 @@ fn plain_find(text: &[u8], part: &[u8], from: usize, meter: &Meter) -> mlua::Res
                 meter.charge(steps + at as u64 / BYTES_PER_STEP)?;
                 return Ok(Some(from + at));
             }
+            // Charge in batches during the search, so that the script's limits can end a long one.
             if steps > 1_000 {
                 meter.charge(std::mem::take(&mut steps))?;
             }
@@ -92,7 +95,9 @@ fn plain_find(text: &[u8], part: &[u8], from: usize, meter: &Meter) -> mlua::Res
     Ok(None)
 }
 
-/// Implements `string.find` if `returns_positions` is set, and otherwise `string.match`.
+/// Implements `string.find(text, pattern, init, plain)` if `returns_positions` is set, and otherwise `string.match`.
+/// Both return the captures of the first match, or nil. `find` puts the 1-based first and last position of the match
+/// before them, and `match` returns the whole match if the pattern has no captures.
 fn find(arguments: &Arguments<'_>, meter: &Rc<Meter>, returns_positions: bool) -> mlua::Result<MultiValue> {
     let lua = arguments.lua;
     let text = arguments.string(1)?;
@@ -130,10 +135,11 @@ fn find(arguments: &Arguments<'_>, meter: &Rc<Meter>, returns_positions: bool) -
         Ok(vec![Value::Nil])
     };
 
-    search().map(MultiValue::from_vec).map_err(|error| located(lua, error))
+    search().map(MultiValue::from_vec).map_err(|error| with_position(lua, error))
 }
 
-/// Implements `string.gmatch`.
+/// Implements `string.gmatch`. Returns a Lua iterator function, each call of which returns the captures of the next
+/// match (or the whole match if the pattern has none), and nil after the last one.
 fn each_match(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<Function> {
     let text = arguments.string(1)?;
     let pattern = arguments.string(2)?;
@@ -155,11 +161,13 @@ fn each_match(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<Func
             next.set(text.len() + 1);
             Ok(vec![Value::Nil])
         };
-        search().map(MultiValue::from_vec).map_err(|error| located(lua, error))
+        search().map(MultiValue::from_vec).map_err(|error| with_position(lua, error))
     })
 }
 
-/// Implements `string.gsub`. `pcall` is Lua's own, through which a replacement function is called.
+/// Implements `string.gsub(text, pattern, replacement, count_max)`, and returns the new string and the number of
+/// matches. The replacement is a template, a table that is indexed by the first capture, or a function of the captures.
+/// `pcall` is Lua's own, through which such a function is called.
 fn substitute(
     arguments: &Arguments<'_>,
     meter: &Rc<Meter>,
@@ -224,6 +232,7 @@ fn substitute(
 
             match found {
                 Some(end) if end > at => at = end,
+                // Without a match, or after an empty one, keep one byte and go on after it.
                 _ => {
                     let Some(byte) = text.get(at) else { break };
                     output.push(*byte)?;
@@ -239,11 +248,12 @@ fn substitute(
         Ok(count)
     };
 
-    let count = replace().map_err(|error| located(lua, error))?;
+    let count = replace().map_err(|error| with_position(lua, error))?;
     Ok((Value::String(lua.create_string(&output.bytes)?), count))
 }
 
-/// Writes a replacement template, substituting captures for `%0` to `%9`.
+/// Writes a replacement template, substituting the whole match at `from..to` for `%0`, and captures for `%1` to `%9`.
+/// Any other byte after a `%` stands for itself.
 fn expand(
     template: &[u8],
     text: &[u8],
@@ -281,6 +291,7 @@ fn call_back(meter: &Meter, call: &Function, function: Value, arguments: Vec<Val
         return Ok(result);
     }
 
+    // A Rust error cannot hold a Lua value, so the meter carries the raised value until the error is caught.
     match result {
         Value::Error(error) => Err(*error),
         Value::String(text) => {

@@ -63,17 +63,20 @@ pub(crate) struct Sandbox {
 }
 
 impl Sandbox {
-    /// Creates a state. The memory limit applies from here on, and must leave room for the libraries.
+    /// Creates a Lua state with the read-only globals of Redis, and a hook that meters instructions and memory. The
+    /// memory limit applies once the state is set up, and must leave room for the libraries.
     pub(crate) fn new(memory_bytes_max: usize) -> mlua::Result<Sandbox> {
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
         let meter = Rc::new(Meter::new(memory_bytes_max));
 
+        // Wrap three built-in functions: `tonumber` for speed, and the others to bound how many elements they shift.
         let native = lua.globals();
         native.raw_set("tonumber", quick_tonumber(&lua, &native.raw_get("tonumber")?)?)?;
         let table: Table = native.raw_get("table")?;
         table.raw_set("insert", counting_insert(&lua, &table.raw_get("insert")?)?)?;
         table.raw_set("remove", checked_remove(&lua, &table.raw_get("remove")?)?)?;
 
+        // `globals` is the real table behind what scripts see. `inner` has the built-in functions for `globals.lua`.
         let inner = lua.create_table()?;
         let globals = lua.create_table()?;
         for name in PLAIN {
@@ -84,6 +87,7 @@ impl Sandbox {
             inner.raw_set(name, native.raw_get::<Value>(name)?)?;
         }
 
+        // Scripts get a copy of `coroutine`, in which `globals.lua` replaces some functions.
         let coroutine = lua.create_table()?;
         native
             .raw_get::<Table>("coroutine")?
@@ -91,11 +95,13 @@ impl Sandbox {
         globals.raw_set("coroutine", coroutine)?;
         let redis = add_libraries(&lua, &meter, &globals, native.raw_get("pcall")?)?;
 
+        // `registering` is the table `redis` that a function library sees while it loads.
         let registering = Library::new(&lua, &meter)?;
         functions::open(&registering, &redis)?;
         let helpers = base::helpers(&lua, &meter)?;
+        // `globals.lua` hides the globals and libraries behind read-only proxies, which it returns as `views`.
         let build = lua.load(include_str!("globals.lua")).set_name(SANDBOX_CHUNK).set_mode(ChunkMode::Text);
-        let (visible_globals, views, strings, run, library_globals): (
+        let (visible_globals, views, string_metatable, run, library_globals): (
             Table,
             Table,
             Table,
@@ -103,7 +109,7 @@ impl Sandbox {
             Function,
         ) = build.call((inner, helpers, globals.clone(), LIBRARIES.to_vec(), registering.table))?;
         lua.set_globals(visible_globals)?;
-        lua.set_type_metatable::<LuaString>(Some(strings));
+        lua.set_type_metatable::<LuaString>(Some(string_metatable));
 
         let hook_meter = Rc::clone(&meter);
         let triggers = HookTriggers::new().every_nth_instruction(HOOK_INSTRUCTIONS);
@@ -146,7 +152,9 @@ impl Sandbox {
     pub(crate) fn tidy(&self) -> mlua::Result<()> {
         // Only `table.insert` can write into a proxy. If it has not been given a table with a metatable since the last
         // call, all are still empty.
-        if self.tidied_at.replace(guarded_inserts()) == guarded_inserts() {
+        let inserts = guarded_inserts();
+        let inserts_at_last_call = self.tidied_at.replace(inserts);
+        if inserts == inserts_at_last_call {
             debug_assert!(
                 self.main.has_only_empty_tables(&self.views),
                 "only table.insert writes into a proxy"
@@ -162,6 +170,7 @@ impl Sandbox {
 
     /// Removes the value that a script has raised from the top of the stack.
     pub(crate) fn take_raised(&self, stack: &Unlimited<'_>) -> mlua::Result<Value> {
+        // The value passes through a table in the registry, from which mlua can read it.
         stack.pop_into(&self.raised)?;
         let holder: Table = self.lua.registry_value(&self.raised)?;
         let raised = holder.raw_get(1)?;
@@ -170,11 +179,13 @@ impl Sandbox {
     }
 }
 
-/// Adds the libraries implemented in Rust, and returns the `redis` table.
+/// Adds the libraries implemented in Rust to `globals`, replaces some built-in functions of `string` and `math` and some
+/// global ones, and returns the `redis` table. `pcall` is Lua's own, which `string.gsub` needs.
 fn add_libraries(lua: &Lua, meter: &Rc<Meter>, globals: &Table, pcall: Function) -> mlua::Result<Table> {
-    let text = Library { lua, meter, table: globals.raw_get("string")? };
-    string::open(&text, pcall)?;
-    text.table.raw_set("dump", Value::Nil)?;
+    let string_library = Library { lua, meter, table: globals.raw_get("string")? };
+    string::open(&string_library, pcall)?;
+    // `string.dump` produces bytecode, which the sandbox never loads.
+    string_library.table.raw_set("dump", Value::Nil)?;
 
     random::open(&Library { lua, meter, table: globals.raw_get("math")? })?;
     base::open(&Library { lua, meter, table: globals.clone() })?;

@@ -13,7 +13,7 @@ use kvorum_model::ErrorReply;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
 impl Parser<'_> {
-    /// Parses what follows an `@`.
+    /// Parses what follows an `@`: the name of a field, and a condition in the syntax for that field's type.
     pub(super) fn field_condition(&mut self) -> Result<Operand> {
         let field = self.field_name()?;
         match self.schema.fields[field].kind {
@@ -65,6 +65,7 @@ impl Parser<'_> {
         fields.sort_unstable();
         fields.dedup();
         fields.retain(|field| self.settings.text_fields.contains(field));
+        // In dialect 1 the fields also apply to the alternatives after the first operand, and from dialect 2 only to it.
         if self.is_first_dialect() {
             self.alternatives(|parser| parser.operand(&fields))
         } else {
@@ -85,6 +86,7 @@ impl Parser<'_> {
             match self.tag(&self.schema.fields[field])? {
                 Pattern::Exact(tag) => exact.push(tag),
                 pattern => {
+                    // A pattern is compared with each tag of a document, so it counts towards the limit on operands.
                     self.count_operand()?;
                     patterns.push(pattern);
                 }
@@ -97,6 +99,7 @@ impl Parser<'_> {
 
         exact.sort_unstable();
         exact.dedup();
+        // The empty tag sorts first.
         if exact.first().is_some_and(Vec::is_empty) && !self.schema.fields[field].has(Flag::IndexEmpty) {
             return Err(invalid(
                 "Use `INDEXEMPTY` in field creation in order to index and query for empty strings",
@@ -148,7 +151,7 @@ impl Parser<'_> {
         Ok(Expression::Numbers { field, low, high })
     }
 
-    /// Parses a condition such as `>= 5`.
+    /// Parses a condition such as `>= 5` on a numeric field into a range. `!=` becomes the negation of `==`.
     fn comparison(&mut self, field: usize) -> Result<Expression> {
         let operator =
             ["==", "!=", ">=", "<=", ">", "<"].into_iter().find(|operator| self.scanner.accept(operator));
@@ -166,6 +169,7 @@ impl Parser<'_> {
         Ok(if operator == "!=" { Expression::Not(Box::new(range)) } else { range })
     }
 
+    /// Parses one end of a numeric range, which a `(` excludes. The `(` may also be part of a parameter's value.
     fn bound(&mut self) -> Result<Bound<f64>> {
         let is_excluded = self.scanner.accept("(");
         if !is_excluded && self.scanner.accept("$") {
@@ -176,6 +180,7 @@ impl Parser<'_> {
         Ok(if is_excluded { Excluded(number) } else { Included(number) })
     }
 
+    /// Parses a number or a `$parameter` that holds one, with an optional sign before either.
     pub(super) fn number(&mut self) -> Result<f64> {
         let is_negated = self.scanner.accept("-");
         if !is_negated {
@@ -183,10 +188,12 @@ impl Parser<'_> {
         }
 
         let number = parse_number(&self.value()?)?;
+        // Unlike a negation, the subtraction cannot produce a negative zero.
         Ok(if is_negated { 0.0 - number } else { number })
     }
 
-    /// Parses what follows `ismissing(`.
+    /// Parses the `@field)` that follows `ismissing(`, into a condition that the document has no value in that field.
+    /// The field must have `INDEXMISSING`.
     pub(super) fn missing(&mut self) -> Result<Expression> {
         self.scanner.expect("@")?;
         let field = self.field_name()?;

@@ -120,7 +120,7 @@ impl Pattern {
             Pattern::Infix(infix) => infix.is_empty() || text.windows(infix.len()).any(|part| part == infix),
             Pattern::Glob(glob) => glob_match_characters(glob, text),
             Pattern::Fuzzy(word, distance) => {
-                // A character has at most four bytes.
+                // A cheap test first: each edit changes the length by at most one character of four bytes.
                 text.len().abs_diff(word.len()) <= 4 * distance
                     && strsim::levenshtein(word, &String::from_utf8_lossy(text)) <= *distance
             }

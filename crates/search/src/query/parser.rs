@@ -76,7 +76,8 @@ impl<'q> Parser<'q> {
         self.settings.dialect == 1
     }
 
-    /// Parses up to a closing parenthesis or the end. Words are searched in `fields`.
+    /// Parses up to a closing parenthesis or the end. Words are searched in `fields`. In dialect 1, `|` (or) binds more
+    /// tightly than a space (and), and in later dialects less.
     fn expression(&mut self, fields: &[usize]) -> Result<Operand> {
         if self.is_first_dialect() {
             self.sequence(b"", |parser| parser.alternatives(|parser| parser.operand(fields)))
@@ -85,7 +86,8 @@ impl<'q> Parser<'q> {
         }
     }
 
-    /// Parses the parts that are separated by `|`.
+    /// Parses parts that are separated by `|`, each with `part`, and joins them with `Or`. Parts that have only
+    /// stopwords are left out.
     pub(super) fn alternatives(&mut self, part: impl Fn(&mut Self) -> Result<Operand>) -> Result<Operand> {
         let mut parts = Vec::from_iter(part(self)?);
         while self.scanner.next_token() == Some(b'|') {
@@ -95,7 +97,8 @@ impl<'q> Parser<'q> {
         Ok(joined(parts, Expression::Or))
     }
 
-    /// Parses the parts that follow each other, up to one that begins with a byte of `ends`.
+    /// Parses consecutive parts, each with `part`, and joins them with `And`. Stops before `)`, `|`, `=>` or a byte of
+    /// `ends`. Parts that have only stopwords are left out.
     fn sequence(&mut self, ends: &[u8], part: impl Fn(&mut Self) -> Result<Operand>) -> Result<Operand> {
         let mut parts = Vec::from_iter(part(self)?);
         while self.scanner.next_token().is_some_and(|next| !b")|=".contains(&next) && !ends.contains(&next)) {
@@ -138,10 +141,10 @@ impl<'q> Parser<'q> {
             return Ok(inner);
         }
         if self.scanner.accept_here("-") {
-            return Ok(self.modified(fields)?.map(|inner| Expression::Not(Box::new(inner))));
+            return Ok(self.operand_of_prefix(fields)?.map(|inner| Expression::Not(Box::new(inner))));
         }
         if self.scanner.accept_here("~") {
-            return Ok(self.modified(fields)?.map(|inner| Expression::Optional(Box::new(inner))));
+            return Ok(self.operand_of_prefix(fields)?.map(|inner| Expression::Optional(Box::new(inner))));
         }
         if self.scanner.accept_here("@") {
             return self.field_condition();
@@ -163,8 +166,9 @@ impl<'q> Parser<'q> {
         self.scanner.next_token().is_some_and(is_word_byte) && !self.scanner.rest().starts_with(b"ismissing(")
     }
 
-    /// Parses what `-` or `~` applies to.
-    fn modified(&mut self, fields: &[usize]) -> Result<Operand> {
+    /// Parses what `-` or `~` applies to: one operand, or in dialect 1 all that follow, up to another `-`, `~` or
+    /// phrase.
+    fn operand_of_prefix(&mut self, fields: &[usize]) -> Result<Operand> {
         if self.is_first_dialect() {
             self.sequence(b"-~\"", |parser| parser.alternatives(|parser| parser.operand(fields)))
         } else {
@@ -193,10 +197,12 @@ impl<'q> Parser<'q> {
         Ok(operand)
     }
 
-    /// Parses a list of attributes, if one follows. Their names are returned in lower case.
+    /// Parses a list of attributes such as `=>{$weight: 2; $inorder: false}`, if one follows. Returns their names, in
+    /// lower case, and their values.
     pub(super) fn attributes(&mut self) -> Result<Vec<(String, Cow<'q, [u8]>)>> {
         let mut attributes: Vec<(String, Cow<'q, [u8]>)> = Vec::new();
         self.scanner.skip_spaces();
+        // Look ahead without consuming the arrow, which may instead begin `=>[KNN …]`.
         let after_arrow = self.scanner.rest().strip_prefix(b"=>").map(<[u8]>::trim_ascii_start);
         if !after_arrow.is_some_and(|rest| rest.starts_with(b"{")) {
             return Ok(attributes);
@@ -235,6 +241,7 @@ impl<'q> Parser<'q> {
         let found = self.settings.parameters.iter().find(|(known, _)| *known == name);
         let (_, value) = found.ok_or_else(|| invalid(format!("No such parameter `{}`", quoted(name))))?;
 
+        // Each use counts, because a short query can repeat a large parameter many times.
         self.parameter_bytes += value.len();
         if self.parameter_bytes > PARAMETER_BYTES_MAX {
             return Err(invalid(format!(
@@ -245,6 +252,7 @@ impl<'q> Parser<'q> {
     }
 }
 
+/// Combines several parts with `join`. Returns a single part as it is, and `None` if there is none.
 fn joined(mut parts: Vec<Expression>, join: fn(Vec<Expression>) -> Expression) -> Operand {
     if parts.len() > 1 { Some(join(parts)) } else { parts.pop() }
 }

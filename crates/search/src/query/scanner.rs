@@ -40,7 +40,8 @@ impl<'q> Scanner<'q> {
         self.take_while(|byte| byte.is_ascii_whitespace());
     }
 
-    /// Skips everything that only separates words, and returns the next byte.
+    /// Skips spaces and the punctuation that has no meaning in a query. Returns the first byte of the next word,
+    /// operator or quoted text without consuming it, or `None` at the end.
     pub(super) fn next_token(&mut self) -> Option<u8> {
         loop {
             let byte = self.peek()?;
@@ -107,6 +108,7 @@ impl<'q> Scanner<'q> {
         length_until(text, &[*quote])
     }
 
+    /// Returns a syntax error at the current offset, which says that `what` was expected.
     pub(super) fn expected(&self, what: &str) -> ErrorReply {
         let offset = self.offset;
         invalid(format!("Syntax error at offset {offset} near '{}': expected {what}", quoted(self.rest())))

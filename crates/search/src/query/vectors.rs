@@ -10,7 +10,8 @@ use kvorum_model::parse_u64;
 const PROBES_MAX: usize = 16;
 
 impl Parser<'_> {
-    /// Parses `[KNN count @field $vector option value …]` and its attributes.
+    /// Parses `[KNN count @field $vector option value …]` and its attributes, and adds the vector to the query's vectors
+    /// (`probes`).
     pub(super) fn nearest(&mut self) -> Result<Nearest> {
         self.scanner.expect("[")?;
         if !self.scanner.accept_keyword("KNN") {
@@ -22,7 +23,8 @@ impl Parser<'_> {
         self.scanner.expect("@")?;
         let field = self.field_name()?;
 
-        let probe = self.probe(field)?;
+        let probe = self.add_probe(field)?;
+        // This is the name under which the distance is returned, unless an option changes it.
         self.probes[probe].name = Some([b"__", &self.schema.fields[field].name[..], b"_score"].concat());
         while !self.scanner.accept("]") {
             let option = quoted(self.scanner.word("an option or ']'")?).to_ascii_lowercase();
@@ -35,7 +37,8 @@ impl Parser<'_> {
         Ok(Nearest { probe, count })
     }
 
-    /// Parses `:[VECTOR_RANGE radius $vector]`.
+    /// Parses `:[VECTOR_RANGE radius $vector]` after the name of a vector field, into a condition on the distance from
+    /// that vector, which is added to the query's vectors (`probes`).
     pub(super) fn vector_range(&mut self, field: usize) -> Result<Expression> {
         if !(self.scanner.accept(":")
             && self.scanner.accept("[")
@@ -45,14 +48,14 @@ impl Parser<'_> {
         }
 
         let radius = self.number()?;
-        let probe = self.probe(field)?;
+        let probe = self.add_probe(field)?;
         self.scanner.expect("]")?;
         Ok(Expression::Within { probe, radius })
     }
 
     /// Parses the `$parameter` that has the query vector for `field`, adds it to the query's vectors (`probes`), and
     /// returns its index there. Fails unless it has the field's size and only finite numbers.
-    fn probe(&mut self, field: usize) -> Result<usize> {
+    fn add_probe(&mut self, field: usize) -> Result<usize> {
         let name = quoted(&self.schema.fields[field].name);
         let FieldKind::Vector(kind) = &self.schema.fields[field].kind else {
             return Err(invalid(format!("Expected a VECTOR field at {name}")));
@@ -71,7 +74,8 @@ impl Parser<'_> {
             )));
         }
 
-        let vector = kind.checked(blob).ok_or_else(|| invalid("the numbers of a vector must be finite"))?;
+        let vector =
+            kind.decode_valid(blob).ok_or_else(|| invalid("the numbers of a vector must be finite"))?;
         self.probes.push(Probe { field, vector, name: None });
         Ok(self.probes.len() - 1)
     }

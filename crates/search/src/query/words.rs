@@ -31,7 +31,8 @@ impl Parser<'_> {
             }
 
             let word = self.word()?;
-            match affix_pattern(word, has_leading_star, self.scanner.accept_here("*"))? {
+            let has_trailing_star = self.scanner.accept_here("*");
+            match affix_pattern(word, has_leading_star, has_trailing_star)? {
                 Pattern::Exact(word) if self.schema.stopwords.contains(&word) => return Ok(None),
                 Pattern::Exact(word) if !self.settings.is_verbatim => {
                     Pattern::Stemmed { stem: stem(&word).into_owned(), word }
@@ -77,7 +78,8 @@ impl Parser<'_> {
         Ok((!terms.is_empty()).then_some(Expression::Phrase(terms)))
     }
 
-    /// Parses a word between one to three percent signs on each side.
+    /// Parses a fuzzy word such as `%%word%%`. The number of percent signs on each side, one to three, is the
+    /// Levenshtein distance within which words match.
     fn fuzzy(&mut self) -> Result<Pattern> {
         let distance = self.scanner.take_while(|byte| byte == b'%').len();
         if distance > FUZZY_DISTANCE_MAX {
@@ -107,7 +109,7 @@ impl Parser<'_> {
             self.scanner.between_quotes()?
         };
 
-        // Brackets have no meaning in this syntax.
+        // In `w'…'` a bracket is an ordinary character, but for `KEYS` it begins a set, so it must be escaped.
         let mut glob = Vec::with_capacity(pattern.len());
         let mut is_escaped = false;
         for byte in pattern {
@@ -145,16 +147,16 @@ pub(super) fn affix_pattern(
         (false, false) => Pattern::Exact(text),
         (false, true) => Pattern::Prefix(text),
         (true, false) => Pattern::Suffix(text),
-        (true, true) => Pattern::Infix(limited(text)?),
+        (true, true) => Pattern::Infix(check_pattern_length(text)?),
     })
 }
 
 pub(super) fn glob_pattern(glob: &[u8]) -> Result<Pattern> {
-    limited(glob.to_vec()).map(Pattern::Glob)
+    check_pattern_length(glob.to_vec()).map(Pattern::Glob)
 }
 
-/// Limits a pattern that is compared at every position of a text.
-fn limited(pattern: Vec<u8>) -> Result<Vec<u8>> {
+/// Returns `pattern` unchanged, or fails if it is too long to be compared at every position of a text.
+fn check_pattern_length(pattern: Vec<u8>) -> Result<Vec<u8>> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(invalid(format!("a pattern has at most {PATTERN_BYTES_MAX} bytes")));
     }

@@ -19,7 +19,8 @@ const NAMES: &str = "\
 /// stored before it had them may name any command with such a prefix.
 const MODULES: [&str; 8] = ["bf.", "cf.", "cms.", "ft.", "json.", "tdigest.", "topk.", "ts."];
 
-/// Returns whether Redis accepts a rule that allows or denies `name`, which is not in the command table.
+/// Returns whether Redis accepts a rule that allows or denies `name`, which is not in Kvorum's command table. Such a
+/// rule is accepted without effect, so that existing ACL files load. `allowed` is the rule's sign: `true` for `+`.
 pub(super) fn is_known_to_redis(allowed: bool, name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let command = name.split('|').next().unwrap_or_default();

@@ -88,10 +88,11 @@ pub(crate) struct Audit {
 type Line = (Duration, Map<String, Value>);
 
 impl Audit {
-    /// Starts the writer thread. The file is opened immediately, so that a wrong path is detected at startup.
+    /// Starts the thread that writes the events to a file or to the normal log, unless auditing is off. The file is
+    /// opened immediately, so that a wrong path is detected at startup. `node` is the node's name in each event.
     pub(crate) fn start(target: &AuditTarget, node: &str, reopen: AuditReopen) -> io::Result<Audit> {
         let lost = Arc::<AtomicU64>::default();
-        let to = match target {
+        let file = match target {
             AuditTarget::Off => return Ok(Audit { queue: None, lost, writer: Mutex::default() }),
             AuditTarget::Log => None,
             AuditTarget::File(path) => {
@@ -107,7 +108,7 @@ impl Audit {
 
         let (queue, events) = sync_channel(QUEUE_MAX);
         let mut writer =
-            Writer { to, node: node.to_owned(), lost: Arc::clone(&lost), reported_lost: 0, reopen };
+            Writer { file, node: node.to_owned(), lost: Arc::clone(&lost), reported_lost: 0, reopen };
         let writer = std::thread::Builder::new().name("audit".into()).spawn(move || writer.run(&events))?;
         Ok(Audit { queue: Some(queue), lost, writer: Mutex::new(Some(writer)) })
     }
@@ -129,6 +130,7 @@ impl Audit {
 impl Drop for Audit {
     /// Waits until the queued events have been written.
     fn drop(&mut self) {
+        // Closing the queue ends the writer once it has written the rest.
         self.queue = None;
         if let Some(writer) = self.writer.lock().take() {
             let _ = writer.join();
@@ -138,7 +140,7 @@ impl Drop for Audit {
 
 struct Writer {
     /// The path of the file and its handle, if it is open. `None` means that events go to the normal log.
-    to: Option<(PathBuf, Option<File>)>,
+    file: Option<(PathBuf, Option<File>)>,
     node: String,
     lost: Arc<AtomicU64>,
     /// The number of dropped audit events that the audit log has already reported.
@@ -167,7 +169,9 @@ impl Writer {
         }
     }
 
-    /// Writes an event as one complete line.
+    /// Writes an event as one line of JSON that begins with the time and the node's name, to the audit file or else to
+    /// the normal log. The file is reopened first if that was requested, as after log rotation, or if it could not be
+    /// opened.
     fn write(&mut self, time: Duration, event: Map<String, Value>) -> io::Result<()> {
         let node = match &*self.node {
             "" => String::new(),
@@ -182,7 +186,8 @@ impl Writer {
         let rest = event.get(1..).expect_or_default();
         let mut line = format!("{{\"time\":\"{}\",{node}{rest}", format_utc(time));
 
-        let Some((path, file)) = &mut self.to else {
+        let Some((path, file)) = &mut self.file else {
+            // The normal log may summarize repeated lines, but never those with the name `AUDIT_CHANGE`.
             if is_frequent {
                 tracing::info!(event = "audit", "{line}");
             } else {
@@ -195,11 +200,11 @@ impl Writer {
             *file = None;
         }
         line.push('\n');
-        let open = match file {
-            Some(open) => open,
+        let file = match file {
+            Some(file) => file,
             None => file.insert(open(path)?),
         };
-        open.write_all(line.as_bytes())
+        file.write_all(line.as_bytes())
     }
 }
 

@@ -26,16 +26,20 @@ impl Audit {
         event: Event,
         change: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
+        // The guard logs the event if this future is dropped before the change has finished.
         let mut pending = PendingEvent { audit: self, event: Some(event) };
         let result = change.await;
 
-        // If the outcome is unknown, the event stays in the guard, which logs it.
-        let is_decided = !matches!(result, Err(Error::Unknown(_)));
-        if is_decided
-            && let Some(event) = pending.event.take()
-            && result.is_ok()
-        {
-            self.add(event);
+        match &result {
+            Ok(_) => {
+                if let Some(event) = pending.event.take() {
+                    self.add(event);
+                }
+            }
+            // The event stays in the guard, which logs it with an unknown outcome.
+            Err(Error::Unknown(_)) => {}
+            // The change was refused.
+            Err(_) => pending.event = None,
         }
         result
     }

@@ -34,6 +34,7 @@ static NUMBERS: LazyLock<CommandNumbers> = LazyLock::new(|| {
 /// from the address of `spec` within the command table.
 fn entry_of(spec: &'static CommandSpec) -> Option<&'static (usize, Option<OnlyKey>)> {
     let offset = std::ptr::from_ref(spec).addr().wrapping_sub(table().as_ptr().addr());
+    // A subcommand is stored outside the table, so its index is out of range.
     NUMBERS.table.get(offset / size_of::<CommandSpec>())
 }
 
@@ -78,7 +79,7 @@ impl CommandSet {
     }
 
     /// Includes or excludes a command with its subcommands.
-    fn put_all(&mut self, spec: &'static CommandSpec, allowed: bool) {
+    fn put_with_subcommands(&mut self, spec: &'static CommandSpec, allowed: bool) {
         self.put(spec, allowed);
         for subcommand in spec.subcommands {
             self.put(subcommand, allowed);
@@ -182,13 +183,13 @@ impl CommandRules {
     /// Adds a rule and removes earlier rules that it supersedes.
     pub(super) fn add(&mut self, allowed: bool, name: &str) -> Result<(), BadCommand> {
         parse(allowed, name)?;
-        self.add_any(allowed, name);
+        self.add_unvalidated(allowed, name);
         Ok(())
     }
 
     /// Adds a rule without validating it, so that rules of later releases are preserved. See
-    /// [`CommandRules::compile`] for their effect.
-    pub(super) fn add_any(&mut self, allowed: bool, name: &str) {
+    /// [`CommandRules::compile`] for their effect. Earlier rules about the same name or its subcommands are removed.
+    pub(super) fn add_unvalidated(&mut self, allowed: bool, name: &str) {
         let name = name.to_ascii_lowercase();
         let is_superseded = |(_, other): &(bool, String)| {
             other.strip_prefix(&*name).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
@@ -203,7 +204,7 @@ impl CommandRules {
         let mut set = CommandSet::new(self.from_all);
         for (allowed, name) in &self.rules {
             match parse(*allowed, name) {
-                Ok(RuleTarget::Command(spec)) => set.put_all(spec, *allowed),
+                Ok(RuleTarget::Command(spec)) => set.put_with_subcommands(spec, *allowed),
                 Ok(RuleTarget::FirstArgument(spec, first)) => {
                     if let Some(number) = number_of(spec) {
                         set.first_arguments.push((number, first));
@@ -214,7 +215,7 @@ impl CommandRules {
                     // `DELEX` is `@fast` but `DEL` is not.
                     for spec in table().iter().filter(|spec| spec.permitted_as.is_none()) {
                         if spec.all_categories().has(category) {
-                            set.put_all(spec, *allowed);
+                            set.put_with_subcommands(spec, *allowed);
                         }
                         for subcommand in spec.subcommands {
                             if subcommand.all_categories().has(category) {
@@ -223,6 +224,7 @@ impl CommandRules {
                         }
                     }
                 }
+                // The rule denies a category that this release does not know, which may include any command.
                 Err(_) if !allowed && name.starts_with('@') => return None,
                 Ok(RuleTarget::Absent) | Err(_) => {}
             }
@@ -301,11 +303,11 @@ mod tests {
     #[test]
     fn denying_an_unknown_category_denies_all_commands() {
         let mut rules = CommandRules { from_all: true, rules: Vec::new() };
-        rules.add_any(false, "@novel");
+        rules.add_unvalidated(false, "@novel");
         assert!(rules.compile().is_none());
         rules.set_all(false);
-        rules.add_any(true, "@novel");
-        rules.add_any(true, "get");
+        rules.add_unvalidated(true, "@novel");
+        rules.add_unvalidated(true, "get");
         let set = rules.compile().unwrap();
         assert!(may(&set, "GET a") && !may(&set, "SET a b"));
     }

@@ -38,6 +38,7 @@ struct Entry {
 }
 
 impl Entry {
+    /// Creates the entry for a line of the users file with these rules.
     fn of_line(rules: &[u8], applied_in: u64) -> Entry {
         let user = User::stored(rules);
         Entry { hash: hash(rules), passwords: user.password_hashes(), is_on: user.on, applied_in }
@@ -75,7 +76,8 @@ impl Record {
         users.is_some_and(|users| recorded.eq(users.iter().map(|(name, rules)| (name, hash(rules)))))
     }
 
-    /// Records the password. `is_applied` says that this node has stored it, in this `version` of the users.
+    /// Records the hash of `requirepass` if it has changed. `version` is the current version of the stored users, and
+    /// `is_applied` says that this node has stored the password in it.
     pub(crate) fn note_password(&mut self, password: Option<&str>, version: u64, is_applied: bool) {
         if self.has_password(password) {
             return;
@@ -114,6 +116,7 @@ impl Record {
 
         if entries != self.users {
             self.users = entries;
+            // Without a version of its own, the password shares that of the lines. It must keep the old one.
             self.password_version.get_or_insert(self.version);
             self.version = version;
         }
@@ -127,19 +130,22 @@ impl Record {
     /// Records those changes of the users file that the stored users in `table` already have, so that this node does
     /// not apply them again.
     pub(crate) fn note_users_in_force(&mut self, users: &FileUsers, table: &UserTable) {
+        // A user who is neither in the file nor stored needs no removal any more.
         self.users.retain(|name, _| users.contains_key(&name.0) || table.stored(&name.0).is_some());
 
         for (name, rules) in users {
             let name = Text(name.clone());
             let is_recorded = self.users.get(&name).is_some_and(|entry| entry.hash == hash(rules));
             if !is_recorded && table.stored(&name.0).is_some_and(|user| user.text() == *rules) {
+                // The version 0 says that it was not this node that applied the line.
                 self.users.insert(name, Entry::of_line(rules, 0));
             }
         }
     }
 
-    /// Returns the rules that a changed line gives its user. The `current` passwords and the state `on` or `off` stay
-    /// unless they have changed in the line, so that an edit of permissions cannot undo a revocation.
+    /// Returns the rules that a changed line of the users file gives its user. The passwords and the state `on` or
+    /// `off` of the `current` stored user stay, unless the line differs in them from the one that this record has. An
+    /// edit of permissions therefore cannot undo a revocation by an `ACL` command.
     fn rules_to_store(&self, name: &Text, rules: &[u8], current: Option<&User>) -> Text {
         let mut user = User::stored(rules);
         if let Some(current) = current
@@ -196,6 +202,7 @@ impl Configured {
         for (name, rules) in self.users.iter().flatten() {
             let name = Text(name.clone());
             if is_first_load {
+                // A line that `ACL SAVE` has written is no change by the operator.
                 let mut records = own.into_iter().chain(others);
                 if !records.any(|record| record.was_saved_before_first_load(&name, rules)) {
                     rows.insert(name, Some(Text::of(rules)));
@@ -203,14 +210,17 @@ impl Configured {
             } else if let Some(own) = own
                 && own.is_line_due(&name, rules, others)
             {
-                let implicit = (name.0 == DEFAULT).then(|| self.implicit_default(own, rules)).flatten();
-                let rules = own.rules_to_store(&name, rules, table.stored(&name.0).or(implicit.as_ref()));
+                // The user `default` exists even while it is not stored.
+                let implicit = if name.0 == DEFAULT { self.implicit_default(own, rules) } else { None };
+                let current = table.stored(&name.0).or(implicit.as_ref());
+                let rules = own.rules_to_store(&name, rules, current);
                 rows.insert(name, Some(rules));
             }
         }
 
         // A node without a record cannot tell whether its settings are newer than the stored users.
         let Some(own) = own else { return rows };
+        // Removing `requirepass` must not leave `default` without a password if its line in the file has one.
         if let Some(rules) = self.line_that_replaces_password(table, own) {
             rows.entry(Text::of(DEFAULT)).or_insert(Some(rules));
         }
@@ -218,6 +228,7 @@ impl Configured {
             return rows;
         }
 
+        // Delete the users whose lines have been removed from the file.
         for name in own.users.keys() {
             if name.0 != DEFAULT && self.is_removal_due(own, others, name) && table.stored(&name.0).is_some()
             {
@@ -225,7 +236,8 @@ impl Configured {
             }
         }
 
-        // A user `default` that is not stored follows the setting by itself.
+        // Apply a change of `requirepass` to the user `default`. While it is not stored, it follows the setting by
+        // itself.
         let name = Text::of(DEFAULT);
         let default = match rows.get(&name) {
             Some(Some(rules)) => Some(User::stored(&rules.0)),
@@ -237,8 +249,11 @@ impl Configured {
         rows
     }
 
-    /// Returns the user `default` as it is while it is not stored. A node without `requirepass` must not take the password
-    /// from a `line` that has one, so it returns the user with the password that it last had, or else `None`.
+    /// Returns the user `default` as it is while it is not stored: with all rights and the password `requirepass`.
+    ///
+    /// Its passwords may replace those in `line`, its rules in the users file. If `requirepass` is unset but the line
+    /// has a password, that would leave the user open. The result then has the last recorded `requirepass`, or is
+    /// `None`.
     fn implicit_default(&self, own: &Record, line: &[u8]) -> Option<User> {
         if self.password.is_some() || !User::stored(line).has_passwords() {
             return Some(User::with_all_rights(self.password.as_deref()));
@@ -248,8 +263,12 @@ impl Configured {
         Some(User::stored(format!("on #{last_hash}").as_bytes()))
     }
 
-    /// Returns the line for `default` if it has a password, and that user is about to lose its only one together with
-    /// `requirepass`. The line may count as applied although the user is not stored, for example after `ACL SAVE`.
+    /// Returns the rules to store for `default` when `requirepass` has been removed from the settings while that user is
+    /// not stored, and would therefore need no password any more. They are those of its line in the users file. Returns
+    /// `None` in any other situation, and if there is no such line with a password.
+    ///
+    /// `own` has the credentials that this node last read from its settings. The line may be unchanged since then
+    /// although the user is not stored, for example after `ACL SAVE`.
     fn line_that_replaces_password(&self, table: &UserTable, own: &Record) -> Option<Text> {
         let is_removed = self.password.is_none() && own.password.is_some();
         if !is_removed || !table.default_follows_settings() {
@@ -291,6 +310,7 @@ impl Configured {
         };
 
         let password = password.as_bytes();
+        // If the line for `default` has been removed from the users file, `requirepass` applies again.
         let has_lost_line = self.is_removal_due(own, others, &Text::of(DEFAULT));
         if !has_lost_line && !own.is_password_due(password, others) {
             return None;

@@ -32,8 +32,9 @@ pub(super) fn parse(text: &[u8], file: &str) -> Result<BTreeMap<Bytes, Vec<u8>>,
     for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
         let mut words = words(line);
         match (words.next(), words.next()) {
+            // An empty line or a comment.
             (None | Some([b'#', ..]), _) => {}
-            (Some(b"user"), Some(name)) if is_valid_user_name(name) => match rules(words) {
+            (Some(b"user"), Some(name)) if is_valid_user_name(name) => match parse_user(words) {
                 Ok(user) => {
                     if users.insert(Bytes::copy_from_slice(name), user.text()).is_some() {
                         let name = String::from_utf8_lossy(name);
@@ -60,6 +61,7 @@ pub(super) fn parse(text: &[u8], file: &str) -> Result<BTreeMap<Bytes, Vec<u8>>,
 
 /// Returns advice for an invalid line whose mistake is hard to see.
 fn hint(line: &[u8]) -> &'static str {
+    // A `#` that is followed by hexadecimal digits is a password hash instead.
     let is_comment =
         |word: &[u8]| matches!(word, [b'#', rest @ ..] if !rest.iter().all(u8::is_ascii_hexdigit));
     if String::from_utf8_lossy(line).contains('\u{a0}') {
@@ -72,8 +74,8 @@ fn hint(line: &[u8]) -> &'static str {
 }
 
 /// Builds a user from the words of a line that follow its name.
-fn rules<'w>(words: impl Iterator<Item = &'w [u8]>) -> Result<User, String> {
-    // A longer word that starts with `#` is a password hash.
+fn parse_user<'w>(words: impl Iterator<Item = &'w [u8]>) -> Result<User, String> {
+    // A lone `#` begins a comment. A longer word that starts with `#` is a password hash.
     let words = words.take_while(|word| *word != b"#");
     let rules =
         merge_selectors(words).map_err(|_| "Unmatched parenthesis in selector definition".to_owned())?;

@@ -31,7 +31,8 @@ impl Identity {
         Identity { name: name.clone(), created: created.unwrap_or(0) }
     }
 
-    /// Returns whether this user, who now has the name of `earlier`, is the same one.
+    /// Returns whether this user, who now has the name of `earlier`, is the same one. A user whose creation is not
+    /// recorded is assumed to be.
     pub(super) fn continues(&self, earlier: &Identity) -> bool {
         self.created == earlier.created || self.created == 0
     }

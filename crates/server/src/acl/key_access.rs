@@ -6,10 +6,11 @@ use kvorum_model::{Args, CommandSpec, Flags, Run};
 pub(super) const READ: u8 = 1;
 pub(super) const WRITE: u8 = 2;
 
-/// Returns the access mask that a command needs for a key with the key flags `words`.
-pub(super) fn access(spec: &CommandSpec, args: Args<'_>, words: &[&str]) -> u8 {
-    let words = spec.key_access.map_or(words, |access| access(args));
-    let has = |names: &[&str]| words.iter().any(|word| names.contains(word));
+/// Returns the mask of `READ` and `WRITE` that a command needs for a key with these flags from its key specification.
+/// For some commands the options in `args` determine the flags instead.
+pub(super) fn access(spec: &CommandSpec, args: Args<'_>, key_flags: &[&str]) -> u8 {
+    let key_flags = spec.key_access.map_or(key_flags, |access| access(args));
+    let has = |names: &[&str]| key_flags.iter().any(|flag| names.contains(flag));
     let reads = has(&["access"]);
     let writes = has(&["insert", "update", "delete"]);
     (READ * u8::from(reads)) | (WRITE * u8::from(writes))
@@ -35,10 +36,12 @@ impl OnlyKey {
             return None;
         }
 
+        // If options can change the needed access, the precomputed one holds only for a call without options.
         let words_max = spec.key_access.map_or(usize::MAX, |_| spec.arity.unsigned_abs() as usize);
         Some(OnlyKey { access: access(spec, Args::new(&[]), spec.key_flags), words_max })
     }
 
+    /// Returns the precomputed access mask, or `None` if `args` has options that may change it.
     pub(super) fn access(self, args: Args<'_>) -> Option<u8> {
         (args.len() <= self.words_max).then_some(self.access)
     }

@@ -91,6 +91,7 @@ impl Usages {
         let shared = self.of(user);
         let mut usage = shared.lock();
         if usage.connections >= limit.get() {
+            // The refusals are counted in the order of `RULES`.
             usage.refusals[0] += 1;
             return Err(ErrorReply::new(format!(
                 "LIMIT this user may have only {limit} connections to a node (max-connections)"
@@ -121,7 +122,8 @@ impl Usages {
         Ok(())
     }
 
-    /// Refuses a request if the user has a limit on their rate.
+    /// Counts a refusal by `max-requests` and returns its error, whatever the current rate is. Succeeds only for a user
+    /// without that limit.
     pub(crate) fn refuse_request(&self, user: &Bytes, limits: Limits) -> Result<(), ErrorReply> {
         let Some(limit) = limits.requests else { return Ok(()) };
         self.of(user).lock().refusals[1] += 1;

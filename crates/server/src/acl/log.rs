@@ -60,6 +60,7 @@ impl AclLog {
         let now = crate::base::time::since_epoch();
         for name in [&mut event.object, &mut event.user] {
             if name.len() > NAME_BYTES_MAX {
+                // Unlike a slice, the copy does not keep the long buffer alive.
                 *name = Bytes::copy_from_slice(name.get(..NAME_BYTES_MAX).expect_or_default());
             }
         }
@@ -96,7 +97,7 @@ impl AclLog {
         self.0.lock().totals.clear();
     }
 
-    /// `ACL LOG [count | RESET]`.
+    /// Implements `ACL LOG [count | RESET]`: returns the newest entries, or removes all.
     pub(crate) fn answer(&self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let count = match args.from(2) {
             [] => LIMIT_DEFAULT,
@@ -115,6 +116,7 @@ impl AclLog {
 }
 
 impl Entry {
+    /// Returns the entry as `ACL LOG` shows it. `now` is the Unix time.
     fn reply(&self, now: Duration) -> Reply {
         let millis = |time: Duration| Reply::Integer(i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
         let age = now.saturating_sub(self.updated).as_millis() as f64 / 1000.0;

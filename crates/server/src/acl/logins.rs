@@ -19,7 +19,8 @@ pub(crate) struct FailedLogins {
 }
 
 impl FailedLogins {
-    /// Records a wrong password or an unknown user.
+    /// Counts a login with a wrong password or an unknown user. Logs at most one warning per `LOG_INTERVAL`, with the
+    /// number of failures since the previous one.
     pub(crate) fn fail(&self, client: IpAddr, now: Instant) {
         let failed = self.failed.fetch_add(1, Relaxed) + 1;
         let mut last_logged = self.last_logged.lock();

@@ -17,7 +17,7 @@ pub(super) fn affects_all_namespaces(spec: &CommandSpec, args: Args<'_>) -> bool
         | C::FunctionStats
         | C::ScriptFlush
         | C::ScriptKill => true,
-        // The only option is `REPLACE`.
+        // Loading counts only if it may replace a library. `REPLACE` is the only option of `FUNCTION LOAD`.
         C::FunctionLoad => args.len() > 3,
         C::FunctionRestore => args.get(3).is_some_and(|policy| !policy.eq_ignore_ascii_case(b"APPEND")),
         _ => false,
@@ -36,6 +36,7 @@ impl Rights {
         self.selectors_with(command).any(|selector| selector.databases.is_none())
     }
 
+    /// Returns the user's selectors (sets of rules) that allow `command` whatever its arguments are.
     fn selectors_with(&self, command: &str) -> impl Iterator<Item = &CompiledSelector> {
         let spec = find(command.as_bytes());
         self.selectors
@@ -43,18 +44,22 @@ impl Rights {
             .filter(move |selector| spec.is_some_and(|spec| selector.commands.has(spec, Args::new(&[]))))
     }
 
-    /// Returns whether the user may receive a keyspace notification that was published to `channel`.
+    /// Returns whether the user may receive a keyspace notification that was published to `channel`. One selector must
+    /// allow both the namespace and the channel. A user with key patterns must also be allowed to read the key.
     pub(crate) fn may_receive(&self, event: &KeyEvent<'_>, channel: &[u8]) -> bool {
+        let is_pattern = false;
         let allows = |selector: &CompiledSelector| {
-            selector.may_use_namespace(event.namespace) && selector.may_use_channel(channel, false)
+            selector.may_use_namespace(event.namespace) && selector.may_use_channel(channel, is_pattern)
         };
         self.is_all()
             || self.selectors.iter().any(allows)
                 && (self.has_no_key_pattern() || self.may_be_notified(Some(event.namespace), event.key))
     }
 
-    /// Returns whether the output of `command`, such as `monitor`, may show a command that ran in a namespace. A user
-    /// with key patterns sees it only if it has keys and may use no others than those that the user may read.
+    /// Returns whether the output of `command`, such as `monitor`, may show this user the command `args` that ran in a
+    /// namespace. A user who may read only some keys sees it only if it names keys, all of them are readable, and it
+    /// cannot reach further keys, as a script or `SORT … BY` can. A user without any key pattern is an observer, and
+    /// sees all.
     pub(crate) fn may_watch(&self, command: &str, namespace: &[u8], args: Args<'_>) -> bool {
         let reads_all = |selector: &CompiledSelector| {
             selector.may_use_namespace(namespace) && selector.may_access_all_keys(READ)

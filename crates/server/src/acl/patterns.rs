@@ -14,6 +14,7 @@ pub(super) enum Pattern {
 }
 
 impl Pattern {
+    /// Classifies a glob pattern, so that `*`, a literal name and a literal prefix need no glob matching.
     pub(super) fn new(pattern: &Bytes) -> Pattern {
         let is_literal = |text: &[u8]| !text.iter().any(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'));
         match pattern.split_last() {

@@ -11,7 +11,8 @@ use kvorum_model::{Args, CommandSpec};
 
 impl Rights {
     /// Returns `true` if the fast path shows that the user may run a command, as it does for nearly all
-    /// allowed commands. Otherwise [`Rights::check`] decides.
+    /// allowed commands. It handles only commands whose single key is argument 1. `false` is not a denial:
+    /// [`Rights::check`] then decides.
     pub(crate) fn allows_by_fast_path(
         &self,
         spec: &'static CommandSpec,

@@ -76,6 +76,7 @@ pub(super) struct Databases {
 const _: () = assert!(STRONG_NAMESPACES <= 64);
 
 impl Databases {
+    /// Compiles the names in `db=` rules. Those that are numbers of built-in databases also get a bit in `numbers`.
     fn of(names: &[Bytes]) -> Databases {
         let number = |name: &Bytes| std::str::from_utf8(name).ok()?.parse::<u16>().ok();
         let numbers = names.iter().filter_map(number).filter(|number| *number < STRONG_NAMESPACES);
@@ -138,7 +139,7 @@ pub(crate) struct Rights {
 
 /// Returns the access (read or write) that a command needs to all keys of its namespace, if it affects them
 /// without naming any, as `FLUSHDB` and `RANDOMKEY` do.
-fn access_to_all(spec: &CommandSpec) -> Option<u8> {
+fn access_to_all_keys(spec: &CommandSpec) -> Option<u8> {
     match spec.run {
         Run::Keyspace(Keyspace::FlushDb | Keyspace::FlushAll) => Some(WRITE),
         Run::Keyspace(Keyspace::RandomKey) => Some(READ),
@@ -156,16 +157,18 @@ fn linked_address<'r>(spec: &CommandSpec, args: Args<'r>) -> Option<&'r str> {
     if is_link { std::str::from_utf8(args.get(2)?).ok() } else { None }
 }
 
-/// Returns the namespace that a command names in its arguments.
-fn named_databases<'r>(spec: &CommandSpec, args: Args<'r>) -> Option<&'r [u8]> {
+/// Returns the namespace that a command names in its arguments, which the user must be allowed to use.
+fn namespace_in_arguments<'r>(spec: &CommandSpec, args: Args<'r>) -> Option<&'r [u8]> {
     match spec.run {
         Run::Session(SessionCommand::Select) => args.get(1),
+        // The channel of a keyspace notification contains the name of a namespace.
         Run::Session(SessionCommand::Publish) => Some(KeyEvent::parse(args.get(1)?, b"")?.namespace),
         Run::Session(SessionCommand::Standby) => linked_address(spec, args).map(str::as_bytes),
         Run::Session(SessionCommand::Move) => args.get(2),
         Run::Session(
             SessionCommand::NamespaceCreate | SessionCommand::NamespaceSet | SessionCommand::NamespaceDrop,
         ) => args.get(2),
+        // This is `COPY` with the option `DB`.
         _ if cross_database_spec(spec, args).is_some() => destination_of_copy(args),
         _ => None,
     }
@@ -199,14 +202,20 @@ impl CompiledSelector {
         keys.sort_by_key(|(_, pattern)| matches!(pattern, Pattern::Glob(_)));
 
         let channels = selector.channels.iter().map(|pattern| (pattern.clone(), Pattern::new(pattern)));
+        let commands = selector.commands.compile()?;
+        if selector.is_unknown {
+            return None;
+        }
+
         Some(CompiledSelector {
-            commands: selector.commands.compile().filter(|_| !selector.is_unknown)?,
+            commands,
             keys: (!selector.all_keys).then_some(keys),
             channels: (!selector.all_channels).then(|| channels.collect()),
             databases: selector.databases.as_deref().map(Databases::of),
         })
     }
 
+    /// Returns whether one key pattern matches `key` and grants all of `access`. Any pattern grants the mask 0.
     pub(super) fn may_access_key(&self, key: &[u8], access: u8) -> bool {
         let matches = |(allowed, pattern): &(u8, Pattern)| allowed & access == access && pattern.matches(key);
         self.keys.as_ref().is_none_or(|keys| keys.iter().any(matches))
@@ -222,6 +231,7 @@ impl CompiledSelector {
         self.databases.as_ref().is_none_or(|databases| databases.names.iter().any(|name| name == database))
     }
 
+    /// Returns whether the selector allows a channel. A subscriber's pattern must literally equal an allowed one.
     pub(super) fn may_use_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         let matches = |(text, pattern): &(Bytes, Pattern)| {
             if is_pattern { text == channel } else { pattern.matches(channel) }
@@ -257,12 +267,12 @@ impl CompiledSelector {
             return Err(Denied::Command);
         }
 
-        // The node logs in at this address with its own credentials.
+        // For a standby link to another cluster, the node logs in at the given address with its own credentials.
         if linked_address(spec, args).is_some_and(is_remote) && !self.is_administrator() {
             return Err(Denied::Command);
         }
 
-        // The link of a cluster replaces its users.
+        // A standby link of the whole cluster replaces the cluster's users.
         if matches!(spec.run, Run::Session(SessionCommand::Standby))
             && args.at(1).eq_ignore_ascii_case(b"CLUSTER")
             && !self.is_administrator()
@@ -270,21 +280,22 @@ impl CompiledSelector {
             return Err(Denied::Command);
         }
 
-        // The user could log in with that password.
+        // A user who is confined to a part of the data could set `requirepass`, and then log in as `default`.
         if sets_default_password(spec, args) && self.is_tenant() {
             return Err(Denied::Command);
         }
 
         if let Some(databases) = &self.databases {
-            let is_for_all = matches!(spec.run, Run::Keyspace(Keyspace::FlushAll));
+            let is_flush_all = matches!(spec.run, Run::Keyspace(Keyspace::FlushAll));
             // `FLUSHALL` needs every built-in database, each of which has one bit.
             let all_numbered = u64::MAX >> (64 - u32::from(STRONG_NAMESPACES));
-            let is_allowed = if is_for_all {
+            let is_allowed = if is_flush_all {
                 databases.numbers == all_numbered
             } else {
                 !spec.uses_selected_namespace(args) || databases.has(&namespace)
             };
-            let names_other = named_databases(spec, args).is_some_and(|name| !self.may_use_namespace(name));
+            let names_other =
+                namespace_in_arguments(spec, args).is_some_and(|name| !self.may_use_namespace(name));
             if !is_allowed || names_other || affects_all_namespaces(spec, args) {
                 return Err(Denied::Database);
             }
@@ -302,7 +313,7 @@ impl CompiledSelector {
     /// Checks that the selector grants the access that a command needs to each of its keys. A command such as
     /// `FLUSHDB`, which affects keys without naming them, needs that access to all keys.
     fn check_keys(&self, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Denied> {
-        if access_to_all(spec).is_some_and(|access| !self.may_access_all_keys(access)) {
+        if access_to_all_keys(spec).is_some_and(|access| !self.may_access_all_keys(access)) {
             return Err(Denied::Key(0, Bytes::from_static(b"*")));
         }
 
@@ -340,6 +351,8 @@ impl Rights {
         Rights::of(Identity::named(name), user)
     }
 
+    /// Compiles the rules of a user. Unless the user may do everything, it also keeps the name and the rules as text,
+    /// for the nodes that run the user's scripts.
     pub(super) fn of(identity: Identity, user: &User) -> Rights {
         let selectors = || std::iter::once(&user.root).chain(&user.others);
         let is_all = selectors().any(Selector::is_all);
@@ -367,6 +380,7 @@ impl Rights {
             // arguments are still checked by name.
             let mut compiled = CompiledSelector::of(selector)?;
             if let Some(databases) = &mut compiled.databases {
+                // Only the bit of database 0 is set.
                 databases.numbers = 1;
             }
             Some(compiled)
@@ -450,12 +464,13 @@ impl Rights {
             let may_flush = |selector: &CompiledSelector, name: &str| {
                 selector.commands.has(spec, args) && selector.may_use_namespace(name.as_bytes())
             };
+            // `FLUSHALL` empties only numbered databases, whose name in a rule is their number.
             database.number().is_some_and(|number| {
                 !self.selectors.iter().any(|selector| may_flush(selector, &number.to_string()))
             })
         };
-        let is_for_all = !self.is_all && matches!(spec.run, Run::Keyspace(Keyspace::FlushAll));
-        if is_for_all && node.namespaces().databases().iter().any(is_denied) {
+        let is_flush_all = !self.is_all && matches!(spec.run, Run::Keyspace(Keyspace::FlushAll));
+        if is_flush_all && node.namespaces().databases().iter().any(is_denied) {
             Err(Denied::Database)
         } else {
             Ok(())
@@ -470,6 +485,7 @@ impl Rights {
         args: Args<'_>,
         namespace: Namespace<'_>,
     ) -> Result<(), ErrorReply> {
+        // A script computes keys too, but each of its commands is checked when it runs.
         if self.is_all || spec.runs_scripts() || !spec.makes_keys(args) {
             return Ok(());
         }
@@ -481,6 +497,7 @@ impl Rights {
             return Ok(());
         }
 
+        // The command is denied. What remains is to find the option that the error names.
         let mut pairs = args.from(2).iter().zip(args.from(3));
         let has_by_pattern =
             pairs.any(|(word, pattern)| word.eq_ignore_ascii_case(b"BY") && pattern.contains(&b'*'));

@@ -109,10 +109,11 @@ impl Selector {
             _ if is("resetdbs") => self.databases = Some(Vec::new()),
             [b'd' | b'D', b'b' | b'B', b'=', names @ ..] => self.add_databases(names)?,
             [b'~', pattern @ ..] => self.add_keys(BOTH, pattern)?,
+            // A key pattern with an explicit access: `%R~pattern`, `%W~pattern` or `%RW~pattern`.
             [b'%', rest @ ..] => {
                 let end = rest.iter().position(|byte| *byte == b'~').ok_or(BadRule::Syntax)?;
                 let (letters, pattern) = rest.split_at(end);
-                self.add_keys(access(letters)?, pattern.get(1..).unwrap_or_default())?;
+                self.add_keys(parse_access(letters)?, pattern.get(1..).unwrap_or_default())?;
             }
             [b'&', pattern @ ..] => self.add_channel(pattern)?,
             [sign @ (b'+' | b'-'), name @ ..] => {
@@ -125,14 +126,15 @@ impl Selector {
     }
 
     /// Applies a stored rule, which was validated when it was created. A rule that only later releases
-    /// understand is kept but grants nothing.
+    /// understand is kept but grants nothing. Unless it is about a command, it may be a restriction, so the whole
+    /// selector then grants nothing.
     pub(super) fn apply_stored(&mut self, rule: &[u8]) {
         match (self.apply(rule), rule) {
             (Ok(()), _) => {}
             // The pattern is redundant, because the selector already allows all keys or all channels.
             (Err(BadRule::AfterAllKeys | BadRule::AfterAllChannels), _) => {}
             (Err(_), [sign @ (b'+' | b'-'), name @ ..]) => {
-                self.commands.add_any(*sign == b'+', &String::from_utf8_lossy(name));
+                self.commands.add_unvalidated(*sign == b'+', &String::from_utf8_lossy(name));
             }
             (Err(_), _) => {
                 self.is_unknown = true;
@@ -158,6 +160,7 @@ impl Selector {
         Ok(())
     }
 
+    /// Allows the channels that match `pattern`. Fails if the selector allows all channels anyway.
     fn add_channel(&mut self, pattern: &[u8]) -> Result<(), BadRule> {
         if self.all_channels {
             return Err(BadRule::AfterAllChannels);
@@ -172,7 +175,8 @@ impl Selector {
         Ok(())
     }
 
-    /// Adds the comma-separated namespaces of a rule such as `db=0,users` to the allowed ones.
+    /// Adds the comma-separated namespaces of a rule such as `db=0,users` to the allowed ones. A selector that allowed
+    /// all namespaces is thereby restricted to these. On an error nothing changes.
     fn add_databases(&mut self, names: &[u8]) -> Result<(), BadRule> {
         let mut all = self.databases.clone().unwrap_or_default();
         for name in names.split(|byte| *byte == b',') {
@@ -240,7 +244,7 @@ impl Selector {
 }
 
 /// Parses the letters of a rule such as `%RW~pattern` into an access mask.
-fn access(letters: &[u8]) -> Result<u8, BadRule> {
+fn parse_access(letters: &[u8]) -> Result<u8, BadRule> {
     let mut access = 0;
     for letter in letters {
         let bit = match letter.to_ascii_uppercase() {

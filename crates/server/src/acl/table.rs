@@ -70,7 +70,8 @@ impl UserTable {
         self.rights(&user.name).filter(|rights| rights.identity().continues(user))
     }
 
-    /// Returns the form in which the next version of the users stores these rules of a user.
+    /// Returns the form in which the next version of the users stores these rules of a user. It ends with the version
+    /// that created the user, which for a new user is that next one.
     pub(crate) fn stored_rules(&self, name: &[u8], rules: &[u8]) -> Vec<u8> {
         let stored_form = super::limits::stored_form(rules);
         let created = self.rights(name).map_or(self.version + 1, |rights| rights.identity().created);
@@ -95,7 +96,8 @@ impl UserTable {
         }
     }
 
-    /// Returns a text that changes with a user's passwords and identity, or `None` if the user cannot log in.
+    /// Returns a text that changes with a user's passwords and identity, or `None` if the user cannot log in. A session
+    /// token is valid only while this text stays the same.
     pub(crate) fn passwords(&self, settings: &ServerSettings, name: &[u8]) -> Option<String> {
         let created = self.rights(name)?.identity().created;
         let passwords = self.user(settings, name)?.passwords()?;
@@ -123,6 +125,7 @@ impl UserTable {
     pub(crate) fn rights_by_certificate(&self, names: &[String]) -> Option<Arc<Rights>> {
         let user = |name: &String| match self.users.get(name.as_bytes()) {
             Some(known) => known.user.on.then(|| Arc::clone(&known.rights)),
+            // Only `default` has rights without being stored.
             None => self.rights(name.as_bytes()),
         };
         names.iter().find_map(user)
@@ -139,6 +142,7 @@ impl UserTable {
         let is_accepted = match self.users.get(name) {
             Some(known) => known.user.accepts(password),
             None => {
+                // Until `default` is stored, its password is `requirepass`. Without that setting it accepts any.
                 let matches = |secret: &str| constant_time_eq(secret.as_bytes(), password);
                 name == DEFAULT && settings.requirepass.as_deref().is_none_or(matches)
             }

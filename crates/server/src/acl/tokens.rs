@@ -94,7 +94,7 @@ impl Tokens {
     }
 
     /// Returns the login for a token that is still valid. `passwords` returns a user's current credentials;
-    /// any change to them revokes the token.
+    /// any change to them revokes the token. An expired or revoked token is removed.
     pub(crate) fn find(
         &self,
         token: &[u8],

@@ -65,7 +65,9 @@ impl User {
         user
     }
 
-    /// Applies one rule.
+    /// Applies one rule of `ACL SETUSER`. `>` and `<` add and remove a password, `#` and `!` do the same by its hash,
+    /// and `(…)` adds a selector, which is a separate set of permissions. A rule that is none of these and no keyword
+    /// such as `on` sets a limit or changes the root selector.
     pub(crate) fn apply(&mut self, rule: &[u8]) -> Result<(), BadRule> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
         match rule {
@@ -89,6 +91,7 @@ impl User {
             [b'<', password @ ..] => self.remove_password(&hash(password))?,
             [b'!', hash @ ..] => self.remove_password(&parse_hash(hash)?)?,
             [b'(', rules @ .., b')'] => {
+                // In the stored text, an inner rule that ends with `)` would close the selector early.
                 if words(rules).any(ends_selector) {
                     return Err(BadRule::Syntax);
                 }
@@ -160,8 +163,11 @@ impl User {
 
     /// Returns whether the user may log in with this password.
     pub(super) fn accepts(&self, password: &[u8]) -> bool {
-        if !self.on || self.nopass {
-            return self.on;
+        if !self.on {
+            return false;
+        }
+        if self.nopass {
+            return true;
         }
 
         // `|` does not short-circuit, so the duration does not reveal which password matched.
@@ -186,6 +192,7 @@ impl User {
                 }
                 user.others.push(selector);
             } else if let Some(limits) = rule.strip_prefix(b"!").and_then(|rule| user.limits.with(rule)) {
+                // A limit is stored after a `!`, so that earlier releases skip it as a failed removal of a password.
                 user.limits = limits;
             } else if user.apply(&rule).is_err() && !matches!(rule.first(), Some(b'<' | b'!')) {
                 // Keep a rule that this release cannot apply, because a later release may have written it. A
@@ -268,6 +275,7 @@ pub(super) fn shown(rule: &[u8]) -> String {
 
 /// Whether a password among these rules is so short that it can be guessed from its hash.
 pub(crate) fn has_short_password(rules: &[Vec<u8>]) -> bool {
+    // The length of a rule includes its `>`.
     rules.iter().any(|rule| rule.first() == Some(&b'>') && rule.len() <= PASSWORD_BYTES_ADVISED)
 }
 
@@ -287,7 +295,8 @@ fn ends_selector(rule: &[u8]) -> bool {
     rule.ends_with(b")")
 }
 
-/// Joins selectors that span several words. The error is the word that opens an unclosed selector.
+/// Turns words into ACL rules by joining those of each parenthesized selector, such as `(+get` and `~a*)`, into one
+/// rule. The error is the word that opens an unclosed selector.
 pub(crate) fn merge_selectors<'w>(words: impl Iterator<Item = &'w [u8]>) -> Result<Vec<Vec<u8>>, &'w [u8]> {
     let mut all = Vec::new();
     // The word that opened a selector, and the selector so far.

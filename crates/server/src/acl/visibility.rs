@@ -56,16 +56,16 @@ impl Rights {
         namespace: Option<Namespace<'r>>,
     ) -> impl Iterator<Item = &'r CompiledSelector> {
         self.selectors.iter().filter(move |selector| {
-            selector.commands.has(spec, Args::new(&[]))
-                && selector
-                    .databases
-                    .as_ref()
-                    .zip(namespace.as_ref())
-                    .is_none_or(|(databases, namespace)| databases.has(namespace))
+            let allows_namespace = || match (&selector.databases, &namespace) {
+                (Some(databases), Some(namespace)) => databases.has(namespace),
+                _ => true,
+            };
+            selector.commands.has(spec, Args::new(&[])) && allows_namespace()
         })
     }
 
-    /// Returns whether the user may see a key in the reply to `SCAN` or `KEYS`.
+    /// Returns whether the user may see a key in the reply to `SCAN` or `KEYS`. Any access to the key is enough, which
+    /// the empty mask stands for.
     pub(crate) fn may_see(
         &self,
         spec: &'static CommandSpec,
@@ -131,6 +131,7 @@ impl Rights {
         }
 
         let keys = match (kind, items.as_mut_slice()) {
+            // The reply to `SCAN` is a cursor followed by the keys.
             (Keyspace::Scan, [_, Reply::Array(keys)]) => keys,
             (Keyspace::Scan, _) => return,
             _ => items,

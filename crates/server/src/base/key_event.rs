@@ -10,7 +10,7 @@ pub(crate) struct KeyEvent<'m> {
 
 impl<'m> KeyEvent<'m> {
     /// Splits a message to `__keyspace@NAMESPACE__:KEY` or `__keyevent@NAMESPACE__:EVENT`. Returns `None` for
-    /// other channels.
+    /// other channels. `content` is the text of the message: the event for the first kind, and the key for the second.
     pub(crate) fn parse(channel: &'m [u8], content: &'m [u8]) -> Option<KeyEvent<'m>> {
         let by_key = channel.strip_prefix(b"__keyspace@");
         let rest = by_key.or_else(|| channel.strip_prefix(b"__keyevent@"))?;

@@ -5,7 +5,7 @@
 //! lists exactly what to push back.
 
 use crate::base::time;
-use crate::blocking::put_back::retry_if_full;
+use crate::blocking::put_back::replacement_if_full;
 use crate::blocking::waiter::BlockedCommand;
 use crate::execute::caller::publish_messages;
 use crate::execute::retryable_errors::is_retryable;
@@ -40,8 +40,8 @@ struct Pop {
 }
 
 impl PopGuard {
-    /// Guards `request`, which is about to run under the server-generated `id`. Returns `None` for commands
-    /// that only read.
+    /// Guards `request`, a blocking pop that is about to run under the server-generated `id`. Unless the guard is
+    /// disarmed, dropping it cancels the pop or pushes its elements back. Returns `None` for commands that only read.
     pub(crate) fn new(
         shared: &Arc<Shared>,
         request: Request<'_>,
@@ -66,6 +66,8 @@ impl PopGuard {
 }
 
 impl Drop for PopGuard {
+    /// Spawns a task that cancels or undoes the pop, unless the guard was disarmed. The number of such tasks is limited,
+    /// because they outlive their connections. A failure is logged as a possible loss of elements.
     fn drop(&mut self) {
         let Some(pop) = self.0.take() else { return };
         let (Ok(runtime), Ok(permit)) = (Handle::try_current(), RECOVERIES.try_acquire()) else {
@@ -100,7 +102,7 @@ impl Pop {
             return Ok(());
         }
         if self.shared.node.pubsub().publishes_writes() {
-            // The invalidations of client-side caches were attached to the reply.
+            // The invalidations of client-side caches were attached to the lost reply, so invalidate all keys.
             self.shared.publish(Publication::any_written(), None);
         }
 
@@ -119,10 +121,12 @@ impl Pop {
             Reply::Array(replies) if repeated.is_some() => replies,
             reply => vec![reply],
         };
+        // The last pop is undone first, which restores the original order.
         for words in replies.iter().rev().filter_map(|popped| BlockingCall::undo(spec, args, popped)) {
             reach!("pop/pushed-back");
             if let Err(error) = self.push(words.clone()).await {
-                let script = retry_if_full(&words, &error).ok_or(error)?;
+                // If the push has failed for lack of space, repeat it as a script that is exempt from that limit.
+                let script = replacement_if_full(&words, &error).ok_or(error)?;
                 self.push(script).await?;
             }
         }
@@ -155,7 +159,7 @@ impl Pop {
         }
     }
 
-    /// Fails with `error` if it is final, the time is up, or the server stops.
+    /// Sleeps before the next attempt. Fails with `error` instead if it is final, the time is up, or the server stops.
     async fn pause_before_retry(&self, error: ErrorReply, deadline: Instant) -> Result<(), ErrorReply> {
         let reply = Reply::Error(error.clone());
         let is_transient = is_retryable(&reply) || is_unknown(&reply);
@@ -167,7 +171,8 @@ impl Pop {
         Ok(())
     }
 
-    /// Repeats `command` under `id` until its outcome is definite.
+    /// Repeats `command` under the request id `id` until its outcome is definite, for at most `RETRY_FOR`. The id makes
+    /// the shard execute it only once. An error reply is returned as `Err`.
     async fn execute(&self, command: &BlockedCommand, id: &Bytes) -> Result<Reply, ErrorReply> {
         let words: Vec<&[u8]> = command.words.iter().map(Bytes::as_ref).collect();
         let requests =

@@ -11,7 +11,8 @@ for first = 2, #ARGV, 1000 do
     redis.call(ARGV[1], KEYS[1], unpack(ARGV, first, math.min(first + 999, #ARGV)))
 end";
 
-/// Restores the elements that a command popped, then serves the next blocked clients.
+/// Restores the elements in `reply`, which a blocking command popped for a client that has gone. Then publishes the
+/// notifications of both the pop and the push, and serves the next clients that are blocked on the key.
 pub(crate) fn put_back(mut parked: ParkedSession, mut reply: Reply) {
     let undo_command = undo_command(&parked.command, &reply);
     let mut messages = Vec::new();
@@ -19,9 +20,9 @@ pub(crate) fn put_back(mut parked: ParkedSession, mut reply: Reply) {
 
     if let Some(words) = &undo_command {
         let mut pushed = execute(&mut parked, words);
-        if let Some(script) =
-            pushed.as_ref().and_then(Reply::error).and_then(|error| retry_if_full(words, error))
-        {
+        // If the push has failed for lack of space, repeat it as a script that is exempt from that limit.
+        let error = pushed.as_ref().and_then(Reply::error);
+        if let Some(script) = error.and_then(|error| replacement_if_full(words, error)) {
             // The user needs no permission for the commands that undo its pop.
             parked.session.rules = None;
             pushed = execute(&mut parked, &script);
@@ -41,9 +42,10 @@ pub(crate) fn put_back(mut parked: ParkedSession, mut reply: Reply) {
     }
 }
 
-/// Returns a replacement for the command `push`, if that has failed with `error` for lack of space. A full namespace or
-/// disk accepts the pop, so it must also accept its undo. A script can do that on leaders of earlier releases too.
-pub(super) fn retry_if_full(push: &[Bytes], error: &ErrorReply) -> Option<Vec<Bytes>> {
+/// Returns a replacement for the command `push`, if that has failed with `error` for lack of space: an `EVAL` that runs
+/// the same command with the flag `allow-oom`. A full namespace or disk accepts a pop, so it must also accept the push
+/// that undoes it. A script can do that on leaders of earlier releases too.
+pub(super) fn replacement_if_full(push: &[Bytes], error: &ErrorReply) -> Option<Vec<Bytes>> {
     let [command, key, arguments @ ..] = push else { return None };
     if !matches!(error.cause(), Cause::NamespaceFull | Cause::DiskFull) {
         return None;

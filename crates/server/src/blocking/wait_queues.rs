@@ -98,7 +98,8 @@ impl WaitQueues {
         self.clients.load(Relaxed) == 0
     }
 
-    /// Whether no client waits for any of these keys.
+    /// Returns whether a new client may try these keys without overtaking a blocked one: nobody of its kind waits for
+    /// any of them, or that kind consumes nothing.
     pub(crate) fn is_free(&self, kind: &WaitKind, keys: &[&[u8]]) -> bool {
         if kind.is_shared() || self.is_empty() {
             return true;
@@ -175,7 +176,8 @@ impl WaitQueues {
         }
     }
 
-    /// Adds a client to the queues of its keys.
+    /// Adds a client to the end of the wait queue of this `kind` for each of its keys, and marks it as blocked for
+    /// `CLIENT UNBLOCK`. Dropping the result removes it again. Fails if too many clients are waiting.
     pub(crate) fn join(
         self: &Arc<Self>,
         client: &Arc<Client>,
@@ -192,6 +194,7 @@ impl WaitQueues {
         let waiter = Arc::new(Waiter::new(keys));
         let ticket = state.arrivals;
         state.arrivals += 1;
+        // This keeps `sweep` from ending the node's subscription to written keys.
         state.is_used = true;
         self.clients.fetch_add(1, Relaxed);
 
@@ -224,6 +227,7 @@ impl WaitQueues {
                 queue.wake();
             }
         } else if let Some(queues) = state.by_key.get(&publication.channel) {
+            // The channel of such a publication is the written key.
             for queue in queues {
                 queue.wake();
             }
@@ -239,6 +243,7 @@ impl WaitQueues {
                 *is_subscribed = true;
             }
         }
+        // Wait until the other nodes know of the subscription.
         node.pubsub().known().await;
     }
 
@@ -295,7 +300,7 @@ impl Queue {
     fn wake(&self) {
         let turns = if self.kind.is_shared() { usize::MAX } else { 1 };
         for waiter in self.waiting.values().take(turns) {
-            waiter.call();
+            waiter.signal();
         }
     }
 
@@ -340,7 +345,8 @@ impl QueueMembership {
         }
     }
 
-    /// Records that the key with this index has elements, for which the clients ahead of this one come first.
+    /// Records that this client has seen elements in its key with this index, although other clients are ahead of it.
+    /// Wakes the first client of that queue to take them, unless the queue is being served already.
     fn note_elements(&self, key_index: usize) {
         let mut state = self.queues.state.lock();
         if let Some(key) = self.waiter.keys.get(key_index)
@@ -352,6 +358,7 @@ impl QueueMembership {
         }
     }
 
+    /// Sets whether a queue is being served, for each key for which `turns` says that it is this client's turn.
     fn set_advancing(&self, turns: &[bool], is_advancing: bool) {
         let mut state = self.queues.state.lock();
         for (key, &is_turn) in self.waiter.keys.iter().zip(turns) {
@@ -377,6 +384,8 @@ impl QueueMembership {
 }
 
 impl Drop for QueueMembership {
+    /// Removes the client from all its queues, and wakes the next client of each in which it was first. Elements that
+    /// were popped for it but not collected are put back.
     fn drop(&mut self) {
         self.client.blocked.end();
 
@@ -385,11 +394,13 @@ impl Drop for QueueMembership {
         if self.is_blocked {
             self.queues.blocked.fetch_sub(1, Relaxed);
         }
+        let wakes_next = true;
         for key in &self.waiter.keys {
-            state.leave(&self.kind, key, self.ticket, true);
+            state.leave(&self.kind, key, self.ticket, wakes_next);
         }
         drop(state);
 
+        // Putting elements back serves other clients, which locks the queues again.
         self.waiter.end();
     }
 }

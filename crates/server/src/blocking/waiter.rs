@@ -58,7 +58,8 @@ pub(crate) struct ParkedSession {
 }
 
 impl ParkedSession {
-    /// Makes one attempt at a command in the parked session, without waiting for the disk or for other nodes.
+    /// Makes one attempt at a command in the parked session, without waiting for the disk or for other nodes. There is
+    /// no reply if it would have to wait.
     pub(crate) fn execute(
         &mut self,
         spec: &'static CommandSpec,
@@ -117,8 +118,8 @@ impl Waiter {
     }
 
     /// Signals that the command must be retried, because a key was written or the client has reached the head
-    /// of a queue.
-    pub(crate) fn call(&self) {
+    /// of a queue. Wakes the client, unless another connection is executing its command: that one sees the flag instead.
+    pub(crate) fn signal(&self) {
         match &mut *self.state.lock() {
             WaiterState::Claimed { is_signalled, .. } => *is_signalled = true,
             WaiterState::ParkedSession { is_signalled, .. } => {
@@ -140,12 +141,14 @@ impl Waiter {
     }
 
     /// Reclaims the parked session, with the reply if another connection has executed the command. Returns
-    /// `None` if no session was parked.
+    /// `None` if no session was parked. If another connection is executing the command right now, waits until it has
+    /// finished.
     pub(crate) async fn unpark(&self) -> Option<(Session, Option<DeliveredReply>)> {
         loop {
             {
                 let mut state = self.state.lock();
                 if let WaiterState::Claimed { is_wanted, .. } = &mut *state {
+                    // This makes the other connection wake the client even if the command yields nothing.
                     *is_wanted = true;
                 } else {
                     return match std::mem::take(&mut *state) {
@@ -187,7 +190,7 @@ impl Waiter {
             other => {
                 *state = other;
                 drop(state);
-                self.call();
+                self.signal();
                 None
             }
         }

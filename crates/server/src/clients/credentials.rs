@@ -29,11 +29,12 @@ enum Progress {
     Unconfirmed,
 }
 
-/// Applies the credentials at the start, and returns the task that keeps doing so. In a cluster the first time is also
-/// left to that task, and clients wait for it.
+/// Applies `requirepass` and the users file to the stored users at the start, and returns the task that does so whenever
+/// the settings are read again. In a cluster the first time is also left to that task, and clients wait for it.
 pub(crate) async fn start(shared: &Arc<Shared>) -> Result<impl Future<Output = ()> + use<>, String> {
     let mut passwords = shared.configured_password();
-    if prepare(shared).await? == Progress::Unconfirmed {
+    if load_at_start(shared).await? == Progress::Unconfirmed {
+        // This makes the task begin with an attempt.
         passwords.mark_changed();
     }
 
@@ -47,7 +48,7 @@ pub(crate) async fn start(shared: &Arc<Shared>) -> Result<impl Future<Output = (
 /// Loads the users, and the record of the credentials that this node last read from its settings. A standalone node
 /// applies its credentials at once. A cluster node returns `Unconfirmed`, distrusts its copy of the users, and holds
 /// clients back if its settings may change the users.
-async fn prepare(shared: &Shared) -> Result<Progress, String> {
+async fn load_at_start(shared: &Shared) -> Result<Progress, String> {
     reload_users(shared);
     let stored = shared.node.credentials_record().map_err(|error| error.to_string())?;
     let record: Option<Record> = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
@@ -63,6 +64,7 @@ async fn prepare(shared: &Shared) -> Result<Progress, String> {
     let is_password_due = !shared.acl.table().default_follows_settings()
         && record.is_some_and(|record| !record.has_password(password));
     let is_awaited = is_password_due || settings.users_file.is_some() || settings.reset_default_user;
+    // Clients wait until the node has compared its users with those of the cluster.
     shared.acl.trust.set(Duration::ZERO);
     shared.acl.is_awaited.store(is_awaited, Relaxed);
     Ok(Progress::Unconfirmed)
@@ -76,9 +78,10 @@ async fn follow(shared: Arc<Shared>, mut passwords: watch::Receiver<Option<Strin
 
     while passwords.changed().await.is_ok() {
         let password = passwords.borrow_and_update().clone();
-        let is_awaited = shared.acl.is_awaited();
+        let are_clients_held_back = shared.acl.is_awaited();
         let attempt = async {
-            if is_awaited {
+            // The reset belongs to the start of the node, so it is not repeated once clients have been admitted.
+            if are_clients_held_back {
                 reset_default_user(&shared).await?;
             }
             apply(&shared, password.as_deref()).await
@@ -89,13 +92,13 @@ async fn follow(shared: Arc<Shared>, mut passwords: watch::Receiver<Option<Strin
 
         if let Err(error) = &progress {
             shared.node.set_credentials_failure(Some(error.clone()));
-            if is_awaited {
+            if are_clients_held_back {
                 tracing::error!(
                     event = "users_unknown",
                     "cannot load the users; all clients are refused until that succeeds: {error}"
                 );
             }
-        } else if is_awaited {
+        } else if are_clients_held_back {
             shared.acl.is_awaited.store(false, Relaxed);
             shared.invalidate_sessions();
         }
@@ -107,8 +110,9 @@ async fn follow(shared: Arc<Shared>, mut passwords: watch::Receiver<Option<Strin
     }
 }
 
-/// Records the changes of this node's file that another node has applied. Otherwise the next start, perhaps months
-/// later, would apply them again unless that node answers. Runs until the server stops.
+/// After each change of the stored users, records those edits of this node's users file that the stored users now have,
+/// as after `ACL LOAD` at another node. Otherwise the next start, perhaps months later, would take them for new edits
+/// and apply them again unless that node answers. Runs until the server stops.
 async fn record_loads_of_others(shared: Arc<Shared>) {
     let Some(path) = shared.settings().users_file.clone() else { return };
     // Wait, without a time limit, until the node may use its copy of the users.
@@ -147,7 +151,7 @@ async fn reset_default_user(shared: &Shared) -> Result<(), String> {
 
     // Without a stored user `default`, each node uses its own `requirepass`, and a node that has none needs no password.
     // In a cluster, the user is therefore stored with this node's password instead of being deleted.
-    let password = shared.settings().requirepass.clone().filter(|_| shared.node.is_clustered());
+    let password = if shared.node.is_clustered() { shared.settings().requirepass.clone() } else { None };
     let rules = password.map(|password| Text::of(&User::with_all_rights(Some(&password)).text()));
 
     let reset = |_: &UserTable| Ok((Rows::from([(Text::of(DEFAULT), rules.clone())]), ()));
@@ -186,6 +190,7 @@ async fn apply(shared: &Shared, password: Option<&str>) -> Result<Progress, Stri
     }
 
     let own_record = shared.acl.record.lock().clone();
+    // Ask the other nodes only if a change seems due. Their records may show that one of them has applied it already.
     let mut rows = configured.changes(&shared.acl.table(), own_record.as_ref(), &[]);
     if !rows.is_empty() {
         let others = credentials_of_nodes::records(shared).await;
@@ -196,6 +201,7 @@ async fn apply(shared: &Shared, password: Option<&str>) -> Result<Progress, Stri
         rows = change(shared, make).await.map_err(|error| error.text().to_owned())?;
         log_changes(shared, &rows);
     } else if !is_current && own_record.is_some() {
+        // A change may be due against newer users, and would be missed if the settings were recorded now.
         return Ok(Progress::Unconfirmed);
     }
 
@@ -216,6 +222,7 @@ async fn apply(shared: &Shared, password: Option<&str>) -> Result<Progress, Stri
     Ok(Progress::Complete)
 }
 
+/// Reads and parses a users file on a blocking thread.
 async fn read(path: &Path) -> Result<FileUsers, String> {
     let path = path.to_owned();
     spawn_blocking(move || file::read(&path)).await.map_err(|error| error.to_string())?
@@ -227,6 +234,7 @@ async fn update_record(shared: &Shared, note: impl FnOnce(&mut Record, u64)) {
     let mut record = shared.acl.record.lock().clone().unwrap_or_default();
     note(&mut record, shared.acl.table().version);
     let former = shared.acl.record.lock().replace(record.clone());
+    // This starts a comparison of the credentials with those of the other nodes.
     shared.acl.reconfigured.notify_one();
     if former.as_ref() == Some(&record) {
         return;
@@ -250,6 +258,8 @@ fn log_changes(shared: &Shared, rows: &Rows) {
     }
 }
 
+/// Warns if `requirepass` differs from the value in `own_record`, which this node last read, but the stored user
+/// `default` still accepts that former value.
 fn warn_if_former_password_stays(shared: &Shared, own_record: Option<&Record>, password: Option<&str>) {
     if let Some(own_record) = own_record
         && !own_record.has_password(password)
@@ -264,7 +274,7 @@ fn warn_if_former_password_stays(shared: &Shared, own_record: Option<&Record>, p
 }
 
 /// Returns whether the user `default` is stored, and does not have this password.
-fn is_ignored(table: &UserTable, password: &str) -> bool {
+fn default_lacks_password(table: &UserTable, password: &str) -> bool {
     table.stored(DEFAULT).is_some_and(|user| !user.has_password_hash(&hash(password.as_bytes())))
 }
 
@@ -272,7 +282,7 @@ fn is_ignored(table: &UserTable, password: &str) -> bool {
 fn warn_if_overridden(shared: &Shared, configured: &Configured) {
     let settings = shared.settings();
     let table = shared.acl.table();
-    if configured.password.as_ref().is_some_and(|password| is_ignored(&table, password)) {
+    if configured.password.as_ref().is_some_and(|password| default_lacks_password(&table, password)) {
         tracing::warn!(
             event = "password_ignored",
             "`requirepass` is not a password of the stored user `default`. To make it so, run CONFIG SET requirepass SECRET, or \
@@ -293,7 +303,7 @@ fn warn_if_overridden(shared: &Shared, configured: &Configured) {
         tracing::warn!(event = "users_file_differs", "{place} is missing, so the stored users apply");
         return;
     };
-    if *users != replaced_by(shared, &table, users.contains_key(DEFAULT)) {
+    if *users != as_file_users(shared, &table, users.contains_key(DEFAULT)) {
         let problem = if settings.has_users_in_configuration {
             "the configuration differs from the stored users, which apply: CONFIG REWRITE writes them to it"
                 .to_owned()
@@ -306,13 +316,15 @@ fn warn_if_overridden(shared: &Shared, configured: &Configured) {
     }
 }
 
-/// Returns the users that loading a file replaces or deletes. A file without `default` leaves that user as it is:
-/// resetting it, as Redis does, would switch off its password.
-fn replaced_by(shared: &Shared, table: &UserTable, has_default: bool) -> FileUsers {
+/// Returns the rules of all users in the form of a users file, with `default` only if `includes_default` is set.
+///
+/// Loading a file without `default` leaves that user as it is: resetting it, as Redis does, would switch off its
+/// password.
+fn as_file_users(shared: &Shared, table: &UserTable, includes_default: bool) -> FileUsers {
     let settings = shared.settings();
     let mut users = FileUsers::new();
     for name in table.names() {
-        if (has_default || name != DEFAULT)
+        if (includes_default || name != DEFAULT)
             && let Some(user) = table.user(&settings, &name)
         {
             users.insert(name, user.text());
@@ -321,13 +333,15 @@ fn replaced_by(shared: &Shared, table: &UserTable, has_default: bool) -> FileUse
     users
 }
 
-/// Replaces the users with those of a file.
+/// Replaces the users with those of a file, for `ACL LOAD`, and records the file's lines as applied. The user `default`
+/// stays as it is if the file has no line for it.
 pub(crate) async fn load(shared: &Shared, path: &Path) -> Result<(), String> {
     let _configuring = shared.acl.configuring.lock().await;
     let users = read(path).await?;
 
     let replace = |table: &UserTable| {
-        let present = replaced_by(shared, table, users.contains_key(DEFAULT));
+        let present = as_file_users(shared, table, users.contains_key(DEFAULT));
+        // Mark every present user as deleted, and then overwrite the rows of those in the file.
         let mut rows: Rows = present.into_keys().map(|name| (Text(name), None)).collect();
         rows.extend(users.iter().map(|(name, rules)| (Text(name.clone()), Some(Text::of(rules)))));
         Ok((rows, ()))
@@ -388,12 +402,14 @@ async fn end_first_load(shared: &Shared) {
 pub(crate) async fn save(shared: &Shared, path: &Path) -> io::Result<()> {
     let configuring = shared.acl.configuring.lock().await;
     let table = shared.acl.table();
-    let users = replaced_by(shared, &table, true);
+    let includes_default = true;
+    let users = as_file_users(shared, &table, includes_default);
 
     let settings = shared.settings();
     let path = path.to_owned();
     spawn_blocking(move || file::write(&path, &table, &settings)).await??;
 
+    // Neither a later removal of `requirepass` nor a first import of the saved file may change who can log in.
     store_default_user(shared).await;
     end_first_load(shared).await;
     update_record(shared, |record, version| record.note_users(&users, version, |_| true)).await;
@@ -423,11 +439,11 @@ pub(crate) async fn rewrite(shared: &Shared) -> Result<Reply, ErrorReply> {
     let settings = shared.settings();
     let table = shared.acl.table();
 
-    // An `ACL` command may have replaced the password of `CONFIG SET` since.
+    // A password from `CONFIG SET` is not written if an `ACL` command has replaced it since.
     let mut changed = ChangedConfiguration { settings: shared.changed_settings().clone(), users: None };
-    changed
-        .settings
-        .retain(|name, value| *name != "requirepass" || value.is_empty() || !is_ignored(&table, value));
+    changed.settings.retain(|name, value| {
+        *name != "requirepass" || value.is_empty() || !default_lacks_password(&table, value)
+    });
     let password = changed.settings.get("requirepass").or(settings.requirepass.as_ref()).cloned();
 
     let saves_users = settings.has_users_in_configuration && users_differ(shared, &table).await;
@@ -436,14 +452,17 @@ pub(crate) async fn rewrite(shared: &Shared) -> Result<Reply, ErrorReply> {
 
     if saves_users {
         store_default_user(shared).await;
-        let users = replaced_by(shared, &table, true);
+        let includes_default = true;
+        let users = as_file_users(shared, &table, includes_default);
         update_record(shared, |record, version| record.note_users(&users, version, |_| true)).await;
     }
     if let Some(password) = &password
         && !password.is_empty()
-        && !is_ignored(&table, password)
+        && !default_lacks_password(&table, password)
     {
-        update_record(shared, |record, version| record.note_password(Some(password), version, false)).await;
+        let is_applied = false;
+        let note = |record: &mut Record, version| record.note_password(Some(password), version, is_applied);
+        update_record(shared, note).await;
     }
     Ok(reply)
 }
@@ -455,7 +474,8 @@ async fn users_differ(shared: &Shared, table: &UserTable) -> bool {
         Some(path) => read(path).await.ok(),
         None => Some(FileUsers::new()),
     };
+    // If the record differs from that file, the directives may have been rewritten since the start.
     let was_rewritten =
         shared.acl.record.lock().as_ref().is_some_and(|record| !record.has_users(at_start.as_ref()));
-    was_rewritten || at_start != Some(replaced_by(shared, table, !table.default_follows_settings()))
+    was_rewritten || at_start != Some(as_file_users(shared, table, !table.default_follows_settings()))
 }

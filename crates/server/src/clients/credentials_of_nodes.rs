@@ -69,10 +69,11 @@ async fn ask(shared: &Shared) -> Vec<(String, Option<Report>)> {
     reports
 }
 
-/// Returns the records of the other nodes that answer.
+/// Returns the credentials that each other node has last read from its settings. Asks again a few times while a node
+/// gives no report, and then leaves it out.
 pub(super) async fn records(shared: &Shared) -> Vec<Record> {
     let mut reports = ask(shared).await;
-    // A node that has just started may reach a majority before the node that has applied a change.
+    // A node that has just started may reach a majority before it can reach the node that has applied a change.
     for _ in 0..REPETITIONS_MAX {
         if reports.iter().all(|(_, report)| report.is_some()) {
             break;

@@ -65,7 +65,8 @@ impl Subscriber for Mailbox {
 }
 
 impl Mailbox {
-    /// Adds a message, unless the connection was closed because of a limit.
+    /// Adds a message and wakes the connection, unless that was closed because of a limit. Closes it if its waiting
+    /// messages now exceed an output buffer limit.
     pub(crate) fn put(&self, message: Message) {
         let mut waiting = self.waiting.lock();
         if waiting.is_closed {
@@ -101,7 +102,7 @@ impl Mailbox {
         waiting.update_reservation();
     }
 
-    /// Removes messages until their size reaches `bytes_max`. The last one may exceed it.
+    /// Removes and returns the oldest messages until their size reaches `bytes_max`. The last one may exceed it.
     pub(crate) fn take(&self, bytes_max: usize) -> Vec<Message> {
         let mut waiting = self.waiting.lock();
         let mut taken = Vec::new();
@@ -114,10 +115,12 @@ impl Mailbox {
         }
 
         if waiting.messages.is_empty() {
+            // Free the capacity that a burst has left behind.
             waiting.messages = VecDeque::new();
         }
         waiting.message_bytes -= bytes;
         waiting.update_reservation();
+        // This also stops the timer of the soft limit if the rest is within that limit.
         waiting.enforce_limits();
         taken
     }

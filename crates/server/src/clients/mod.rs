@@ -193,14 +193,16 @@ impl Client {
         *self.acl_disconnect.lock() = Some(false);
     }
 
-    /// Returns whether the connection must now close itself. If not, the postponement ends.
+    /// Returns whether a disconnect was requested since [`Client::postpone_acl_disconnect`], so that the connection must
+    /// close itself after its reply. If not, the postponement ends.
     pub(crate) fn take_acl_disconnect(&self) -> bool {
         let mut postponed = self.acl_disconnect.lock();
         *postponed = postponed.filter(|is_due| *is_due);
         postponed.is_some()
     }
 
-    /// Closes the connection because of its user's permissions.
+    /// Closes the connection because of its user's permissions. While the connection itself is changing users, only
+    /// notes that it must close after its reply.
     pub(crate) fn disconnect_for_acl(&self) {
         match &mut *self.acl_disconnect.lock() {
             Some(is_due) => *is_due = true,
@@ -239,7 +241,7 @@ impl Client {
     }
 
     /// Formats the connection's line in `CLIENT LIST`, without a line terminator. Only buffers in use are
-    /// counted. `namespaces` lists all namespaces.
+    /// counted, and the fields of Redis that have no counterpart here are constants. `namespaces` lists all namespaces.
     pub(crate) fn line(&self, now: Instant, namespaces: &[NamespaceInfo]) -> String {
         let facts = self.facts.lock().clone();
         let mut line = format!(

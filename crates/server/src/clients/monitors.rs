@@ -57,7 +57,8 @@ impl Monitors {
         self.count.load(Relaxed) > 0
     }
 
-    /// Sends a command to the monitoring connections whose user may see it.
+    /// Formats a command that `client` has sent as a line of `MONITOR`, with passwords redacted, and sends it to the
+    /// monitoring connections whose user may see it. `database` is the number or name of the command's namespace.
     pub(crate) fn show(&self, users: &UserTable, client: &Client, database: &str, args: Args<'_>) {
         let now = crate::base::time::since_epoch();
         let mut line =

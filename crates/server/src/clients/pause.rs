@@ -51,7 +51,7 @@ impl Pause {
     }
 
     /// Returns the time until which a command is delayed, if it is. `writes` is whether the command may
-    /// write.
+    /// write. `CLIENT PAUSE` and `CLIENT UNPAUSE` are never delayed. A pause that has run out is ended here.
     pub(crate) fn holds(&self, spec: &CommandSpec, writes: bool) -> Option<Instant> {
         use SessionCommand::{ClientPause, ClientUnpause};
         if !self.is_on() || matches!(spec.run, Run::Session(ClientPause | ClientUnpause)) {
@@ -60,6 +60,7 @@ impl Pause {
 
         let held = (*self.held.lock())?;
         let now = crate::base::time::now();
+        // Reads are never delayed for longer than writes, so the whole pause is over.
         if held.writes_until <= now {
             self.end();
             return None;
@@ -72,7 +73,8 @@ impl Pause {
     /// Waits until `until` or until the pause ends, whichever comes first.
     pub(crate) async fn wait(&self, until: Instant) {
         let ended = self.ended.notified();
-        // Without a pause, the command waits for a switch, or the pause has just ended.
+        // Without a pause, the command is a write that waits for a switch of its namespace, whose end must be polled, or
+        // the pause has just ended.
         let until =
             if self.is_on() { until } else { until.min(crate::base::time::now() + SWITCH_CHECK_EVERY) };
         _ = timeout_at(until, ended).await;

@@ -9,7 +9,8 @@ use std::sync::Arc;
 /// The number of bytes of a client's name that a problem shows.
 const NAME_BYTES_MAX: usize = 48;
 
-/// Lets the node watch the requests of all clients.
+/// Registers a callback with which the node's watchdog samples all clients, to list stalled requests as a problem. A
+/// request is not stalled while the server waits for its client.
 pub(crate) fn watch(shared: &Arc<Shared>) {
     let server = Arc::downgrade(shared);
     shared.node.watch_clients(move |sample| {

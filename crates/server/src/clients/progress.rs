@@ -32,6 +32,7 @@ impl Progress {
         }
     }
 
+    /// Returns the name of the current command, which it finds by searching the command table for the stored address.
     pub(super) fn command(&self) -> Option<&'static str> {
         let address = self.command.load(Relaxed);
         let mut all = table().iter().chain(table().iter().flat_map(|spec| spec.subcommands));

@@ -14,7 +14,8 @@ use std::sync::Arc;
 const ATTEMPTS_MAX: usize = 16;
 
 /// Applies the changes to users that `make` computes from the current users. `make` is called again if the
-/// users were changed concurrently.
+/// users were changed concurrently. It returns the new rules by user name, with `None` for a deletion, and a value that
+/// this function returns once the change is stored.
 pub(crate) async fn change<T>(
     shared: &Shared,
     mut make: impl FnMut(&UserTable) -> Result<(Rows, T), ErrorReply>,
@@ -37,10 +38,11 @@ pub(crate) async fn change<T>(
         }
 
         // This node's copy of the ACL users may be out of date, so even an empty change needs the cluster's
-        // confirmation.
+        // confirmation. It leaves the version as it is.
         let next = rows.is_empty().then_some(table.version);
         let change = UsersChange { seen: table.version, rows, next };
-        if shared.node.change_users(change).await.map_err(|error| error.error_reply())? {
+        let is_applied = shared.node.change_users(change).await.map_err(|error| error.error_reply())?;
+        if is_applied {
             reload_users(shared);
             if is_copied_by_standby {
                 // Fail if a switch of roles has overtaken the change, because the new primary may lack it.
@@ -55,6 +57,7 @@ pub(crate) async fn change<T>(
 /// Compiles the users if there is a newer version. Closes the connections of deleted users and connections
 /// with a subscription or an HTTP request that is no longer allowed.
 pub(crate) fn reload_users(shared: &Shared) {
+    // A caller that finds the table current must still wait until another thread has applied it to the connections.
     let _reloading = shared.acl.reloading.lock();
     let (before, table) = {
         let mut present = shared.acl.table.write();
@@ -68,9 +71,9 @@ pub(crate) fn reload_users(shared: &Shared) {
 
     warn_if_opened(&shared.settings(), &before, &table);
     shared.invalidate_sessions();
+    shared.end_revoked_logins();
 
     let mut subscribers: HashMap<u64, (Arc<Client>, Arc<crate::acl::Rights>)> = HashMap::new();
-    shared.end_revoked_logins();
     for client in shared.clients.with_requests() {
         match client.rights(&table) {
             None => client.disconnect_for_acl(),
@@ -95,6 +98,7 @@ pub(crate) fn reload_users(shared: &Shared) {
 
 /// Warns if a change of the users lets clients in without a password.
 fn warn_if_opened(settings: &ServerSettings, before: &UserTable, now: &UserTable) {
+    // The first users that are loaded at the start do not stay in force if `default` is then reset.
     let is_about_to_be_reset = settings.reset_default_user && before.version == 0;
     if !now.is_open(settings) || before.is_open(settings) || is_about_to_be_reset {
         return;
@@ -112,7 +116,9 @@ fn warn_if_opened(settings: &ServerSettings, before: &UserTable, now: &UserTable
 
 /// Applies the changes to ACL users that are made on other nodes. Runs until the server stops.
 pub(crate) async fn follow(shared: Arc<Shared>) {
+    // Wait, without a time limit, until the node may use its copy of the users.
     while !shared.acl.trust.wait().await {}
+
     loop {
         shared.node.users_after(shared.acl.table().version).await;
         reload_users(&shared);

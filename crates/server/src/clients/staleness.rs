@@ -38,6 +38,9 @@ struct AwaitedMap {
 /// Periodically checks whether this node's copy of the users is current, until the server stops. A node whose copy may
 /// be older than `ISOLATED_MAX` is marked stale, and then refuses all users but `default`. Returns at
 /// once without a cluster.
+///
+/// Each check also extends the `trust`, a short deadline after which requests wait for the next check. It lapses at the
+/// start and when the process is paused, and the node then gets a moment to catch up before it serves clients again.
 pub(crate) async fn watch(shared: Arc<Shared>) {
     let node = &shared.node;
     let trust = &shared.acl.trust;
@@ -51,6 +54,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
         sleep(POLL_EVERY).await;
     }
 
+    // The latest time at which the node's users are known to have been current.
     let mut current_at = time::now();
     let mut awaited: Option<AwaitedMap> = None;
     loop {

@@ -43,6 +43,7 @@ impl Server for Shared {
         table.names().into_iter().filter_map(describe).collect()
     }
 
+    /// Stores the rules that a standby has copied from its primary, or deletes a user for `None`, and audits each user.
     fn change_users(
         &self,
         rows: BTreeMap<Text, Option<Text>>,
@@ -67,6 +68,7 @@ impl Server for Shared {
         Some(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
     }
 
+    /// Returns, as text by name, the settings whose difference an application would notice after a switch to a standby.
     fn settings_for_clients(&self) -> BTreeMap<String, String> {
         let settings = self.settings();
         let is_open = |listener: Option<_>| if listener.is_some() { "open" } else { "closed" }.to_owned();
@@ -118,6 +120,7 @@ pub(crate) async fn disconnect_at_new_role(shared: Arc<Shared>) {
 
         let current = with_remote_primary(&site);
         let now = time::now();
+        // Recent moves are kept and examined repeatedly, because an outdated sentinel may send clients back here.
         moves.retain(|name, moved| current.contains(name) && now < moved.at + RETURNED_WITHIN);
         moves.extend(current.difference(&before).map(|name| (name.clone(), Move { at: now, was_linked })));
         before = current;

@@ -87,13 +87,15 @@ impl TrackingTable {
         node.pubsub().subscribe(Topic::Written, &NAME, ID, Arc::clone(self) as _);
     }
 
-    /// Stops sending invalidations to a client.
+    /// Stops sending invalidations to a client. After the last such client, forgets all tracked keys and ends the node's
+    /// subscription to written keys.
     pub(crate) fn end(&self, node: &Node, id: u64) {
         let _subscribing = self.subscribing.lock();
         let mut state = self.known.lock();
         state.clients.remove(&id);
         if state.clients.is_empty() {
             *state = TrackingState::default();
+            // Deliveries take this lock, so it is released before the call into pub/sub.
             drop(state);
             node.pubsub().unsubscribe(Topic::Written, &NAME, ID);
         }
@@ -114,11 +116,12 @@ impl TrackingTable {
         [state.readers.values().map(Vec::len).sum(), prefixes.collect::<BTreeSet<_>>().len()]
     }
 
-    /// Registers keys that a client is about to read and cache.
+    /// Registers keys that a client is about to read and cache. If the table then exceeds its memory limit, invalidates
+    /// arbitrary keys early to make room.
     pub(crate) fn read<'k>(&self, reader: Reader, keys: impl Iterator<Item = &'k [u8]>) {
         let mut state = self.known.lock();
         for key in keys {
-            state.note(reader, key);
+            state.add_reader(reader, key);
         }
 
         while state.bytes > TRACKED_KEYS_BYTES_MAX
@@ -166,9 +169,11 @@ impl TrackingTable {
             return;
         }
 
+        // The channel of such a publication is the written key.
         let key = &publication.channel;
         self.invalidate_readers(&mut state, key, publication.namespace(), by);
 
+        // Clients in broadcast mode are notified by prefix, whether or not they have read the key.
         for (id, tracker) in &state.clients {
             let covers_key = |prefixes: &Vec<Bytes>| prefixes.iter().any(|prefix| key.starts_with(prefix));
             if tracker.prefixes.as_ref().is_some_and(covers_key)
@@ -201,6 +206,7 @@ impl TrackingTable {
 
         let users = self.acl.table();
         for reader in readers {
+            // Skip a client that has stopped tracking, and one in broadcast mode, which is notified by prefix.
             let tracker = state.clients.get(&reader.id).filter(|tracker| tracker.prefixes.is_none());
             let Some(tracker) = tracker else { continue };
             let rights = tracker.client.rights(&users);
@@ -208,12 +214,12 @@ impl TrackingTable {
                 rights.zip(namespace).is_some_and(|(rights, namespace)| !rights.may_use_namespace(namespace));
             if is_foreign_namespace {
                 // Keys are tracked by name alone, and the client has read this one in another namespace.
-                state.note(reader, &key);
+                state.add_reader(reader, &key);
             } else if !tracker.no_loop || by != Some(reader.id) {
                 self.send_invalidation(tracker, Some(key.clone()));
             } else if reader.follows_write {
                 // The client may have read the key after this write, and `NOLOOP` lets it keep that copy.
-                state.note(reader, &key);
+                state.add_reader(reader, &key);
             }
         }
     }
@@ -243,7 +249,7 @@ impl TrackingTable {
 impl TrackingState {
     /// Records that `reader` may have cached `key`, in place of an earlier record for the same client, and counts the
     /// memory.
-    fn note(&mut self, reader: Reader, key: &[u8]) {
+    fn add_reader(&mut self, reader: Reader, key: &[u8]) {
         let Some(readers) = self.readers.get_mut(key) else {
             self.readers.insert(Bytes::copy_from_slice(key), vec![reader]);
             self.bytes += key.len() + KEY_OVERHEAD_BYTES;

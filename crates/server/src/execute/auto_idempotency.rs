@@ -27,12 +27,13 @@ fn is_pop_or_script(request: &Request<'_>) -> bool {
 }
 
 impl Shared {
-    /// Calls [`RequestIds::assign`] if the cluster still needs it.
+    /// Returns how many of `requests` to forward together, and gives `session` an idempotency key if they need one (see
+    /// [`RequestIds::assign`]). None is needed once the node resolves lost replies by itself (`has_calls`).
     pub(crate) fn assign_request_id(&self, session: &mut Session, requests: &[Request<'_>]) -> usize {
         if self.node.has_calls() { requests.len() } else { self.request_ids.assign(session, requests) }
     }
 
-    /// Calls [`RequestIds::assign_to_transaction`] if the cluster still needs it.
+    /// Calls [`RequestIds::assign_to_transaction`], unless the node resolves lost replies by itself (`has_calls`).
     pub(crate) fn assign_transaction_id(&self, session: &mut Session, requests: &[Request<'_>]) {
         if !self.node.has_calls() {
             self.request_ids.assign_to_transaction(session, requests);
@@ -48,6 +49,7 @@ impl RequestIds {
     fn assign(&self, session: &mut Session, requests: &[Request<'_>]) -> usize {
         let is_write = |index: &usize| requests.get(*index).is_some_and(|request| request.spec.is_write());
         let Some(pop_index) = requests.iter().position(is_pop_or_script) else {
+            // A plain write gets a key only if it is not pipelined, and the rate limit for optional keys allows it.
             if let [write] = requests
                 && write.spec.is_write()
                 && self.take_spare_for(write)
@@ -58,6 +60,7 @@ impl RequestIds {
         };
 
         let other_write = (0..requests.len()).filter(|index| *index != pop_index).find(is_write);
+        // Another write would require a split of the pipeline, which counts against the same rate limit.
         if other_write.is_some() && !self.take_spare(time::now()) {
             return requests.len();
         }

@@ -59,6 +59,7 @@ impl<S: AsMut<Session> + Send> Caller for Execution<'_, S> {
         self.replies_bytes_max
     }
 
+    /// Reads from the disk what a command needs, and keeps its memory reserved until the next read.
     async fn fetch(&mut self, prefetch: Prefetch) -> io::Result<Fetched> {
         let begun = time::now();
         let read = reading::read(prefetch, &self.shared.memory, &self.account, self.expected_bytes).await;
@@ -69,6 +70,8 @@ impl<S: AsMut<Session> + Send> Caller for Execution<'_, S> {
         Ok(fetched)
     }
 
+    /// Has the leaders execute the requests. It may forward and answer only the first few, because an automatic
+    /// idempotency key covers one write.
     async fn forward(&mut self, node: &Node, requests: &[Request<'_>]) -> io::Result<Vec<Reply>> {
         let session = self.session.as_mut();
         let batch_length = self.shared.assign_request_id(session, requests);

@@ -36,22 +36,27 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             () = shared.node.eviction_enabled() => {}
             Some(ended) = tasks.join_next_with_id() => {
                 let ended = ended.map_or_else(|error| error.id(), |(id, ())| id);
+                // If the namespace is still evicting, the next iteration starts a new task for it.
                 running.retain(|_, task| *task != ended);
             }
         }
     }
 }
 
-/// Evicts keys of one namespace for as long as its settings ask for that.
+/// Evicts keys of one namespace for as long as its settings ask for that. The evictor chooses the victims step by step
+/// on a blocking thread, and this task deletes them with an internal command. `scans` limits how many namespaces take
+/// such a step at once.
 async fn evict(shared: Arc<Shared>, namespace: NamespaceId, scans: Arc<Semaphore>) {
     let mut evictor = shared.node.evictor(namespace);
     loop {
         let permit = scans.acquire().await;
+        // The node lists a watched step as a problem unless its guard is dropped in time.
         let search = shared.node.watch_step("the search for keys to evict");
         let stepped = tokio::task::spawn_blocking(move || (evictor.step(), evictor)).await;
         drop(search);
         drop(permit);
 
+        // If the step has panicked, the evictor is lost. `run` starts a new task after the pause.
         let Ok((step, returned)) = stepped else { return tokio::time::sleep(RETRY_AFTER_ERROR).await };
         evictor = returned;
         match step {

@@ -34,7 +34,8 @@ const ROUNDS_MAX: usize = 1_000;
 
 type Key = (NamespaceId, Bytes);
 
-/// Periodically deletes expired keys and hash fields, until the server stops.
+/// Periodically deletes expired keys and hash fields, until the server stops. Expired keys are searched for only while a
+/// client is subscribed to changes of keys, because otherwise compaction removes them.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let mut reapers = Reapers::default();
     loop {
@@ -46,7 +47,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         for key in keys {
             // A key that already has a task of its own stays out of the batch, which it might delay.
             if reapers.requested.contains_key(&key) {
-                reapers.add(&shared, key, 1).await;
+                reapers.reap_separately(&shared, key, 1).await;
             } else {
                 let (namespace, name) = key;
                 batches.entry(namespace).or_default().push(name);
@@ -57,7 +58,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             reapers.reap_batch(&shared, namespace, keys).await;
         }
         for key in shared.node.hashes_with_due_fields() {
-            reapers.add(&shared, key, ROUNDS_MAX).await;
+            reapers.reap_separately(&shared, key, ROUNDS_MAX).await;
         }
 
         if !may_have_more {
@@ -91,10 +92,12 @@ struct Reapers {
 }
 
 impl Reapers {
-    /// Deletes the expired `keys` with one `REAP` command. If that is slow, also starts a task for each of them.
+    /// Deletes the expired `keys` with one `REAP` command. If that is slow, also starts a task for each of them, so
+    /// that one slow key does not delay the others. Only the first `REAP` of a key has an effect.
     async fn reap_batch(&mut self, shared: &Arc<Shared>, namespace: NamespaceId, keys: Vec<Bytes>) {
         // A slow batch is not cancelled, because it may have deleted keys whose events it has yet to publish.
         let batch = reap(Arc::clone(shared), namespace, keys.clone(), 1);
+        // Dropping the sender signals the end of the batch.
         let (running, ended) = oneshot::channel::<()>();
         self.tasks.spawn(async move {
             batch.await;
@@ -103,14 +106,14 @@ impl Reapers {
 
         if tokio::time::timeout(BATCH_TIMEOUT, ended).await.is_err() {
             for key in keys {
-                self.add(shared, (namespace, key), 1).await;
+                self.reap_separately(shared, (namespace, key), 1).await;
             }
         }
     }
 
     /// Starts a task that runs `REAP` up to `rounds` times, to delete an expired key or the expired fields of a hash.
     /// If the key already has a task, another one follows when that ends. Waits while too many tasks are running.
-    async fn add(&mut self, shared: &Arc<Shared>, key: Key, rounds: usize) {
+    async fn reap_separately(&mut self, shared: &Arc<Shared>, key: Key, rounds: usize) {
         if let Some(requested) = self.requested.get_mut(&key) {
             *requested = rounds.max(*requested);
             return;
@@ -124,6 +127,7 @@ impl Reapers {
         self.start(shared, key, rounds);
     }
 
+    /// Spawns the task for a key, and records that no further rounds have been requested for it yet.
     fn start(&mut self, shared: &Arc<Shared>, key: Key, rounds: usize) {
         let (namespace, name) = &key;
         let task = self.tasks.spawn(reap(Arc::clone(shared), *namespace, vec![name.clone()], rounds));
@@ -142,7 +146,8 @@ impl Reapers {
     }
 }
 
-/// Deletes expired keys, or removes the expired fields of a hash in up to `rounds` batches.
+/// Deletes expired keys, or removes the expired fields of a hash, with the internal command `REAP`. Runs it up to
+/// `rounds` times, until it removes nothing.
 async fn reap(shared: Arc<Shared>, namespace: NamespaceId, keys: Vec<Bytes>, rounds: usize) {
     let mut words: Vec<&[u8]> = vec![b"REAP"];
     words.extend(keys.iter().map(Bytes::as_ref));

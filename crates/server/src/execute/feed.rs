@@ -35,6 +35,7 @@ pub(crate) struct Feed {
 }
 
 impl ReplyMemory for Reservation {
+    /// Sets the reservation to `bytes`. If that is more than it has, first waits until the clients' memory has room.
     async fn reserve(&mut self, bytes: usize) {
         if bytes as u64 > self.bytes() {
             // Consumers that kept their smaller reservations could wait for each other.
@@ -48,8 +49,10 @@ impl ReplyMemory for Reservation {
 impl Feed {
     /// Returns the next page without waiting for a change.
     pub(crate) async fn read(&mut self, shared: &Shared) -> Result<ChangePage, ErrorReply> {
+        let waits = false;
         loop {
-            if let Some(page) = Box::pin(self.step(shared, false, &mut None)).await? {
+            // A step gives no page if the user's permissions have changed during it.
+            if let Some(page) = Box::pin(self.step(shared, waits, &mut None)).await? {
                 return Ok(page);
             }
         }
@@ -87,6 +90,7 @@ impl Feed {
 
             // After an error the consumer still gets its cursor. If the error lasts, the next call reports it.
             let Some(next) = next else { break };
+            // A step gives no page if the user's permissions have changed during it.
             page = next.or(page);
             // The read has not advanced, because a transaction across groups is still open.
             if !waits && self.from == previous_cursor {
@@ -121,6 +125,8 @@ impl Feed {
         };
         let prefixes = match rights.visibility_under(spec, Namespace { id, name: &name }, &self.prefix) {
             KeyVisibility::All => vec![self.prefix.clone()],
+            // These come only from the user's patterns. With a prefix of the client's choice, the end of a page could
+            // reveal that hidden keys have it.
             KeyVisibility::Some(starts) => starts.ranges(b""),
         };
 
@@ -130,6 +136,7 @@ impl Feed {
         let is_visible = has_hidden_keys.then_some(&may_read as KeyFilter<'_>);
         let request = FeedRequest { namespace: id, prefixes: &prefixes, is_visible, options: self.options };
 
+        // Release the memory of the previous page.
         self.memory.set(0);
         let page = match self.from {
             HistoryPoint::Position(position) if waits => {
@@ -142,7 +149,9 @@ impl Feed {
 
                 match woken {
                     Ok(Some(page)) => node.changes_in(request, after, page, &mut self.memory).await?,
+                    // The shared read has failed, so the consumer reads by itself.
                     Ok(None) => node.changes(request, self.from, &mut self.memory).await?,
+                    // The wait is interrupted with an empty page, so that the permissions are checked again.
                     Err(_) => ChangePage::caught_up(after),
                 }
             }
@@ -159,7 +168,8 @@ impl Feed {
         Ok(Some(page))
     }
 
-    /// Returns the user's current rights, or an error if they do not allow the feed.
+    /// Returns the user's current rights, or an error if they do not allow the feed. Also fails if the node cannot be
+    /// sure that its copy of the users is recent enough.
     async fn rights(&self, shared: &Shared) -> Result<Arc<Rights>, ErrorReply> {
         if !shared.acl.trust.wait().await {
             return Err(ErrorReply::new(NO_USERS));

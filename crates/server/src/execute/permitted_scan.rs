@@ -52,7 +52,8 @@ impl Page {
         if is_full { self.keys.last() } else { None }
     }
 
-    /// Adds a key, and removes the last ones if the page is full without them.
+    /// Adds a key at its place in the order of the scan. Then removes keys from the end for as long as the page is full
+    /// without them, so that it keeps the first ones.
     fn add(&mut self, (part, key): &Place) {
         // Copy the key, so that it does not pin the block that it was read from.
         if self.keys.insert((*part, Bytes::copy_from_slice(key))) {
@@ -155,6 +156,8 @@ impl<'s> PermittedScan<'s> {
         let cursor = range.cursor.take().unwrap_or_default();
         let count = range.count.to_string();
         let words = [&b"SCAN"[..], &cursor, b"MATCH", &range.pattern, b"COUNT", count.as_bytes()];
+        // Only the first call is checked against the user's rules, because its cursor is the client's. Later cursors may
+        // be those of hidden keys.
         self.execution.session.rules = range.rules.take();
         let replies = self.run(&[words]).await?;
 
@@ -173,7 +176,7 @@ impl<'s> PermittedScan<'s> {
         Ok(places)
     }
 
-    /// Returns those of `keys` that have a type. The ranges are scanned without `TYPE`, because their replies must
+    /// Returns those of `keys` whose type is `wanted`. The ranges are scanned without `TYPE`, because their replies must
     /// show how far they have come.
     async fn of_type(&mut self, keys: Vec<Bytes>, wanted: &[u8]) -> Result<Vec<Bytes>, ErrorReply> {
         let commands: Vec<[&[u8]; 2]> = keys.iter().map(|key| [&b"TYPE"[..], key]).collect();
@@ -202,7 +205,8 @@ impl<'s> PermittedScan<'s> {
     }
 }
 
-/// Returns the prefixes to scan for the visible keys under `prefix`.
+/// Returns the prefixes to scan for the visible keys under `prefix`. Too many are replaced by the one prefix that the
+/// user's patterns share.
 fn prefixes(visibility: &KeyVisibility, prefix: Vec<u8>) -> Vec<Bytes> {
     let KeyVisibility::Some(starts) = visibility else { return vec![prefix.into()] };
     let ranges = starts.ranges(&prefix);

@@ -12,8 +12,9 @@ pub(crate) fn is_retryable(reply: &Reply) -> bool {
     reply.error().is_some_and(ErrorReply::is_retryable)
 }
 
-/// If a pipeline contains executed writes, replaces the codes of errors that would make a client repeat it.
-/// `is_split` means that other writes of the pipeline are executed separately.
+/// If a pipeline contains executed writes, replaces the codes of errors such as `TRYAGAIN` with `UNAVAILABLE`. After
+/// such an error some client libraries repeat the whole pipeline, which would execute those writes twice. `is_split`
+/// means that other writes of the pipeline are executed separately.
 pub(crate) fn mask_retryable_errors(requests: &[Request<'_>], replies: &mut [Reply], is_split: bool) {
     let is_pipeline = replies.len() >= 2 || is_split;
     if !is_pipeline || !replies.iter().any(is_retryable) {

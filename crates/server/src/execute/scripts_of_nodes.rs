@@ -8,7 +8,9 @@ use base64::engine::general_purpose::STANDARD;
 use kvorum_model::{Args, CommandSpec, Run, SessionCommand};
 use serde_json::{Value, json};
 
-/// Repeats a command on the other nodes if it is a valid `SCRIPT LOAD` or `SCRIPT FLUSH`.
+/// Repeats a command on the other nodes if it is a valid `SCRIPT LOAD` or `SCRIPT FLUSH`, because a load balancer may
+/// send the client's next command to any of them. To validate a script, it loads it into this node's cache. The other
+/// nodes' answers are awaited but ignored.
 pub(crate) async fn repeat(shared: &Shared, spec: &CommandSpec, args: Args<'_>) {
     let is_clustered = shared.node.is_clustered();
     let question = match spec.run {
@@ -18,6 +20,7 @@ pub(crate) async fn repeat(shared: &Shared, spec: &CommandSpec, args: Args<'_>) 
             json!({ "ask": "script", "load": STANDARD.encode(args.at(2)) })
         }
         Run::Session(SessionCommand::ScriptFlush) if is_clustered && is_valid_flush(args) => {
+            // A question without `load` asks for a flush.
             json!({ "ask": "script" })
         }
         _ => return,
@@ -25,7 +28,8 @@ pub(crate) async fn repeat(shared: &Shared, spec: &CommandSpec, args: Args<'_>) 
     Box::pin(shared.node.ask_servers(question.to_string().as_bytes())).await;
 }
 
-/// Executes what another node [repeats](repeat).
+/// Executes what another node [repeats](repeat): caches the script in the field `load`, or flushes the cache if there
+/// is no such field.
 pub(crate) fn answer(shared: &Shared, question: &Value) -> Result<Value, String> {
     let Some(text) = question["load"].as_str() else {
         shared.node.forget_scripts();

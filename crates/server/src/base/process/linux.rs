@@ -25,7 +25,7 @@ pub fn host_name() -> Option<String> {
 /// Returns the CPU time of this process in user and system mode.
 pub(crate) fn cpu_seconds() -> Option<(f64, f64)> {
     let stat = read_to_string("/proc/self/stat").ok()?;
-    // The program's name, in parentheses, may contain spaces.
+    // The program's name, in parentheses, may contain spaces. `utime` and `stime` are the 12th and 13th field after it.
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
     let mut seconds = || fields.next()?.parse::<f64>().ok().map(|ticks| ticks / TICKS_PER_SECOND);
     Some((seconds()?, seconds()?))
@@ -39,6 +39,7 @@ pub(crate) fn open_files_max() -> Option<u64> {
     number_in("/proc/self/limits", "Max open files")
 }
 
+/// Returns the size in KiB that follows `label` in a file, converted to bytes, or 0 if there is none.
 fn bytes_in(path: &str, label: &str) -> u64 {
     number_in(path, label).unwrap_or(0) * 1024
 }
