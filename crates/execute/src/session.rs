@@ -148,6 +148,7 @@ impl Session {
     /// Forgets the progress of the requests after `retained`, which will run again. `request_id` is the idempotency key
     /// that the session had before `retained`.
     pub fn rewind(&mut self, request_id: Option<Bytes>, retained: &[Request<'_>]) {
+        // The key applies to the next write, so it is restored unless a retained write has used it.
         if !retained.iter().any(|request| request.spec.is_write()) {
             self.request_id = request_id;
         }
@@ -274,6 +275,7 @@ impl Watched {
 
     /// Adds a key. If it is already watched, the first watch is kept, because the key may have changed since.
     pub fn add(&mut self, namespace: NamespaceId, key: &[u8], watch: Watch) {
+        // The first few keys are searched linearly. Only later ones are also kept in a hash table.
         let mut first_keys = self.keys.iter().take(SEARCHED_KEYS_MAX);
         if first_keys.any(|(id, watched, _)| *id == namespace && *watched == key) {
             return;

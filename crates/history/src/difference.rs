@@ -117,6 +117,7 @@ impl ShardHistory<'_> {
             let value = self.value_at(&key, op)?.filter(|found| !is_purged(found)).map(|found| found.value);
             // The index of ranks counts each written score as a new member, so one that has stayed must be left out.
             let old = if value.is_none() || is_by_score(&key) { self.value_at(&key, before)? } else { None };
+            // The entry is either such a score, or it exists neither before nor after the commit.
             if value.is_some() == old.is_some() {
                 continue;
             }

@@ -54,7 +54,9 @@ impl ChangedElements {
         self.collections.entry(incarnation).or_default().bytes = Some(bytes);
     }
 
-    /// Notes a written tree key, if it belongs to a collection.
+    /// Notes a written tree key, if it belongs to a collection. An owner entry only marks that the collection gets a key.
+    /// The kind, length and name of any other entry are appended to the collection's record, until all records together
+    /// exceed `BYTES_MAX`. The commit then has no element records.
     pub(crate) fn add_entry(&mut self, tree_key: &[u8]) {
         let Some(&kind @ (ELEMENT_KIND | OWNER_KIND | PURGE_KIND)) = tree_key.first() else { return };
         let Some(incarnation) = incarnation_of(tree_key) else { return };

@@ -207,6 +207,7 @@ impl ShardHistory<'_> {
         query: &FeedQuery,
     ) -> Result<Change> {
         // Copy the key and value, because slices would keep whole table blocks in memory.
+        // The change counts as a deletion until a value is found. `Change::flush` only supplies the other fields.
         let mut change = Change {
             kind: ChangeKind::Delete,
             key: Some(Bytes::copy_from_slice(key)),
@@ -262,7 +263,9 @@ impl ShardHistory<'_> {
         Ok(change)
     }
 
-    /// Returns the patch that repeats the change of `key`, or `None` if it is too large or was not recorded.
+    /// Returns the patch that repeats the change of `key`, or `None` if it is too large or was not recorded. `new` is the
+    /// key's record after the commit, or `None` for a deletion. Only a collection with separately stored elements (one
+    /// with an incarnation) is compared with its earlier state. Any other patch is just the new record.
     fn patch(
         &self,
         key: &[u8],
@@ -344,6 +347,7 @@ impl<'s> ShardFeed<'s> {
             {
                 self.last.index += 1;
                 let Commit { op, before, .. } = record.commit;
+                // A commit that began with a flush has no earlier state to compare with.
                 let versions = Versions { before: (self.flushed_in != Some(op)).then_some(before), op };
                 return Ok(Some(Listed { position: self.last, versions, key: Some(key) }));
             }
@@ -369,6 +373,8 @@ impl<'s> ShardFeed<'s> {
         }
     }
 
+    /// Returns the next change record of the range. It continues in the next newer segment (a part of the history between
+    /// two flushes) when one ends.
     fn next_record(&mut self) -> Result<Option<Record>> {
         loop {
             if let Some(record) = self.records.as_mut().and_then(Iterator::next) {

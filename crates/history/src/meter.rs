@@ -43,6 +43,7 @@ impl HistoryMeter {
             let Some(history) = ShardHistory::open(tree, snapshot)? else { continue };
             let horizon = history.window.horizon;
             self.horizon = self.horizon.max(Some(horizon));
+            // The loop goes on without reading records, because the horizons of all trees are needed.
             if records_left == 0 {
                 continue;
             }
@@ -59,6 +60,7 @@ impl HistoryMeter {
                 if records_left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             });
 
+            // `counted` has passed these records, so they are added even if the read has failed after them.
             for (end_ms, bytes) in found {
                 *self.periods.entry(end_ms).or_default() += bytes * u64::from(shards) / trees.len() as u64;
             }

@@ -48,6 +48,7 @@ impl Retention {
             return Ok(Retention { version: top, ..Retention::UNLIMITED });
         };
 
+        // The oldest readable state needs the versions from just before the first commit after the horizon.
         let horizon = history.window.horizon;
         let (segment, first) = history.first_after(horizon)?;
         Ok(Retention { version: first.map_or(segment.top, |first| first.before), time_ms: horizon.time_ms() })
@@ -181,6 +182,7 @@ impl<'s> ShardHistory<'s> {
     /// `upto`, newest first. The last one has the state at `stamp`.
     pub(crate) fn segments(&self, stamp: Stamp, upto: Stamp) -> Result<Vec<Segment>> {
         if let Some(all) = self.known_segments {
+            // The reader has already looked up all segments, newest first, so the result is a slice of them.
             let index = |stamp| all.partition_point(|segment| segment.after >= stamp).min(all.len() - 1);
             return Ok(all[index(upto.max(stamp))..=index(stamp)].to_vec());
         }
@@ -212,6 +214,8 @@ impl<'s> ShardHistory<'s> {
     }
 
     /// Passes the stamp and the approximate size of each commit after `after` to `visitor`, oldest first, until it breaks.
+    /// The size is encoded in the tag of the commit's change record, so no value is read. Records up to the version
+    /// `window.since` belong to an earlier history, and are skipped.
     pub(crate) fn sizes_after(
         &self,
         after: Stamp,

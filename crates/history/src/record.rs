@@ -87,7 +87,9 @@ impl ChangedKeys {
         std::iter::from_fn(|| take_key(&mut rest)).any(|other| other == key)
     }
 
-    /// Like [`ChangedKeys::add`], with the key's new tag and value unless it is deleted.
+    /// Like [`ChangedKeys::add`], and adds the size of the write to the estimate for the commit. `value` is the key's new
+    /// tag and value, or `None` for a deletion. If it refers to separately stored elements (it has an incarnation), the
+    /// estimated size of that collection is noted too.
     pub fn add_write(&mut self, key: &[u8], value: Option<(u8, &[u8])>) {
         self.add(key);
         // The record repeats the key.
@@ -99,6 +101,7 @@ impl ChangedKeys {
         self.written_bytes += value.len() as u64;
         if let Some(incarnation) = incarnation_of_value(value_type, value) {
             let count = count_in(&Bytes::copy_from_slice(value)).unwrap_or(0);
+            // The count of a paged string is its length in bytes.
             let bytes = if value_type == ValueType::PagedString { count } else { count * ELEMENT_BYTES };
             self.elements.add_collection(incarnation, bytes);
         }
@@ -152,6 +155,7 @@ impl ChangedKeys {
             put(&part_key(commit, 0), &first, Attributes { tag: self.size_tag(commit), ..attributes });
         }
 
+        // Only the first part has the flag for a flush and the size of the commit.
         let mut number = 0;
         while !rest.is_empty() {
             number += 1;

@@ -99,7 +99,8 @@ impl Recorder {
         self.confirmed = self.confirmed.max(closed);
     }
 
-    /// Reports that a lock was granted at `now_ms`, and returns a stamp that its transaction must exceed.
+    /// Reports that a lock was granted at `now_ms`, and returns a stamp that its transaction must exceed. If the group has
+    /// a history, no higher stamp is closed (becomes readable) while the lock exists, because the transaction may get it.
     pub fn grant(&mut self, lock: u64, now_ms: u64) -> Stamp {
         let stamp = Stamp::first_of(now_ms);
         if !self.is_on() {
@@ -170,7 +171,7 @@ impl Recorder {
             let value = window.as_ref().map(Window::encode);
             write(shard, Window::KEY, value.as_deref().map(|value| (value, Attributes::default())));
         };
-        let recorded = || {
+        let shards_with_history = || {
             let window = |shard: u16| self.windows.get(usize::from(shard)).copied().flatten();
             item.shards.iter().filter_map(move |(shard, keys)| Some((*shard, keys, window(*shard)?)))
         };
@@ -182,13 +183,13 @@ impl Recorder {
                 }
             }
             None => {
-                for (shard, _, window) in recorded().filter(|(_, keys, _)| keys.is_flushed()) {
+                for (shard, _, window) in shards_with_history().filter(|(_, keys, _)| keys.is_flushed()) {
                     write_window(shard, &Some(window));
                 }
             }
         }
 
-        for (shard, keys, _) in recorded() {
+        for (shard, keys, _) in shards_with_history() {
             keys.write(&plan.commit, |key, value, attributes| write(shard, key, Some((value, attributes))));
         }
     }

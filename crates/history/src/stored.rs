@@ -71,6 +71,7 @@ impl ShardHistory<'_> {
             // Some room must remain, so that a large collection advances by at least one entry.
             room = room.saturating_sub(bytes).max(1);
 
+            // A collection that continues from the previous page extends what that has created, instead of replacing it.
             let first_entry = if key == from.key { from.entry.as_deref() } else { None };
             let kind = if first_entry.is_some() { PatchKind::Update } else { PatchKind::Replace };
             let mut patch = PatchBuilder::new(kind, &record);
@@ -92,6 +93,7 @@ impl ShardHistory<'_> {
 
     /// Passes the names and values of a large collection's elements to `visitor`, from the name `first` on, and subtracts
     /// their sizes from `room`. Returns the name at which to continue once `room` is used up, or `None` at the end.
+    /// Elements that a purge marker has deleted are not passed, but still count against `room`.
     pub(crate) fn visit_entries(
         &self,
         incarnation: Incarnation,

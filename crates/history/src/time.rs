@@ -14,13 +14,15 @@ pub fn parse_time(text: &str, now_ms: u64) -> Result<u64, String> {
     parse_time_in(text, now_ms, local_zone)
 }
 
-/// Like [`parse_time`], with the zone of local times.
+/// Like [`parse_time`], with the zone of local times. It accepts a duration before `now_ms` such as `-1h30m`, Unix
+/// milliseconds, a time in RFC 3339 or a local time, and returns Unix milliseconds. A time before 1970 becomes 0.
 pub fn parse_time_in(
     text: &str,
     now_ms: u64,
     zone: impl Fn() -> Result<TimeZone, String>,
 ) -> Result<u64, String> {
     let ago = text.strip_prefix('-').and_then(duration_ms).map(|ago_ms| now_ms.saturating_sub(ago_ms));
+    // `+5` would parse as a number, but is not taken for Unix milliseconds.
     if let Some(time_ms) = ago.or_else(|| text.parse().ok().filter(|_| !text.starts_with('+'))) {
         return Ok(time_ms);
     }

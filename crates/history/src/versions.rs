@@ -36,6 +36,7 @@ impl ShardHistory<'_> {
 
             // This version was written before the history begins, so it is the last to be listed.
             if oldest.includes(found.version) {
+                // The value is listed at the last stamp at which it existed, unless it had expired before the horizon.
                 let last_seen = upto.min(found.expires_at.map_or(Stamp::MAX, Stamp::last_of));
                 if found.kind == FoundKind::Value && last_seen >= horizon {
                     let position = Position::of_initial_value(last_seen);
@@ -100,6 +101,7 @@ impl ShardHistory<'_> {
         let mut after = self.window.horizon;
         let mut middle = self.window.horizon;
         let segments = self.known_segments.unwrap_or_default();
+        // The segments between flushes are ordered newest first, so this finds the one that contains the version.
         let segment = segments[..segments.partition_point(|segment| segment.top >= version)].last().copied();
 
         while let Some(segment) = segment

@@ -96,9 +96,12 @@ impl WindowChange {
             return windows.iter().any(Option::is_some).then_some(WindowChange::Stop);
         }
 
+        // `None` sorts first, so the minimum is `None` if any shard has no history.
         let oldest = windows.iter().map(|window| window.map(|window| window.horizon)).min()?;
         let Some(oldest) = oldest else { return Some(WindowChange::Start) };
 
+        // By age, the horizon (the oldest readable stamp) advances only by at least a step. Neither age nor size trims
+        // the last `HISTORY_MS_MIN`.
         let wanted_ms = now_ms.saturating_sub(history_ms.max(HISTORY_MS_MIN));
         let step_ms = (history_ms / STEPS).clamp(STEP_MS_MIN, STEP_MS_MAX);
         let by_age = Some(wanted_ms).filter(|ms| *ms >= oldest.time_ms() + step_ms);
@@ -116,7 +119,9 @@ impl WindowChange {
         clock.max(horizon).max(Stamp::first_of(now_ms))
     }
 
-    /// Returns the window that the change writes with the version `op`. `clock` comes from [`WindowChange::advance`].
+    /// Returns the window that the change writes with the version `op` in place of `old`, or `None` if the shard has no
+    /// history afterwards. `clock` is the highest stamp in use, from [`WindowChange::advance`]. The window reserves it, so
+    /// that further commits exceed it even if the time goes back.
     pub fn apply(self, old: Option<Window>, clock: Stamp, op: Version) -> Option<Window> {
         let window = match self {
             WindowChange::Start => old.unwrap_or(Window { horizon: clock, reserved: clock, since: op }),

@@ -216,6 +216,8 @@ impl NodeClient<'_> {
         }
     }
 
+    /// Builds an HTTP client that connects only to `address`, without proxies or redirects. It returns a response with an
+    /// error status like any other, so that its body can be shown.
     fn agent(&self, address: FixedAddress) -> Agent {
         let configuration = Agent::config_builder()
             .tls_config(self.tls.clone().unwrap_or_default())

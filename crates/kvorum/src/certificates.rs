@@ -9,7 +9,7 @@ use std::sync::Arc;
 pub(crate) fn for_clients(settings: &Settings) -> Result<Option<Arc<Certificates<ClientTls>>>, String> {
     let (certificate_file, key_file) = match (&settings.tls_certificate, &settings.tls_key) {
         (Some(certificate), Some(key)) => (certificate.clone(), key.clone()),
-        (None, None) => return without(settings).map(|()| None),
+        (None, None) => return refuse_other_tls_options(settings).map(|()| None),
         _ => return Err("TLS needs both --tls-certificate and --tls-key".to_owned()),
     };
 
@@ -34,7 +34,7 @@ pub(crate) fn for_clients(settings: &Settings) -> Result<Option<Arc<Certificates
 
 /// Refuses TLS options without a certificate, which would suggest that connections are encrypted when they
 /// are not.
-fn without(settings: &Settings) -> Result<(), String> {
+fn refuse_other_tls_options(settings: &Settings) -> Result<(), String> {
     let given = [
         ("--tls", settings.tls_required.is_some()),
         ("--tls-authority", settings.tls_authority.is_some()),

@@ -11,8 +11,9 @@ use kvorum_node::NodeParts;
 use kvorum_node::backup;
 use std::path::Path;
 
-/// Reads everything in `dir` and reports damage, which is returned as an error. With `saving`, the intact
-/// data is copied into a new store.
+/// Reads the whole store or backup at `dir` and reports damage, which is returned as an error. `at_ms` selects one of the
+/// backups in a bucket. With `saving`, the intact data of a store is copied into a new one, and damage in the original is
+/// still returned as an error afterwards.
 pub(crate) fn check(
     settings: &Settings,
     dir: &Path,
@@ -51,6 +52,7 @@ pub(crate) fn check(
     })?;
     let outcome = report(dir, &saved.checked);
 
+    // The new store may lack acknowledged writes, so it must not pass for the old one, nor for a restored backup.
     let parts = NodeParts::real().map_err(|error| error.to_string())?;
     let store_id = backup::assign_new_identity(&parts, target).map_err(|error| error.to_string())?;
     record_no_restore(target)?;
@@ -71,6 +73,8 @@ fn check_store(engine: &kvorum_engine::Settings, parts: &Parts, dir: &Path) -> R
     report(dir, &checked.map_err(|error| explain(dir, &error))?)
 }
 
+/// Reads a whole backup, and prints its damaged files and a summary. Fails if it is damaged, or is a partial backup
+/// without any data.
 fn check_backup(settings: &Settings, source: &Source) -> Result<(), String> {
     let (page, damages) = source.inspect(settings)?;
     for damage in &damages {
@@ -149,6 +153,7 @@ fn verdict(checked: &dyn std::fmt::Display, damages: u64) -> Result<(), String> 
     Err(format!("{checked} is damaged in {damages} place{plural}, listed above"))
 }
 
+/// Returns the message for an error of checking or salvaging the store in `dir`, with a remedy if there is one.
 fn explain(dir: &Path, error: &Error) -> String {
     match error {
         Error::Locked { .. } => {

@@ -78,7 +78,8 @@ impl RecoveryMode {
     }
 }
 
-/// Parses the command line and the environment. Exits with a message if they are invalid.
+/// Parses the command line and the environment. Exits with a message if they are invalid. If the program is called under
+/// the name of the server or client of Redis or Valkey, it takes their arguments.
 pub(crate) fn parse() -> Command {
     let mut arguments = std::env::args_os();
     let path = PathBuf::from(arguments.next().unwrap_or_default());
@@ -130,7 +131,7 @@ fn own_command() -> Command {
         }
         Some(("check", matches)) => Command::Check {
             sources: sources(matches),
-            dir: folder(matches, "dir"),
+            dir: path_of(matches, "dir"),
             at_ms: matches.get_one("at").copied(),
             saving: RecoveryMode::of(matches),
         },
@@ -143,7 +144,7 @@ fn own_command() -> Command {
             wait: Duration::from_secs(matches.get_one::<u32>("wait").copied().unwrap_or(0).into()),
         },
         Some(("diagnose", matches)) => {
-            Command::Diagnose { sources: sources(matches), file: folder(matches, "file") }
+            Command::Diagnose { sources: sources(matches), file: path_of(matches, "file") }
         }
         Some(("cluster", matches)) => cluster_command(matches),
         Some(("playground", matches)) => {
@@ -157,6 +158,7 @@ fn own_command() -> Command {
         }
         Some((name @ ("import" | "export" | "migrate" | "rewind" | "standby"), matches)) => {
             Command::Transfer {
+                // If the command has a subcommand of its own, the flags of settings belong to that.
                 sources: sources(matches.subcommand().map_or(matches, |(_, inner)| inner)),
                 name: name.to_owned(),
                 matches: Box::new(matches.clone()),
@@ -165,13 +167,14 @@ fn own_command() -> Command {
         Some(("completions", matches)) => {
             Command::Completions(matches.get_one::<Shell>("shell").copied().unwrap_or(Shell::Bash))
         }
-        Some(("man", matches)) => Command::Manual(folder(matches, "dir")),
+        Some(("man", matches)) => Command::Manual(path_of(matches, "dir")),
         Some((_, matches)) => Command::Serve(sources(matches)),
         None => Command::Serve(sources(&matches)),
     }
 }
 
-/// Adds advice to the error for an argument that `redis-server` would accept.
+/// Replaces the error for an unknown argument with one that has advice, if the argument is a directive of `redis-server` or
+/// the name of a configuration file. Subcommands other than `serve` and `config` keep their errors.
 fn with_redis_advice(error: clap::Error) -> clap::Error {
     let argument = error.get(ContextKind::InvalidSubcommand).or_else(|| error.get(ContextKind::InvalidArg));
     let Some(ContextValue::String(argument)) = argument else { return error };
@@ -247,7 +250,7 @@ pub(crate) fn program() -> clap::Command {
         .about(
             "Check a backup, or the store of a stopped node, for damage without modifying it",
         )
-        .arg(named_folder("dir", "DIR", "Directory of the store or backup, s3://BUCKET/PREFIX, or - for standard input"))
+        .arg(path_argument("dir", "DIR", "Directory of the store or backup, s3://BUCKET/PREFIX, or - for standard input"))
         .arg(at_flag())
         .arg(saving("salvage").help(
             "Copy the intact data into a new store in TARGET, which must be empty or not exist",
@@ -301,7 +304,7 @@ fn packaging_subcommands() -> [clap::Command; 2] {
         .arg(shell.help("Shell to generate the script for"));
     let man = clap::Command::new("man")
         .about("Write the manual pages, one for each subcommand")
-        .arg(named_folder("dir", "DIR", "Output directory; created if missing"));
+        .arg(path_argument("dir", "DIR", "Output directory; created if missing"));
     [completions, man]
 }
 
@@ -335,11 +338,11 @@ fn cluster_subcommands() -> [clap::Command; 3] {
     [namespace, cluster, playground]
 }
 
-fn named_folder(id: &'static str, name: &'static str, help: &'static str) -> Arg {
+fn path_argument(id: &'static str, name: &'static str, help: &'static str) -> Arg {
     Arg::new(id).value_name(name).help(help).required(true).value_parser(value_parser!(PathBuf))
 }
 
-fn folder(matches: &ArgMatches, id: &str) -> PathBuf {
+fn path_of(matches: &ArgMatches, id: &str) -> PathBuf {
     matches.get_one::<PathBuf>(id).cloned().unwrap_or_default()
 }
 
@@ -348,8 +351,9 @@ fn http_flags(others: &[&str]) -> Vec<Arg> {
     flags_of(&[&["http"][..], &CONNECTION_SETTINGS, others].concat())
 }
 
-/// Returns the flags of the named settings. The settings file and the environment still apply to all
-/// settings.
+/// Returns the flags of the named settings for a subcommand, with `--config`, and with `--server` if it connects to a node.
+/// The help of `--resp` and `--http` is rewritten, because here they name the node to connect to. The settings file and
+/// the environment still apply to all settings.
 fn flags_of(names: &[&str]) -> Vec<Arg> {
     let connects = names.contains(&"resp") || names.contains(&"http");
     let wanted = |flag: &Arg| {
@@ -384,6 +388,7 @@ fn flags() -> Vec<Arg> {
         let flag =
             flag.value_name(setting.value).help(help).hide(setting.help.starts_with("For tests only."));
         let flag = flag.help_heading(help::heading_of(setting.name));
+        // A password may begin with a hyphen.
         let flag = flag.allow_hyphen_values(setting.is_secret());
 
         let flag = match setting.name {

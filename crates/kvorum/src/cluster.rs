@@ -31,6 +31,7 @@ pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<Clust
 
     let name = settings.name.clone().or_else(|| listed_entry.map(|(name, _)| name.clone()));
     let mut cluster = ClusterSettings::new(name.unwrap_or_else(|| machine_name(peer)), listener);
+    // The network threads call this regularly, to release the memory that the allocator caches for them.
     cluster.tidy = Some(allocator::collect);
     cluster.threads = bound.threads();
 
@@ -76,6 +77,7 @@ pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<Clust
         return Err("--cluster-tls needs --cluster-tls-certificate".to_owned());
     }
     cluster.previous_secret = match &settings.cluster_previous_secret_file {
+        // An empty previous secret stands for other nodes that have no secret yet.
         Some(file) if file.as_os_str() == "none" => Some(Vec::new()),
         file => file.as_deref().map(secrets::read_cluster_secret).transpose()?,
     };
@@ -83,7 +85,7 @@ pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<Clust
 }
 
 /// Finds this node's entry in `peers`, by its name or by its address. A node that advertises a host which is not
-/// listed is a later addition, and has none.
+/// listed, and has its own `peer` address, is a later addition and has none. Any other node that is not listed is an error.
 fn own_entry(settings: &Settings) -> Result<Option<&(String, String)>, String> {
     let peers = &settings.peers;
     if peers.is_empty() {

@@ -16,6 +16,8 @@ pub(crate) fn command() -> clap::Command {
         .arg(file.value_parser(clap::value_parser!(PathBuf)).help("New file, or - for standard output"))
 }
 
+/// Asks a node for the diagnostics of all nodes, and writes them as a tar archive to a new file that only its owner can
+/// read, or for `-` to standard output.
 pub(crate) fn diagnose(settings: &Settings, target: &Path) -> Result<(), String> {
     let report = NodeClient::of(settings, "this command")?.json("/v1/diagnostics", &HttpRequest::Get)?;
     let failed = |error| format!("cannot write {}: {error}", target.display());
@@ -48,6 +50,7 @@ fn write_archive(report: &Value, output: impl Write) -> io::Result<()> {
         header.set_size(text.len() as u64);
         header.set_mode(0o600);
         header.set_mtime(report["nodes"][0]["status"]["time"].as_u64().unwrap_or(0) / 1000);
+        // Percent-encoding makes the node's name safe as one segment of a path.
         let directory = part(node["node"].as_str().unwrap_or("standalone"));
         archive.append_data(&mut header, format!("kvorum-diagnosis/node-{directory}/{name}"), text.as_bytes())
     };
@@ -58,6 +61,7 @@ fn write_archive(report: &Value, output: impl Write) -> io::Result<()> {
         add(node, "settings.toml", node["settings"].as_str().unwrap_or_default())?;
         add(node, "metrics.txt", node["metrics"].as_str().unwrap_or_default())?;
 
+        // The report lists the newest line first.
         let log = String::from_iter(rows(&node["log"]).iter().rev().map(|line| format!("{line}\n")));
         add(node, "log.jsonl", &log)?;
     }

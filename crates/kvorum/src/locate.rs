@@ -35,6 +35,7 @@ pub(crate) fn over_resp(sources: &Sources) -> Result<Settings, String> {
         return Err("--server names a node: leave out the namespace".to_owned());
     }
 
+    // An address without a scheme leaves it to the other settings whether TLS is used.
     let scheme = if url.is_secured {
         "rediss://"
     } else if has_scheme {
@@ -54,7 +55,8 @@ pub(crate) fn over_http(sources: &Sources) -> Result<Settings, String> {
     over_http_within(sources, PORT_TIMEOUT)
 }
 
-/// Like [`over_http`], but waits at most `timeout` for each reply of the node.
+/// Loads the settings of a subcommand that uses HTTP. If `server` is set, the node there is asked for its HTTP port over
+/// the Redis protocol, waiting at most `timeout` for each reply.
 pub(crate) fn over_http_within(sources: &Sources, timeout: Duration) -> Result<Settings, String> {
     let mut settings = over_resp(sources)?;
     if settings.server.is_some() {

@@ -47,6 +47,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+/// Runs the subcommand. Those that talk to a running node load their settings through `locate`, which resolves `--server`
+/// to the address of the protocol that they use.
 fn main() -> ExitCode {
     let command = cli::parse();
     exit_on_closed_pipe(&command);

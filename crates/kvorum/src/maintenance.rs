@@ -26,6 +26,7 @@ pub(crate) enum Maintenance {
 }
 
 impl Maintenance {
+    /// Returns the definitions of the maintenance subcommands, each with the connection `flags`.
     pub(crate) fn commands(flags: &[Arg]) -> [clap::Command; 5] {
         let command =
             |word, about| clap::Command::new(word).about(about).args(flags).args_override_self(true);

@@ -63,6 +63,7 @@ pub(crate) fn namespace(settings: &Settings, action: &Action) -> Result<(), Stri
             tell!("{}", listing(all["namespaces"].as_array().map(Vec::as_slice).unwrap_or_default()));
         }
         Action::Create { name, settings } => {
+            // The precondition makes the request fail if the namespace exists, and that of `Set` if it does not.
             let created = client.json(&path(name), &HttpRequest::Put(&object(settings)?, "If-None-Match"))?;
             tell!("{}", listing(&[created]));
         }
@@ -83,6 +84,7 @@ fn object(settings: &[String]) -> Result<Value, String> {
     let mut object = Map::new();
     let mut words = settings.iter().map(String::as_str);
     while let Some(setting) = words.next() {
+        // Without `=`, the value is the next word, unless that is itself a `SETTING=VALUE`.
         let pair = setting
             .split_once('=')
             .or_else(|| Some((setting, words.next().filter(|value| !value.contains('='))?)));

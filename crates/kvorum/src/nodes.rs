@@ -98,9 +98,9 @@ pub(crate) fn run_node_command(settings: &Settings, command: &NodeCommand) -> Re
             client.json(&path, &HttpRequest::Post)?;
             print_line!("{name} is draining; to let it lead again, run: kvorum cluster drain {name} --end");
             if *waits {
-                let node = follow(&client, name, DRAIN_IDLE_POLLS_MAX, leads)?;
+                let node = poll_until_done(&client, name, DRAIN_IDLE_POLLS_MAX, describe_led_shards)?;
                 print_line!("{}", describe_drained(name, &node));
-                // A drain usually precedes a stop, but moves no data.
+                // A drain usually precedes a stop, but moves no data, so the user is told if a stop is still unsafe.
                 let may_stop_path = format!("/v1/cluster/nodes/{}/may-stop", part(name));
                 if let Err(reasons) = client.json(&may_stop_path, &HttpRequest::Get) {
                     print_line!("{reasons}");
@@ -148,9 +148,9 @@ fn remove(client: &NodeClient<'_>, name: &str, waits: bool) -> Result<(), String
                         >= status["version"].as_u64();
                     if is_current { Ok(()) } else { Err(format!("{} has an old cluster map", other.address)) }
                 })?;
-                follow(&other, name, REMOVAL_IDLE_POLLS_MAX, left_to_transfer)?
+                poll_until_done(&other, name, REMOVAL_IDLE_POLLS_MAX, left_to_transfer)?
             }
-            None => follow(client, name, REMOVAL_IDLE_POLLS_MAX, left_to_transfer)?,
+            None => poll_until_done(client, name, REMOVAL_IDLE_POLLS_MAX, left_to_transfer)?,
         };
 
         // The wait also ends if the node stops leaving. It is then still listed, unlike after a removal.
@@ -164,7 +164,7 @@ fn remove(client: &NodeClient<'_>, name: &str, waits: bool) -> Result<(), String
 
 /// Polls the status of the node `name`, and prints its remaining work whenever that changes, until none is left. Returns
 /// the node's final status, which is null if it is no longer listed. Fails after `idle_polls_max` polls without a change.
-fn follow(
+fn poll_until_done(
     client: &NodeClient<'_>,
     name: &str,
     idle_polls_max: usize,
@@ -199,7 +199,7 @@ fn follow(
 }
 
 /// Describes how many shards a draining node still leads; `None` if it leads none.
-fn leads(node: &Value) -> Option<String> {
+fn describe_led_shards(node: &Value) -> Option<String> {
     match node["leads"].as_u64().unwrap_or(0) {
         0 => None,
         1 => Some("still leads 1 shard".to_owned()),
@@ -241,9 +241,9 @@ mod tests {
 
     #[test]
     fn a_drain_lasts_until_nothing_is_led() {
-        assert_eq!(leads(&json!({"name": "n1", "leads": 0})), None);
-        assert_eq!(leads(&json!({"name": "n1", "leads": 1})).unwrap(), "still leads 1 shard");
-        assert_eq!(leads(&json!({"name": "n1", "leads": 7})).unwrap(), "still leads 7 shards");
+        assert_eq!(describe_led_shards(&json!({"name": "n1", "leads": 0})), None);
+        assert_eq!(describe_led_shards(&json!({"name": "n1", "leads": 1})).unwrap(), "still leads 1 shard");
+        assert_eq!(describe_led_shards(&json!({"name": "n1", "leads": 7})).unwrap(), "still leads 7 shards");
         let dead = describe_drained("n1", &json!({"reachable": false}));
         assert!(dead.starts_with("n1 is down"), "a node that is down serves no clients: {dead}");
         assert!(describe_drained("n1", &json!({"reachable": true})).ends_with("and serves clients"));

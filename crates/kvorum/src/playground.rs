@@ -31,13 +31,15 @@ struct Running {
     serving: JoinHandle<Result<(), String>>,
 }
 
-/// Runs a cluster of `nodes` nodes until it is stopped.
+/// Runs a cluster of `nodes` nodes in this process until it is stopped. They listen on free loopback ports, and keep their
+/// data in a temporary directory. If the server of one fails, all stop.
 pub(crate) fn playground(nodes: usize) -> Result<(), String> {
     log::start(LogLevel::Error, log::Format::Text);
     say(&format!("starting a cluster of {nodes} nodes …"));
     let folder = tempfile::Builder::new().prefix("kvorum-playground-").tempdir();
     let folder = folder.map_err(|error| format!("cannot create a data directory: {error}"))?;
 
+    // All peer ports are bound first, because each node needs the addresses of all to bootstrap the cluster.
     let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let bind =
         |_| PeerListener::bind(any_port).map_err(|error| format!("cannot listen for other nodes: {error}"));
@@ -67,6 +69,7 @@ pub(crate) fn playground(nodes: usize) -> Result<(), String> {
         let cluster_address = bound.resp_cluster_address().unwrap_or(any_port);
         let mut settings = NodeSettings::new(folder.path().join(name));
         settings.memory_bytes = MEMORY_BYTES;
+        // The nodes share the process's limit of open files.
         settings.open_files_max = Some(open_files::open_tables_max(usize::MAX) / nodes);
 
         let mut cluster = ClusterSettings::new(name, listener);
@@ -102,7 +105,7 @@ pub(crate) fn playground(nodes: usize) -> Result<(), String> {
     if wait_until_led(&running, shutdown_handles.first())? {
         say_ready(&running).map_err(|error| format!("cannot write to standard output: {error}"))?;
     }
-    end(running)
+    wait_for_stop_and_close(running)
 }
 
 /// Returns the settings that the servers of all nodes share.
@@ -143,6 +146,7 @@ fn wait_until_led(running: &[Running], stopped: Option<&ShutdownHandle>) -> Resu
     let waited = runtime.block_on(async {
         tokio::select! {
             () = stopping => Ok(false),
+            // This branch never completes. It only prints while the others wait.
             () = print_progress(running) => Ok(false),
             led = tokio::time::timeout(LED_WITHIN, all_led) => led.map(|()| true),
         }
@@ -201,7 +205,7 @@ fn say_ready(running: &[Running]) -> std::io::Result<()> {
 
 /// Waits until all listeners are closed, then closes the nodes, all at once: there is no node left to
 /// transfer leadership to.
-fn end(running: Vec<Running>) -> Result<(), String> {
+fn wait_for_stop_and_close(running: Vec<Running>) -> Result<(), String> {
     let mut outcome = Ok(());
     let mut nodes = Vec::with_capacity(running.len());
     for Running { name, node, serving, .. } in running {

@@ -29,8 +29,9 @@ impl AccessState {
         }
     }
 
-    /// Adopts the link of the namespace `id`, and returns whether it is new. The id matters for the link of the cluster,
-    /// whose revisions begin anew if its namespace is recreated.
+    /// Adopts the access that the link of the namespace `id` allows, unless a later link is known. Returns whether the
+    /// link is later than all before. Links are ordered by `id` and then by revision. The id matters for the link of the
+    /// cluster, whose revisions begin anew if its namespace is recreated.
     pub(super) fn advance(&self, id: u16, link: &Link) -> bool {
         let order = u64::from(id) << ID_SHIFT | link.revision << ACCESS_BITS;
         let before = self.newest.fetch_max(order | link.role.access() as u64, SeqCst);

@@ -17,6 +17,7 @@ impl Table {
     #[inline]
     pub fn copy_of(&self, namespace: NamespaceId) -> Option<NamespaceId> {
         let mut newest = self.get(namespace.id())?;
+        // Only a copy has a `first_id`, which names the original whose clients it has taken over.
         while let Some(successor) = newest.successor.get().and_then(|id| self.get(*id))
             && successor.settings().link().first_id.is_some()
         {
@@ -52,6 +53,7 @@ impl Table {
         Ok(())
     }
 
+    /// Returns whether a copy has replaced the namespace `id` while a [`TreeLease`] still keeps its trees.
     fn is_leased(&self, id: u16) -> bool {
         self.get(id)
             .is_some_and(|known| Arc::strong_count(&known.leases) > 1 && self.copy_of(known.id()).is_some())

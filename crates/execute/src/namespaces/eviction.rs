@@ -42,8 +42,8 @@ pub fn active_eviction(settings: &NamespaceSettings) -> Option<(Eviction, u64)> 
 }
 
 impl EvictionState {
-    /// Applies new settings.
-    pub(super) fn describe(&self, settings: &NamespaceSettings) {
+    /// Applies new settings, and wakes the evictor and the waiting writers so that they check them.
+    pub(super) fn apply_settings(&self, settings: &NamespaceSettings) {
         self.is_volatile.store(settings.eviction == Eviction::VolatileLru, Relaxed);
         self.is_on.store(active_eviction(settings).is_some(), Relaxed);
         self.needed.notify_one();

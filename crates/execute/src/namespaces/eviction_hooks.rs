@@ -21,10 +21,12 @@ impl Namespace {
     pub async fn await_eviction(&self, time_max: Duration) {
         let has_space = async {
             loop {
+                // The future is created before the check, so that no notification in between is missed.
                 let freed = self.eviction.freed.notified();
                 if !self.awaits_eviction() {
                     return;
                 }
+
                 self.eviction.needed.notify_one();
                 freed.await;
             }
@@ -50,7 +52,8 @@ impl Table {
         self.recording_uses(id).filter(|namespace| may_grow(spec) && namespace.awaits_eviction())
     }
 
-    /// Records that a command uses its keys at the time that `now_ms` returns. A script uses keys only through its commands.
+    /// Records that a command uses its keys at the time that `now_ms` returns, if the namespace tracks uses for eviction
+    /// or `OBJECT IDLETIME`. A script uses keys only through its commands.
     #[inline]
     pub(crate) fn note_command(
         &self,
@@ -77,8 +80,8 @@ impl Table {
         }
     }
 
-    /// Records that keys are written at `now_ms`. Each comes with its new expiry time. A key that expires gives
-    /// `volatile-lru` something to evict again.
+    /// Records that keys are written at `now_ms`, if the namespace tracks uses for eviction or `OBJECT IDLETIME`. Each key
+    /// comes with its new expiry time.
     #[inline]
     pub fn note_writes<'k>(
         &self,
@@ -90,6 +93,7 @@ impl Table {
         for (key, expires_at) in writes {
             self.last_uses.note(id.id(), key, now_ms);
             if expires_at.is_some() && namespace.eviction.is_on() {
+                // A key that expires gives `volatile-lru` something to evict, so eviction no longer counts as stuck.
                 namespace.eviction.note_progress(true);
             }
         }

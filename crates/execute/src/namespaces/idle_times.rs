@@ -14,7 +14,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 impl LocalStore {
     /// Returns a lower bound for the milliseconds since `key` was last used. This node must be standalone or lead the
-    /// key's group. `led_group` holds the shards and the next op id of that group, if the caller knows them.
+    /// key's group. `led_group` holds the shards and the next op id of that group, if the caller knows them. The first
+    /// call makes the namespace record the uses of its keys.
     pub(crate) fn idle_ms(&self, id: NamespaceId, key: &[u8], led_group: Option<(ShardRange, OpId)>) -> u64 {
         let Some(namespace) = self.namespaces.get(id.id()) else { return 0 };
         let observation = namespace.observation.get_or_init(|| self.begin_observation());
@@ -22,6 +23,7 @@ impl LocalStore {
             self.note_leadership(id, shards, next);
         }
 
+        // The key may have been used unseen just before this node began to record uses, or to lead its shard.
         let leadership = observation.leaderships.lock().get(&shard_of(id, key).index).copied();
         let since_ms = leadership.map_or(observation.since_ms, |leadership| leadership.since_ms);
         let observed_ms = self.time.boot_ms().saturating_sub(since_ms);
@@ -30,6 +32,7 @@ impl LocalStore {
         observed_ms.min(unused_ms.into())
     }
 
+    /// Allocates the table of last uses, counts it against the node's memory, and makes commands record uses from now on.
     fn begin_observation(&self) -> Observation {
         // The table gets its full size at once, because it can lose a use while it grows.
         self.namespaces.last_uses.reserve(u64::MAX, self.settings.memory_bytes);

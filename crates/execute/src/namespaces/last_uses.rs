@@ -59,6 +59,7 @@ impl LastUses {
     /// of the last use for each hash of a key. It never shrinks.
     pub(crate) fn reserve(&self, data_bytes: u64, memory_bytes: u64) {
         let segment_bytes = (SEGMENT_SLOTS * size_of::<AtomicU32>()) as u64;
+        // The first call fixes the highest number of segments. Counts are powers of two, because a mask selects the slot.
         let segments = self.segments.get_or_init(|| {
             let count = 1_u64 << (memory_bytes / MEMORY_PART / segment_bytes).max(1).ilog2();
             (0..count).map(|_| OnceLock::new()).collect()
@@ -80,6 +81,7 @@ impl LastUses {
 
     /// Records that a key is used at `now_ms`, unless it has a later use: the time of a stale read is in the past.
     pub(crate) fn note(&self, namespace: u16, key: &[u8], now_ms: u64) {
+        // The time 0 marks a slot that was never used.
         let time = (now_ms as u32).max(1);
         // Skipping an equal store keeps the cache line of a hot key shared between cores.
         let is_earlier = |stored: u32| stored == 0 || stored.wrapping_sub(time) > AHEAD_MS_MAX;

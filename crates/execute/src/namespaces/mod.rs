@@ -54,6 +54,8 @@ pub fn info(namespace: &Namespace) -> NamespaceInfo {
 /// A node without a cluster changes namespaces directly. In a cluster the control plane decides, and the
 /// nodes apply its map with `install` and `remove`.
 impl LocalStore {
+    /// Creates and persists a namespace under a new id. Fails if the name is taken, if there would be too many
+    /// namespaces or shards, or if the store's version does not allow the settings.
     pub fn create_namespace(&self, name: &str, settings: &NamespaceSettings) -> Result<NamespaceInfo> {
         let _one = self.changing_namespaces.lock();
         if self.namespaces.named(name.as_bytes()).is_some() {
@@ -66,8 +68,9 @@ impl LocalStore {
         self.install(id, name, settings).map(info)
     }
 
-    /// Replaces a numbered database with an empty one. If `settings` are given, this fails for a database that
-    /// has been used. Otherwise it keeps its settings, and gets `link`.
+    /// Replaces a numbered database with an empty one under a new id. If `settings` are given, this fails for a database
+    /// that has ever been written to. Without them, its data and search indexes are dropped, its other settings are
+    /// kept, and its link (its role in replication) becomes `link`.
     pub fn create_database(
         &self,
         name: &str,
@@ -164,8 +167,8 @@ impl LocalStore {
         self.namespaces.named(name.as_bytes()).ok_or_else(|| Error::NoNamespace(name.to_owned()))
     }
 
-    /// Persists a new or changed namespace and then makes it visible. The caller must hold
-    /// `changing_namespaces`.
+    /// Persists a new or changed namespace and then makes it visible. Its settings are also passed to the table of scan
+    /// cursors and to pub/sub, and the table of last uses grows if it evicts. The caller must hold `changing_namespaces`.
     pub fn install(&self, id: u16, name: &str, settings: &NamespaceSettings) -> Result<&Namespace> {
         let mut batch = Batch::new();
         self.system.put_namespace(&mut batch, id, &Row::kept(name, settings.clone()));
@@ -178,8 +181,9 @@ impl LocalStore {
         Ok(namespace)
     }
 
-    /// Atomically persists that a name belongs to a new id, makes that visible, and drops the trees of
-    /// the old id. The caller must hold `changing_namespaces`.
+    /// Atomically persists that `name` belongs to `id` instead of the namespace `before`, and makes that visible as
+    /// `install` does. Client-side caches are invalidated, because they may hold values of the old namespace. Its trees
+    /// are dropped, at once or when their last lease has ended. The caller must hold `changing_namespaces`.
     pub fn replace(
         &self,
         before: u16,
@@ -203,7 +207,7 @@ impl LocalStore {
         Ok(namespace)
     }
 
-    /// Sizes the table of last uses for all namespaces that evict.
+    /// Sizes the table of last uses for all namespaces that evict, and counts it against the node's memory.
     pub fn reserve_last_uses(&self) {
         let limits = self.namespaces.all().filter_map(|namespace| active_eviction(&namespace.settings()));
         if let Some(data_bytes) = limits.map(|(_, bytes_max)| bytes_max).reduce(u64::saturating_add) {

@@ -72,13 +72,14 @@ impl Table {
     pub fn set_access(&self, id: u16, link: &Link) {
         let known = self.get(id);
         let is_new = if link.covers_cluster {
-            // A write of a client could replace the position.
+            // This namespace stores the position of replication under a user key, which a client must not overwrite.
             let read_only = Link { role: Role::Standby { source: String::new() }, ..link.clone() };
             if let Some(known) = known {
                 known.access.advance(id, &read_only);
             }
             self.cluster_access.advance(id, link)
         } else {
+            // The revision alone orders the links of one namespace, so no id is needed.
             known.is_some_and(|known| known.access.advance(0, link))
         };
 
@@ -87,12 +88,14 @@ impl Table {
         }
     }
 
-    /// Begins or ends a delay of the writes that the link of a namespace governs.
+    /// Begins or ends a delay of the writes that the link of a namespace governs: those of all namespaces if it covers
+    /// the cluster, and otherwise its own. Keeps count of the delayed links for `may_delay_writes`.
     pub fn set_delayed(&self, id: NamespaceId, is_delayed: bool) {
         let Some(known) = self.get(id.id()) else { return };
         let state = if known.settings().link().covers_cluster { &self.cluster_access } else { &known.access };
 
-        match (state.is_delayed.swap(is_delayed, Relaxed), is_delayed) {
+        let was_delayed = state.is_delayed.swap(is_delayed, Relaxed);
+        match (was_delayed, is_delayed) {
             (false, true) => _ = self.delayed.fetch_add(1, Relaxed),
             (true, false) => _ = self.delayed.fetch_sub(1, Relaxed),
             _ => {}
@@ -107,11 +110,13 @@ impl Table {
             return expiry_ms;
         };
 
+        // In a standby cluster, the namespace with the cluster's link has the source's time for all namespaces.
         let cluster = self.cluster_link().filter(|_| known.is_in_standby_cluster());
         expiry_ms.min(cluster.unwrap_or(known).source_time_ms.load(Relaxed))
     }
 
-    /// Returns whether some namespace is delayed, or has recently taken a step of a switch.
+    /// Returns whether the writes of any namespace may have to wait: because its role is unconfirmed, or because a switch
+    /// of roles between a primary and its standby has taken a step within `DELAY_MICROS_MAX`.
     #[inline]
     pub fn may_delay_writes(&self) -> bool {
         let until = self.delays_until.load(Relaxed);
@@ -122,7 +127,8 @@ impl Table {
             return false;
         }
 
-        // A deadline that has passed is cleared, unless another thread has changed it meanwhile.
+        // A deadline that has passed is cleared, so that later calls need not read the clock. If that fails, another
+        // thread may have set a new one.
         boot_time::now().0 < until || self.delays_until.compare_exchange(until, 0, Relaxed, Relaxed).is_err()
     }
 

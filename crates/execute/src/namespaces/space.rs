@@ -59,8 +59,9 @@ impl Default for Space {
 }
 
 impl Space {
-    /// Changes the limit, keeping the known usage.
-    pub(super) fn limit(&self, former: Option<u64>, bytes_max: Option<u64>) {
+    /// Changes the limit from `former` to `bytes_max`, where `None` is unlimited. The space left moves by their
+    /// difference, which keeps the known usage. Without a former limit, the usage is unknown and counts as zero.
+    pub(super) fn change_limit(&self, former: Option<u64>, bytes_max: Option<u64>) {
         let Some(bytes_max) = bytes_max.map(signed) else {
             self.left.store(UNLIMITED, Relaxed);
             return;
@@ -256,6 +257,7 @@ impl Namespace {
         }
 
         // The charge can be too high. Writers should then wait for the measurement instead of being refused.
+        // They wait only while eviction does not count as stuck, which this call resets.
         self.eviction.note_progress(true);
 
         let recent = self.space.replicated.swap(0, Relaxed);
@@ -266,8 +268,9 @@ impl Namespace {
     }
 
     /// Measures the namespace. Returns whether its memtables should be flushed, so that compaction can
-    /// reclaim garbage. The result corrects the space left under `bytes_max`. `share` is the part of the namespace that
-    /// this node stores. `now` is the monotonic time, and `unix_ms` the time by which keys expire.
+    /// reclaim garbage: at most once in `FLUSHED_EVERY`, while its size with garbage is at the limit. The measurement
+    /// corrects the space left under `bytes_max`. `share` is the part of the namespace that this node stores. `now` is
+    /// the monotonic time, and `unix_ms` the time by which keys expire.
     pub fn measure(&self, share: LocalShare, bytes_max: u64, now: Duration, unix_ms: u64) -> bool {
         let space = &self.space;
         let mut meter = space.meter.lock();
@@ -279,8 +282,9 @@ impl Namespace {
 
         let balance = space.left.load(Relaxed);
         let usage = meter.measure(self, bytes_max);
-        let is_full = !self.correct_balance(balance, usage, bytes_max);
+        let has_space = self.correct_balance(balance, usage, bytes_max);
         drop(meter);
+        let is_full = !has_space;
         self.log_if_changed(is_full);
 
         let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);

@@ -274,9 +274,9 @@ impl Namespace {
 
         let mut described = self.described.write();
         let (_, old_settings) = &*described;
-        self.space.limit(old_settings.bytes_max, settings.bytes_max);
+        self.space.change_limit(old_settings.bytes_max, settings.bytes_max);
         *described = (name.to_owned(), settings.clone());
-        self.eviction.describe(settings);
+        self.eviction.apply_settings(settings);
     }
 }
 
@@ -292,7 +292,8 @@ impl Table {
         self.expiry_time(id, u64::MAX) != u64::MAX
     }
 
-    /// Loads the table from the store's rows and attaches the existing trees. Writers continue in `epoch`.
+    /// Loads the table from the store's rows, attaches the existing trees and recovers their histories. Trees that a
+    /// dropped namespace has left behind, as after a crash, are dropped now. Writers continue in `epoch`.
     pub(crate) fn open(store: &Store, rows: &BTreeMap<u16, Row>, epoch: u64) -> Result<Table> {
         let table = Table {
             contention: Contention::default(),
@@ -350,6 +351,7 @@ impl Table {
     /// Returns the namespace that has taken the place of this one, or else the namespace itself.
     #[inline]
     pub fn current(&self, mut namespace: NamespaceId) -> NamespaceId {
+        // A numbered database is found directly by its number. Others are followed from successor to successor.
         while namespace.number().is_none()
             && let Some(successor) =
                 self.get(namespace.id()).and_then(|known| self.get(*known.successor.get()?))
@@ -432,6 +434,7 @@ impl Table {
 
         self.set_access(id, settings.link());
         namespace.describe(name, settings);
+        // The namespace may have had another name so far.
         names.retain(|_, other| *other != id);
         names.insert(name.to_owned(), id);
 

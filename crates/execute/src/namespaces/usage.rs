@@ -100,7 +100,8 @@ pub(super) struct UsageMeter {
 
 impl UsageMeter {
     /// Measures `namespace`. Takes no latch, because a writer that holds one may be waiting for the result. Near
-    /// `bytes_max`, it also counts the size without garbage, unless such a count has recently been given up.
+    /// `bytes_max`, it also counts the size without garbage, unless such a count has recently been given up or the last
+    /// one still holds. Sizes are extrapolated from the shards on this node to the whole namespace.
     pub(super) fn measure(&mut self, namespace: &Namespace, bytes_max: u64) -> Usage {
         let local =
             namespace.shards().filter(|(id, _)| self.share.absent_shards.binary_search(&id.index).is_err());
@@ -114,6 +115,8 @@ impl UsageMeter {
             usage.last_write = usage.last_write.max(stats.last_write);
         }
 
+        // The statistics give only a range for the size of expired keys. Its lower end is deducted, and the rest is
+        // recorded as doubtful.
         if let Some(time) = self.expired_by_ms {
             for tree in &trees {
                 let (lowest, highest) = tree.expired_bytes(time).into_inner();
@@ -125,6 +128,7 @@ impl UsageMeter {
 
         let is_near_limit = usage.stored_bytes >= bytes_max / 4 * 3;
         let was_full = self.last.charged_bytes() >= bytes_max;
+        // Expiry can free space in a full namespace although nothing is written.
         let is_recount_due = was_full
             && self.now >= self.counted_at + RECOUNT_EVERY
             && (self.expired_by_ms.is_some() || trees.iter().any(|tree| has_expiry_times(tree)));
@@ -161,7 +165,8 @@ fn count_live_bytes(trees: &[&Tree], expired_by_ms: u64) -> Option<u64> {
     trees.iter().map(count).sum()
 }
 
-/// Like [`Tree::live_bytes_after`], without the elements of collections that were deleted, replaced or trimmed.
+/// Returns the size of a tree's live entries like [`Tree::live_bytes_after`], but without the elements of collections
+/// that were deleted, replaced or trimmed. Returns `None` if `budget` does not suffice.
 fn live_bytes(tree: &Tree, expired_by_ms: u64, budget: &mut CountBudget) -> Result<Option<u64>> {
     if tree.entries_with(KeyKind::Element as u8) == 0 {
         return Ok(tree.live_bytes_after(expired_by_ms, budget)?);
@@ -190,7 +195,8 @@ struct DeadElements {
 }
 
 /// Counts the stored elements of collections that were deleted, replaced or trimmed, and their size. Returns `None` if
-/// `budget` does not suffice.
+/// `budget` does not suffice. The key of an element begins with the id of its collection (its incarnation). The element
+/// is dead if no user key refers to that id, or if a purge marker covers it.
 fn dead_elements(tree: &Tree, budget: CountBudget) -> Result<Option<DeadElements>> {
     let view = View::newest();
     let limit = ScanLimit { entries: budget.entries, bytes: u64::MAX };

@@ -21,13 +21,17 @@ impl LocalStore {
     pub fn expired_keys(&self, led: LedShards<'_>) -> Result<Vec<(NamespaceId, Bytes)>> {
         let pubsub = &self.pubsub;
         let now_ms = self.time.now();
-        if !pubsub.due.is_scope_fresh(now_ms) && !self.refresh_expiring(led, now_ms)? {
-            return Ok(Vec::new());
+        // Finding out which shards this node leads is slow, so the scope of the queue is checked only at intervals.
+        if !pubsub.expiry_queue.is_scope_fresh(now_ms) {
+            let is_tracking = self.refresh_expiring(led, now_ms)?;
+            if !is_tracking {
+                return Ok(Vec::new());
+            }
         }
 
         let with_namespace_id =
             |(name, key): (Arc<str>, Bytes)| Some((self.namespaces.named(name.as_bytes())?.id(), key));
-        let expired = pubsub.due.take(now_ms, &self.time.skipped());
+        let expired = pubsub.expiry_queue.take(now_ms, &self.time.skipped());
         Ok(expired.into_iter().filter_map(with_namespace_id).collect())
     }
 
@@ -39,12 +43,12 @@ impl LocalStore {
         let namespaces: Vec<_> =
             self.namespaces.all().map(|namespace| namespace.id()).filter_map(with_types).collect();
         if namespaces.is_empty() {
-            pubsub.due.clear();
+            pubsub.expiry_queue.clear();
             return Ok(false);
         }
 
         let scope = Scope { namespaces, led: led() };
-        if !pubsub.due.is_complete(&scope, now_ms) {
+        if !pubsub.expiry_queue.is_complete(&scope, now_ms) {
             self.read_expiring(&scope, now_ms)?;
         }
         Ok(true)
@@ -66,10 +70,11 @@ impl LocalStore {
         events.reports_expired_fields().then_some(TrackedTypes::Hashes)
     }
 
-    /// Scans the keys in `scope`, and adds those that have an expiry time to the queue.
+    /// Scans the keys in `scope`, and adds those that have an expiry time to the queue. Keys whose time a recent step of
+    /// the clock has skipped are left to a later scan, because they may only seem to have expired.
     fn read_expiring(&self, scope: &Scope, now_ms: u64) -> Result<()> {
-        let due = &self.pubsub.due;
-        due.begin(scope, now_ms);
+        let queue = &self.pubsub.expiry_queue;
+        queue.begin(scope, now_ms);
 
         let skipped = self.time.skipped();
         let snapshot = self.store.snapshot();
@@ -90,7 +95,8 @@ impl LocalStore {
                         && (tracks_all_types || ValueType::from_tag(found.tag) == ValueType::Hash)
                         && !skipped.contains(&expires_at)
                     {
-                        due.add(&name, key.get(1..).expect_or_default(), expires_at);
+                        // The first byte of a tree key is its kind.
+                        queue.add(&name, key.get(1..).expect_or_default(), expires_at);
                     }
                 }
             }

@@ -72,7 +72,9 @@ impl ExpiryQueue {
     /// gets too large, the keys that expire last are dropped, and the period ends before them.
     pub(super) fn add(&self, database: &Arc<str>, key: &[u8], expires_at: u64) {
         let mut state = self.0.lock();
-        if expires_at >= state.until && state.read_at > 0 {
+        // The covered period is known only once a scan has begun.
+        let has_scanned = state.read_at > 0;
+        if expires_at >= state.until && has_scanned {
             return;
         }
 
@@ -105,7 +107,7 @@ impl ExpiryQueue {
     }
 
     /// Returns whether the last scan for expiring keys is still valid for the namespaces and shards in
-    /// `scope`.
+    /// `scope`. Also records the time of this check for `is_scope_fresh`.
     pub(super) fn is_complete(&self, scope: &Scope, now_ms: u64) -> bool {
         let mut state = self.0.lock();
         let was_set_back = now_ms < state.checked_at.max(state.read_at);
@@ -124,7 +126,8 @@ impl ExpiryQueue {
         state.scope = scope.clone();
     }
 
-    /// Removes and returns expired keys, up to a limit. Those with a `skipped` expiry time are only removed.
+    /// Removes and returns expired keys with the names of their namespaces, up to a limit. `skipped` holds the times that a
+    /// step of the clock has jumped over. Keys that expire in it may not be due yet, and are only removed.
     pub(super) fn take(&self, now_ms: u64, skipped: &Range<u64>) -> Vec<(Arc<str>, Bytes)> {
         let mut state = self.0.lock();
         let mut taken = Vec::new();

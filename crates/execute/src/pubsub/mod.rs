@@ -60,7 +60,7 @@ pub struct PubSub {
     subscriptions: RwLock<Subscriptions>,
     propagation: Propagation,
     enabled: EnabledEvents,
-    due: expiry_queue::ExpiryQueue,
+    expiry_queue: expiry_queue::ExpiryQueue,
     pub(crate) group_streams: group_streams::GroupStreams,
     /// Nodes that missed the invalidation of a written key, although their clients may have cached it.
     missed: Mutex<BTreeSet<StoreId>>,
@@ -104,22 +104,24 @@ impl PubSub {
         PubSub { propagation: Propagation::new(epoch << 32), ..PubSub::default() }
     }
 
-    /// Adds a subscription for the subscriber with this id.
+    /// Adds a subscription for the subscriber with this id, and queues the change for the other nodes. An internal topic
+    /// (one for client-side caching or blocked clients) also affects whether commands must publish their writes.
     pub fn subscribe(&self, topic: Topic, name: &Bytes, id: u64, subscriber: Arc<dyn Subscriber>) {
         let mut subscriptions = self.subscriptions.write();
         let subscribers = subscriptions.own.of_mut(topic).entry(name.clone()).or_default();
         if subscribers.insert(id, subscriber).is_none() {
             let is_new_name = subscribers.len() == 1 && !topic.is_internal();
-            self.propagation.change(topic, name, is_new_name);
+            self.propagation.queue_change(topic, name, is_new_name);
         }
         drop(subscriptions);
 
         if topic.is_internal() {
-            self.review();
+            self.recompute_event_flags();
         }
     }
 
-    /// Removes a subscription.
+    /// Removes a subscription, and queues the change for the other nodes. An internal topic (one for client-side caching
+    /// or blocked clients) also affects whether commands must publish their writes.
     pub fn unsubscribe(&self, topic: Topic, name: &Bytes, id: u64) {
         let mut subscriptions = self.subscriptions.write();
         let names = subscriptions.own.of_mut(topic);
@@ -129,12 +131,13 @@ impl PubSub {
             if subscribers.is_empty() {
                 names.remove(name);
             }
-            self.propagation.change(topic, name, false);
+            let is_new_name = false;
+            self.propagation.queue_change(topic, name, is_new_name);
         }
         drop(subscriptions);
 
         if topic.is_internal() {
-            self.review();
+            self.recompute_event_flags();
         }
     }
 
@@ -221,11 +224,13 @@ impl PubSub {
         let mut encoded = None;
 
         for (store, other) in subscriptions.within_reach() {
-            if Some(*store) == except || other.names.reached_by(publication).next().is_none() {
+            let has_subscribers = || other.names.reached_by(publication).next().is_some();
+            if Some(*store) == except || !has_subscribers() {
                 continue;
             }
 
             let body = encoded.get_or_insert_with(|| wire::encode_message(publication)).clone();
+            // All messages of a channel take the same connection, which keeps them in order.
             let lane = Lane::Data((xxh3_64(&publication.channel) % LANES) as u8);
             let message = Message { lane, body };
 
@@ -292,7 +297,7 @@ impl PubSub {
         }
         drop(subscriptions);
 
-        self.review();
+        self.recompute_event_flags();
         Ok(Bytes::new())
     }
 
@@ -309,11 +314,11 @@ impl PubSub {
             other.is_up = up;
         }
 
-        let lost = self.propagation.reach(store, up, subscriptions.own.all());
-        self.lost.fetch_add(lost as u64, Relaxed);
+        let lost_messages = self.propagation.set_reachable(store, up, subscriptions.own.all());
+        self.lost.fetch_add(lost_messages as u64, Relaxed);
         drop(subscriptions);
 
-        self.review();
+        self.recompute_event_flags();
         // Invalidations from `store` may have been lost along with its connection, so the caches of this
         // node's clients may be out of date.
         self.invalidate_client_caches();
@@ -345,7 +350,7 @@ impl PubSub {
         send: impl Fn(StoreId, Lane, Bytes) -> Result<(), E>,
     ) {
         let send = |message| _ = self.send_counted(part.to, message, &send);
-        self.propagation.done(part, is_confirmed, self.subscriptions.read().own.all(), send);
+        self.propagation.handle_reply(part, is_confirmed, self.subscriptions.read().own.all(), send);
 
         if part.is_first && is_confirmed {
             // The other node has only now learned of this node's subscriptions, so it sent no invalidations

@@ -82,9 +82,11 @@ impl<T> Names<T> {
         };
 
         let exact = self.of(topic).get(name).map(|value| (None, value));
+        // The invalidation of a written key also reaches the nodes whose clients wait for elements.
         let awaited = if topic == Topic::Written { self.of(Topic::Awaited).get(name) } else { None };
         let exact = exact.into_iter().chain(awaited.map(|value| (None, value)));
 
+        // Patterns match only ordinary channels.
         let patterns = (topic == Topic::Channel).then(|| self.of(Topic::Pattern));
         let is_match = |pattern: &Bytes| glob_match(pattern, &publication.channel, Case::Exact);
         let matching = patterns.into_iter().flatten().filter(move |(pattern, _)| is_match(pattern));

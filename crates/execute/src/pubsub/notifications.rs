@@ -7,21 +7,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 impl PubSub {
-    /// Sets the events that are enabled for a namespace.
+    /// Sets the events that are enabled for a namespace. Only strong namespaces have any. The id of database 0 is
+    /// remembered, because its events apply to all numbered databases.
     pub(crate) fn describe(&self, id: NamespaceId, name: &str, events: EventClasses) {
         if id.mode() == Mode::Strong {
             if id.number() == Some(0) {
                 self.enabled.zero.store(id.id(), Relaxed);
             }
             self.enabled.namespaces.write().insert(id.id(), (name.into(), events));
-            self.review();
+            self.recompute_event_flags();
         }
     }
 
     /// Removes a dropped namespace.
     pub(crate) fn forget(&self, id: u16) {
         self.enabled.namespaces.write().remove(&id);
-        self.review();
+        self.recompute_event_flags();
     }
 
     /// Returns the name and the enabled events of a database. Numbered databases also use the setting of
@@ -29,7 +30,8 @@ impl PubSub {
     pub(super) fn events_of(&self, id: NamespaceId) -> Option<(Arc<str>, EventClasses)> {
         let namespaces = self.enabled.namespaces.read();
         let (name, own) = namespaces.get(&id.id())?;
-        let shared = id.number().and_then(|_| namespaces.get(&self.enabled.zero.load(Relaxed)));
+        let is_numbered = id.number().is_some();
+        let shared = if is_numbered { namespaces.get(&self.enabled.zero.load(Relaxed)) } else { None };
 
         let events = match shared {
             Some((_, shared)) => own.with(*shared),
@@ -39,7 +41,8 @@ impl PubSub {
     }
 
     /// Returns the notifications that a command in this namespace has to publish. `has_changed_keys` is whether it
-    /// changed any key.
+    /// changed any key; otherwise it can only have missed one. Returns `None` if nothing needs publishing: neither keyspace
+    /// events, nor writes for clients that cache values (`is_cached`) or wait for elements (`is_awaited`).
     pub(crate) fn notices(
         &self,
         id: NamespaceId,
@@ -66,14 +69,15 @@ impl PubSub {
 
     /// Tracks the expiry times of writes that another node has evaluated, in case that node stops.
     pub fn track_expiries(&self, id: NamespaceId, effects: &[kvorum_model::Effect<'_>]) {
-        let Some(notices) = self.notices(id, true) else { return };
+        let has_changed_keys = true;
+        let Some(notices) = self.notices(id, has_changed_keys) else { return };
         if !notices.is_cached && !notices.classes.reports_expired_keys() {
             return;
         }
 
         for effect in effects {
             if let kvorum_model::Effect::Put { expires_at: Some(expires_at), .. } = effect {
-                self.due.add(&notices.database, effect.key(), *expires_at);
+                self.expiry_queue.add(&notices.database, effect.key(), *expires_at);
             }
         }
     }
@@ -95,7 +99,8 @@ impl PubSub {
         self.enabled.audience_changes.load(Acquire)
     }
 
-    /// Returns the messages that announce `effects` to such clients.
+    /// Returns the messages that announce `effects` to the clients that cache values or wait for elements. Also tracks the
+    /// expiry times of the written keys.
     pub(crate) fn announcements(&self, id: NamespaceId, effects: &Effects<'_>) -> Vec<Publication> {
         let Some((database, _)) = self.events_of(id) else { return Vec::new() };
         self.track_expiries(id, effects.as_slice());
@@ -105,8 +110,9 @@ impl PubSub {
     }
 
     /// Recomputes the flags that say which keyspace events must be published, after a change of subscriptions
-    /// or settings.
-    pub(super) fn review(&self) {
+    /// or settings. The queue of expiring keys is cleared if neither caches nor notifications need it, and otherwise
+    /// made to check again which keys it must track.
+    pub(super) fn recompute_event_flags(&self) {
         // Serialised, so that the last call, which sees the newest state, determines the result.
         let _reviewing = self.enabled.reviewing.lock();
 
@@ -120,13 +126,14 @@ impl PubSub {
         let was_awaited = self.enabled.is_awaited.swap(is_awaited, Relaxed);
         self.enabled.is_any.store(is_cached || is_awaited || has_notifications, Relaxed);
         if (is_cached && !was_cached) || (is_awaited && !was_awaited) {
+            // This tells commands that were evaluated before now that they have not announced their writes.
             self.enabled.audience_changes.fetch_add(1, Release);
         }
 
         if is_cached || has_notifications {
-            self.due.invalidate_scope();
+            self.expiry_queue.invalidate_scope();
         } else {
-            self.due.clear();
+            self.expiry_queue.clear();
         }
     }
 
@@ -154,6 +161,6 @@ impl Listeners for PubSub {
     }
 
     fn will_expire(&self, database: &Arc<str>, key: &[u8], expires_at: u64) {
-        self.due.add(database, key, expires_at);
+        self.expiry_queue.add(database, key, expires_at);
     }
 }

@@ -82,7 +82,7 @@ impl Propagation {
 
     /// Records a change in the number of subscribers of a channel or pattern, which must be sent to all
     /// peers. Later messages wait for the change if it `is_new_name`.
-    pub(super) fn change(&self, topic: Topic, name: &Bytes, is_new_name: bool) {
+    pub(super) fn queue_change(&self, topic: Topic, name: &Bytes, is_new_name: bool) {
         let mut state = self.state.lock();
         state.changes += 1;
         if is_new_name {
@@ -100,8 +100,9 @@ impl Propagation {
 
     /// Records that a node has become reachable or unreachable. A node that becomes reachable is sent a
     /// complete list of this node's subscriptions, whose channels and patterns `all` yields. Returns the number
-    /// of held messages that are lost.
-    pub(super) fn reach<'n>(
+    /// of held messages that are lost. These wait until the node knows this node's subscriptions, and are kept only if it
+    /// is reachable.
+    pub(super) fn set_reachable<'n>(
         &self,
         store: StoreId,
         up: bool,
@@ -131,7 +132,7 @@ impl Propagation {
     }
 
     /// Passes a message to `send` if its node knows all names to which this node has subscribed so far.
-    /// Otherwise [`done`](Self::done) sends it later.
+    /// Otherwise [`handle_reply`](Self::handle_reply) sends it later.
     pub(super) fn send_after_subscriptions(&self, to: StoreId, message: Message, send: impl Fn(Message)) {
         let mut state = self.state.lock();
         let awaits = state.last_new_name;
@@ -157,7 +158,7 @@ impl Propagation {
     }
 
     /// Returns the next subscription update for each peer that needs one. `subscribers` returns the current
-    /// count for a name.
+    /// count for a name. Those peers get no further update until their replies have been handled.
     pub(super) fn parts(&self, subscribers: impl Fn(Topic, &Bytes) -> u64) -> Vec<ListPart> {
         let mut state = self.state.lock();
         let changes = state.changes;
@@ -168,6 +169,7 @@ impl Propagation {
 
             let entries = peer.next_entries(&subscribers);
             let list = List { number: peer.list, is_first: !peer.has_begun, entries };
+            // Only an update that leaves no name behind brings the peer up to the latest change.
             let knows = peer.unknown.is_empty().then_some(changes);
             parts.push(ListPart {
                 to: *to,
@@ -182,7 +184,7 @@ impl Propagation {
 
     /// Handles a peer's reply to a subscription update. After a refusal the whole list is sent again, with
     /// the names that `all` yields. Passes the messages to `send` that no longer wait for the peer.
-    pub(super) fn done<'n>(
+    pub(super) fn handle_reply<'n>(
         &self,
         part: &ListPart,
         is_confirmed: bool,
@@ -206,7 +208,8 @@ impl Propagation {
             peer.unknown = all.map(|(topic, name)| (topic, name.clone())).collect();
         }
 
-        // These are sent under the lock, so that no later message overtakes them.
+        // No message waits for a peer that has refused, because it may refuse every update. The messages are sent under
+        // the lock, so that no later one overtakes them.
         let releases_up_to = if peer.has_refused { u64::MAX } else { peer.knows };
         peer.held.release(releases_up_to, send);
         drop(state);

@@ -48,7 +48,8 @@ struct Index {
 }
 
 impl Indexer {
-    /// Takes one step in every index. Failures only make searches scan. Blocks.
+    /// Creates and drops indexes to match their definitions, and takes one step in every index that is not resting or
+    /// waiting to be rebuilt. Returns the highest activity of these steps. Failures only make searches scan. Blocks.
     pub fn round(&mut self, local: &LocalStore, is_stopped: &dyn Fn() -> bool) -> Activity {
         self.follow_definitions(local);
         if let Err(error) = self.drop_unused_trees(local) {
@@ -66,7 +67,8 @@ impl Indexer {
             match index.step(local, id, is_stopped) {
                 Ok(done) => {
                     activity = activity.max(done);
-                    // The index had nothing to update, so it rests in proportion to the time that the check took.
+                    // An index with nothing to update rests in proportion to the time that the check took, so that all
+                    // such checks together take about one part in `IDLE_SHARE` of the time.
                     if done < Activity::Updated {
                         let now = local.clock.monotonic();
                         index.rests_until = now + ((now - begun) * rest_factor).min(REST_MAX);
@@ -142,7 +144,8 @@ impl Indexer {
 }
 
 impl Index {
-    /// Takes one step in each shard. Fails if the tree of the index must be dropped.
+    /// Takes one step in each shard, and returns the highest activity. A shard that fails is withdrawn from searches and
+    /// retried after `RETRY_AFTER`. Fails if the tree of the index must be dropped, as after damage or on a full disk.
     fn step(&mut self, local: &LocalStore, id: &IndexId, is_stopped: &dyn Fn() -> bool) -> Result<Activity> {
         let is_stored = |data: &Tree| data.check_not_dropped().is_ok();
         let local_trees: BTreeMap<u16, &Tree> = local
@@ -205,6 +208,7 @@ impl Index {
         is_stopped: &dyn Fn() -> bool,
     ) -> Result<Activity> {
         let (namespace_id, _) = id;
+        // Expired keys stay in the index for a while, because a search can run at a slightly earlier time.
         let now_ms = local.time.now().saturating_sub(EXPIRY_DELAY_MS);
         let stored = StoredDocuments {
             local,
@@ -220,8 +224,9 @@ impl Index {
             return Ok(Activity::Idle);
         }
 
-        let (indexer, activity) =
-            ShardIndexer::step(self.shards.remove(&shard), &stored, tree, shard, is_stopped)?;
+        // The state is put back only on success, so that the step after a failure compares all keys with the data.
+        let former = self.shards.remove(&shard);
+        let (indexer, activity) = ShardIndexer::step(former, &stored, tree, shard, is_stopped)?;
         data.check_not_dropped()?;
 
         local.published_indexes.set(id, shard, indexer.published(&stored, tree, shard)?);

@@ -91,7 +91,8 @@ pub struct SearchResult {
 }
 
 impl SearchJob {
-    /// Waits until a search may run. It ends early if the returned handle is dropped.
+    /// Waits for a permit to run a search, and returns the job that holds it. Long searches have their own permits. The
+    /// search ends early if the returned `SearchInterest` is dropped.
     ///
     /// # Errors
     /// Fails if its turn does not come within its timeout.
@@ -148,12 +149,12 @@ impl SearchJob {
         expired: &Cell<Option<u64>>,
     ) -> Result<Option<Reply>, ErrorReply> {
         let schema = Schema::parse(&self.request.definition)?;
-        let search =
-            (self.request.step != SearchStep::Count).then(|| Search::parse(&schema, &self.request.words));
-        let search = search.transpose()?;
+        let has_query = self.request.step != SearchStep::Count;
+        let search = if has_query { Some(Search::parse(&schema, &self.request.words)?) } else { None };
 
         let short_deadline = local.clock.monotonic() + Duration::from_millis(SHORT_MS);
         let deadline = if self.is_long { self.deadline } else { self.deadline.min(short_deadline) };
+        // The search also stops once its caller has dropped its interest in the result.
         let is_late = || local.clock.monotonic() > deadline || self.interest.strong_count() == 0;
 
         let meter = Meter::new(&is_late);
@@ -167,7 +168,7 @@ impl SearchJob {
             expired,
         };
         let definition = IndexDefinition::new(self.request.definition.clone());
-        match run.with_any_index(&local.published_indexes.get(&(self.namespace.id(), definition))) {
+        match run.execute_with_fallback(&local.published_indexes.get(&(self.namespace.id(), definition))) {
             Err(error) if error == timed_out() && deadline < self.deadline => Ok(None),
             result => result.map(Some),
         }
@@ -177,11 +178,11 @@ impl SearchJob {
 impl Run<'_> {
     /// Runs the search with `indexes`, and again as a scan if the tree of one of them turns out to be dropped or damaged.
     /// With debug assertions, a search over few keys is also compared with a scan.
-    fn with_any_index(&self, indexes: &Shards) -> Result<Reply, ErrorReply> {
-        let result = self.with(indexes);
+    fn execute_with_fallback(&self, indexes: &Shards) -> Result<Reply, ErrorReply> {
+        let result = self.execute(indexes);
         let is_usable = |tree: &Tree| tree.check_not_dropped().is_ok() && tree.damage().is_none();
         if !indexes.values().all(|index| is_usable(&index.tree)) {
-            return self.with(&Shards::default());
+            return self.execute(&Shards::default());
         }
 
         let keys = || self.shards.trees.iter().map(|(_, tree)| keys_estimate(tree)).sum::<u64>();
@@ -189,7 +190,7 @@ impl Run<'_> {
             && !indexes.is_empty()
             && self.search.is_some()
             && keys() <= CHECKED_KEYS_MAX
-            && let (Ok(indexed), Ok(scanned)) = (&result, self.with(&Shards::default()))
+            && let (Ok(indexed), Ok(scanned)) = (&result, self.execute(&Shards::default()))
             && self.shards.trees.iter().all(|(_, tree)| is_usable(tree))
         {
             kvorum_catalog::reach!("search/index-compared-with-scan");
@@ -200,13 +201,15 @@ impl Run<'_> {
 
     /// Runs the requested step of the search: a count, the statistics or the results. Shards without an entry in
     /// `indexes` are scanned.
-    fn with(&self, indexes: &Shards) -> Result<Reply, ErrorReply> {
+    fn execute(&self, indexes: &Shards) -> Result<Reply, ErrorReply> {
         let sources = self.sources(indexes)?;
         let Some(search) = self.search else { return self.count(&sources) };
 
         let SearchStep::Find(shared) = &self.job.request.step else {
             return Ok(kvorum_search::statistics(search, &sources, self.meter)?.to_reply());
         };
+
+        // If the search has several parts, the request carries the statistics of all of them together.
         let malformed = || ErrorReply::new("ERR the statistics of a forwarded search are malformed");
         let shared =
             shared.as_ref().map(|shared| Statistics::from_reply(shared).ok_or_else(malformed)).transpose()?;
@@ -241,7 +244,8 @@ impl Run<'_> {
         Ok(sources)
     }
 
-    /// Counts the documents, except those of shards that cannot be read in time because they are not indexed yet.
+    /// Counts the documents, except those of shards that cannot be read in time. Also reports how many shards are not
+    /// indexed yet: those that time out, and those that have documents but no index.
     fn count(&self, sources: &[ShardSource<'_>]) -> Result<Reply, ErrorReply> {
         let mut totals = Totals::default();
         let mut incomplete = 0;

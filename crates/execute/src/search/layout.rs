@@ -86,7 +86,9 @@ impl Entries<'_> {
         let mut key = Vec::with_capacity(HEAD_BYTES + parts.iter().map(|part| part.len()).sum::<usize>());
         key.push(section as u8);
         key.extend(self.shard.to_be_bytes());
-        parts.iter().for_each(|part| key.extend_from_slice(part));
+        for part in parts {
+            key.extend_from_slice(part);
+        }
         key
     }
 
@@ -113,7 +115,8 @@ impl Entries<'_> {
         Ok(self.tree.range(&start[..]..&end[..], self.view, Direction::Forward)?)
     }
 
-    /// Iterates over the times and keys of a section, for the times in `from..before`.
+    /// Iterates over the times and user keys of the section `Expiry` or `Unindexed`, for the times in `from..before`. After
+    /// the section and the shard, a tree key there holds a big-endian time and then the user key.
     pub(super) fn due(
         self,
         section: Section,

@@ -61,6 +61,7 @@ impl Lane {
         }
     }
 
+    /// Returns the semaphore of a namespace, and creates it if none of its searches is running or waiting.
     fn semaphore_of(&self, namespace: NamespaceId) -> Arc<Semaphore> {
         let mut all = self.by_namespace.lock();
         all.retain(|_, semaphore| semaphore.strong_count() > 0);

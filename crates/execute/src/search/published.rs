@@ -36,6 +36,7 @@ impl PublishedIndexes {
         self.0.lock().get(id).cloned().unwrap_or_default()
     }
 
+    /// Publishes the index of a shard for searches, or withdraws it for `None`.
     pub(super) fn set(&self, id: &IndexId, shard: u16, index: Option<ShardIndex>) {
         let mut all = self.0.lock();
         let shards = all.entry(id.clone()).or_default();
@@ -44,7 +45,7 @@ impl PublishedIndexes {
             None => shards.remove(&shard),
         };
 
-        // Releasing a snapshot takes a lock of the store.
+        // The former index is dropped after this lock, because releasing its snapshot takes a lock of the store.
         drop(all);
         drop(former);
     }

@@ -96,8 +96,10 @@ impl ShardIndexer {
         };
         writer.flush()?;
 
+        // Equal marks mean that the data has not changed. The mark of a step that leaves no work lets `is_current` skip
+        // the next one.
         let has_writes = mark.is_none() || indexer.settled.map(|(mark, _)| mark) != mark;
-        indexer.settled = mark.filter(|_| !has_more).map(|mark| (mark, stored.now_ms));
+        indexer.settled = if has_more { None } else { mark.map(|mark| (mark, stored.now_ms)) };
         indexer.baseline = baseline;
         indexer.totals = writer.totals;
         indexer.expired = indexer.expired.max(stored.expired.get());
@@ -132,6 +134,7 @@ impl ShardIndexer {
         }
 
         let entries = Entries { tree, shard, view: &View::newest() };
+        // Before the earliest time at which a key expires or must be read from the data, searches can skip both sections.
         let mut first_due = NEVER;
         for (section, from) in [(Section::Expiry, self.swept_before), (Section::Unindexed, 0)] {
             let first = entries.due(section, from, NEVER)?.next().transpose()?;
@@ -165,7 +168,8 @@ impl ShardIndexer {
 
         for (time, key) in &due {
             writer.update(stored, key)?;
-            // Compaction may have removed the key, so that reading it does not show that it has expired.
+            // Compaction may have removed the key, so that reading it does not show that it has expired. A key exists
+            // throughout the millisecond `time`.
             stored.note_expired(Some(time + 1));
             self.swept_before = *time;
         }
@@ -193,7 +197,9 @@ impl ShardIndexer {
         self.covered = last_stored.into_iter().chain(last_indexed).min().map_or(Covered::All, Covered::UpTo);
 
         for (key, header) in headers.iter().filter(|(key, _)| self.covers(key)) {
+            // The totals include only covered keys, so each is added now, and an update corrects its part.
             writer.totals += header.totals;
+            // A `valid_from` in the future means that fields which were left out as expired exist at this time.
             if versions.get(key) != Some(&header.version) || header.valid_from > stored.now_ms {
                 writer.update(stored, key)?;
             } else if header.valid_from > 0 {
@@ -211,7 +217,7 @@ impl ShardIndexer {
 type Page<T> = (BTreeMap<Bytes, T>, Option<Bytes>);
 
 /// Returns the versions of the documents among the next `STEP_KEYS` or so keys of the data after `after`, and the last
-/// key examined if more may follow.
+/// key examined if more may follow. That key is never one that is too long for the index.
 fn stored_versions(stored: &StoredDocuments<'_>, after: Option<&[u8]>) -> Result<Page<u64>> {
     let mut versions = BTreeMap::new();
     for (examined, entry) in stored.entries(after).enumerate() {

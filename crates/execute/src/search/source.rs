@@ -39,7 +39,7 @@ struct UsedIndex<'s> {
     shard: u16,
     view: View<'s>,
     /// The keys for which the index may differ from the data.
-    unindexed: Keys,
+    stale_keys: Keys,
 }
 
 impl<'s> ShardSource<'s> {
@@ -57,14 +57,15 @@ impl<'s> ShardSource<'s> {
         keys_left: &mut usize,
     ) -> Result<()> {
         let now_ms = self.stored.now_ms;
-        if state.expired.is_some_and(|since| now_ms < since) {
+        let lacks_live_keys = state.expired.is_some_and(|since| now_ms < since);
+        if lacks_live_keys {
             return Ok(());
         }
-        let Some(mut unindexed) = self.stored.changed_keys(&state.baseline, *keys_left)? else {
+        let Some(mut stale_keys) = self.stored.changed_keys(&state.baseline, *keys_left)? else {
             return Ok(());
         };
         if is_mutated!("search-ignores-changed-keys") {
-            unindexed.clear();
+            stale_keys.clear();
         }
 
         let view = View::newest().of(&state.snapshot);
@@ -72,18 +73,20 @@ impl<'s> ShardSource<'s> {
         // Some indexed keys have expired by now, or are marked as ones that searches must read from the data.
         if state.first_due <= now_ms {
             let expired = entries.due(Section::Expiry, state.swept_before, now_ms)?;
-            for entry in expired.chain(entries.due(Section::Unindexed, 0, now_ms.max(1))?) {
+            // The range always includes the time 0, which marks the keys that the index cannot hold.
+            let marked = entries.due(Section::Unindexed, 0, now_ms.max(1))?;
+            for entry in expired.chain(marked) {
                 let (_, key) = entry?;
-                unindexed.insert(key);
-                if unindexed.len() > *keys_left {
+                stale_keys.insert(key);
+                if stale_keys.len() > *keys_left {
                     return Ok(());
                 }
             }
         }
 
-        *keys_left -= unindexed.len();
+        *keys_left -= stale_keys.len();
         self.stored.note_expired(state.expired);
-        self.index = Some(UsedIndex { state, shard, view, unindexed });
+        self.index = Some(UsedIndex { state, shard, view, stale_keys });
         Ok(())
     }
 
@@ -97,7 +100,7 @@ impl<'s> ShardSource<'s> {
         let Some(found) = self.stored.entry(key)? else { return Ok(()) };
         self.meter.check()?;
 
-        // More room for the results would not help, so the error does not keep its cause.
+        // `TooLarge` would suggest that more room for the results helps. It does not here, so the error becomes `Invalid`.
         let parsed = self.stored.document(key, &found).map_err(|error| match error {
             Error::TooLarge(text) => Error::Invalid(text),
             other => other,
@@ -114,12 +117,13 @@ impl<'s> ShardSource<'s> {
         each(key, Some(&document))
     }
 
-    /// Returns the indexed keys of a plan, or `None` if they are too many.
+    /// Returns the keys that may match a plan and whose index entries are up to date, or `None` if they are too many. For
+    /// an intersection the limit rises in steps, which finds its smallest part without reading much of the others.
     fn candidates(&self, index: &UsedIndex<'_>, plan: &mut Plan) -> Result<Option<Keys>, ErrorReply> {
         let mut limit = if has_intersection(plan) { CANDIDATES_MIN } else { CANDIDATES_MAX };
         loop {
             if let Some(mut keys) = self.collect(index.entries(), plan, limit)? {
-                keys.retain(|key| !index.unindexed.contains(key));
+                keys.retain(|key| !index.stale_keys.contains(key));
                 return Ok(Some(keys));
             }
             if limit >= CANDIDATES_MAX {
@@ -154,11 +158,12 @@ impl<'s> ShardSource<'s> {
 
         let mut keys = Keys::new();
         let mut left = limit;
-        Ok(self.add_keys(entries, plan, &mut keys, &mut left)?.then_some(keys))
+        let is_within_limit = self.add_keys(entries, plan, &mut keys, &mut left)?;
+        Ok(is_within_limit.then_some(keys))
     }
 
     /// Adds the indexed keys of a plan to `keys`, and deducts them from `left`. Returns `false` if they use that up, or
-    /// if the plan matches all keys.
+    /// if the plan matches all keys. A long key counts several times, because it takes more memory.
     fn add_keys(
         &self,
         entries: Entries<'_>,
@@ -191,9 +196,10 @@ impl<'s> ShardSource<'s> {
                 self.meter.spend(RANGE_STEPS)?;
                 for entry in entries.range(Section::Term, &terms.first, &terms.last)? {
                     self.meter.spend(ENTRY_STEPS)?;
-                    let (term_and_key, _) = entry.map_err(Error::from)?;
-                    let rest = &term_and_key[HEAD_BYTES..];
-                    if !add(&rest[term_length(rest).ok_or_else(malformed)?..]) {
+                    let (tree_key, _) = entry.map_err(Error::from)?;
+                    let term_and_key = &tree_key[HEAD_BYTES..];
+                    let key = &term_and_key[term_length(term_and_key).ok_or_else(malformed)?..];
+                    if !add(key) {
                         return Ok(false);
                     }
                 }
@@ -222,7 +228,7 @@ impl Source for ShardSource<'_> {
     /// index, the keys that the plan names, or else all.
     fn visit_unindexed(&self, plan: &Plan, each: VisitDocument<'_>) -> Result<(), ErrorReply> {
         if let Some(index) = &self.index {
-            return index.unindexed.iter().try_for_each(|key| self.visit_stored(key, each));
+            return index.stale_keys.iter().try_for_each(|key| self.visit_stored(key, each));
         }
 
         if let Some(keys) = plan.keys() {
@@ -259,7 +265,7 @@ impl Source for ShardSource<'_> {
         for entry in index.entries().range(Section::Document, b"", b"")? {
             let (key, found) = entry.map_err(Error::from)?;
             let key = &key[HEAD_BYTES..];
-            if !index.unindexed.contains(key) {
+            if !index.stale_keys.contains(key) {
                 self.visit_encoded(key, found.value, each)?;
             }
         }
@@ -273,7 +279,7 @@ impl Source for ShardSource<'_> {
         let mut counts: Vec<u64> =
             stems.iter().map(|stem| index.entries().documents_with(stem)).collect::<Result<_>>()?;
 
-        for key in &index.unindexed {
+        for key in &index.stale_keys {
             let Some(encoded) = index.entries().get(Section::Document, key)? else { continue };
             let document = Document::decode(self.stored.schema, encoded).ok_or_else(malformed)?;
             for (count, has_stem) in
@@ -285,17 +291,20 @@ impl Source for ShardSource<'_> {
         Ok(counts)
     }
 
+    /// Returns the totals of the documents in the index, without those for which the index is out of date.
     fn indexed_totals(&self) -> Result<Totals, ErrorReply> {
         let Some(index) = &self.index else { return Ok(Totals::default()) };
 
         let mut totals = index.state.totals;
-        for key in &index.unindexed {
+        for key in &index.stale_keys {
             self.meter.spend(ENTRY_STEPS)?;
             totals -= index.entries().header(key)?.map_or_else(Totals::default, |header| header.totals);
         }
         Ok(totals)
     }
 
+    /// Reads the value of a key from the data, or returns `None` if it is no live document. Of a hash, only `fields` are
+    /// read if they are given. Fails if the search has run out of time, or if the fields of a hash exceed `bytes_max`.
     fn content(
         &self,
         key: &[u8],

@@ -36,7 +36,8 @@ impl StoredDocuments<'_> {
         self.expired.set(self.expired.get().max(since));
     }
 
-    /// Returns whether an entry under one of the prefixes is a document that has not expired.
+    /// Returns whether an entry under one of the prefixes is a document that has not expired. For one that has, the time
+    /// is recorded in `expired`, because the result does not hold at earlier times.
     pub(super) fn is_document(&self, key: &[u8], found: &Found) -> bool {
         if !found.is_value()
             || is_internal_key(key)
@@ -50,7 +51,8 @@ impl StoredDocuments<'_> {
         since.is_none()
     }
 
-    /// Iterates in order over the entries under the prefixes that follow `after`, without their values.
+    /// Iterates in order over the entries under the schema's prefixes whose keys follow `after`, without their values. The
+    /// keys are user keys, without the kind byte of tree keys. A range that cannot be opened yields its error as an item.
     pub(super) fn entries<'e>(
         &'e self,
         after: Option<&'e [u8]>,
@@ -71,7 +73,8 @@ impl StoredDocuments<'_> {
         })
     }
 
-    /// Returns the keys that may differ from those of `baseline`, or `None` if they are unknown or too many.
+    /// Returns the user keys under the schema's prefixes that may have changed since `baseline`, or `None` if they are
+    /// unknown or more than `keys_max`. Keys that are too long to be documents are left out.
     pub(super) fn changed_keys(
         &self,
         baseline: &Baseline,
@@ -123,7 +126,8 @@ impl StoredDocuments<'_> {
         Document::extract(self.schema, &content, bytes_max).map(Some).map_err(|TooLarge| too_large())
     }
 
-    /// Returns the time after which the expiry of a field may change the document of an entry.
+    /// Returns the time after which the expiry of a field may change the document of an entry: the earliest among the
+    /// schema's fields, or among all fields if the hash has none of the schema's. Returns `None` if none of them expires.
     pub(super) fn next_field_expiry(&self, key: &[u8], found: &Found) -> Result<Option<u64>> {
         let Some(earliest) = self.earliest_field_expiry(found) else { return Ok(None) };
 
@@ -138,6 +142,8 @@ impl StoredDocuments<'_> {
         if times.iter().all(|time| *time == ABSENT_FIELD) {
             return Ok(Some(earliest));
         }
+
+        // A field that is absent or does not expire has a negative reply, which the conversion rejects.
         let expiry_of =
             |time: &Reply| if let Reply::Integer(time) = time { u64::try_from(*time).ok() } else { None };
         Ok(times.iter().filter_map(expiry_of).min())
@@ -192,7 +198,8 @@ impl StoredDocuments<'_> {
         Ok(Some(Content::Hash(pairs)))
     }
 
-    /// Evaluates a command, which knows both layouts of a hash and the expiry of its fields.
+    /// Evaluates the hash command `words` on the snapshot, and returns its reply. Commands already handle both layouts of
+    /// a hash and the expiry of its fields. What the command skips as expired is recorded in `expired`.
     fn read(&self, words: &[&[u8]], reply_bytes_max: u64) -> Result<Reply> {
         let failed = |error: ErrorReply| match error.cause() {
             Cause::TooLarge => Error::TooLarge(error.message().to_owned()),

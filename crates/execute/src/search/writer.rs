@@ -95,7 +95,8 @@ impl<'w> IndexWriter<'w> {
         Ok(())
     }
 
-    /// Writes the batch. It needs no sync, because entries that a crash loses are noticed by their versions.
+    /// Adds the new number of documents for each changed stem to the batch, and writes it. It needs no sync, because
+    /// entries that a crash loses are noticed by their versions.
     pub(super) fn flush(&mut self) -> Result<()> {
         if self.batch.is_empty() {
             return Ok(());
@@ -105,12 +106,14 @@ impl<'w> IndexWriter<'w> {
             if change != 0 {
                 let count =
                     self.entries.documents_with(&stem)?.checked_add_signed(change).ok_or_else(malformed)?;
+                // A stem without documents loses its entry.
                 self.set(Section::Stem, &[&stem], (count > 0).then_some(&count.to_be_bytes()[..]));
             }
         }
 
         let store = &self.local.store;
         drop(store.write_waiting(&self.batch, Durability::Buffered)?);
+        // The index is not replicated, so compaction may purge the batch's tombstones at once.
         self.entries.tree.set_tombstone_floor(self.version)?;
 
         self.batch.reset();
@@ -118,6 +121,7 @@ impl<'w> IndexWriter<'w> {
         Ok(())
     }
 
+    /// Reads what the index has for a key. The terms are computed again from the indexed document.
     fn indexed_row(&self, key: &[u8]) -> Result<Option<Row>> {
         let Some(header) = self.entries.header(key)? else { return Ok(None) };
         let schema = self.schema;
@@ -143,12 +147,12 @@ impl<'w> IndexWriter<'w> {
             valid_from: 0,
             totals: Totals::default(),
         };
-        let unindexed = Row { header, document: None, terms: BTreeSet::new() };
+        let header_only = Row { header, document: None, terms: BTreeSet::new() };
 
         let parsed = match stored.document(key, &found) {
             Ok(parsed) => parsed,
             // The node may have more memory after a restart.
-            Err(Error::TooLarge(_)) => return Ok(Some(unindexed)),
+            Err(Error::TooLarge(_)) => return Ok(Some(header_only)),
             Err(error) => return Err(error),
         };
         let Some(document) = parsed.value else { return Ok(None) };
@@ -156,13 +160,15 @@ impl<'w> IndexWriter<'w> {
         header.totals = Totals::of(schema, document.as_ref());
         header.unindexed_from = stored.next_field_expiry(key, &found)?.unwrap_or(NEVER);
         if header.unindexed_from < stored.now_ms {
-            return Ok(Some(unindexed));
+            return Ok(Some(header_only));
         }
+        // The document lacks the fields that have expired, so it is not valid at earlier times.
         if stored.has_expired_field(&found) {
             header.valid_from = stored.now_ms;
             stored.note_expired(Some(stored.now_ms));
         }
 
+        // All entries of a key are written in one batch, which limits their size.
         let settings = &self.local.settings;
         let bytes_max = (settings.memory_bytes / MEMORY_PER_KEY) as usize;
         let document_bytes = document.as_ref().map_or(0, Document::bytes);
@@ -173,7 +179,7 @@ impl<'w> IndexWriter<'w> {
                 return Ok(Some(Row { header, document, terms }));
             }
         }
-        Ok(Some(unindexed))
+        Ok(Some(header_only))
     }
 
     /// Adds to the batch the differences between the `old` and the `new` entries of a key in each section of the index.
@@ -191,6 +197,7 @@ impl<'w> IndexWriter<'w> {
         let no_terms = BTreeSet::new();
         let [old_terms, new_terms] = [old, new].map(|row| row.map_or(&no_terms, |row| &row.terms));
         for term in old_terms.symmetric_difference(new_terms) {
+            // A new term gets an entry with an empty value, and the entry of a former one is deleted.
             self.set(Section::Term, &[term, key], new_terms.contains(term).then_some(&[]));
         }
 
@@ -234,6 +241,7 @@ pub(super) fn clear_shard(local: &LocalStore, schema: &Schema, tree: &Tree, shar
 
     for entry in entries.range(Section::Header, b"", b"")?.take(STEP_KEYS) {
         let (key, found) = entry?;
+        // The totals start at zero here, so they must first get what `replace` subtracts.
         writer.totals += Header::decode(&found.value)?.totals;
         writer.replace(&key[HEAD_BYTES..], None)?;
     }

@@ -113,7 +113,8 @@ impl ShardSnapshot {
 }
 
 impl ShardScan {
-    /// Runs the scan. Blocks.
+    /// Runs the scan on the shards of `state`. Random keys, cursors and folders read only the first shard. The output also
+    /// has the latest expiry time among the keys that were skipped as expired, or 0. Blocks.
     pub fn run(self, state: &ShardSnapshot, local: &LocalStore) -> Result<ScanOutput> {
         let hidden = BTreeSet::new();
         let tree = state.trees.first().ok_or_else(|| Error::Invalid("a scan needs a shard".into()))?;
@@ -150,6 +151,7 @@ impl ShardScan {
 
                 let mut found = Page::default();
                 let mut after = after.clone();
+                // The start key applies only to the first shard. A shard that returns a key to continue after ends the page.
                 for tree in &state.trees {
                     after = walk.page(tree, after.as_deref(), &options, &mut found)?;
                     if after.is_some() {

@@ -168,6 +168,8 @@ unsafe impl GlobalAlloc for RecentFirst {
         unsafe { MiMalloc.alloc_zeroed(rounded(layout)) }
     }
 
+    /// Resizes a block. A small block stays in place within its size class, and mimalloc resizes one that has no class
+    /// before or after. Any other is moved through this allocator, which rounds the sizes of small blocks.
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // SAFETY: the caller guarantees that the new size is valid with this alignment.
         let new_layout = unsafe { Layout::from_size_align_unchecked(size, layout.align()) };

@@ -37,7 +37,8 @@ pub(crate) enum Location {
 }
 
 impl Location {
-    /// Parses an argument. Unknown URLs are refused although they are valid relative paths.
+    /// Parses an argument as a bucket's URL, `-` for a pipe, or a directory. Unknown URLs, and paths that look like scp's
+    /// `HOST:PATH` and do not exist, are refused although they are valid relative paths.
     pub(crate) fn parse(path: &Path) -> Result<Location, String> {
         let text = path.to_string_lossy();
         match text.split_once("://").filter(|(scheme, _)| !scheme.contains('/')) {
@@ -93,7 +94,8 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    /// Selects a backup. In a bucket, that is the newest one up to the time `at_ms`.
+    /// Selects a backup. In a bucket, that is the newest one up to the time `at_ms`. Without that time, it is the oldest
+    /// one that contains the moment of the setting `restore_to`, or else the newest.
     pub(crate) fn open(
         settings: &Settings,
         location: Location,
@@ -159,7 +161,8 @@ impl Source {
         file.name.clone()
     }
 
-    /// Reads the whole backup. Returns its manifest and a description of each damaged file.
+    /// Reads the whole backup. Returns its manifest and a description of each damaged file. For a pipe, the first damage
+    /// is an error instead.
     pub(crate) fn inspect(&self, settings: &Settings) -> Result<(Page, Vec<String>), String> {
         let meter = ProgressMeter::new("check");
         let show = &|bytes, of_bytes| meter.show_bytes(bytes, of_bytes);
@@ -185,6 +188,7 @@ fn standard_input(settings: &Settings) -> Result<Box<dyn BufRead>, String> {
     read.map_err(|error| format!("cannot read standard input: {error}"))?;
 
     let is_encrypted = start == MAGIC;
+    // Standard input cannot seek, so the bytes that were examined are put back in front of it.
     let input = io::Cursor::new(start).chain(io::stdin().lock());
     if !is_encrypted {
         return Ok(Box::new(input));

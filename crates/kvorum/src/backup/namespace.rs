@@ -11,7 +11,8 @@ use kvorum_node::Node;
 use kvorum_transfer::{Endpoint, Error, NamespaceState, copy_namespace, create_namespace, namespace_state};
 use std::path::{Path, PathBuf};
 
-/// Restores the whole backup into a temporary store, and copies the namespace `name` from there.
+/// Restores the backup into a temporary store, serves that on loopback, and copies the namespace `name` from there into
+/// the running node. The target namespace (`--into`) is created with the settings from the backup if it is missing.
 pub(super) fn restore_namespace(
     settings: &Settings,
     source: &Source,
@@ -34,7 +35,9 @@ pub(super) fn restore_namespace(
             create_namespace(&target, into, &stored)
                 .map_err(|error| format!("cannot create the namespace {into}: {error}"))?;
         }
-        copy_namespace(local, name, &target, into, &Console::new(false)).map_err(|error| {
+
+        let accepts_guesses = false;
+        copy_namespace(local, name, &target, into, &Console::new(accepts_guesses)).map_err(|error| {
             let advice = match error {
                 Error::Refused(_) => "choose another with --into, or remove the cause and pass --overwrite",
                 _ => "repeat the restore with --overwrite",

@@ -74,6 +74,7 @@ pub(crate) fn expect_restore(settings: &Settings, node: &Node, began_empty: bool
         request
     });
 
+    // The record ends with `WAS_EMPTY` if the node had no store when it first got the request, so that later starts know.
     let differs_from_earlier = request.strip_suffix(WAS_EMPTY).unwrap_or(&request) != source;
     let began_empty = request.ends_with(WAS_EMPTY) && !differs_from_earlier;
     node.expect_restore(RequestedRestore { source, differs_from_earlier, began_empty });

@@ -21,6 +21,7 @@ pub(crate) fn restore(settings: &Settings, matches: &ArgMatches) -> Result<(), S
 
     let data = &settings.data;
     let restored = source.restore(settings, data, None)?;
+    // With this record, a node can tell whether its setting `restore_from` asks for another restore than this one.
     request::record(data, &requested)?;
 
     print_line!("restored {source} to {}: {}", data.display(), about(&restored.page));

@@ -78,12 +78,13 @@ impl Schedule {
             return Ok(None);
         };
 
+        // The repository is opened only to validate the address and the keys.
         Repository::open(settings, &url, Arc::new(Terminal::default()))
             .map_err(|error| format!("backup_to: {error}"))?;
         Ok(Some(Schedule { settings: settings.clone(), url, cancelled: Arc::default() }))
     }
 
-    /// Starts the thread that takes the backups.
+    /// Starts the thread that takes the backups. Dropping the result stops it, and waits briefly for it to end.
     pub(crate) fn start(self, node: &Node) -> Result<RunningSchedule, String> {
         let (stop, stopping) = mpsc::channel();
         let (running, stopped) = mpsc::channel();
@@ -93,6 +94,7 @@ impl Schedule {
 
         let work = move || {
             self.run(&node, &stopping);
+            // Closing the channel signals that the thread has ended.
             drop(running);
         };
         let spawned = std::thread::Builder::new().name("backup".to_owned()).spawn(work);
@@ -108,6 +110,7 @@ impl Schedule {
         let mut retry_delay = TICK;
         while stopping.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
             let Some(id) = node.backup_id().filter(|_| node.runs_cluster_tasks()) else {
+                // This node is not responsible, so it reports nothing, and checks the bucket at once if it takes over.
                 node.set_backup_problem(None);
                 node.set_backup_verification(None);
                 wait = Duration::ZERO;
@@ -146,7 +149,9 @@ impl Schedule {
         self.settings.every.saturating_sub(Duration::from_millis(node.now_ms().saturating_sub(newest_ms)))
     }
 
-    /// Returns the time of the newest backup, after taking one if necessary.
+    /// Returns the time of the newest backup, after taking one if the last is older than the interval. The node also
+    /// learns the time and the verification results that the bucket has, because another node may have taken that backup.
+    /// `id` identifies this store or cluster, which must own the earlier backups.
     fn back_up_if_due(&self, run: &Arc<Run>, id: &str) -> Result<u64, String> {
         let node = &run.node;
         let repository = Repository::open(&self.settings, &self.url, Arc::clone(run) as _)?;
@@ -182,6 +187,7 @@ impl Schedule {
             tracing::warn!("not all objects that were due could be verified: {failure}");
         }
 
+        // The node's stream omits the files that the bucket already holds.
         let backup = Held::parse(&upload.held())
             .and_then(|held| node.scheduled_backup(&held, Arc::clone(&run.operation)));
         let mut backup = backup.map_err(|error| error.to_string())?.ok_or("another backup is running")?;

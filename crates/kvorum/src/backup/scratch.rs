@@ -33,7 +33,9 @@ impl ScratchDir {
             .map_err(|error| format!("cannot use {}: {error}; choose another --work-dir", path.display()))
     }
 
-    /// Restores a new backup of a node, or of its cluster, inside its data directory.
+    /// Takes a backup of a node, or of its cluster, and restores it into a scratch directory inside the node's data
+    /// directory. It does not count as one of the node's backups. Fails unless the disk has room for the copy, for what
+    /// is exported from it, and for the node itself.
     pub(crate) fn with_copy_of(node: &Node) -> Result<ScratchDir, String> {
         let failed =
             |error: &dyn std::fmt::Display| format!("cannot make a temporary copy of the data: {error}");
@@ -106,7 +108,8 @@ impl Drop for ScratchDir {
     }
 }
 
-/// Serves the store in `path` on loopback, with a random password, while `work` runs.
+/// Serves the store in `path` on loopback, with a random password, while `work` runs. `work` gets the node and the address
+/// and password of its server. A failure of the server takes precedence over the result of `work`.
 pub(crate) fn serve_privately<T>(
     path: &Path,
     settings: &Settings,

@@ -14,20 +14,25 @@ pub(crate) fn missing_data(page: &Page) -> String {
 
 /// Returns lines about the data that a restored store lacks, or nothing.
 pub(super) fn restore_warnings(settings: &Settings, source: &Source, restored: &Restored) -> String {
-    let part = "this is a backup of a single node of a cluster: it lacks data that only other nodes stored\n";
-    let mut unchanged = String::new();
+    let single_node_warning =
+        "this is a backup of a single node of a cluster: it lacks data that only other nodes stored\n";
+    let mut history_warnings = String::new();
+    // Only a restore to a past moment has this list, even if it is empty.
     if let Some(names) = &restored.without_history {
         if !names.is_empty() {
-            unchanged = format!(
+            history_warnings = format!(
                 "WARNING: these namespaces have no history for that moment, and are in a later state: {}\n",
                 names.join(", ")
             );
         }
-        unchanged += "if a namespace was dropped after that moment, it is missing: restore it from an earlier backup with --namespace\n";
+        history_warnings += "if a namespace was dropped after that moment, it is missing: restore it from an earlier backup with --namespace\n";
     }
 
     let damage = damage_warnings(source, restored, settings.backup.on_damage);
-    missing_data(&restored.page) + &damage + &unchanged + if restored.is_part { part } else { "" }
+    missing_data(&restored.page)
+        + &damage
+        + &history_warnings
+        + if restored.is_part { single_node_warning } else { "" }
 }
 
 /// Returns lines that name the damaged files of a backup and the data that the restore has lost with them, or nothing.

@@ -73,6 +73,7 @@ fn request(
 fn to_directory(node: &NodeClient<'_>, target: &Path, partial: bool, verify_all: bool) -> Result<(), String> {
     // Check the target first, so that the node does not prepare a backup in vain.
     let directory = follow_link(target)?;
+    // These are the files of an earlier backup in the directory, which the node need not send.
     let mut held = backup::held(&StdFs, &directory).map_err(|error| error.to_string())?;
     if partial && !held.text().is_empty() {
         return Err(format!(
@@ -81,6 +82,7 @@ fn to_directory(node: &NodeClient<'_>, target: &Path, partial: bool, verify_all:
         ));
     }
     if verify_all {
+        // Damaged files are removed from `held`, so that the node sends them again.
         print_line!("damaged files in the earlier backup: {}", held.forget_damaged(&StdFs));
     }
 
@@ -153,7 +155,9 @@ fn to_bucket(
     let mut upload = Upload::begin(&repository, &BackupSettings { verify_every, ..settings.backup.clone() })?;
     let read_back = upload.verify(settings.rates.backup);
 
-    let mut body = read_ahead(request(node, upload.held(), false)?);
+    // Reading ahead keeps the node from dropping the connection while the storage is slow.
+    let partial = false;
+    let mut body = read_ahead(request(node, upload.held(), partial)?);
     let page = stream::read_page(&mut body).map_err(|error| failed(node, &error))?;
     let warnings = warnings(node, &page)?;
     let meter = ProgressMeter::new("backup");
@@ -218,6 +222,7 @@ fn failed(node: &NodeClient<'_>, error: &dyn std::fmt::Display) -> String {
 
 /// Returns lines about what a backup may lack. Fails if it covers only one node of a cluster.
 fn warnings(node: &NodeClient<'_>, page: &Page) -> Result<String, String> {
+    // Only the manifest of a whole cluster has `parts`.
     if page.parts.is_none() && is_one_of_several(node) {
         return Err(format!(
             "the backup holds only the data of {}, which is one of several nodes and runs an earlier version: back up through an upgraded node",

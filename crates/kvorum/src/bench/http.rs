@@ -28,7 +28,7 @@ enum Paths {
 }
 
 impl HttpClient {
-    /// Connects to the node at `address`.
+    /// Connects to the node at `address`. Every write will send `value`.
     pub(crate) async fn connect(
         options: &Options,
         address: &str,
@@ -65,6 +65,7 @@ impl HttpClient {
         Ok(())
     }
 
+    /// Sends one `GET` or `PUT` and classifies its status. A missing login ends the benchmark; other errors are counted.
     async fn perform_one(&mut self, operation: Operation) -> Result<Answer, Problem> {
         let key = key_name(operation.key);
         let path = match &self.paths {
@@ -83,6 +84,7 @@ impl HttpClient {
         self.sender.ready().await?;
         let response = self.sender.send_request(request).await?;
         let status = response.status();
+        // The body is read to its end, so that the latency includes it and the connection can be reused.
         let mut body = response.into_body();
         while let Some(frame) = body.frame().await {
             frame?;

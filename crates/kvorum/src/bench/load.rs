@@ -69,7 +69,8 @@ impl Run {
         Ok(Outcome { tally, took: self.start.get().map_or(Duration::ZERO, Instant::elapsed) })
     }
 
-    /// Runs the clients of one thread.
+    /// Runs the clients of the thread with this number, and returns their merged statistics. Clients are assigned to
+    /// threads round-robin.
     fn thread(self: &Arc<Run>, thread: u64) -> Result<BenchStats, String> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -114,7 +115,7 @@ impl Run {
         let mut operations = Vec::<Operation>::new();
         let mut answers = Vec::new();
 
-        while self.begin(&mut schedule, end, &mut ended, &mut due).await {
+        while self.wait_for_batch(&mut schedule, end, &mut ended, &mut due).await {
             let Some(client) = &mut connection else { break };
             operations.clear();
             operations.extend(due.iter().map(|_| workload.next()));
@@ -123,14 +124,14 @@ impl Run {
             let performed = client.perform(&operations, &mut answers).await;
             let now = Instant::now();
             for ((operation, due), answer) in operations.iter().zip(&due).zip(&answers) {
-                tally.answer(operation.is_read, now.saturating_duration_since(*due), answer);
+                tally.record_answer(operation.is_read, now.saturating_duration_since(*due), answer);
             }
 
             match performed {
                 Ok(()) => {}
                 Err(Problem::Refused(why)) => return Err(why),
                 Err(Problem::Broken(_)) => {
-                    tally.broke();
+                    tally.record_broken_connection();
                     connection = self.reconnect(address, end).await?;
                 }
             }
@@ -139,8 +140,9 @@ impl Run {
     }
 
     /// Waits until an operation is due, and fills `due` with the scheduled times of the next batch. Returns
-    /// `false` when the run is over.
-    async fn begin(
+    /// `false` when the run is over. In a closed loop there is no schedule, and operations are due at once. Each one is
+    /// deducted from `left`, the number that all clients together may still start.
+    async fn wait_for_batch(
         &self,
         schedule: &mut Schedule,
         end: Instant,

@@ -34,7 +34,7 @@ impl RespClient {
             let Some(rest) = rest else { continue };
             let words: Vec<_> =
                 command.split(' ').chain(rest.iter().map(String::as_str)).map(str::as_bytes).collect();
-            push(&mut client.sent, &words)?;
+            encode_command(&mut client.sent, &words)?;
 
             let mut answers = Vec::new();
             client.exchange(1, &mut answers).await?;
@@ -54,9 +54,9 @@ impl RespClient {
         for operation in operations {
             let key = key_name(operation.key);
             if operation.is_read {
-                push(&mut self.sent, &[b"GET", key.as_bytes()])?;
+                encode_command(&mut self.sent, &[b"GET", key.as_bytes()])?;
             } else {
-                push(&mut self.sent, &[b"SET", key.as_bytes(), &self.value])?;
+                encode_command(&mut self.sent, &[b"SET", key.as_bytes(), &self.value])?;
             }
         }
         self.exchange(operations.len(), answers).await
@@ -77,6 +77,7 @@ impl RespClient {
                     offset += length;
                     replies_left -= 1;
                 }
+                // The next reply is incomplete, so the parsed ones are discarded and more is read.
                 None => {
                     self.received.drain(..offset);
                     offset = 0;
@@ -93,7 +94,7 @@ impl RespClient {
     }
 }
 
-fn push(into: &mut Vec<u8>, words: &[&[u8]]) -> std::io::Result<()> {
+fn encode_command(into: &mut Vec<u8>, words: &[&[u8]]) -> std::io::Result<()> {
     write!(into, "*{}\r\n", words.len())?;
     for word in words {
         write!(into, "${}\r\n", word.len())?;
@@ -113,6 +114,7 @@ fn reply(bytes: &[u8]) -> Result<Option<(Answer, usize)>, Problem> {
         Some(b'+' | b':') => Ok(Some((Answer::Done, end + 2))),
         Some(b'-') => {
             let code = text().split_whitespace().next().unwrap_or("ERR").to_owned();
+            // Errors are counted by their code, but the generic code says nothing without its text.
             let message = if code == "ERR" { text() } else { code };
             Ok(Some((Answer::Error(message), end + 2)))
         }

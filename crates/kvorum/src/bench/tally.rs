@@ -29,8 +29,9 @@ impl BenchStats {
         BenchStats { reads: histogram(), writes: histogram(), missing: 0, errors: BTreeMap::new(), broken: 0 }
     }
 
-    /// Records a result that arrived `latency` after its operation was sent or was due.
-    pub(crate) fn answer(&mut self, is_read: bool, latency: Duration, answer: &Answer) {
+    /// Records a result that arrived `latency` after its operation was sent or was due. An error is only counted by its
+    /// code, and its latency is left out.
+    pub(crate) fn record_answer(&mut self, is_read: bool, latency: Duration, answer: &Answer) {
         match answer {
             Answer::Error(code) => {
                 let has_own_count = self.errors.len() < ERROR_KINDS_MAX || self.errors.contains_key(code);
@@ -47,7 +48,7 @@ impl BenchStats {
     }
 
     /// Records a broken connection.
-    pub(crate) fn broke(&mut self) {
+    pub(crate) fn record_broken_connection(&mut self) {
         self.broken += 1;
     }
 
@@ -138,11 +139,11 @@ mod tests {
     fn merged_statistics_add_up() {
         let (mut one, mut other) = (BenchStats::new(), BenchStats::new());
         for millis in 1..=100 {
-            one.answer(true, Duration::from_millis(millis), &Answer::Done);
-            other.answer(false, Duration::from_millis(100 + millis), &Answer::Done);
+            one.record_answer(true, Duration::from_millis(millis), &Answer::Done);
+            other.record_answer(false, Duration::from_millis(100 + millis), &Answer::Done);
         }
-        other.answer(true, Duration::from_secs(9), &Answer::Error(String::from("UNKNOWN")));
-        other.broke();
+        other.record_answer(true, Duration::from_secs(9), &Answer::Error(String::from("UNKNOWN")));
+        other.record_broken_connection();
         one.add(&other).unwrap();
         assert_eq!((one.operations(), one.failures()), (200, 2));
         let p99 = one.percentile(99.0).unwrap().as_millis();

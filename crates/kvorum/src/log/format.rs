@@ -73,6 +73,7 @@ impl LineFormatter {
     }
 }
 
+/// Appends an event as a JSON object, without a line ending. Fields with empty values are left out.
 fn put_json(out: &mut String, time: &str, entry: &Entry) {
     let msg = entry.whole_text();
     let level = entry.level.as_str().to_ascii_lowercase();

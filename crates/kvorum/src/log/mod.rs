@@ -75,6 +75,7 @@ pub(crate) fn start(level: LogLevel, format: Format) {
         .spawn(move || write_all(&messages, formatter, &last_for_writer));
 
     let (filter, filter_handle) = reload::Layer::new(targets(level));
+    // Without its thread there is no log, and a second call changes nothing.
     if spawned.is_err()
         || LOG
             .set(Log { lines: sender, format, filter_handle, written: AtomicU8::new(level as u8), last })
@@ -85,6 +86,7 @@ pub(crate) fn start(level: LogLevel, format: Format) {
     let _ = tracing_subscriber::registry().with(filter).with(Lines).try_init();
 
     std::panic::set_hook(Box::new(|panic| {
+        // The program survives a panic only if the store stays consistent and the thread's caller is going to catch it.
         let affects_store = panic.location().is_none_or(kvorum_engine::panic_affects_store);
         if !affects_store && kvorum_node::containment::claim_panic() {
             tracing::error!(event = "assertion_failed", "a bug has stopped a request or a replica: {panic}");
@@ -188,6 +190,8 @@ impl<S: Subscriber + for<'l> LookupSpan<'l>> Layer<S> for Lines {
         }
     }
 
+    /// Queues an event for the logging thread, with its enclosing spans in front of its text. An event below the configured
+    /// level is queued too, but only for the web console's list of recent lines.
     fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
         let mut spans = String::new();
         for span in context.event_scope(event).into_iter().flat_map(Scope::from_root) {
@@ -220,7 +224,7 @@ fn level_of(level: Level) -> LogLevel {
 
 /// Keeps events at `Info` or above for the console. Audit events are excluded, because they would crowd out
 /// the rest.
-fn keep(entry: &Entry, last: &LogLines) {
+fn keep_for_console(entry: &Entry, last: &LogLines) {
     let level = level_of(entry.level);
     if level <= LogLevel::Info && entry.event != "audit" {
         let event = entry.event.clone();
@@ -243,13 +247,13 @@ fn write_all(messages: &Receiver<Message>, formatter: LineFormatter, last: &LogL
         let mut out = String::new();
         let mut flushed = None;
         let mut put = |entry: &Entry| {
-            keep(entry, last);
+            keep_for_console(entry, last);
             if entry.is_written {
                 formatter.put(&mut out, entry);
             }
         };
 
-        for summary in &repeats.over(now) {
+        for summary in &repeats.take_summaries(now) {
             put(summary);
         }
         let dropped = DROPPED_LINES.swap(0, Relaxed);
@@ -259,7 +263,7 @@ fn write_all(messages: &Receiver<Message>, formatter: LineFormatter, last: &LogL
         }
 
         match message {
-            Ok(Message::Line { place, entry }) if repeats.is_new(place, &entry, now) => put(&entry),
+            Ok(Message::Line { place, entry }) if repeats.admit(place, &entry, now) => put(&entry),
             Ok(Message::Line { .. }) | Err(RecvTimeoutError::Timeout) => {}
             Ok(Message::Flush(done)) => flushed = Some(done),
             Err(RecvTimeoutError::Disconnected) => return,

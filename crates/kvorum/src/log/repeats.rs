@@ -26,9 +26,10 @@ struct CallSite {
 }
 
 impl Repeats {
-    /// Returns whether a line should be written now; otherwise it is counted. `now` is the time since any
-    /// fixed moment.
-    pub(crate) fn is_new(&mut self, place: &'static str, entry: &Entry, now: Duration) -> bool {
+    /// Returns whether a line from the call site `place` should be written now; otherwise it is counted for a summary. In
+    /// each rate-limiting window, a call site may write `TEXTS_MAX` different lines, each once. Audit events that record a
+    /// change are always written. `now` is the time since any fixed moment.
+    pub(crate) fn admit(&mut self, place: &'static str, entry: &Entry, now: Duration) -> bool {
         if place == kvorum_server::AUDIT_CHANGE {
             return true;
         }
@@ -45,8 +46,8 @@ impl Repeats {
     }
 
     /// Returns a line with the number of suppressed messages for each call site whose rate-limiting window
-    /// has ended.
-    pub(crate) fn over(&mut self, now: Duration) -> Vec<Entry> {
+    /// has ended. Such a call site begins a new window, or is forgotten if it has suppressed nothing.
+    pub(crate) fn take_summaries(&mut self, now: Duration) -> Vec<Entry> {
         let mut lines = Vec::new();
         self.0.retain(|_, site| {
             if now.saturating_sub(site.began) < WINDOW {
@@ -88,8 +89,8 @@ mod tests {
         // The control plane's leader once logged 27 lines per second about one dead node.
         for tick in 0..27 * 25 {
             let now = SECOND * tick / 27;
-            written.extend(repeats.over(now));
-            if repeats.is_new("a", &entry("no answer of n3"), now) {
+            written.extend(repeats.take_summaries(now));
+            if repeats.admit("a", &entry("no answer of n3"), now) {
                 written.push(entry("no answer of n3"));
             }
         }
@@ -102,12 +103,12 @@ mod tests {
         let mut repeats = Repeats::default();
         let mut count = |place, texts: usize| {
             (0..texts)
-                .filter(|number| repeats.is_new(place, &entry(&format!("took {number} ms")), SECOND))
+                .filter(|number| repeats.admit(place, &entry(&format!("took {number} ms")), SECOND))
                 .count()
         };
         assert_eq!((count("a", 1000), count("b", 3)), (TEXTS_MAX, 3));
-        assert_eq!(repeats.over(2 * SECOND), []);
-        assert_eq!(repeats.over(11 * SECOND), [Entry { more: 980, ..entry("took 999 ms") }]);
-        assert_eq!(repeats.over(30 * SECOND), []);
+        assert_eq!(repeats.take_summaries(2 * SECOND), []);
+        assert_eq!(repeats.take_summaries(11 * SECOND), [Entry { more: 980, ..entry("took 999 ms") }]);
+        assert_eq!(repeats.take_summaries(30 * SECOND), []);
     }
 }

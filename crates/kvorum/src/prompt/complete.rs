@@ -32,7 +32,8 @@ struct PartialLine {
 }
 
 impl PartialLine {
-    /// Parses a line. Returns `None` if a quote ends within a word.
+    /// Splits a line into its complete words and the word that is being typed, which begins after the last whitespace
+    /// outside quotes. Returns `None` if a quote ends within a word.
     fn of(line: &str) -> Option<PartialLine> {
         let mut start = 0;
         let mut quote = None;
@@ -65,25 +66,26 @@ impl Completions {
         Rc::ptr_eq(&self.docs, docs) && self.target == *target
     }
 
-    /// Returns the offset of the last word and its possible completions.
+    /// Returns the offset of the last word and its possible completions: names of commands or subcommands, namespaces
+    /// after `SELECT`, or else arguments.
     pub(super) fn words(&self, line: &str) -> (usize, Vec<String>) {
         let Some(PartialLine { words, start, part }) = PartialLine::of(line) else {
             return (line.len(), Vec::new());
         };
         let is =
             |index: usize, name: &str| words.get(index).is_some_and(|word| word.eq_ignore_ascii_case(name));
-        let named = |before: &str| {
+        let command_names = |before: &str| {
             let docs = self.docs.starting_with(&format!("{before}{part}"));
             docs.map(|doc| match_case(doc.name.rsplit(' ').next().unwrap_or(&doc.name), &part))
                 .collect::<Vec<_>>()
         };
 
         let found = match words.as_slice() {
-            [] => named(""),
-            [_] if is(0, "help") => named(""),
+            [] => command_names(""),
+            [_] if is(0, "help") => command_names(""),
             [_] if is(0, "select") => self.namespaces(&part),
             [container] => {
-                let subcommands = named(&format!("{container} "));
+                let subcommands = command_names(&format!("{container} "));
                 if subcommands.is_empty() { self.arguments(&words, &part) } else { subcommands }
             }
             _ => self.arguments(&words, &part),
@@ -106,7 +108,8 @@ impl Completions {
         found
     }
 
-    /// Returns the syntax of the arguments that may still follow.
+    /// Returns the syntax of the arguments that may still follow, as a hint to show after the cursor. It begins with a
+    /// space if the cursor is still in a word.
     pub(super) fn syntax(&self, line: &str) -> Option<String> {
         let PartialLine { mut words, part, .. } = PartialLine::of(line)?;
         let is_word_open = !part.is_empty();
@@ -115,7 +118,7 @@ impl Completions {
         }
 
         let (doc, name_words) = self.docs.find(&words)?;
-        let rest = rest(doc, words.get(name_words..).unwrap_or_default());
+        let rest = remaining_syntax(doc, words.get(name_words..).unwrap_or_default());
         let gap = if is_word_open { " " } else { "" };
         (!rest.is_empty()).then(|| format!("{gap}{rest}"))
     }
@@ -163,7 +166,8 @@ impl Completions {
         keys
     }
 
-    /// Sends a command. Returns `None` on a timeout or an error.
+    /// Sends a command on the separate connection for completions, which is opened if necessary and kept for the next
+    /// call. Returns `None` on an error, or if there is no reply before `until`.
     fn ask(&self, words: &[&[u8]], until: Instant) -> Option<Reply> {
         let time_left =
             || Some(until.saturating_duration_since(now())).filter(|time_left| !time_left.is_zero());
@@ -174,8 +178,8 @@ impl Completions {
             None => Connection::open(&self.target, Some(time_left()?)).ok()?,
         };
 
-        connection.answer_within(time_left()?).ok()?;
-        // Drop the connection after an error: a late reply would be mistaken for the next one.
+        connection.set_reply_timeout(time_left()?).ok()?;
+        // The connection is put back only after a reply, because a late one would be mistaken for the next.
         let reply = connection.call(words).ok()?;
         *cached = Some(connection);
         (!matches!(reply, Reply::Error(_))).then_some(reply)
@@ -210,9 +214,9 @@ fn match_case(word: &str, part: &str) -> String {
     (if is_lower { word.to_ascii_lowercase() } else { word.to_owned() }) + " "
 }
 
-/// Returns the syntax of the remaining arguments. Optional ones whose keywords were already typed are left
-/// out.
-fn rest(doc: &Doc, given: &[String]) -> String {
+/// Returns the syntax of the arguments that remain after the words `given`. Required arguments take those words in order,
+/// and one that is only partly typed shows its rest. Optional ones whose keywords were already typed are left out.
+fn remaining_syntax(doc: &Doc, given: &[String]) -> String {
     // The typed words that no required argument has taken yet.
     let mut words_left = given.len();
     let mut remaining: Vec<&str> = Vec::new();

@@ -71,7 +71,8 @@ pub(super) fn join_address(host: &str, port: &str) -> String {
 }
 
 impl Connection {
-    /// Connects and sets up the state in `target`. `within` is the timeout for each reply.
+    /// Connects, and sends `AUTH`, `HELLO` and `SELECT` as far as `target` needs them. A refusal is an error, except that a
+    /// refused `AUTH` is only printed when imitating redis-cli. `within` is the timeout for each reply.
     pub(crate) fn open(target: &Target, within: Option<Duration>) -> Result<Connection, String> {
         let address = &target.address;
         let failed =
@@ -94,6 +95,8 @@ impl Connection {
         Ok(connection)
     }
 
+    /// Opens the Unix or TCP socket of `target`, without sending a command. `within` limits a TCP connect and each read.
+    /// Without it, Ctrl-C ends the wait for a reply, if the session catches that signal.
     fn connect(target: &Target, within: Option<Duration>) -> io::Result<Connection> {
         let endpoint =
             Endpoint { tls: target.tls.clone().map(Tls::into_handshake), ..Endpoint::new(&target.address) };
@@ -111,7 +114,7 @@ impl Connection {
     }
 
     /// Sets the timeout for later replies.
-    pub(crate) fn answer_within(&self, time: Duration) -> io::Result<()> {
+    pub(crate) fn set_reply_timeout(&self, time: Duration) -> io::Result<()> {
         self.socket.set_read_timeout(Some(time))
     }
 
@@ -152,7 +155,8 @@ impl Connection {
         Reply::read(&mut self.stream)
     }
 
-    /// Copies the reply to `SYNC`. Redis sends empty lines until it is ready.
+    /// Copies the snapshot in the reply to `SYNC`, which follows a line `$LENGTH`. Redis sends empty lines until it is
+    /// ready. Any other line, such as an error reply, becomes the text of the error.
     pub(super) fn copy_snapshot(&mut self, to: &mut dyn Write) -> io::Result<()> {
         let mut header = String::new();
         while header.trim().is_empty() {

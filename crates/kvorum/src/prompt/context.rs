@@ -55,6 +55,7 @@ impl Changes {
     pub(super) fn note(&mut self, words: &[Vec<u8>]) -> Option<Change> {
         let is_change = changes_context(words);
         if ["EXEC", "DISCARD", "RESET"].into_iter().any(|name| is(words, 0, name)) {
+            // These commands end the transaction, so the whole state is reset.
             let positions = std::mem::take(self).positions;
             if is(words, 0, "EXEC") && !positions.is_empty() {
                 return Some(Change::Queued(positions));

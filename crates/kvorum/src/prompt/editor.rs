@@ -124,7 +124,7 @@ fn make_folder(path: &Path) -> std::io::Result<()> {
 const PASSWORD_SETTINGS: [&str; 5] =
     ["requirepass", "masterauth", "primaryauth", "tls-key-file-pass", "tls-client-key-file-pass"];
 
-/// Returns whether a line may contain a password.
+/// Returns whether a line may contain a password, so that it must be kept out of the history.
 fn has_password(line: &str) -> bool {
     let words = words::split(line.as_bytes());
     // A line with an unclosed quote cannot be parsed, and may be the start of any command.
@@ -134,7 +134,8 @@ fn has_password(line: &str) -> bool {
         let word = words.get(index).map(Vec::as_slice).unwrap_or_default();
         names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
     };
-    // A number in front repeats the command. A line is stored even if its number is refused.
+    // A number in front repeats the command, whose name is then the second word. Invalid numbers are skipped too, because
+    // the history also gets lines that are refused.
     let is_numeric = |byte: &u8| matches!(byte, b'0'..=b'9' | b'+' | b'-');
     let first = usize::from(words.first().is_some_and(|word| word.iter().all(is_numeric)));
     let later = |names: &[&str]| (first + 1..words.len()).any(|index| is(index, names));

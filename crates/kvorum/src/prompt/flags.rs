@@ -74,7 +74,8 @@ fn connection_flags() -> Vec<Arg> {
     ]
 }
 
-/// The flags with a value have the ids of the settings that they override.
+/// Returns the TLS flags, under the names that redis-cli uses. Those with a value have the ids of the settings that they
+/// override.
 fn tls_flags() -> Vec<Arg> {
     let file = |setting, name, alias| value(setting, "FILE").long(name).visible_alias(alias);
     vec![
@@ -91,6 +92,7 @@ fn tls_flags() -> Vec<Arg> {
     ]
 }
 
+/// Returns the flags that choose what is sent: a repeated command, a script, a scan, a snapshot or a pipe.
 fn mode_flags() -> Vec<Arg> {
     let seconds = |text: &str| {
         let duration = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());

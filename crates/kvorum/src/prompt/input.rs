@@ -20,11 +20,13 @@ pub(super) type Commands = BufReader<Box<dyn Read>>;
 pub(super) fn commands() -> io::Result<Commands> {
     let first = stdin().lock().fill_buf()?.first().copied();
     let input: Box<dyn Read> = match first {
+        // A byte-order mark of UTF-16 begins with one of these. Such input is read whole to convert it.
         Some(0xfe | 0xff) => Box::new(Cursor::new(text(stdin())?)),
         _ => Box::new(stdin()),
     };
 
     let mut input = BufReader::new(input);
+    // If the input has already ended, a further read could wait at a terminal.
     if first.is_some() && input.fill_buf()?.starts_with(BYTE_ORDER_MARK) {
         input.consume(BYTE_ORDER_MARK.len());
     }
@@ -39,6 +41,7 @@ pub(super) fn line(input: &mut Commands) -> io::Result<Option<Vec<u8>>> {
         return Err(io::Error::other(format!("a line has more than {bytes_max} bytes")));
     }
 
+    // Each word will get its own allocation. `within_memory` caps a size at what the process's memory limit allows.
     let overhead_bytes = line.split(u8::is_ascii_whitespace).count() * WORD_OVERHEAD_BYTES;
     if kvorum_transfer::within_memory(overhead_bytes) < overhead_bytes {
         return Err(io::Error::other(

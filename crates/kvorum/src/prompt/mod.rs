@@ -86,7 +86,7 @@ pub(crate) fn run(options: Options) -> ExitCode {
 
     let outcome = match mode {
         Mode::Interactive => return prompt.interact(),
-        Mode::Lines => prompt.read_lines().map_err(|error| input::unreadable(&error)),
+        Mode::Lines => prompt.execute_standard_input().map_err(|error| input::unreadable(&error)),
         Mode::Pipe => pipe::run(prompt.session.target()),
         Mode::Command { words, times } => Ok(prompt.repeat(&words, times) == Outcome::Done),
         Mode::Snapshot(file) => snapshot::save(prompt.session.target(), &file).map(|()| true),
@@ -112,12 +112,13 @@ fn complain(problem: &str) -> Outcome {
 }
 
 impl Prompt {
-    /// Executes the lines of standard input, up to a failed change of the context. Returns whether all succeeded.
-    fn read_lines(&mut self) -> std::io::Result<bool> {
+    /// Executes the lines of standard input, and returns whether all succeeded. It goes on after a failure, unless later
+    /// lines rely on the failed command, as on `SELECT` or `MULTI`.
+    fn execute_standard_input(&mut self) -> std::io::Result<bool> {
         let mut commands = input::commands()?;
         let mut succeeded = true;
         while let Some(line) = input::line(&mut commands)? {
-            match self.input(&line) {
+            match self.execute_input(&line) {
                 Outcome::Done => {}
                 Outcome::Failed => succeeded = false,
                 Outcome::WrongContext => {
@@ -137,6 +138,7 @@ impl Prompt {
         loop {
             let words: [&[u8]; 6] = [b"SCAN", &cursor, b"MATCH", pattern, b"COUNT", count.as_bytes()];
             let reply = self.session.call(&words.map(<[u8]>::to_vec))?;
+            // The text is taken before the reply is consumed, in case it turns out to be an error.
             let error = reply.text();
             let Ok([Reply::Bulk(next), Reply::Array(keys)]) = <[Reply; 2]>::try_from(reply.into_items())
             else {
@@ -184,8 +186,9 @@ impl Prompt {
         loop {
             match self.type_line() {
                 Ok(Typed::Line(line)) => {
+                    // This forgets an earlier Ctrl-C, so that the next one interrupts only this line.
                     interrupt::catch_next();
-                    if self.input(line.as_bytes()) == Outcome::Quit {
+                    if self.execute_input(line.as_bytes()) == Outcome::Quit {
                         return ExitCode::SUCCESS;
                     }
                 }
@@ -216,14 +219,15 @@ impl Prompt {
 
     /// Executes each line of the input as a command of its own, because pasted text arrives in one piece.
     /// Stops at the first failure, because the lines after a failed `SELECT` or `MULTI` would not do what was
-    /// meant.
-    fn input(&mut self, input: &[u8]) -> Outcome {
+    /// meant. The outcome is `WrongContext` if later input would rely on one of the skipped lines. In an interactive
+    /// session, each line that is reached is added to the history.
+    fn execute_input(&mut self, input: &[u8]) -> Outcome {
         let mut lines = words::commands(input).into_iter();
         while let Some(line) = lines.next() {
             if let Some(editor) = &mut self.editor {
                 editor.remember(&String::from_utf8_lossy(line));
             }
-            match self.line(line) {
+            match self.execute_line(line) {
                 Outcome::Done => {}
                 failure @ (Outcome::Failed | Outcome::WrongContext) if lines.len() > 0 => {
                     complain(&format!("The remaining lines ({}) were not executed.", lines.len()));
@@ -247,7 +251,7 @@ impl Prompt {
     }
 
     /// Executes a line as a command of the server, or as `help`, `quit` or `exit`. A number in front repeats the command.
-    fn line(&mut self, line: &[u8]) -> Outcome {
+    fn execute_line(&mut self, line: &[u8]) -> Outcome {
         let Some(mut words) = words::split(line) else {
             print_line!("Invalid argument(s)");
             return if self.is_relied_on(line) { Outcome::WrongContext } else { Outcome::Failed };
@@ -259,6 +263,7 @@ impl Prompt {
             "" => return Outcome::Done,
             "quit" | "exit" if words.len() == 1 => return Outcome::Quit,
             "help" | "?" => return self.help(words.get(1..).unwrap_or_default()),
+            // A final `?` asks for help only when a user is prompted at a terminal. Otherwise it is an ordinary argument.
             _ if words.len() > 1
                 && words.last().is_some_and(|word| word == b"?")
                 && self.asks_confirmation =>
@@ -294,7 +299,8 @@ impl Prompt {
         let begun = now();
         let change = self.changes.note(words);
         let reply = self.session.call(words);
-        // At a terminal, the input goes on after a `MULTI` that has failed.
+        // `changes` assumes that `MULTI` succeeds. At a terminal the input goes on even if it has failed, so the session
+        // decides whether a transaction is open.
         if !self.session.is_queueing() {
             self.changes = Changes::default();
         }
@@ -302,7 +308,7 @@ impl Prompt {
         let reply = match reply {
             Ok(reply) => reply,
             Err(outcome) if outcome == session::SHUTTING_DOWN => {
-                // redis-cli prints nothing.
+                // A successful `SHUTDOWN` has no reply. The notice is left out when imitating redis-cli, which prints none.
                 if self.fails_on_errors {
                     complain(&outcome);
                 }
@@ -314,7 +320,7 @@ impl Prompt {
             }
         };
 
-        // A program that reads the output expects one reply for each command.
+        // Push messages are shown only in the format for people, because a program expects one reply for each command.
         let messages = self.session.take_messages();
         if self.form == OutputFormat::Typed {
             for message in &messages {

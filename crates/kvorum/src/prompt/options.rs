@@ -49,7 +49,8 @@ pub(super) enum Mode {
 }
 
 impl Options {
-    /// Builds the options, and reads the files and the input that the flags refer to.
+    /// Builds the options, and reads the files and the input that the flags refer to. Under the name `redis-cli`, the
+    /// program behaves like that one: it asks for no confirmation, and fails on an error reply only with `-e`.
     pub(crate) fn of(matches: &ArgMatches, settings: &Settings) -> Result<Options, String> {
         let is_redis_cli = matches.get_flag("as-redis-cli");
         let form = match () {
@@ -77,6 +78,7 @@ impl Options {
 /// URL over the settings.
 fn target(matches: &ArgMatches, settings: &Settings) -> Result<Target, String> {
     let text = |name: &str| matches.get_one::<String>(name).cloned();
+    // The flag `-u` takes a URL or a user name. The last one of each kind applies.
     let (mut urls, mut names): (Vec<_>, Vec<_>) = matches
         .get_many::<String>("url")
         .into_iter()
@@ -112,6 +114,7 @@ fn target(matches: &ArgMatches, settings: &Settings) -> Result<Target, String> {
         ignores_refused_login: matches.get_flag("as-redis-cli"),
         user: text("user").or(names.pop()).or(url.user).or_else(|| settings.user.clone()),
         password,
+        // Database 0 is the default, and needs no `SELECT`.
         namespace: text("namespace").or(url.namespace).filter(|name| name != "0"),
         is_version_3: matches.get_flag("resp3") || implies_version_3,
         tls: tls(matches, settings, url.is_secured)?,

@@ -31,8 +31,8 @@ struct Pipe {
     errors: u64,
 }
 
-/// Executes all commands up to the first malformed one, or the first failed change of the context.
-/// Returns whether no reply was an error.
+/// Executes the commands on standard input in batches, and prints the numbers of errors and replies. Fails at the first
+/// malformed command, or at a failed one on which later ones rely, such as `SELECT`. Returns whether no reply was an error.
 pub(super) fn run(target: &Target) -> Result<bool, String> {
     let connection = Connection::open(target, None)?;
     let mut pipe = Pipe {
@@ -99,6 +99,8 @@ impl Pipe {
         let is_nested = self.changes.is_queueing();
         let Some(change) = self.changes.note(words) else { return Ok(()) };
         let is_multi = name == b"multi" && words.len() == 1;
+        // If the previous such command was a `MULTI` too, this one is not awaited, which saves a round trip for each
+        // transaction. `flush` checks its reply later.
         let is_expected_to_succeed = is_multi && self.accepts_multi && !is_nested;
         self.accepts_multi = is_multi;
 
@@ -110,7 +112,8 @@ impl Pipe {
         Ok(())
     }
 
-    /// Sends the batch and reads its replies. Returns the last one, or fails if a `MULTI` in the batch was refused.
+    /// Sends the batch and reads its replies, of which it counts and prints the errors. Returns the last one. Fails if a
+    /// `MULTI` that was not awaited has been refused, because a further batch would run outside its transaction.
     fn flush(&mut self) -> Result<Option<Reply>, String> {
         let last = self.commands;
         let lost = |error| {
@@ -124,7 +127,9 @@ impl Pipe {
         while self.replies < self.commands {
             let reply = self.connection.read().map_err(lost)?;
             // A push message is not the reply to a command.
-            self.replies += u64::from(!matches!(reply, Reply::Push(_)));
+            if !matches!(reply, Reply::Push(_)) {
+                self.replies += 1;
+            }
             if matches!(reply, Reply::Error(_)) {
                 self.errors += 1;
                 has_refused_multi |= multis.binary_search(&self.replies).is_ok();
@@ -145,7 +150,8 @@ impl Pipe {
 /// The words of a command, or `None` if its quotes are unbalanced.
 type Parsed = Option<Vec<Vec<u8>>>;
 
-/// Reads the next line or RESP array. Returns `None` at the end of the input.
+/// Reads the next RESP array, which is one command, or the next line, which may hold several. Returns their words, with
+/// `None` for a command whose quotes are unbalanced. The result itself is `None` at the end of the input.
 fn next_commands(input: &mut Commands) -> io::Result<Option<Vec<Parsed>>> {
     if input.fill_buf()?.starts_with(b"*") {
         let malformed = || {

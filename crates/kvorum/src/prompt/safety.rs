@@ -17,6 +17,8 @@ pub(super) fn question(
     ask: impl FnOnce(&[&str]) -> Option<Reply>,
 ) -> Option<(String, String)> {
     let name = word(words, 0).to_ascii_uppercase();
+    // Most commands are decided at once. For a change of settings, this yields the namespace, the requested settings that
+    // can delete data, and the current values of such settings if the server reports them.
     let (target, changes, current) = match name.as_str() {
         "FLUSHALL" => return Some((name, "deletes all keys of all databases".to_owned())),
         "FLUSHDB" => return Some((namespace.to_owned(), format!("deletes all keys of {namespace}"))),
@@ -35,17 +37,17 @@ pub(super) fn question(
         }
         "NAMESPACE" if is(words, 1, "SET") => {
             let target = word(words, 2);
-            let changes = changes(typed_pairs(words, 3), namespace_change)?;
+            let changes = parse_changes(typed_pairs(words, 3), namespace_change)?;
             let current = ask(&["NAMESPACE", "LIST"]).and_then(|list| {
                 let mut rows = list.into_items().into_iter().map(reply_pairs);
                 rows.find(|row| row.first().is_some_and(|(_, name)| *name == target))
             });
-            (target, changes, current.and_then(|row| self::changes(row, namespace_change)))
+            (target, changes, current.and_then(|row| parse_changes(row, namespace_change)))
         }
         "CONFIG" if is(words, 1, "SET") => {
-            let changes = changes(typed_pairs(words, 2), config_change)?;
+            let changes = parse_changes(typed_pairs(words, 2), config_change)?;
             let current = ask(&["CONFIG", "GET", "maxmemory*"]).map(reply_pairs);
-            (namespace.to_owned(), changes, current.and_then(|pairs| self::changes(pairs, config_change)))
+            (namespace.to_owned(), changes, current.and_then(|pairs| parse_changes(pairs, config_change)))
         }
         _ => return None,
     };
@@ -64,7 +66,8 @@ pub(super) fn ask_server(target: &Target, namespace: &str, words: &[&str]) -> Op
 }
 
 /// Describes the data that `change`, one of `all` changes of a command, deletes. If the `current` settings are not
-/// known, the worst is assumed.
+/// known, the worst is assumed. The caller completes the phrase with the name of the namespace. Returns `None` if the
+/// change deletes nothing.
 fn loss(
     current: Option<&NamespaceSettings>,
     change: &NamespaceChange,
@@ -106,7 +109,7 @@ fn reply_pairs(reply: Reply) -> Vec<(String, String)> {
 }
 
 /// Returns the settings among `pairs` that can delete data, or `None` if there are none.
-fn changes(
+fn parse_changes(
     pairs: Vec<(String, String)>,
     parse: fn(&str, &str) -> Option<NamespaceChange>,
 ) -> Option<Vec<NamespaceChange>> {

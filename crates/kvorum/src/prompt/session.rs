@@ -79,6 +79,7 @@ impl Session {
             self.state.target.address = address;
             self.connection = None;
             self.state.target.socket = None;
+            // The next call connects to the new address. After `ASK`, that server accepts the command only behind `ASKING`.
             if reply.text().starts_with("ASK") {
                 self.call_once(&command(&["ASKING"]))?;
             }
@@ -123,11 +124,12 @@ impl Session {
         // Otherwise there would be no way out of a state that the server refuses, such as a dropped namespace.
         let Some(part) = Part::changed_by(words) else { return Err(problem) };
         let mut partial_state = self.state.clone();
+        // Without a login, the server may refuse to restore any other part too.
         partial_state.forget(if part == Part::Login { Part::All } else { part });
         self.connection = Some(open(&partial_state).map_err(|_| problem)?);
 
         let reply = self.send(words);
-        // This connection may lack a part of the state.
+        // This connection may lack a part of the state, so the next command opens one with the whole updated state.
         self.disconnect();
         reply
     }
@@ -152,7 +154,8 @@ impl Session {
     }
 
     /// Forgets the request id if this command may have used it. Restoring a used id would give the next write
-    /// the outcome of this one.
+    /// the outcome of this one. The id is the idempotency key of `CLIENT REQUESTID`, which the next write consumes. The
+    /// server is asked for the command's flags, and a command with unknown flags counts as a write.
     fn note_use_of_request_id(&mut self, words: &[Vec<u8>], reply: &Reply) {
         let was_refused = matches!(reply, Reply::Error(_))
             && [
@@ -174,7 +177,7 @@ impl Session {
 
         let Some(connection) = &mut self.connection else { return };
         let runs_script = ["EVAL", "EVALSHA", "FCALL"].into_iter().any(|name| is(words, 0, name));
-        // The reply to another command could not be told from the messages that follow.
+        // The flags cannot be requested now, because their reply could not be told from the messages that follow.
         let is_listening =
             is(words, 0, "MONITOR") || word(words, 0).to_ascii_uppercase().ends_with("SUBSCRIBE");
         if is_listening {
@@ -216,6 +219,8 @@ impl Session {
 
         let name = word(words, 0).to_ascii_uppercase();
         let was_in_transaction = self.transaction.is_open();
+        // `EXEC` ends the transaction whatever its outcome. Otherwise it is marked as lost, so that its remaining commands
+        // are refused instead of running one by one.
         if name == "EXEC" {
             self.transaction = Transaction::default();
         } else if self.is_queueing() || name == "MULTI" || name == "WATCH" {
@@ -225,10 +230,13 @@ impl Session {
             }
         }
 
+        // A command that changes only the state of its connection has no effect beyond it. `InvalidData` means that a
+        // reply has arrived but is malformed.
         if Part::changed_by(words).is_some() && error.kind() != ErrorKind::InvalidData {
             return Err(format!("the connection was lost: {name} had no effect"));
         }
 
+        // The command may have used the idempotency key, so the session keeps it only if a read is repeated below.
         let request_id = self.state.request_id.take();
         let advice = match &request_id {
             Some(id) => {
@@ -271,7 +279,8 @@ impl Session {
     }
 }
 
-/// Opens a connection that has this state.
+/// Opens a connection, and repeats the commands that restore `state` on it. If the server refuses one, the error tells
+/// the user how to leave that state.
 fn open(state: &State) -> Result<Connection, String> {
     let lost = |name: &str, why: &str| {
         let way_out = if name == "ASOF" { "ASOF NOW" } else { name };

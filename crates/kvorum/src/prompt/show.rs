@@ -23,7 +23,8 @@ pub(crate) enum OutputFormat {
     Csv,
 }
 
-/// Formats a reply, including the final line ending.
+/// Formats a reply, including the final line ending. `words` is its command: the reply to one such as `INFO` is a text with
+/// its own line endings, which the typed and the raw format show without quotes or a further line ending.
 pub(crate) fn show(reply: &Reply, words: &[Vec<u8>], form: OutputFormat) -> Vec<u8> {
     let mut text = Vec::new();
     match form {
@@ -137,6 +138,8 @@ fn map(pairs: &[(Reply, Reply)], indent: &str, to: &mut Vec<u8>) {
     }
 }
 
+/// Appends a reply as redis-cli writes it to a pipe: without types or quotes, and with one item or pair on each line. Only
+/// an error has a line ending of its own.
 fn raw(reply: &Reply, to: &mut Vec<u8>) {
     match reply {
         Reply::Status(text) | Reply::Verbatim(text) | Reply::Bulk(text) => to.extend(text),
@@ -169,6 +172,7 @@ fn raw(reply: &Reply, to: &mut Vec<u8>) {
     }
 }
 
+/// Formats a reply as comma-separated values with quoted strings, without a line ending. Nested replies are flattened.
 fn csv(reply: &Reply) -> Vec<u8> {
     let mut to = Vec::new();
     match reply {

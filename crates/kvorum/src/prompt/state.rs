@@ -119,7 +119,7 @@ impl State {
         }
     }
 
-    /// Records `AUTH` or `HELLO`.
+    /// Records the credentials of `AUTH` or `HELLO`, and the protocol version and client name that `HELLO` sets.
     fn note_login(&mut self, words: &[Vec<u8>]) {
         // `AUTH` takes a password, or a user name and a password.
         let mut user_index = (words.len() > 2).then_some(1);
@@ -138,6 +138,7 @@ impl State {
 
     /// Records `CONSISTENCY`, `READONLY` or `READWRITE`.
     fn note_consistency(&mut self, words: &[Vec<u8>]) {
+        // `READONLY` and `READWRITE` have no arguments. They and the option `read` override each other.
         if words.len() == 1 {
             self.is_read_only = is(words, 0, "READONLY");
             self.consistency.retain(|(option, _)| option != "read");
@@ -145,7 +146,9 @@ impl State {
 
         for index in (1..words.len()).step_by(2) {
             let [option, value] = [index, index + 1].map(|index| word(words, index).to_ascii_lowercase());
-            self.is_read_only &= option != "read";
+            if option == "read" {
+                self.is_read_only = false;
+            }
             self.consistency.retain(|(former, _)| *former != option);
             if value != "default" {
                 self.consistency.push((option, value));
@@ -167,7 +170,7 @@ impl State {
         }
     }
 
-    /// Returns a part to the state of a new connection.
+    /// Resets a part of the state to what a new connection has. The server's address and TLS options always stay.
     pub(super) fn forget(&mut self, part: Part) {
         match part {
             Part::All => {

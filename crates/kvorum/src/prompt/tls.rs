@@ -49,6 +49,7 @@ impl Tls {
         let mut session = session.map_err(io::Error::other)?;
         while session.is_handshaking() {
             session.complete_io(&mut socket).map_err(|error| match error.kind() {
+                // This is how the socket reports its read timeout.
                 io::ErrorKind::WouldBlock => io::Error::other("no reply to the TLS handshake"),
                 _ => io::Error::other(format!("TLS failed: {error}")),
             })?;

@@ -54,12 +54,15 @@ impl Transaction {
         is_unwatch || ["EXEC", "DISCARD", "RESET"].into_iter().any(|name| is(words, 0, name))
     }
 
-    /// Answers a command of a lost transaction. Returns `None` if the command may be sent.
+    /// Answers a command in place of the server if the connection was lost during a transaction. Every command is refused
+    /// until one ends the transaction: `EXEC` then fails, `DISCARD` and `UNWATCH` succeed, and `RESET` goes to the server.
+    /// Returns `None` if the command may be sent.
     pub(super) fn answer_if_lost(&mut self, words: &[Vec<u8>]) -> Option<Result<Reply, String>> {
         if !self.is_lost {
             return None;
         }
         if !self.is_ended_by(words) {
+            // A refused `MULTI` or `WATCH` is still recorded, because it decides which command ends the transaction.
             self.lose_with(words);
             return Some(Err(format!("{DISCARDED}. Nothing is sent until you end it with DISCARD")));
         }
@@ -82,7 +85,7 @@ impl Transaction {
                 }
                 *queued += 1;
             }
-            // `EXEC` ends the transaction even if it fails.
+            // `EXEC` ends the transaction even if it fails, and may have used the idempotency key.
             (Some(_), _)
                 if is(words, 0, "EXEC") && (words.len() == 1 || reply.text().starts_with("EXECABORT")) =>
             {

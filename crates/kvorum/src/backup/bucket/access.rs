@@ -71,7 +71,8 @@ fn s3(settings: &BackupSettings, bucket: &str, connector: Connector) -> Built<Am
     let (region, address) = s3_address(settings, bucket, &variable)?;
     let mut builder =
         AmazonS3Builder::new().with_bucket_name(bucket).with_region(region).with_http_connector(connector);
-    // The library uses the address of a virtual host as it is.
+    // `address` already includes the bucket, in its host or its path. In the virtual-hosted style, the library uses it as
+    // it is instead of appending the bucket.
     builder = builder
         .with_endpoint(&address)
         .with_virtual_hosted_style_request(true)
@@ -158,6 +159,7 @@ fn google(settings: &BackupSettings, bucket: &str, connector: Connector) -> Buil
 /// that a metadata service is asked only with `backup_role`.
 fn azure(settings: &BackupSettings, container: &str, connector: Connector) -> Built<MicrosoftAzure> {
     let account = variable("AZURE_STORAGE_ACCOUNT_NAME").ok_or("set AZURE_STORAGE_ACCOUNT_NAME")?;
+    // Each variable with a secret, and the library's name for that kind of credentials. The first one that is set applies.
     let kinds = [
         ("AZURE_STORAGE_ACCOUNT_KEY", "access_key"),
         ("AZURE_STORAGE_SAS_TOKEN", "sas_token"),

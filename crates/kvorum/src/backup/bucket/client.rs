@@ -157,7 +157,8 @@ impl Client {
         }
     }
 
-    /// Calls `visit` with the rest of the name and the description of every object in the directory `start`.
+    /// Calls `visit` with the rest of the name and the description of every object in the directory `start`. Fails if the
+    /// listing goes on after `OBJECTS_MAX` objects and pages.
     pub(super) fn list(&self, start: &str, visit: &mut dyn FnMut(&str, &ObjectMeta)) -> Result<(), String> {
         let mut page_token = None;
         let mut count = 0;
@@ -221,7 +222,9 @@ impl Client {
         }
     }
 
-    /// Runs `attempt` with the path of an object until it succeeds, fails for good, or is cancelled.
+    /// Runs `attempt` with the path of an object until it succeeds, fails for good, or is cancelled. Blocks, because the
+    /// asynchronous library runs on a runtime that lives only for this request. `method` serves only to name the request
+    /// in messages.
     pub(super) fn send<T>(
         &self,
         method: &str,
@@ -245,7 +248,7 @@ impl Client {
                     outcome = self.repeat(&request, async move || attempt(&path).await) => outcome,
                 }
             });
-            // A cancelled request may still hang.
+            // A cancelled request may still hang on a blocking thread, and dropping the runtime would wait for it.
             runtime.shutdown_background();
             outcome
         };
@@ -260,6 +263,7 @@ impl Client {
     }
 
     /// Runs `attempt` until it succeeds, fails for good, or has failed for too long. The delay between attempts grows.
+    /// A request that has been failing for `QUIET_FOR` is reported to the supervisor before each further attempt.
     async fn repeat<T>(
         &self,
         request: &str,
@@ -269,7 +273,10 @@ impl Client {
         let mut delay = FIRST_RETRY_DELAY;
         loop {
             let outcome = attempt().await.map_err(|error| Failure::of(&error));
-            self.has_responded.fetch_or(!matches!(outcome, Err(Failure::Broken(_))), Relaxed);
+            // A refusal is a response too. If the storage has never responded, its address is probably wrong, so the
+            // attempts end much sooner.
+            let is_response = !matches!(outcome, Err(Failure::Broken(_)));
+            self.has_responded.fetch_or(is_response, Relaxed);
             let limit = if self.has_responded.load(Relaxed) { self.retry_for } else { FIRST_CONTACT_WITHIN };
 
             match outcome {

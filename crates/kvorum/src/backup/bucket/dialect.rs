@@ -15,7 +15,8 @@ pub(super) struct Dialect {
 }
 
 impl Dialect {
-    /// Returns this dialect, followed by the alternatives that would change the headers of `request`.
+    /// Returns this dialect, followed by the alternatives that would change the headers of `request`: without
+    /// `Content-MD5`, with `If-None-Match: *`, or both. They are tried in this order if the storage refuses the request.
     pub(super) fn choices(self, request: &Request<&[u8]>) -> Vec<Dialect> {
         let mut choices = vec![self];
         if takes_digest(request) && !self.omits_digest {

@@ -39,6 +39,7 @@ impl Download {
                 .map_err(|error| format!("cannot decrypt the backup: {error}; if its manifest is damaged, --at selects an earlier one"))?;
         }
 
+        // The plain index names the objects in the same order in which `page` lists the files.
         let objects = manifest.index.files;
         if objects.len() != page.files.len() {
             return Err("the two file lists of the backup differ".to_owned());
@@ -78,6 +79,7 @@ impl Download {
         for (position, (file, object)) in self.page.files.iter().zip(&self.objects).enumerate() {
             let damage = match self.stored.current.get(&object.hash) {
                 None => "is missing".to_owned(),
+                // The length of an encrypted object proves nothing, because it can differ at each upload.
                 Some(stored) if self.identities.is_none() && stored.bytes != object.bytes => {
                     format!("has {} bytes instead of {}", stored.bytes, object.bytes)
                 }
@@ -104,6 +106,7 @@ impl FileSource for Download {
     /// an unavailable storage can be told from a damaged file.
     fn open(&self, position: usize) -> Result<Box<dyn Read + '_>, String> {
         let (id, bytes) = self.locate(position).ok_or("the backup has no such file")?;
+        // A failure of the previous file must not be attributed to this one.
         self.failure.take();
 
         let ranges = read_object(&self.repository.client, id, bytes, self.bytes_per_second)

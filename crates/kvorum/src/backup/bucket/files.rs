@@ -60,6 +60,7 @@ pub(super) struct FileList {
 }
 
 impl FileList {
+    /// Lists the objects that hold the contents of files. Names that Kvorum would not write are ignored.
     pub(super) fn read(client: &Client) -> Result<FileList, String> {
         let mut list = FileList::default();
         client.list(FILES, &mut |name, object| {

@@ -122,7 +122,10 @@ pub(super) struct Connector {
 }
 
 impl Connector {
-    /// Trusts the system's authorities. The TLS settings of the node do not apply, because they concern its clients.
+    /// Creates two HTTP clients: one that uses `proxy` if there is one, and a direct one for metadata services.
+    ///
+    /// Both trust the system's authorities. The TLS settings of the node do not apply, because they concern its
+    /// clients.
     pub(super) fn new(proxy: Option<&str>) -> Result<Connector, String> {
         let authorities = rustls_native_certs::load_native_certs().certs;
         let roots = RootCerts::from(authorities.iter().map(|der| Certificate::from_der(der).to_owned()));
@@ -164,6 +167,8 @@ impl Connector {
                 }
             }
         }
+
+        // There is at least one choice, so there always is an objection here.
         Err(first_objection.unwrap_or(Failure::Cancelled))
     }
 
@@ -231,6 +236,7 @@ impl HttpConnector for Connector {
 
 #[async_trait]
 impl HttpService for Connector {
+    /// Sends a request of the storage library with the blocking HTTP client, on a thread that may block.
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let connector = self.clone();
         let (head, body) = request.into_parts();

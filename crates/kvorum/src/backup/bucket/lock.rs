@@ -71,6 +71,7 @@ impl PrefixLock {
         }
 
         let owner = Owner { client: client.clone(), token: format!("{:032x}", rand::random::<u128>()) };
+        // The guard exists before the write, so that dropping it releases a lock that was written despite an error.
         let mut lock = PrefixLock { owner: owner.clone(), acquired_ms: 0, renewal: None };
         lock.acquired_ms = owner.replace(found.as_ref(), BRIEF)?.now_ms()?;
 
@@ -128,6 +129,8 @@ impl Owner {
         if found.age_ms()? >= found.lifetime_ms() / 2 {
             return Ok(());
         }
+
+        // A number means that the bucket has refused to replace the single lock object, and uses a series of objects.
         if found.number.is_none() && self.client.delete(LOCK).is_ok() {
             return Ok(());
         }
@@ -149,6 +152,7 @@ impl Owner {
         let mut refusal = None;
         for (name, mode) in ways_to_replace(expected) {
             match self.client.put(&name, &mode, &body) {
+                // Without a condition, a competing write may still arrive and win, so it gets time before the read.
                 Ok(()) if mode == PutMode::Overwrite => std::thread::sleep(SETTLE_FOR),
                 Err(error) if error.failure.is_final_refusal() => refusal = Some(error),
                 written => written?,
@@ -173,8 +177,9 @@ impl Owner {
     }
 }
 
-/// Returns the writes that can replace a lock, the safest first. Ceph wants an ETag without quotes, and Backblaze no
-/// condition.
+/// Returns the names and modes of the writes that can replace the lock `expected`, the safest first. Ceph wants an ETag
+/// without quotes, and Backblaze no condition. The last resort, for a bucket that forbids overwriting, is the next object
+/// of a numbered series. A lock that already has a number stays in that series.
 fn ways_to_replace(expected: Option<&Found>) -> Vec<(String, PutMode)> {
     let create = |name: String| [(name.clone(), PutMode::Create), (name, PutMode::Overwrite)];
     let Some(Found { object, number }) = expected else { return create(LOCK.to_owned()).into() };

@@ -75,7 +75,8 @@ impl<'a> ObjectWriter<'a> {
         Ok(())
     }
 
-    /// Makes the object appear.
+    /// Uploads the rest and makes the object appear: with a single `PUT` if no part has been sent yet, and otherwise by
+    /// completing the multipart upload. Returns the length and the hash of the object.
     pub(super) fn complete(mut self) -> Result<Written, String> {
         let client = self.client;
         let written = Written { bytes: self.written, digest: self.hasher.finish() };
@@ -98,6 +99,8 @@ impl<'a> ObjectWriter<'a> {
         {
             return Err(error.into());
         }
+
+        // Without this, dropping the writer would abort the upload.
         self.upload = None;
         Ok(written)
     }
@@ -105,6 +108,7 @@ impl<'a> ObjectWriter<'a> {
 
 impl Write for ObjectWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        // A full buffer is sent only once more data follows, so that the last part is never empty.
         if self.buffer.len() as u64 == PART_BYTES && !bytes.is_empty() {
             self.send_part().map_err(io::Error::other)?;
         }

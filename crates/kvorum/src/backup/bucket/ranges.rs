@@ -6,7 +6,8 @@ use bytes::Bytes;
 use kvorum_node::operations::pause_after;
 use std::collections::VecDeque;
 
-/// Returns the contents of an object of `bytes` bytes, range by range.
+/// Returns the contents of an object of `bytes` bytes, range by range and in order. Up to `PARTS_AT_ONCE` ranges are read
+/// at a time, each on its own thread. A pause before each request keeps the rate within `bytes_per_second`.
 #[expect(clippy::disallowed_methods, reason = "the pause is the rate limit")]
 pub(super) fn read_object(
     client: &Client,

@@ -71,6 +71,7 @@ impl Repository {
         let mut list = BackupList::default();
         self.client.list(BACKUPS, &mut |name, _| {
             let time = name.parse::<Timestamp>().ok().and_then(|time| time.as_millisecond().try_into().ok());
+            // Only the exact spelling that Kvorum writes counts, because a manifest is later found by its time.
             match time.filter(|time| page_name(*time).strip_prefix(BACKUPS) == Some(name)) {
                 Some(time) => list.times.extend([time]),
                 // These are a directory marker and the objects of a nested prefix.
@@ -96,6 +97,8 @@ impl Repository {
         let unreadable = |reason: &str| Err(format!("cannot read {}/{name}: {reason}", self.url()));
         let Some(found) = self.client.find(&name)? else { return Ok(unreadable("it no longer exists")) };
 
+        // A plain file list comes first. In an encrypted backup it is only an index, whose `program` is `SEALED`, and the
+        // encrypted manifest follows it, starting with `MAGIC`.
         let mut rest = &found.body[..];
         Ok(match Page::read(&mut rest) {
             Ok(_) if !rest.is_empty() && !rest.starts_with(MAGIC) => {
@@ -108,8 +111,9 @@ impl Repository {
         })
     }
 
-    /// Describes the backups that were taken at `times`, if there are any. A damaged manifest does not stop further backups,
-    /// unless none shows the owner of the prefix any more.
+    /// Returns the owner of the backups that were taken at `times`, whether they are encrypted, and the newest intact index.
+    /// Returns `None` if there are no backups. A damaged manifest does not stop further backups, unless none shows the
+    /// owner of the prefix any more.
     pub(crate) fn previous(&self, times: &BTreeSet<u64>) -> Result<Option<Previous>, String> {
         let mut damage = String::new();
         for taken_ms in times.iter().rev() {
@@ -147,7 +151,8 @@ impl Repository {
         Ok(())
     }
 
-    /// Returns the manifest of the newest backup, of the newest up to `at_ms`, or else of the oldest that contains `moment_ms`.
+    /// Returns the manifest of the newest backup up to `at_ms`. Without `at_ms`, it selects the oldest backup taken after
+    /// `moment_ms`, the time to which the data is to be restored. If there is no such time or backup, it selects the newest.
     pub(crate) fn select(&self, at_ms: Option<u64>, moment_ms: Option<u64>) -> Result<Manifest, String> {
         let times = self.backups()?.times;
         let url = self.url();

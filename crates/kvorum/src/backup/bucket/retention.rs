@@ -28,6 +28,7 @@ pub(super) fn delete_before(
         return Err("two listings of the backups differ".to_owned());
     }
 
+    // Every file counts as unused until a backup that stays refers to it. All backups must have the owner of the newest.
     let FileList { current: mut unused, superseded } = FileList::read(&repository.client)?;
     let mut owner = None;
     for taken_ms in expected.iter().rev() {
@@ -51,14 +52,16 @@ pub(super) fn delete_before(
     // A bucket may protect recent objects from deletion. So a refusal does not stop the loop, and is an error only for an
     // unused object that is older than the cutoff.
     let mut refusal = None;
-    let due: BTreeSet<_> =
+    let older_than_cutoff: BTreeSet<_> =
         unused.values().filter(|file| file.written_ms < cutoff_ms).map(|file| file.id).collect();
     for id in superseded.into_iter().chain(unused.values().map(|file| file.id)) {
         may_continue()?;
         match repository.client.delete(&id.name()) {
             Ok(()) => deleted.files += 1,
             Err(error) if error.failure.is_final_refusal() => {
-                refusal = refusal.or(due.contains(&id).then_some(error));
+                if refusal.is_none() && older_than_cutoff.contains(&id) {
+                    refusal = Some(error);
+                }
             }
             Err(error) => return Err(error.into()),
         }

@@ -149,6 +149,8 @@ impl<'a> Upload<'a> {
                 continue;
             }
 
+            // The name of an object depends on the encryption keys. A damaged object is replaced under a new name, because
+            // the bucket may forbid overwriting.
             let id = self.files.unused_id(self.recipients.mask(file.hash));
             let name = id.name();
             let sealing = self.recipients.seal(ObjectWriter::new(client, &name));
@@ -170,11 +172,14 @@ impl<'a> Upload<'a> {
     /// Writes the manifest, which makes the backup visible, if all its files are in the bucket. An encrypted manifest
     /// follows a plain index of its objects, which retention reads without a private key.
     fn publish(&mut self, mut page: Page) -> Result<(), String> {
+        // The flag `held` describes only the stream, which omits the files that the bucket already has.
         for file in &mut page.files {
             file.held = false;
         }
         let listed = FileList::read(&self.repository.client)?;
 
+        // The index has the objects' lengths and masked hashes, and positions instead of file names. Building it also
+        // checks that every object is complete, so that is done even without encryption.
         let mut index = page.clone();
         index.parts = None;
         index.program = SEALED.to_owned();
@@ -201,17 +206,19 @@ impl<'a> Upload<'a> {
         });
         let manifest = bytes::Bytes::from(manifest.map_err(|error| error.to_string())?);
 
+        // A run that has taken over the lock could have deleted the objects as unused.
         self.lock.confirm()?;
         self.repository.client.put_new(&page_name(page.taken_ms), &manifest)?;
         self.times.insert(page.taken_ms);
         if !self.recipients.is_empty() {
+            // The digest lets later runs check the encrypted part without a private key.
             self.verifier.ledger.manifests.insert(page.taken_ms, digest_of(&manifest[sealed_from..]));
         }
         Ok(())
     }
 
     /// Deletes the backups that are more than `keep` older than the one just stored, records the state of the objects,
-    /// and releases the lock.
+    /// and releases the lock. A step that fails does not stop the others, and the result has the first failure.
     pub(crate) fn finish(mut self, taken_ms: u64, keep: Option<Duration>) -> Finished {
         let mut failures = Vec::new();
         let deleted =
@@ -220,7 +227,7 @@ impl<'a> Upload<'a> {
                 None
             });
 
-        if let Err(error) = self.verifier.conclude() {
+        if let Err(error) = self.verifier.update_and_survey() {
             failures.push(format!("the earlier backups cannot be examined: {error}"));
         }
         let is_verifying = self.verifier.period.is_some();
@@ -229,6 +236,7 @@ impl<'a> Upload<'a> {
         {
             failures.push(format!("the results of the verification cannot be recorded: {error}"));
         }
+        // Otherwise dropping this run would save the ledger again.
         self.has_unsaved_results = false;
 
         let failure = failures.first().map(|failure| format!("the backup is stored, but {failure}"));

@@ -54,13 +54,14 @@ impl<'a> Verifier<'a> {
         let ledger = Ledger::load(&repository.client)?.unwrap_or_else(new);
 
         let mut verifier = Verifier { repository, ledger, now_ms, period, has_suspects: false };
+        // An object that the ledger knows has vanished if it is not listed, so some backup may be incomplete.
         verifier.has_suspects = verifier.ledger.checks.keys().any(|id| !files.current.contains_key(&id.hash));
-        verifier.follow(files);
+        verifier.align_ledger_with(files);
         Ok(verifier)
     }
 
     /// Gives the ledger one entry for each current object of a listing.
-    fn follow(&mut self, files: &FileList) {
+    fn align_ledger_with(&mut self, files: &FileList) {
         let mut checks = BTreeMap::new();
         for file in files.current.values() {
             let unread =
@@ -84,7 +85,8 @@ impl<'a> Verifier<'a> {
     }
 
     /// Reads the least recently verified objects. If a tenth of the period has passed since the last run, for example, it
-    /// reads a tenth of all bytes.
+    /// reads a tenth of all bytes. It stops early if the storage is unavailable, or if more than `FAILURES_MAX` objects
+    /// cannot be read.
     pub(super) fn read_share(&mut self, files: &FileList, bytes_per_second: u64) -> ReadBack {
         let mut result = ReadBack::default();
         let Some(period) = self.period else { return result };
@@ -134,6 +136,7 @@ impl<'a> Verifier<'a> {
             let is_in_share = budget > 0;
             budget = budget.saturating_sub(file.bytes.into());
 
+            // `since_ms` is when the damage was found. The storage reports times only in steps of `CLOCK_STEP_MS`.
             let may_be_repaired = |check: Check| {
                 check.state == State::Damaged && file.written_ms + CLOCK_STEP_MS > check.since_ms
             };
@@ -178,10 +181,11 @@ impl<'a> Verifier<'a> {
         }
     }
 
-    /// Brings the ledger up to date after a backup and its retention, and finds out which backups are incomplete.
-    pub(super) fn conclude(&mut self) -> Result<(), String> {
+    /// Brings the ledger up to date after a backup and its retention. It also reads all manifests to find out which
+    /// backups are incomplete (a survey), once in each period and whenever damage is suspected or known.
+    pub(super) fn update_and_survey(&mut self) -> Result<(), String> {
         let files = FileList::read(&self.repository.client)?;
-        self.follow(&files);
+        self.align_ledger_with(&files);
 
         let elapsed = Duration::from_millis(self.now_ms.saturating_sub(self.ledger.surveyed_ms));
         let is_due = self.period.is_some_and(|period| elapsed >= period);
@@ -195,7 +199,7 @@ impl<'a> Verifier<'a> {
     }
 
     /// Reads all manifests, and describes the backups whose manifest is damaged or that lack an intact object. Returns
-    /// `None` if all are complete.
+    /// `None` if all are complete. The ledger also forgets the digests of manifests that no longer exist.
     fn survey(&mut self, files: &FileList) -> Result<Option<String>, String> {
         let mut affected = BTreeSet::new();
         let mut example = None;
