@@ -183,7 +183,8 @@ impl Settings {
         Settings { purge, sections: Some(KeySections { first: 0x20, bytes: 12 }), ..Settings::default() }
     }
 
-    /// Returns the hash by which the indexes in memory find a key.
+    /// Returns the hash by which the indexes in memory find a key. For one of the `counter_keys`, which consist of a
+    /// prefix of two bytes and a rising counter of eight, the hash ends before the counter's last byte.
     #[inline]
     pub(crate) fn index_hash(&self, key: &[u8]) -> u64 {
         match key.first_chunk::<9>() {
@@ -216,7 +217,8 @@ impl Settings {
         (self.write_budget_bytes() * 2).min(LEVEL_0_BYTES_MAX)
     }
 
-    /// Returns the number of compactions that may run at once. Asks the operating system for the number of cores.
+    /// Returns the number of compactions that may run at once. Unless it is configured, it is three for every four
+    /// cores and at least two, as far as the memory budget allows. Asks the operating system for the number of cores.
     pub(crate) fn jobs(&self) -> usize {
         if let Some(jobs) = self.background_jobs {
             return jobs.clamp(1, JOBS_MAX);

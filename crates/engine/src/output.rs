@@ -61,6 +61,7 @@ impl Output {
         if self.buffer.len() >= WRITE_BUFFER_BYTES { self.drain() } else { Ok(()) }
     }
 
+    /// Writes the buffer to the file without a sync, includes it in the file's hash, and empties it.
     fn drain(&mut self) -> Result<()> {
         self.file.write_at(&self.buffer, self.written).map_err(|e| Error::io("write", &self.path, e))?;
         self.hasher.update(&self.buffer);
@@ -69,7 +70,7 @@ impl Output {
         Ok(())
     }
 
-    /// Syncs the file and renames it to `path`. Returns its length and hash.
+    /// Writes the rest of the buffer, syncs the temporary file and renames it to `path`. Returns its length and hash.
     pub(crate) fn finish(mut self, path: &Path) -> Result<(u64, u128)> {
         self.drain()?;
         if !is_mutated(Mutation::TableNotSynced) {
@@ -77,6 +78,7 @@ impl Output {
         }
 
         self.fs.rename(&self.path, path).map_err(|e| Error::io("rename", &self.path, e))?;
+        // The temporary name is gone, so `drop` must not try to remove it.
         self.done = true;
         Ok((self.written, self.hasher.finish()))
     }

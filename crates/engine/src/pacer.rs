@@ -44,7 +44,8 @@ pub(crate) struct Pacer {
 struct TypicalSize(f64);
 
 impl TypicalSize {
-    /// Writes count as recent for about `window_bytes`.
+    /// Includes a write of `bytes` in the moving average. It counts as recent until about `window_bytes` more are
+    /// written.
     fn add(&mut self, bytes: f64, window_bytes: f64) {
         let weight = (bytes / window_bytes).min(1.0);
         self.0 += (bytes.min(SMALL_BYTES_MAX * SMALL_PART) - self.0) * weight;
@@ -70,7 +71,7 @@ struct Lead {
 
 impl Lead {
     /// Subtracts what the rate has allowed since the last call. A rate that has changed applies to all of that time, so
-    /// that writers notice at once when compaction has caught up.
+    /// that writers notice at once when compaction has caught up. Returns a copy of the new state.
     fn advance(&mut self, limit: Limit) -> Lead {
         let allowed_bytes = limit.now.saturating_sub(self.at).as_secs_f64() * limit.bytes_per_second;
         self.at = self.at.max(limit.now);
@@ -103,11 +104,11 @@ impl Pacer {
     pub(crate) fn charge(&self, bytes: u64, limit: Limit) {
         let mut lead = self.lead.lock();
         lead.advance(limit);
-        let small_bytes = lead.batches.small_bytes();
+        let small_below_bytes = lead.batches.small_bytes();
         lead.batches.add(bytes as f64, self.tolerance_bytes);
 
-        if (bytes as f64) < small_bytes && lead.bytes > self.tolerance_bytes {
-            let bytes_max = self.tolerance_bytes / SMALL_TOLERANCE_PART + small_bytes;
+        if (bytes as f64) < small_below_bytes && lead.bytes > self.tolerance_bytes {
+            let bytes_max = self.tolerance_bytes / SMALL_TOLERANCE_PART + small_below_bytes;
             lead.small_bytes = (lead.small_bytes + bytes as f64).min(bytes_max);
         }
 
@@ -116,8 +117,11 @@ impl Pacer {
         lead.bytes = (lead.bytes + bytes as f64).min(2.0 * self.tolerance_bytes);
     }
 
-    /// Returns how long a writer should pause after it has written `bytes`: until the lead is made up, or
-    /// proportionally less after a small write. `u64::MAX` only asks for the longest pause.
+    /// Returns how long a writer should pause after it has written `bytes`: until the lead (the bytes by which writes
+    /// are ahead of the rate) is made up, or proportionally less after a small write.
+    ///
+    /// `bytes` also updates the typical size of a write, which defines what is small. `u64::MAX` does not, and only
+    /// asks for the longest pause.
     pub(crate) fn pause_after(&self, bytes: u64, limit: Limit) -> Duration {
         let mut lead = self.lead.lock();
         lead.advance(limit);
@@ -126,6 +130,7 @@ impl Pacer {
         }
 
         let share = (bytes as f64 / lead.writers.small_bytes()).min(1.0);
+        // Timers cannot pace single writes, so a short lead causes no pause.
         let burst_bytes = (BURST.as_secs_f64() * limit.bytes_per_second).min(self.tolerance_bytes / 4.0);
 
         let pause = limit.time_for((lead.bytes - burst_bytes) * share);

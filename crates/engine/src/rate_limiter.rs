@@ -23,7 +23,8 @@ impl RateLimiter {
         RateLimiter { bytes_per_second, paid_at: Mutex::default(), waited_micros: AtomicU64::new(0) }
     }
 
-    /// Charges bytes that were read or written.
+    /// Charges bytes that were read or written, by postponing the time at which all charges are paid for. Unused
+    /// allowance from the last `BURST` of idle time pays first.
     pub(crate) fn charge(&self, bytes: u64, now: Duration) {
         let Some(rate) = self.bytes_per_second else { return };
         let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(rate);

@@ -41,6 +41,8 @@ pub(crate) struct Last {
     version: Option<Version>,
 }
 
+/// Returns the code of an operation in the log. That is the number of its kind, except that a retract marker has a
+/// separate code for each key space.
 fn code(space: Space, kind: Kind) -> u8 {
     match (space, kind) {
         (Space::Notes, Kind::Retract) => 7,
@@ -49,6 +51,8 @@ fn code(space: Space, kind: Kind) -> u8 {
     }
 }
 
+/// Returns the key space and the kind that an operation code in the log stands for, or `None` if it is unknown. There
+/// is no code for blob pointers, because the log holds the values themselves.
 fn decode_code(code: u8) -> Option<(Space, Kind)> {
     Some(match code {
         1 => (Space::Data, Kind::Value),
@@ -62,7 +66,8 @@ fn decode_code(code: u8) -> Option<(Space, Kind)> {
     })
 }
 
-/// Appends an operation.
+/// Appends an operation to a batch's log record: a byte with its code and flags, and then the fields that it has. The
+/// tree and the version are omitted if they equal those of the previous operation, which `last` tracks.
 pub(crate) fn push(out: &mut Vec<u8>, last: &mut Last, operation: &Operation<'_>) {
     let same_tree = last.tree == Some(operation.tree);
     let same_version = last.version == Some(operation.version);
@@ -161,6 +166,8 @@ impl<'a> Operations<'a> {
         Ok(value)
     }
 
+    /// Reads a byte string that is prefixed with its length. Fails with `what` if it is truncated or longer than
+    /// `limit`.
     #[inline]
     fn bytes(&mut self, limit: u64, what: &'static str) -> Result<&'a [u8], &'static str> {
         let len = self.varint(what)?;
@@ -196,6 +203,8 @@ pub(crate) fn get_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     }
 }
 
+/// Decodes a varint (LEB128) of any length, and returns it with the remaining bytes. Returns `None` if it is truncated
+/// or exceeds a `u64`. This is the slow path of `get_varint`.
 #[inline(never)]
 fn get_long_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut value = 0_u64;

@@ -36,7 +36,8 @@ const FORMATS: &str = "1 to 3";
 /// The space in the log buffer in addition to the largest batch.
 const LOG_BUFFER_SLACK_BYTES: u64 = 1 << 20;
 
-/// Recovers the store in a directory, or creates an empty one.
+/// Recovers the store in a directory, or creates an empty one. Locks the directory, reads the manifest and checks its
+/// files, begins a new manifest, removes the unreferenced files, and replays the log into the memtables.
 pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shared> {
     let fs = Arc::clone(&parts.fs);
     let files = files_in(path, &settings, &parts);
@@ -45,9 +46,9 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
     make_dir(&*fs, path)?;
     let lock = take_lock(&*fs, path)?;
 
-    let found = read_format(&*fs, path)?;
-    let is_new = found.is_none();
-    let format = found.unwrap_or(FORMAT_FIRST);
+    let stored_format = read_format(&*fs, path)?;
+    let is_new = stored_format.is_none();
+    let format = stored_format.unwrap_or(FORMAT_FIRST);
     if is_new {
         let names = fs.list(path).map_err(|e| Error::io("list", path, e))?;
         if names.iter().all(|entry| entry.name == LOCK) {
@@ -62,7 +63,7 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
     make_dir(&*fs, &files.tables_dir)?;
     make_dir(&*fs, &files.blobs_dir)?;
 
-    let (number, mut state) = read_state(&*fs, path, is_new)?;
+    let (manifest_number, mut state) = read_state(&*fs, path, is_new)?;
     repair_legacy_order(&mut state);
     check_files(&files, &state, Orphans::Left)?;
 
@@ -73,20 +74,22 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
 
     let log_settings = log_settings(&*fs, path, &settings, &state)?;
     let log_dir = settings.log_dir(path);
-    let (log, stored) = open_log(&fs, path, &settings, &log_settings)?;
-    let is_log_used = stored.next_sequence() > log_settings.begins_at;
+    let (log, unreplayed) = open_log(&fs, path, &settings, &log_settings)?;
+    let is_log_used = unreplayed.next_sequence() > log_settings.begins_at;
 
     // On a full disk, a new manifest needs the space of the ballast file (an emergency reserve) and of the
     // unused log segments.
     ballast::release_if_short(&*fs, path, settings.disk_reserve_bytes);
-    let versions = VersionSet::begin(Arc::clone(&fs), path, number + 1, state)?;
+    let versions = VersionSet::begin(Arc::clone(&fs), path, manifest_number + 1, state)?;
     // Unreferenced files can be removed only now that the new manifest is durable, because the last edit of
     // the old one may never have been synced. A power failure would then restore the previous state, which
     // refers to the files that the edit removed.
     versions.read(|state| check_files(&files, state, Orphans::Removed))?;
-    log.prepare(true);
 
-    let published = stored.before_first();
+    let eager = true;
+    log.prepare_next_segment(eager);
+
+    let published = unreplayed.before_first();
     let path_owned = path.to_owned();
     let shared = Shared::new(Recovered {
         path: path_owned,
@@ -102,7 +105,7 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
     });
 
     let begun = shared.parts.clock.monotonic();
-    let (replayed, operations) = shared.replay(&stored)?;
+    let (replayed, operations) = shared.replay(&unreplayed)?;
     // After a clean shutdown the log ends at the recorded sequence, and there is no recovery to report.
     if operations > 0 && replayed.next_sequence - 1 > log_settings.reaches {
         let took = shared.parts.clock.monotonic().saturating_sub(begun).as_millis();
@@ -115,11 +118,13 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
 
     ballast::allocate_ballast_from_free_space(&*fs, path, shared.settings.disk_reserve_bytes);
     shared.disk.measure();
-    describe_log(&shared, &log_dir, is_log_used)?;
+    update_log_metadata(&shared, &log_dir, is_log_used)?;
     Ok(shared)
 }
 
-/// Opens the log of the store in `path`. Fails if the directory holds another log than the store's own.
+/// Opens the log of the store in `path`, and returns it with the records that are still to be replayed. Fails if the
+/// log directory holds another log than the store's own, or if a new log in `wal_dir` would replace one that is still
+/// in the default directory.
 fn open_log(
     fs: &Arc<dyn Fs>,
     path: &Path,
@@ -139,9 +144,9 @@ fn open_log(
     let (log, stored) =
         opened.map_err(|error| explain_log_error(&**fs, path, &log_dir, log_settings, error))?;
 
-    let is_used = stored.next_sequence() > log_settings.begins_at;
-    log_owner::check(&**fs, path, &log_dir, is_used)?;
-    if settings.wal_dir.is_some() && !is_used {
+    let has_had_records = stored.next_sequence() > log_settings.begins_at;
+    log_owner::check(&**fs, path, &log_dir, has_had_records)?;
+    if settings.wal_dir.is_some() && !has_had_records {
         refuse_abandoned_log(&**fs, path, &log_dir, log_settings)?;
     }
     Ok((log, stored))
@@ -159,10 +164,15 @@ fn explain_log_error(
     if !matches!(error, Error::Damaged { .. }) {
         return error;
     }
-    if let Err(foreign @ Error::Invalid(_)) = log_owner::check(fs, path, log_dir, true) {
+
+    // The log could not be read, so it is assumed to have had records.
+    let is_used = true;
+    if let Err(foreign @ Error::Invalid(_)) = log_owner::check(fs, path, log_dir, is_used) {
         return foreign;
     }
 
+    // `wal_dir` may have been set without moving the files: no store has claimed that directory, and the default one
+    // still holds the store's current and intact log.
     let own_dir = Settings::default().log_dir(path);
     let is_left_behind = !fs.is_same_dir(&own_dir, log_dir)
         && log_owner::has_owner(fs, log_dir).is_ok_and(|has_owner| !has_owner)
@@ -184,6 +194,7 @@ fn refuse_log_without_manifest(fs: &dyn Fs, path: &Path, settings: &Settings) ->
 
     let log_settings = log_settings(fs, path, settings, &StoreState::default())?;
     let refusal = || log_without_manifest(path, &log_dir);
+    // The callback is called for each record, so the first one ends the inspection with the refusal.
     match wal::inspect(fs, &log_dir, &log_settings, &mut |_, _| Err(refusal())) {
         // The first segments of an older log have been reused, which a new store takes for damage.
         Err(Error::Damaged { .. }) => Err(refusal()),
@@ -205,6 +216,7 @@ pub(crate) fn refuse_abandoned_log(
         return Ok(());
     }
 
+    // The callback is called for each record, so this succeeds only if there is none.
     wal::inspect(fs, &own_dir, log_settings, &mut |_, _| Err(abandoned_log(&own_dir, log_dir))).map(drop)
 }
 
@@ -216,8 +228,10 @@ fn abandoned_log(own_dir: &Path, log_dir: &Path) -> Error {
     ))
 }
 
-/// Brings the files beside the log's segments up to date: its owner, and the names of the trees.
-fn describe_log(shared: &Shared, log_dir: &Path, is_used: bool) -> Result<()> {
+/// Brings the files beside the log's segments up to date: the store that owns a separate log, the count of openings
+/// that reveals outdated copies of it, and the names of the trees if the whole log is retained. `is_used` says whether
+/// the log has ever had a record.
+fn update_log_metadata(shared: &Shared, log_dir: &Path, is_used: bool) -> Result<()> {
     // A full disk must not keep the store from opening.
     if shared.settings.wal_dir.is_some()
         && let Err(error) = log_owner::claim(&shared.parts, &shared.path, log_dir, is_used)
@@ -235,6 +249,8 @@ fn describe_log(shared: &Shared, log_dir: &Path, is_used: bool) -> Result<()> {
     Ok(())
 }
 
+/// Creates the context for the tables and blob files of the store in `path`: their directories, a new cache, and an
+/// empty queue of obsolete files. Does no I/O.
 fn files_in(path: &Path, settings: &Settings, parts: &Parts) -> Arc<Files> {
     let cache = CacheSettings { bytes_max: settings.cache_bytes(), open_files_max: settings.open_files_max };
     Arc::new(Files {
@@ -259,7 +275,7 @@ fn log_torn_tail(torn: &Torn, last: Sequence) {
 }
 
 /// Checks the directories and the log for problems that would prevent opening a store with this state.
-/// Modifies nothing.
+/// Modifies nothing. Returns what a replay of the log would find, such as its end.
 pub(crate) fn inspect(
     path: &Path,
     settings: &Settings,
@@ -374,6 +390,7 @@ pub(crate) fn read_format(fs: &dyn Fs, path: &Path) -> Result<Option<u32>> {
         return Err(Error::damaged(&file, 0, "the format of the store", found));
     };
 
+    // A known format must match the whole file. Anything else with a valid number counts as an unknown format.
     let known = (FORMAT_FIRST..=FORMAT_NEWEST).find(|&format| content == format_content(format));
     let unknown =
         || Error::UnknownFormat { path: path.to_owned(), found: number.to_owned(), supported: FORMATS };
@@ -385,7 +402,7 @@ pub(crate) fn format_is_missing(path: &Path) -> Error {
 }
 
 /// Returns the manifest's number and the state that it describes. The number is 0 if there is no manifest
-/// yet.
+/// yet. With `is_new`, which means that the store has just been created, nothing is read.
 pub(crate) fn read_state(fs: &dyn Fs, path: &Path, is_new: bool) -> Result<(u64, StoreState)> {
     let mut state = StoreState::default();
     if is_new {
@@ -422,6 +439,9 @@ fn holds_data(fs: &dyn Fs, path: &Path) -> Result<bool> {
             return Ok(true);
         }
     }
+
+    // Without data files, a leftover manifest that lists a tree also proves that there was a store. `rescue` only
+    // reads.
     Ok(rescue(fs, path)?.is_some())
 }
 
@@ -460,7 +480,7 @@ fn check_dir(
     for entry in entries.map_err(|e| Error::io("list", dir, e))? {
         let path = dir.join(&entry.name);
         let (stem, rest) = entry.name.split_once('.').unwrap_or((&entry.name, ""));
-        let id = stem.parse::<u64>().ok().filter(|_| !entry.is_dir);
+        let id = if entry.is_dir { None } else { stem.parse::<u64>().ok() };
         match id {
             Some(id) if rest == extension && live.contains(&id) => drop(missing.remove(&id)),
             Some(id) if id < removed_below && !is_mutated(Mutation::OrphansStay) => {
@@ -491,14 +511,15 @@ pub(crate) fn log_settings(
     settings: &Settings,
     state: &StoreState,
 ) -> Result<LogSettings> {
-    let batch = settings.batch_limit_bytes();
-    let buffer = batch + batch.min(LOG_BUFFER_SLACK_BYTES);
+    let batch_bytes = settings.batch_limit_bytes();
+    let buffer_bytes = batch_bytes + batch_bytes.min(LOG_BUFFER_SLACK_BYTES);
     let flushed = state.trees.values().map(|tree| tree.flushed).max().unwrap_or(0);
     Ok(LogSettings {
         segment_bytes: settings.wal_segment_bytes,
-        buffer_bytes_max: usize::try_from(buffer).unwrap_or(usize::MAX),
+        buffer_bytes_max: usize::try_from(buffer_bytes).unwrap_or(usize::MAX),
         retention: settings.wal_retention,
         needed_from: state.needed_from.max(1),
+        // Records that were flushed or preceded a clean shutdown were durable, so a log that ends earlier is damaged.
         reaches: flushed.max(closed::read_mark(fs, path)?),
         begins_at: state.log_begins.unwrap_or(1),
         reserve_bytes: settings.disk_reserve_bytes,

@@ -33,7 +33,8 @@ pub(crate) fn switch_point() {
     }
 }
 
-/// Locks a mutex that may be held at a [`switch_point`].
+/// Locks a mutex that may be held at a [`switch_point`]. Under a test's scheduler, the holder is a coroutine of the
+/// same thread and blocking would deadlock, so this switches to the others until the mutex is free.
 #[inline(always)]
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     let Some(switch) = scheduler() else { return mutex.lock() };

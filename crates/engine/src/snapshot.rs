@@ -60,6 +60,8 @@ impl Snapshot {
 }
 
 impl Drop for Held {
+    /// Unregisters the snapshot, so that compaction need no longer preserve what only it sees. Snapshots with the same
+    /// sequence and creation time share one counted entry.
     fn drop(&mut self) {
         let mut live = self.live.live.lock();
         let key = (self.sequence, self.taken);

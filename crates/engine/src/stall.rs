@@ -61,6 +61,8 @@ pub(crate) struct Stall {
 }
 
 impl Stall {
+    /// Creates the write throttle for the settings' budget of write buffers. Flushes start when half of it is used,
+    /// writes are slowed down from three quarters, and they are rejected when it is used up.
     pub(crate) fn new(settings: &Settings) -> Stall {
         let budget = settings.write_budget_bytes();
         Stall {
@@ -99,13 +101,15 @@ impl Stall {
         let wait = if is_full { Some(RETRY_MAX / 4) } else { self.refusals.wait_before(bytes, limit) };
         let Some(wait) = wait else { return Ok(()) };
 
+        // Record when nearly full buffers first refused a write, so that a flush that hangs can be reported.
         if self.is_at_lowest_rate() {
             _ = self.blocked_since.compare_exchange(0, nanos(limit.now), Relaxed, Relaxed);
         }
         Err(busy(wait))
     }
 
-    /// Counts a write that was accepted.
+    /// Charges an accepted write against the rate at which writers pause, and against the possibly higher one at which
+    /// they are refused. Does nothing while writes are not limited.
     #[inline]
     pub(crate) fn charge(&self, bytes: u64, clock: &dyn Clock) {
         let Some(limit) = self.limit_now(clock) else { return };
@@ -175,6 +179,7 @@ impl Stall {
         self.used.fetch_add(bytes, Relaxed) + bytes >= self.flush_from
     }
 
+    /// Subtracts freed memory from the usage, and wakes the writers that wait for it.
     pub(crate) fn sub(&self, bytes: u64) {
         self.used.fetch_sub(bytes, Relaxed);
         self.blocked_since.store(0, Relaxed);
@@ -245,12 +250,14 @@ impl Stall {
     pub(crate) fn set_backlog_limit(&self, bytes_per_second: Option<u64>) {
         let rate = bytes_per_second.map_or(UNLIMITED, |rate| rate.max(1));
         let former = self.backlog_bytes_per_second.swap(rate, Relaxed);
+        // Waiting writers are woken only if the rate has more than doubled.
         if rate / 2 > former {
             self.eased();
         }
     }
 
-    /// Returns the number of bytes that should be flushed now.
+    /// Returns the number of bytes that should be flushed now: none below `flush_from`, and otherwise enough to get
+    /// down to half of it.
     pub(crate) fn excess(&self) -> u64 {
         let used = self.used.load(Relaxed);
         if used >= self.flush_from { used - self.flush_from / 2 } else { 0 }
@@ -274,8 +281,8 @@ impl Stall {
         self.flush_begun.store(nanos(now), Relaxed);
     }
 
-    /// Updates the estimate of the flush throughput. A small flush counts little, because its time is mostly that of its
-    /// syncs.
+    /// Records that the running flush has succeeded, and updates the estimate of the flush throughput. A small flush
+    /// counts little, because its time is mostly that of its syncs.
     pub(crate) fn flushed(&self, bytes: u64, took: Duration) {
         let former = self.flush_bytes_per_second.load(Relaxed) as f64;
         // Average this flush with an imaginary one of this size at the former rate. The estimate at most doubles.

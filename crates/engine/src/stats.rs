@@ -136,12 +136,14 @@ impl Store {
 
         let mut weighted_sources = 0_u128;
         for tree in shared.tree_states() {
-            let before = stats.entries;
-            let sources = add_tree(&mut stats, &tree);
-            weighted_sources += u128::from(stats.entries - before) * u128::from(sources);
+            let entries_before = stats.entries;
+            let lookup_sources = add_tree(&mut stats, &tree);
+            weighted_sources += u128::from(stats.entries - entries_before) * u128::from(lookup_sources);
             stats.compaction_debt_bytes += shared.compaction_debt(&tree);
         }
 
+        // The read amplification is the number of memtables and tables that a lookup may search, averaged over the
+        // trees with their entries as weights.
         let mean = weighted_sources * 1000 / u128::from(stats.entries.max(1));
         stats.read_amplification_milli = u64::try_from(mean).unwrap_or(u64::MAX);
         stats
@@ -161,6 +163,7 @@ fn store_wide_stats(shared: &Shared) -> StoreStats {
         visible: shared.visible(),
         synced: shared.log.synced(),
         memtable_bytes: shared.stall.used(),
+        // The cache counts hot objects (cached keys with their values) as pinned, but they are reported as cached.
         pinned_bytes: cache.pinned_bytes.saturating_sub(object_bytes),
         cache_bytes: cache.block_bytes + object_bytes,
         cache_misses: cache.misses,
@@ -189,7 +192,11 @@ fn store_wide_stats(shared: &Shared) -> StoreStats {
     }
 }
 
-/// Adds a tree's statistics. Returns the number of sources that a lookup in the tree may have to search.
+/// Adds a tree's statistics to `stats`. Returns the number of memtables and tables that a lookup in the tree may have
+/// to search.
+///
+/// `settled_bytes` estimates the size without garbage, as the sum of the past (tables of retained old versions), the
+/// deepest level, and the live values in blob files.
 fn add_tree(stats: &mut StoreStats, tree: &TreeState) -> u64 {
     let sources = tree.sources.load_full();
     stats.trees += 1;
@@ -223,6 +230,7 @@ fn add_tree(stats: &mut StoreStats, tree: &TreeState) -> u64 {
     stats.dead_blob_bytes += value_bytes.saturating_sub(live_blob_bytes);
     stats.settled_bytes += live_blob_bytes;
 
+    // The tree with the oldest unflushed write keeps the log from being freed.
     if let Some(first) = sources.first_unflushed()
         && stats.wal_pinned_by.as_ref().is_none_or(|(_, pinned)| first < *pinned)
     {

@@ -123,6 +123,7 @@ impl Block {
         let payload_len = reader.varint_len()?;
         let flags = reader.u8()?;
 
+        // The version is stored as a signed distance from the block's base version.
         let kind = Kind::from_byte(flags & FLAG_KIND)?;
         let version = self.base_version.wrapping_add(unzigzag(reader.varint()?));
         let sequence = if flags & FLAG_SEQUENCE != 0 { reader.varint()? } else { 0 };
@@ -134,6 +135,8 @@ impl Block {
         let payload_start = reader.position();
         reader.slice(payload_len)?;
         let end = reader.position();
+
+        // The key consists of `shared` bytes of the previous key, followed by the suffix.
         if shared.saturating_add(suffix_len) > KEY_BYTES_MAX {
             return None;
         }
@@ -153,6 +156,7 @@ impl Block {
             let position = self.entries_end + 4 * self.groups + bucket_of(hash, self.buckets);
             match self.bytes.get(position).copied() {
                 Some(BUCKET_EMPTY) => return Ok(None),
+                // Keys of several groups fall into this bucket, so only the binary search can decide.
                 Some(BUCKET_SHARED) | None => {}
                 Some(group) => return Ok(Some(usize::from(group))),
             }
@@ -167,6 +171,7 @@ impl Block {
         let mut high = self.groups;
         while high - low > 1 {
             let middle = low + (high - low) / 2;
+            // An entry at a restart point shares no prefix, so its suffix is its whole key.
             let (first, _) = self.entry(self.restart(middle)?)?;
             if compare(self.bytes_of(&first.suffix), first.head.version, key, at).is_lt() {
                 low = middle;
@@ -290,6 +295,7 @@ impl BlockCursor {
 
     /// Returns the number of entries whose keys are below `key`. Leaves the cursor at any position.
     pub(super) fn count_below(&mut self, key: &[u8]) -> Result<usize, Malformed> {
+        // The groups before this one are full, and all their keys are below `key`.
         let group = self.block.group_before(key, Version::MAX)?;
         let mut count = group * GROUP_ENTRIES;
 
@@ -327,6 +333,7 @@ impl BlockCursor {
             });
         }
 
+        // An entry stores only the part of its key that follows the prefix shared with the previous key.
         self.key.truncate(raw.shared);
         self.key.extend_from_slice(self.block.bytes.get(raw.suffix.clone()).unwrap_or_default());
         self.position = self.next;
@@ -340,7 +347,8 @@ impl BlockCursor {
         self.before(self.position)
     }
 
-    /// Moves to the last entry that starts before `end`.
+    /// Moves to the last entry that starts before the offset `end`, or before the first entry if there is none. Keys
+    /// are prefix-compressed, so entries can only be decoded forwards from a restart point.
     fn before(&mut self, end: usize) -> Result<(), Malformed> {
         self.current = None;
 

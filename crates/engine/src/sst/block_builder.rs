@@ -49,6 +49,9 @@ pub(crate) struct BlockBuilder {
 impl BlockBuilder {
     /// Adds an entry to the block. `hash` is the hash of its key, or `None` for kinds of entries that are not
     /// looked up by key.
+    ///
+    /// The key is prefix-compressed against the previous one. The first entry of each group of `GROUP_ENTRIES` is a
+    /// restart point instead: it has its whole key, so that readers can begin there.
     pub(crate) fn add(&mut self, key: &[u8], hash: Option<u64>, head: &Head, payload: &[u8]) {
         let is_first = self.restarts.is_empty();
         if is_first {
@@ -65,6 +68,7 @@ impl BlockBuilder {
         }
 
         if is_new_key {
+            // The block's hash index leads to the group in which a key's first entry is.
             if let Some(hash) = hash {
                 self.keys.push((hash, self.restarts.len() - 1));
             }
@@ -81,6 +85,8 @@ impl BlockBuilder {
         self.bytes.extend_from_slice(payload);
     }
 
+    /// Appends an entry's metadata: a byte with its kind and flags, its version as a signed distance from the block's
+    /// base version, and the optional fields that the flags announce.
     fn put_head(&mut self, head: &Head) {
         let mut flags = head.kind as u8;
         flags |= if head.late { FLAG_LATE } else { 0 };
@@ -110,8 +116,8 @@ impl BlockBuilder {
         self.bytes.len() + 4 * self.restarts.len() + self.keys.len() * 4 / 3 + TAIL_BYTES
     }
 
-    /// Finishes the block and returns it uncompressed. Call [`BlockBuilder::clear`] before starting the next
-    /// one.
+    /// Appends the restart points, the hash index and the fixed-size tail to the entries, and returns the block
+    /// uncompressed. Call [`BlockBuilder::clear`] before starting the next one.
     pub(crate) fn finish(&mut self) -> &[u8] {
         for restart in &self.restarts {
             self.bytes.extend_from_slice(&restart.to_le_bytes());
@@ -129,6 +135,7 @@ impl BlockBuilder {
     /// has no key or keys of several intervals. The result is empty, for no index, if the block has no hashed keys or
     /// is too large for one.
     fn buckets(&self) -> Vec<u8> {
+        // This gives a load factor of at most three quarters.
         let count = self.keys.len() * 4 / 3 + 1;
         if self.keys.is_empty() || self.restarts.len() > HASHED_GROUPS_MAX || count > usize::from(u16::MAX) {
             return Vec::new();

@@ -43,6 +43,8 @@ impl ExpirySpread {
         out
     }
 
+    /// Decodes the share of expiring bytes in thousandths, and the ascending times, each of which is stored as its
+    /// distance from the previous one. Returns `None` if the bytes are malformed.
     pub(super) fn decode(bytes: &[u8]) -> Option<ExpirySpread> {
         let mut reader = Reader::new(bytes);
         let share = reader.varint().filter(|share| *share <= 1000)?;
@@ -70,8 +72,9 @@ pub(crate) struct ExpirySampler {
 }
 
 impl ExpirySampler {
-    /// Counts an entry of `bytes`. The `hash` of its key varies the distance between the samples, so that they do not
-    /// follow a pattern in the keys.
+    /// Counts an entry of `bytes`, and samples its expiry time. A sample is taken about every `2^doublings` expiring
+    /// bytes, so a large entry may be sampled several times. The `hash` of its key varies the distance between the
+    /// samples, so that they do not follow a pattern in the keys.
     pub(crate) fn add(&mut self, bytes: u64, expires_at: Option<u64>, hash: u64) {
         self.bytes += bytes;
         let Some(expires_at) = expires_at else { return };

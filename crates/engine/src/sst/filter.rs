@@ -23,7 +23,8 @@ pub(crate) fn probes_for(bits_per_key: u32) -> u32 {
 }
 
 impl Filter {
-    /// Builds the filter of `hashes`, one for each key.
+    /// Builds the Bloom filter of `hashes`, one for each key. All bits of a key are in one cache line, so that a lookup
+    /// needs only one memory access.
     pub(crate) fn build(hashes: &[u64], bits_per_key: u32) -> Filter {
         let bits = hashes.len() as u64 * u64::from(bits_per_key);
         let lines = bits.div_ceil(8 * LINE_BYTES as u64).max(1) as usize;

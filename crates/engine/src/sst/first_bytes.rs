@@ -16,6 +16,8 @@ impl FirstBytes {
     pub(crate) const UNKNOWN: FirstBytes = FirstBytes(None);
     pub(crate) const NONE: FirstBytes = FirstBytes(Some(Vec::new()));
 
+    /// Counts a key under its first byte. Once there are more than `DISTINCT_BYTES_MAX` different ones, the byte
+    /// evidently does not mark a type, and all counts become unknown.
     #[inline]
     pub(crate) fn count(&mut self, key: &[u8]) {
         let (Some(counts), Some(&first)) = (&mut self.0, key.first()) else { return };
@@ -35,6 +37,7 @@ impl FirstBytes {
         Some(counts.iter().find(|(byte, _)| *byte == first).map_or(0, |(_, count)| *count))
     }
 
+    /// Encodes each first byte with its count. Returns `None` if the counts are unknown.
     pub(super) fn encode(&self) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         for (byte, count) in self.0.as_ref()? {

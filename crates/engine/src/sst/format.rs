@@ -71,6 +71,9 @@ impl BlockSealer {
 
     /// Appends the stored form of `raw` to `out`, for the given `offset` in the file. Returns the number of
     /// bytes appended.
+    ///
+    /// That form is the block, compressed if that pays off, and a trailer with the codec, the uncompressed length and a
+    /// checksum. The checksum includes `file_id` and `offset`, so that a block in the wrong place is detected.
     pub(crate) fn seal(&mut self, raw: &[u8], file_id: u64, offset: u64, out: &mut Vec<u8>) -> u64 {
         let start = out.len();
         match self.compress(raw) {
@@ -93,7 +96,8 @@ impl BlockSealer {
         (out.len() - start) as u64
     }
 
-    /// Compresses `raw` into `scratch` and returns the compressed length, if the saving is large enough.
+    /// Compresses `raw` into `scratch` and returns the compressed length. Returns `None` if compression is off, or
+    /// saves no more than an eighth.
     fn compress(&mut self, raw: &[u8]) -> Option<usize> {
         if self.compression == Compression::None {
             return None;
@@ -111,11 +115,11 @@ impl BlockSealer {
 /// Verifies and decompresses a stored block that was read from `offset` of the file.
 pub(crate) fn open_block(path: &Path, file_id: u64, offset: u64, mut stored: Vec<u8>) -> Result<Bytes> {
     let damaged = |expected: String, found: String| Error::damaged(path, offset, expected, found);
-    let Some((codec, raw_len, checksum, checked)) = split_trailer(&stored) else {
+    let Some((codec, raw_len, checksum, covered_len)) = split_trailer(&stored) else {
         return Err(damaged(format!("a block of at least {TRAILER_BYTES} bytes"), stored.len().to_string()));
     };
 
-    let computed = block_checksum(file_id, offset, stored.get(..checked).unwrap_or_default());
+    let computed = block_checksum(file_id, offset, stored.get(..covered_len).unwrap_or_default());
     if computed != checksum {
         return Err(damaged(
             format!("a block with checksum {checksum:016x}"),
@@ -123,15 +127,15 @@ pub(crate) fn open_block(path: &Path, file_id: u64, offset: u64, mut stored: Vec
         ));
     }
 
-    let body = stored.len() - TRAILER_BYTES;
+    let body_len = stored.len() - TRAILER_BYTES;
     match Compression::from_byte(codec) {
-        Some(Compression::None) if raw_len == body => {
-            stored.truncate(body);
+        Some(Compression::None) if raw_len == body_len => {
+            stored.truncate(body_len);
             Ok(Bytes::from(stored))
         }
         Some(Compression::Lz4) if raw_len <= RAW_BLOCK_BYTES_MAX => {
             let mut raw = vec![0; raw_len];
-            match decompress_into(stored.get(..body).unwrap_or_default(), &mut raw) {
+            match decompress_into(stored.get(..body_len).unwrap_or_default(), &mut raw) {
                 Ok(len) if len == raw_len => Ok(Bytes::from(raw)),
                 other => {
                     Err(damaged(format!("LZ4 data that expands to {raw_len} bytes"), format!("{other:?}")))
@@ -177,7 +181,8 @@ impl Footer {
         out
     }
 
-    /// Reads the footer that is at `offset`.
+    /// Decodes the footer that was read from `offset`. Checks its magic number, checksum and format version, and that
+    /// the properties block directly precedes it.
     pub(crate) fn decode(path: &Path, offset: u64, bytes: &[u8]) -> Result<Footer> {
         let parts = || {
             let mut reader = Reader::new(bytes);

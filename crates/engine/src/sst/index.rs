@@ -109,18 +109,20 @@ impl Index {
         let mut ends = Vec::with_capacity(blocks);
         let mut continued = Vec::with_capacity(blocks);
         let mut offsets = Vec::with_capacity(blocks + 1);
-        let mut last = Vec::new();
+        let mut separator = Vec::new();
         offsets.push(offset);
 
         for _ in 0..blocks {
             // The lowest bit says whether the block's last key continues in the next block. The other bits are the
             // length of the prefix that its separator key shares with the previous one.
             let word = reader.varint()?;
-            let shared = usize::try_from(word >> 1).ok().filter(|&shared| shared <= last.len())?;
-            last.truncate(shared);
-            last.extend_from_slice(reader.prefixed()?);
-            separators.extend_from_slice(&last);
+            let shared = usize::try_from(word >> 1).ok().filter(|&shared| shared <= separator.len())?;
+            separator.truncate(shared);
+            separator.extend_from_slice(reader.prefixed()?);
+            separators.extend_from_slice(&separator);
             ends.push(u32::try_from(separators.len()).ok()?);
+
+            // The version of the block's last entry follows if its key continues, and then the block's stored size.
             continued.push(if word & 1 == 1 { Some(reader.u64()?) } else { None });
             offset = offset.checked_add(reader.varint()?).filter(|&offset| offset <= end)?;
             offsets.push(offset);
@@ -129,6 +131,8 @@ impl Index {
         if !reader.is_empty() {
             return None;
         }
+
+        // If no key spans two blocks, an empty list means the same and takes no memory.
         let continued = if continued.iter().any(Option::is_some) { continued.into() } else { Box::default() };
         Some(Index::flatten(&separators, &ends, continued, offsets.into()))
     }
@@ -179,6 +183,7 @@ impl Index {
     #[inline]
     pub(crate) fn find(&self, key: &[u8], version: Version) -> usize {
         let Some(rest) = key.strip_prefix(&*self.common) else {
+            // Without their common prefix, the key sorts before all separators or after all of them.
             return if *key < *self.common { 0 } else { self.len() };
         };
 
@@ -190,12 +195,14 @@ impl Index {
         }
 
         let ties = from_low.partition_point(|&p| p == prefix);
-        let before = |i: usize| compare(self.key(i), self.continues(i).unwrap_or(0), rest, version).is_lt();
+        // A separator has a version only if its key continues in the next block. Otherwise it gets 0, which sorts last.
+        let is_before =
+            |i: usize| compare(self.key(i), self.continues(i).unwrap_or(0), rest, version).is_lt();
         let mut first = low;
         let mut end = low + ties;
         while first < end {
             let middle = first + (end - first) / 2;
-            if before(middle) { first = middle + 1 } else { end = middle }
+            if is_before(middle) { first = middle + 1 } else { end = middle }
         }
         first
     }
@@ -236,12 +243,14 @@ impl Index {
     }
 }
 
+/// Returns key `i` of the concatenated `keys`, which end at the offsets in `ends`.
 fn slice_of<'a>(keys: &'a [u8], ends: &[u32], i: usize) -> &'a [u8] {
     let start = i.checked_sub(1).and_then(|before| ends.get(before)).copied().unwrap_or(0) as usize;
     let end = ends.get(i).copied().unwrap_or(0) as usize;
     keys.get(start..end).unwrap_or_default()
 }
 
+/// Returns the first eight bytes of a key, padded with zeros, as a number that sorts like those bytes.
 fn prefix_of(key: &[u8]) -> u64 {
     let mut bytes = [0; 8];
     for (to, &from) in bytes.iter_mut().zip(key) {

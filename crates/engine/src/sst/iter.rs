@@ -61,6 +61,8 @@ impl TableIter {
         TableIter::reading(table, space, Reading::Cache)
     }
 
+    /// Creates a cursor over one key space of a table, which is at no entry until the first seek. Fails with
+    /// `WouldRead` if the table's indexes have been evicted and `reading` allows no disk I/O.
     pub(crate) fn reading(table: Arc<Table>, space: Space, reading: Reading) -> Result<TableIter> {
         let access = if reading == Reading::Memory { Access::Cached } else { Access::Wait };
         let indexes = table.indexes(access)?;
@@ -141,6 +143,7 @@ impl TableIter {
             return Ok(());
         }
 
+        // The cursor was at the first entry of its block.
         match self.block.checked_sub(1) {
             Some(before) => self.enter(before, |cursor| cursor.last()),
             None => self.leave(),
@@ -245,6 +248,7 @@ impl TableIter {
         }
 
         if let Some(stored) = self.buffered(handle) {
+            // This counts as a miss, so that the first block beyond the buffer continues the series of misses.
             self.last_missed = index;
             return self.table.decode(stored, handle.offset);
         }
@@ -270,7 +274,8 @@ impl TableIter {
         }
     }
 
-    /// Reads a range of the file that starts with the block, or ends with it when moving backward.
+    /// Fills the read-ahead buffer with a range of the file that starts with the block, or ends with it when moving
+    /// backward. The range stays within the blocks of the cursor's key space.
     fn read_ahead(&mut self, handle: BlockHandle, backward: bool) -> Result<()> {
         let index = self.index();
         let block_end = handle.offset + handle.stored_bytes;
@@ -278,6 +283,7 @@ impl TableIter {
             let first = index.handle(0).map_or(0, |first| first.offset);
             (block_end.saturating_sub(READ_AHEAD_BYTES).clamp(first, handle.offset), block_end)
         } else {
+            // Hundreds of inputs of a compaction may wait at their first block, so that one gets a smaller buffer.
             let bytes = if handle.offset == 0 { FIRST_READ_AHEAD_BYTES } else { READ_AHEAD_BYTES };
             (handle.offset, index.end().min(handle.offset + bytes).max(block_end))
         };
@@ -288,6 +294,7 @@ impl TableIter {
 
         let read = self.table.read_stretch(&mut self.buffer, start);
         if read.is_err() {
+            // Later loads must not take the unfilled buffer for the content of the file.
             self.buffer.clear();
         }
         read

@@ -64,6 +64,7 @@ impl Parts {
         Err(Error::damaged(path, len, format!("the table with id {id}"), self.properties.id.to_string()))
     }
 
+    /// Reads the table's Bloom filter. Returns `None` if it has none.
     pub(super) fn read_filter(&self, file: &dyn File, path: &Path) -> Result<Option<Filter>> {
         let (Some(handle), Some((_, probes))) = (self.layout.filter, self.properties.filter) else {
             return Ok(None);
@@ -73,6 +74,8 @@ impl Parts {
         Ok(Some(filter))
     }
 
+    /// Reads the block index of each key space; one that is not stored stays empty. Fails with `Damaged` unless exactly
+    /// the key spaces that have entries according to the properties have blocks.
     pub(super) fn read_indexes(&self, file: &dyn File, path: &Path) -> Result<Indexes> {
         let mut indexes = Indexes::default();
         for ((index, handle), space) in indexes.iter_mut().zip(self.layout.indexes).zip(ALL_SPACES) {
@@ -97,6 +100,8 @@ impl Parts {
     }
 }
 
+/// Reads, verifies and decompresses a block. Its handle is checked to end before the footer first, because a damaged
+/// one could otherwise cause a huge allocation.
 fn read_block(
     file: &dyn File,
     path: &Path,

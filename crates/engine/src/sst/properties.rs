@@ -208,7 +208,8 @@ impl Properties {
         self.smallest_late = (self.entries > 0).then_some(self.smallest_version);
     }
 
-    /// Appends the properties and, in a table's own block, the layout.
+    /// Appends the properties as tagged fields, leaving out those that are absent or unknown. `layout`, the locations
+    /// of the filter and the indexes, is given for the block in the table's own file, but not for the manifest.
     pub(crate) fn encode(&self, layout: Option<&Layout>, out: &mut Vec<u8>) {
         let mut fields = Fields(out);
         fields.numbers(tag::ID, &[self.id]);
@@ -270,6 +271,7 @@ impl Properties {
     /// expected.
     pub(crate) fn decode(bytes: &[u8]) -> Result<(Properties, Layout), (usize, &'static str)> {
         let mut properties = Properties::empty(0, 0, 0, Compression::None);
+        // Tables of older releases lack these two fields, which must then not have the values of an empty table.
         properties.first_bytes = FirstBytes::UNKNOWN;
         properties.late_bits = LateBits::Unverified;
         let mut layout = Layout::default();
@@ -286,6 +288,7 @@ impl Properties {
             read.ok_or((offset, "a field of known shape"))?;
         }
 
+        // Table ids start at 1, so the field was missing.
         if properties.id == 0 {
             return Err((0, "the table's id"));
         }
@@ -363,6 +366,7 @@ impl Layout {
         if tag == tag::FILTER_HANDLE {
             self.filter = Some(handle()?);
         } else {
+            // A key space without an index is stored as a handle of length 0.
             for index in &mut self.indexes {
                 *index = Some(handle()?).filter(|handle| handle.stored_bytes > 0);
             }

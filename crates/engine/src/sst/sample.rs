@@ -30,6 +30,7 @@ impl Table {
     ) -> Result<Option<(Bytes, Version)>> {
         let indexes = self.indexes(access)?;
         let index = of_space(&indexes, Space::Data);
+        // Find the blocks that may hold keys with this first byte, and draw one of them.
         let first_block = index.find(&[first], Version::MAX);
         let last_block = first.checked_add(1).map_or(index.len(), |next| index.find(&[next], Version::MAX));
         let blocks = index.len().min(last_block + 1).saturating_sub(first_block) as u64;
@@ -40,6 +41,8 @@ impl Table {
         let Some(handle) = index.handle(first_block + random_below(blocks) as usize) else { return Ok(None) };
         let block = self.cached_block(handle, access)?.ok_or(Error::WouldRead)?;
         let malformed = |error| self.malformed(handle.offset, error);
+
+        // The block may also have keys with other first bytes. The wanted ones have the positions `start..end`.
         let entries_max = block.groups() * GROUP_ENTRIES;
         let mut cursor = BlockCursor::new(block);
         let start = cursor.count_below(&[first]).map_err(malformed)?;
@@ -50,6 +53,7 @@ impl Table {
 
         let count = end.saturating_sub(start) as u64;
         let slots = (SLOTS_PER_ENTRY * entries).div_ceil(blocks).max(1);
+        // A block with more entries than slots gets more slots, so that each of its entries can be drawn.
         let slot = random_below(slots.max(count));
         if slot >= count {
             return Ok(None);

@@ -135,6 +135,7 @@ impl Table {
             cache.keep_metadata(slot, Arc::new(filter));
         }
         cache.keep_metadata(&table.indexes, Arc::new(indexes));
+        // From now on, the cache may evict the filter and the indexes.
         cache.add_table(key, Arc::downgrade(&table) as Weak<dyn Owner>);
         Ok(table)
     }
@@ -183,7 +184,8 @@ impl Table {
         Ok(indexes)
     }
 
-    /// Returns a function that reads a part of the table again, on any thread.
+    /// Returns a function that reads a part of the table again with `read`. It owns what it needs, so it can run on any
+    /// thread. The locations of the parts are not kept in memory, so it first reads the footer and the properties.
     fn reader_of<T>(
         &self,
         read: fn(&Parts, &dyn File, &Path) -> Result<T>,
@@ -229,7 +231,8 @@ impl Table {
         Ok(outcome)
     }
 
-    /// Passes the key's entries to `visit`, from the block that the index names and any that continue it.
+    /// Passes the key's entries to `visit`, from the block that the index names and any that continue it. Skips those
+    /// above the lookup's version or sequence.
     #[inline]
     fn search(
         &self,
@@ -260,7 +263,8 @@ impl Table {
         }
     }
 
-    /// Appends about `count` evenly spaced data keys to `keys`.
+    /// Appends keys that divide the table's data into about `count` parts with equally many blocks. They are separators
+    /// from the block index, so no block is read, and they need not be keys of entries.
     pub(crate) fn sample(&self, count: u64, keys: &mut Vec<Bytes>) -> Result<()> {
         let indexes = self.indexes(Access::Wait)?;
         let index = of_space(&indexes, Space::Data);
@@ -344,13 +348,15 @@ impl Table {
             pointer.file = self.meta.blobs().get(position)?.file;
             Some(pointer)
         });
+
         let expected = format!("a pointer into one of {} blob files", self.meta.blobs().len());
         let pointer =
             pointer.ok_or_else(|| Error::damaged(&self.path, 0, expected, format!("{bytes:02x?}")))?;
         Ok(pointer.encode())
     }
 
-    /// Reads the whole file and compares its hash with the one in the manifest.
+    /// Reads the whole file and compares its length and hash with those in the manifest. If they differ, records the
+    /// file as damaged and fails.
     pub(crate) fn verify_hash(&self) -> Result<()> {
         let (len, hash) = hash_file(&*self.file()?, &self.path)?;
         if (len, hash) == (self.meta.file_bytes, self.meta.hash) {

@@ -7,7 +7,8 @@ use crate::types::Space;
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// Reads an uncompressed block from end to end, and seeks in it.
+/// Reads an uncompressed block forwards, seeks in it, and reads it backwards, so that a fuzzer reaches each kind of
+/// movement. Returns the number of entries.
 pub(crate) fn walk_block(bytes: &[u8]) -> Result<usize, Malformed> {
     let mut cursor = BlockCursor::new(Block::new(Bytes::copy_from_slice(bytes))?);
     let mut entries = 0;
@@ -27,7 +28,8 @@ pub(crate) fn walk_block(bytes: &[u8]) -> Result<usize, Malformed> {
     Ok(entries)
 }
 
-/// Reads a table forwards and backwards, with all payloads.
+/// Reads a table forwards and backwards, with all payloads, for fuzzing. Returns the number of entries in all key
+/// spaces.
 pub(crate) fn walk_table(table: &Arc<Table>) -> Result<usize> {
     let mut entries = 0;
     for space in [Space::Data, Space::Notes, Space::Clears] {

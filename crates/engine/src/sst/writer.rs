@@ -96,9 +96,12 @@ impl TableWriter {
     /// `Invalid` if the entry is out of order or the key is too long; `Io` if the file cannot be written.
     pub(crate) fn add(&mut self, space: Space, entry: &InternalEntry, keep_sequence: bool) -> Result<()> {
         let sequence = if keep_sequence { entry.sequence } else { 0 };
-        let new_key = self.check_order(space, entry)?;
+        let is_new_key = self.check_order(space, entry)?;
+        // Only data entries are looked up by key, so only they get a hash for the filter and the block's hash index.
         let hash = (space == Space::Data).then(|| key_hash(&entry.key));
 
+        // A block holds entries of one key space. It is also closed if at least half of the payload would exceed its
+        // target size.
         if space != self.space {
             self.close_block(None)?;
             self.space = space;
@@ -108,16 +111,18 @@ impl TableWriter {
             self.close_block(Some(&entry.key))?;
         }
 
-        if new_key && let Some(hash) = hash {
+        if is_new_key && let Some(hash) = hash {
             self.hashes.push(hash);
         }
 
         let &InternalEntry { version, kind, late, expires_at, tag, .. } = entry;
         let head = Head { version, sequence, kind, late, expires_at, tag };
-        let mut bytes = (entry.key.len() + entry.payload.len()) as u64 + 1;
+        // The weight of the entry in the distribution of expiry times. It is never 0, and includes a value in a blob
+        // file.
+        let mut weight_bytes = (entry.key.len() + entry.payload.len()) as u64 + 1;
         if kind == Kind::BlobPointer {
-            let pointer = self.localise(&entry.payload)?;
-            bytes += pointer.stored_bytes;
+            let pointer = self.register_blob_pointer(&entry.payload)?;
+            weight_bytes += pointer.stored_bytes;
             self.block.add(&entry.key, hash, &head, &pointer.encode());
         } else {
             self.block.add(&entry.key, hash, &head, &entry.payload);
@@ -125,14 +130,16 @@ impl TableWriter {
 
         if let Some(hash) = hash {
             let is_value = matches!(kind, Kind::Value | Kind::BlobPointer);
-            self.expiry.add(bytes, expires_at.filter(|_| is_value), hash);
+            let value_expires_at = if is_value { expires_at } else { None };
+            self.expiry.add(weight_bytes, value_expires_at, hash);
         }
 
-        self.count(space, entry, new_key);
+        self.add_to_properties(space, entry, is_new_key);
+
         let (last_key, last_version, last_sequence) = self.last.get_or_insert_default();
         *last_version = version;
         *last_sequence = entry.sequence;
-        if new_key {
+        if is_new_key {
             last_key.clear();
             last_key.extend_from_slice(&entry.key);
         }
@@ -168,8 +175,9 @@ impl TableWriter {
         )))
     }
 
-    /// Replaces the file id in a blob pointer with its index in the table's list of blob files.
-    fn localise(&mut self, payload: &[u8]) -> Result<BlobPointer> {
+    /// Decodes a blob pointer, and replaces its file id with that file's index in the table's list of blob files. Adds
+    /// the file to the list if it is new, and counts the value in the table's usage of it.
+    fn register_blob_pointer(&mut self, payload: &[u8]) -> Result<BlobPointer> {
         let pointer = BlobPointer::decode(payload);
         let mut pointer = pointer.ok_or_else(|| Error::Invalid("invalid blob pointer".into()))?;
 
@@ -186,8 +194,7 @@ impl TableWriter {
     }
 
     /// Includes an entry in the table's properties: its counts, and its ranges of keys, versions and expiry times.
-    /// `new_key` means that it is the first entry of its key.
-    fn count(&mut self, space: Space, entry: &InternalEntry, new_key: bool) {
+    fn add_to_properties(&mut self, space: Space, entry: &InternalEntry, is_new_key: bool) {
         let properties = &mut self.properties;
         properties.raw_bytes += (entry.key.len() + entry.payload.len()) as u64;
         properties.largest_sequence = properties.largest_sequence.max(entry.sequence);
@@ -199,7 +206,7 @@ impl TableWriter {
             Space::Data => {
                 properties.entries += 1;
                 properties.first_bytes.count(&entry.key);
-                properties.shadowed += u64::from(!new_key);
+                properties.shadowed += u64::from(!is_new_key);
                 properties.tombstones += u64::from(entry.kind == Kind::Tombstone);
                 properties.retracts += u64::from(entry.kind == Kind::Retract);
                 if let (Some(expires_at), Kind::Value | Kind::BlobPointer) = (entry.expires_at, entry.kind) {
@@ -213,6 +220,7 @@ impl TableWriter {
             Space::Notes => {
                 properties.notes += 1;
                 properties.note_versions = widen(properties.note_versions, entry.version);
+                // The ranges below describe only entries that affect keys, which notes (the caller's records) do not.
                 return;
             }
             Space::Clears => properties.clears += 1,
@@ -250,9 +258,10 @@ impl TableWriter {
     /// Writes out the current block and adds it to the index. `next` is the first key of the next block, if
     /// that block belongs to the same key space (`Space`).
     fn close_block(&mut self, next: Option<&[u8]>) -> Result<()> {
-        let Some((key, version, _)) = self.last.as_ref().filter(|_| !self.block.is_empty()) else {
+        if self.block.is_empty() {
             return Ok(());
-        };
+        }
+        let Some((key, version, _)) = &self.last else { return Ok(()) };
 
         if self.space == Space::Data {
             self.properties.largest_key = Bytes::copy_from_slice(key);
@@ -265,8 +274,8 @@ impl TableWriter {
         Ok(())
     }
 
-    /// Writes the remaining parts, then syncs and renames the file. The caller must sync the directory,
-    /// because it may have more files.
+    /// Writes the last block, the filter, the indexes, the properties and the footer, then syncs and renames the file.
+    /// The caller must sync the directory, which it can do once for several files.
     pub(crate) fn finish(mut self) -> Result<TableMeta> {
         self.close_block(None)?;
         self.properties.expiry_spread = std::mem::take(&mut self.expiry).finish().map(Box::new);

@@ -36,13 +36,18 @@ pub struct Room {
 impl Future for Room {
     type Output = ();
 
+    /// Resolves if a write would not get `Busy` now, or if memory has been freed or compaction has caught up since the
+    /// future was created.
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let shared = &*self.shared;
-        let is_busy = matches!(shared.admission(ANY_BYTES, shared.disk.is_full()), Err(Error::Busy { .. }));
+        // A full disk accepts only writes that remove data, so those are the ones that can be waiting.
+        let frees = shared.disk.is_full();
+        let is_busy = matches!(shared.admission(ANY_BYTES, frees), Err(Error::Busy { .. }));
         if !is_busy {
             return Poll::Ready(());
         }
 
+        // The registration fails if the awaited event has already happened.
         if shared.stall.register_capacity_waker(self.easings_at_creation, context.waker()) {
             Poll::Pending
         } else {
@@ -192,7 +197,8 @@ impl Shared {
     fn check_space(&self, bytes: u64, frees: bool) -> Result<()> {
         if !frees {
             let mut space = self.disk.check_space(bytes, self.stall.used());
-            // The account of the disk does not cover a log on a device of its own.
+            // `disk` does not cover a log on a device of its own. `await_flush` does not block, but returns `Busy` if a
+            // flush can succeed.
             if space.is_ok() && self.log.needs_flush() {
                 space = self.disk.await_flush(self.stall.used());
             }
@@ -211,7 +217,8 @@ impl Shared {
         }
 
         reserve.or_else(|_| {
-            // The ballast file may still be there, because the background thread has not had its turn.
+            // The ballast file may still be there, because the background thread has not had its turn. This call
+            // releases it if that is due.
             check_disk_space(self);
             self.disk.measure();
             check_reserve()

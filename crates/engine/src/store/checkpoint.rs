@@ -59,7 +59,8 @@ impl Store {
         let fs = &*shared.parts.fs;
         create_empty_directory(fs, dir)?;
 
-        // Flush the trees to the same sequence, and pin them before another flush advances any of them.
+        // Flush the trees to the same sequence, and pin them before another flush advances any of them. The pins keep
+        // compaction from deleting the files before they are linked.
         let (sequence, mut state, _pins) = shared.flush_then(is_wanted, |sequence| {
             let sources =
                 || shared.tree_states().iter().map(|tree| tree.sources.load_full()).collect::<Vec<_>>();
@@ -93,6 +94,7 @@ impl Store {
         }
 
         let state = state.without_log(sequence);
+        // The checkpoint's first manifest describes the whole state. Nothing is appended to it here.
         drop(Manifest::create(fs, dir, 1, &state.to_changes())?);
         // Write the `FORMAT` file last: without it, an incomplete checkpoint is not recognized as a store.
         write_format(fs, dir, self.format())?;

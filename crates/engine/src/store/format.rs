@@ -32,11 +32,12 @@ impl Store {
 
         shared.check_open()?;
         // Once the store is closed, another process may have opened its directory.
-        let lock = shared.lock.lock();
-        if lock.is_none() {
+        let directory_lock = shared.lock.lock();
+        if directory_lock.is_none() {
             return Err(Error::Closed);
         }
 
+        // Another thread may have raised the format while this one waited for the mutex.
         if format > self.format() {
             write_format(&*shared.parts.fs, &shared.path, format).inspect_err(|error| {
                 // A second sync of the directory could report success without having written anything.

@@ -148,6 +148,8 @@ impl Store {
         while self.shared.settle_some()? {
             self.shared.check_open()?;
         }
+
+        // Delete the files that the compactions have made obsolete.
         self.shared.files.graveyard.sweep(&*self.shared.parts.fs);
         Ok(())
     }
@@ -163,7 +165,9 @@ impl Store {
         background::check_disk_space(&self.shared);
         self.shared.log.maintain();
         self.shared.evict_objects();
-        if background::turn(&self.shared)? {
+
+        let has_flushed = background::turn(&self.shared)?;
+        if has_flushed {
             return Ok(true);
         }
         self.shared.compact_some()
@@ -184,6 +188,7 @@ impl Closer {
     /// releases the lock of the directory. Later calls do nothing.
     fn close(&self) -> Result<()> {
         let shared = &self.shared;
+        // These locks wait for a running write or change of tree names. Later ones find the store closed.
         {
             let _naming = shared.naming.lock();
             let _writer = crate::schedule::lock(&shared.writer);
@@ -210,6 +215,7 @@ impl Closer {
             tracing::warn!(path = %shared.path.display(), %error, "cannot write the clean-shutdown marker");
         }
 
+        // Delete the obsolete files, and restore the ballast file, which holds disk space for emergencies.
         shared.files.graveyard.sweep(&*shared.parts.fs);
         allocate_ballast_from_free_space(&*shared.parts.fs, &shared.path, shared.settings.disk_reserve_bytes);
         *shared.lock.lock() = None;

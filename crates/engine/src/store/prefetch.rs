@@ -21,6 +21,7 @@ impl Store {
 
         let mut in_memtables: Vec<(Arc<dyn Memtable>, u64)> = Vec::new();
         for &(tree, hash) in keys {
+            // A lookup needs the memtable only if the key has no hot object (a cached copy of its newest entry).
             let locked = self.shared.lock(tree.state());
             if !locked.prefetch_object(hash)
                 && let Some(memtable) = locked.active()
@@ -30,6 +31,7 @@ impl Store {
             }
         }
 
+        // Prefetch the entries, and then the keys and payloads of those that may exist.
         in_memtables.retain(|(memtable, hash)| memtable.prefetch_entry(*hash));
         for (memtable, hash) in &in_memtables {
             memtable.prefetch_content(*hash);
@@ -46,13 +48,15 @@ impl Store {
 }
 
 impl Shared {
-    /// Prefetches the index slots of a batch's keys, before the writer lock is taken.
+    /// Prefetches the index slots of a batch's keys, before the writer lock is taken. Prefetching fewer than
+    /// `BATCH_KEYS_MIN` gains nothing, and more than `BATCH_KEYS_MAX` would evict each other from the CPU's cache.
     pub(super) fn prefetch_batch(&self, batch: &Batch) {
         if batch.hashes.len() < BATCH_KEYS_MIN {
             return;
         }
 
         let mut hashes = batch.hashes.iter().take(BATCH_KEYS_MAX);
+        // `hashed_trees` has the tree index of each hash, so a tree is locked once for each run of its keys.
         for run in batch.hashed_trees.chunk_by(|one, other| one == other) {
             if hashes.len() == 0 {
                 return;

@@ -70,6 +70,7 @@ impl Shared {
     /// A log that was written with larger settings may exceed the write buffers; memtables are then flushed
     /// during the replay.
     pub(crate) fn replay(&self, stored: &UnreplayedLog) -> Result<(Recovered, u64)> {
+        // A flush frees space in the log only if its segments are not all retained.
         let can_make_space = self.settings.wal_retention == WalRetention::Freed;
         let mut replayer = Replayer { shared: self, operations: 0, flush_from: 0, can_make_space };
 
@@ -103,8 +104,11 @@ impl Shared {
             if sequence > state.flushed.load(Acquire) {
                 let hash =
                     if operation.space == Space::Data { self.settings.index_hash(operation.key) } else { 0 };
+                // The write goes to the memtable at once, instead of only to the key's cached entry.
+                let may_defer = false;
                 let mut locked = self.lock(state);
-                locked.apply(&operation, hash, first, sequence, false);
+                locked.apply(&operation, hash, first, sequence, may_defer);
+                // Charge the memtable's growth to the write buffers.
                 locked.account();
                 count += 1;
             }

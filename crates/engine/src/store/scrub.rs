@@ -38,6 +38,7 @@ impl Store {
                 let is_live =
                     |tree: Arc<TreeState>| shared.files_of(&tree).iter().any(|live| live.path == file.path);
                 match checked {
+                    // The file is intact, so any earlier report of damage is withdrawn.
                     Ok(_) => shared.files.cache.damaged.forget(&file.path),
                     Err(error) if tree.upgrade().is_some_and(is_live) => {
                         drop(shared.files.cache.damaged.note(error));
@@ -62,6 +63,8 @@ impl Store {
 }
 
 impl Shared {
+    /// Returns the recorded error of one of the tree's current files in which damage has been found, if any. Reads no
+    /// file.
     pub(crate) fn damage_of(&self, tree: &TreeState) -> Option<Error> {
         let damaged = &self.files.cache.damaged;
         if damaged.is_empty() {
@@ -71,6 +74,7 @@ impl Shared {
         }
     }
 
+    /// Lists the tree's current tables and blob files, each with its expected length and hash.
     fn files_of(&self, tree: &TreeState) -> Vec<ManifestFile> {
         let sources = tree.sources.load_full();
         let tables = sources.tables().map(|table| (table.path(), table.meta.file_bytes, table.meta.hash));

@@ -48,7 +48,7 @@ impl Store {
         Ok(find_all().expect("the lock keeps other threads from dropping the new trees"))
     }
 
-    /// Creates trees that do not exist yet. The caller must hold the lock `naming`.
+    /// Creates trees that do not exist yet, by one durable manifest edit. The caller must hold the lock `naming`.
     fn create_trees(&self, names: &BTreeSet<&str>, settings: TreeSettings) -> Result<()> {
         let shared = &self.shared;
         if shared.trees.read().by_name.len() + names.len() > TREES_MAX {
@@ -66,7 +66,7 @@ impl Store {
             }
 
             let name = (*name).to_owned();
-            // Log records of earlier trees do not apply to this one.
+            // Tree ids are never reused, so no earlier log record applies to this tree.
             let record = TreeRecord { name: name.clone(), newest_only, ..TreeRecord::default() };
             states.push(Arc::new(TreeState::new(tree, &record, &shared.files)?));
             changes.push(Change::TreeCreated { tree, name, newest_only });
@@ -154,6 +154,7 @@ impl Store {
         let _naming = shared.naming.lock();
         shared.check_open()?;
 
+        // The tree that each affected name will have. It is searched first, because a name may be in several pairs.
         let mut renamed: BTreeMap<&str, Arc<TreeState>> = BTreeMap::new();
         for &(one, other) in pairs {
             let find = |name: &str| {

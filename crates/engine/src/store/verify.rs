@@ -72,6 +72,8 @@ impl Shared {
     /// Checks the hashes of a tree's tables and blob files. If the tables are intact, also searches its entries for
     /// versions that were used for two values of a key. All findings are added to `verified`.
     fn verify_tree(&self, tree: &TreeState, verified: &mut Verified) {
+        // Pin the files under the manifest lock, so that they match its list of blob files and are not deleted
+        // meanwhile.
         let (pin, blobs) = self.versions.read(|state| {
             let blobs =
                 state.trees.get(&tree.id).map(|record| record.blobs.values().copied().collect::<Vec<_>>());
@@ -99,8 +101,9 @@ impl Shared {
         // Damaged tables have been reported, and the entries cannot be merged without them.
         if are_tables_intact {
             let wanted = Wanted::WithPast { first_run: 0, at: Version::MAX };
-            let cursors = pin.cursors_of(Space::Data, &Bounds::all(), false, wanted, Reading::Cache);
-            let merged = cursors.map(|cursors| Merge::new(cursors, Space::Data, false));
+            let backward = false;
+            let cursors = pin.cursors_of(Space::Data, &Bounds::all(), backward, wanted, Reading::Cache);
+            let merged = cursors.map(|cursors| Merge::new(cursors, Space::Data, backward));
             if let Err(error) = merged.and_then(|merge| verify_entries(merge, verified)) {
                 verified.damaged(error);
             }
@@ -108,7 +111,8 @@ impl Shared {
     }
 }
 
-/// Finds versions that were used for two values of a key without a retract in between.
+/// Counts the entries in `verified`, and reports the versions that were used for two values of a key without a retract
+/// in between. The merge returns the entries of one key and version consecutively, so only neighbours are compared.
 fn verify_entries(mut merge: Merge, verified: &mut Verified) -> Result<()> {
     // The key, version, kind and payload of the previous entry. Values in blob files are not compared.
     let mut newer: Option<(Bytes, Version, Kind, Bytes)> = None;

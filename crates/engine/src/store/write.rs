@@ -71,6 +71,7 @@ impl Store {
             }
         }
         if batch.is_empty() {
+            // There is nothing to log, so the commit waits only for the earlier writes.
             return Ok(self.commit_at(self.visible(), durability));
         }
 
@@ -121,12 +122,14 @@ impl Store {
                 Err(Error::Busy { retry_after }) => {
                     waiting_since.get_or_insert_with(|| self.shared.parts.clock.monotonic());
                     // The log buffer may be full because no caller is waiting for its contents to be written.
-                    if !self.lead() {
+                    let has_written_log = self.lead();
+                    if !has_written_log {
                         self.shared.stall.wait(retry_after);
                     }
                 }
                 result => {
                     let pause = self.pause_after(batch.record.len() as u64);
+                    // Without background threads, nothing would catch up during the pause.
                     if result.is_ok() && !pause.is_zero() && self.shared.settings.background_threads {
                         waiting_since.get_or_insert_with(|| self.shared.parts.clock.monotonic());
                         self.shared.stall.wait(pause);
@@ -170,12 +173,14 @@ impl Shared {
         for (sequence, operation) in (first..).zip(Operations::new(&batch.record)) {
             let operation =
                 operation.map_err(|expected| Error::Invalid(format!("a batch's record lacks {expected}")))?;
+            // The batch has stored a hash and a tree index for each operation that has a key.
             let precomputed = if operation.space == Space::Data { hashed.next() } else { None };
             let (hash, tree_index) = match precomputed {
                 Some((hash, tree_index)) => (*hash, *tree_index as usize),
                 None => (0, batch.index_of(operation.tree)?),
             };
 
+            // When the tree changes, account for the previous one and unlock it.
             if let Some((previous, locked)) = current.take_if(|(previous, _)| *previous != tree_index)
                 && self.finish_run(locked)
             {
@@ -186,6 +191,8 @@ impl Shared {
             let (_, locked) = current.get_or_insert_with(|| {
                 let mut locked = self.lock(&tree.state);
                 if tree.supersedes {
+                    // The caller needs no history here, so overwritten entries that have not reached the memtable can
+                    // go.
                     locked.drop_replaced(&superseding, tree.lowest);
                 }
                 (tree_index, locked)
@@ -210,8 +217,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Ends consecutive operations on a tree. Returns whether its memtable should be sealed, because it has become large
-    /// or its garbage slows down scans.
+    /// Ends consecutive operations on a tree: charges their memory to the write buffers, and unlocks it. Returns
+    /// whether its memtable should be sealed, because it has become large or its garbage slows down scans.
     #[inline]
     fn finish_run(&self, mut locked: LockedTree<'_>) -> bool {
         locked.account() >= self.settings.memtable_limit_bytes() || locked.wants_garbage_flush()

@@ -28,6 +28,7 @@ pub(super) struct IngestedFiles {
 }
 
 impl IngestedFiles {
+    /// Returns an upper bound on the visible versions in the files.
     fn largest_version(&self) -> Version {
         let present =
             self.tables.iter().map(|(meta, foreign)| meta.properties.largest_version.min(foreign.ceiling));
@@ -59,6 +60,7 @@ impl Shared {
             tree.sealed_largest.fetch_max(foreign.largest_version(), Relaxed);
 
             if self.can_take_runs(tree, &foreign) {
+                // Adopt the version up to which the source has moved dead entries, including tombstones, into the runs.
                 tree.raise_present_floor(foreign.present_floor());
                 tree.moved_deletions.fetch_max(foreign.present_floor(), Release);
             } else {
@@ -67,6 +69,7 @@ impl Shared {
         })?;
         self.publish_foreign(tree, foreign, sealed)?;
 
+        // Existing snapshots see the ingested data too, so comparisons between them must learn that it has changed.
         tree.unlogged_changes.fetch_add(1, Release);
         self.note_backlog(tree);
         self.signals.compaction_wanted();
@@ -129,6 +132,7 @@ impl Shared {
                 next.past = Arc::new(next.past.changed(&[], &runs));
                 next.blobs = Arc::new(next.blobs.changed(&blobs, &[]));
 
+                // Add the ingested clears, which are tombstones for the whole tree. An empty list is stored as `None`.
                 let existing = next.clears.as_deref().cloned().unwrap_or_default();
                 let all = clears.iter().fold(existing, |all, cleared| all.with(*cleared));
                 next.clears = Some(Arc::new(all)).filter(|all| !all.marks.is_empty());
@@ -142,6 +146,7 @@ impl Shared {
 /// places. In level 0 they would be rewritten, and as a backlog they would slow down all writes of the store.
 fn levels_for(tables: &[Arc<TableFile>], level_0_bytes: u64) -> Vec<usize> {
     let mut levels = Vec::with_capacity(tables.len());
+    // Fill the levels from the deepest up, each with as many of the oldest remaining tables as do not overlap.
     for level in (1..LEVELS).rev() {
         let disjoint = leading_disjoint(&tables[levels.len()..]);
         let bytes: u64 = disjoint.iter().map(|file| file.meta.file_bytes).sum();
@@ -163,6 +168,8 @@ fn leading_disjoint(tables: &[Arc<TableFile>]) -> &[Arc<TableFile>] {
     let mut notes = Vec::<(Version, Version)>::new();
     for (index, file) in tables.iter().enumerate() {
         let properties = &file.meta.properties;
+        // The accepted ranges are disjoint, so it suffices to check the first that does not end before this table
+        // begins.
         let following = ranges.range(properties.smallest_key.clone()..).next();
         let overlaps = following.is_some_and(|(_, smallest)| *smallest <= properties.largest_key);
         let notes_overlap = properties

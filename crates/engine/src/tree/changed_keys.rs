@@ -75,6 +75,8 @@ impl Tree {
     ) -> Result<Option<Vec<Bytes>>> {
         let earlier = baseline.snapshot.sequence().min(snapshot.sequence());
         let later = baseline.snapshot.sequence().max(snapshot.sequence());
+
+        // Snapshots with the same sequence have no writes between them, so they need no sources.
         let mut sources = None;
         if earlier < later {
             let keys = first_bytes_of(&Bounds::prefix(prefix));
@@ -83,7 +85,9 @@ impl Tree {
             };
             sources = Some(pinned);
         }
+
         self.state.check_readable(Version::MAX)?;
+        // `unlogged_changes` counts ingestions and lowerings of the expiry floor, which no sequence reveals.
         if baseline.tree != self.id()
             || baseline.unlogged_changes != self.state.unlogged_changes.load(Acquire)
         {
@@ -128,9 +132,10 @@ impl Tree {
 
         if needs_tables {
             let wanted = Wanted::FlushedAbove(earlier);
+            let backward = false;
             let cursors =
-                sources.cursors_of(Space::Data, &Bounds::prefix(prefix), false, wanted, Reading::Cache)?;
-            let mut merge = Merge::new(cursors, Space::Data, false);
+                sources.cursors_of(Space::Data, &Bounds::prefix(prefix), backward, wanted, Reading::Cache)?;
+            let mut merge = Merge::new(cursors, Space::Data, backward);
             while let Some(head) = merge.head() {
                 if earlier < head.sequence && head.sequence <= later && add(merge.key()).is_break() {
                     return Ok(None);

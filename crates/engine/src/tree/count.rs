@@ -34,6 +34,7 @@ impl Tree {
         each: &mut dyn FnMut(&[u8], FoundVersion),
     ) -> Result<u64> {
         let view = View::newest().of(snapshot);
+        // Counting may wait for the disk, so a handle that must not block visits all keys with its limited scan.
         if !self.may_wait() {
             for entry in self.range(keys, &view, Direction::Forward)?.keys_only() {
                 let (key, found) = entry?;
@@ -48,6 +49,8 @@ impl Tree {
         self.state.check_readable(view.at)?;
         let visibility = Visibility { at: view.at, upto, hidden: Vec::new() };
 
+        // Tables whose metadata gives their number of keys are left out of the scan. `count_beneath` sums those
+        // numbers, and subtracts the keys that the other sources overwrite or delete.
         let counted = countable_tables(&sources, &bounds, &owned(&always_visited), &visibility);
         let mut scan = self.scan_without(&counted, &sources, bounds, visibility)?;
         if !counted.is_empty() {
@@ -77,17 +80,20 @@ impl Tree {
         }
         let pin = Arc::new(Sources { levels: Arc::new(levels), ..sources.clone() });
 
+        let backward = false;
+        // The dead entries that the scan skips count towards a flush or compaction of their sources.
+        let reports_waste = true;
         let parts = ScanParts {
-            merge: Merge::new(pin.cursors(Space::Data, &bounds, false)?, Space::Data, false),
+            merge: Merge::new(pin.cursors(Space::Data, &bounds, backward)?, Space::Data, backward),
             cleared: pin.clears.as_ref().and_then(|clears| clears.seen(&view)),
             view,
-            backward: false,
+            backward,
             access: Access::Wait,
             pin,
             bounds,
             wanted: Wanted::Present,
             reading: Reading::Cache,
-            waste: Waste::new(true, self.state.expired_by()),
+            waste: Waste::new(reports_waste, self.state.expired_by()),
         };
         Ok(Scan::new(parts, ScanLimit::NONE).keys_only())
     }
@@ -122,6 +128,8 @@ fn countable_tables(
         let is_within = !bounds.lie_above(&properties.smallest_key)
             && !bounds.lie_below(&properties.largest_key)
             && !always_visited.overlaps(&properties.smallest_key, &properties.largest_key);
+        // All entries must precede the snapshot, be within the version limit of an ingested (`foreign`) table, and be
+        // newer than the last clear of the tree.
         let is_visible = properties.largest_sequence <= view.upto
             && table.foreign.is_none_or(|foreign| properties.largest_version <= foreign.ceiling)
             && cleared.is_none_or(|cleared| cleared.version < properties.smallest_version);
@@ -163,6 +171,8 @@ struct AscendingLookups<'t> {
 }
 
 impl AscendingLookups<'_> {
+    /// Returns the highest version of the key in the tables, or `None` if they lack it. The cursor of the previous
+    /// lookup is reused if the key is in the same table, so that its current block need not be loaded again.
     fn version_of(&mut self, key: &[u8]) -> Result<Option<Version>> {
         let Some(file) = covering(self.tables, key) else { return Ok(None) };
         let cursor = match self.current.take() {

@@ -64,16 +64,19 @@ impl Tree {
         }
 
         let view = Visibility { at: view.at, upto, hidden: view.hidden.to_vec() };
+        // A clear is a tombstone for the whole tree. The entries that the highest one deletes are left out.
         let cleared = pin.clears.as_ref().and_then(|clears| clears.seen(&view));
 
+        // The receiver gets all clears above `since` that are in the view and have not been retracted.
         let marks = pin.clears.iter().flat_map(|clears| clears.marks.iter());
         let standing = marks.filter(|mark| mark.cleared.version > since && mark.stands(&view));
         let mut clears: Vec<Version> = standing.map(|mark| mark.cleared.version).collect();
         clears.dedup();
 
-        let cursors =
-            pin.cursors_of(Space::Data, &Bounds::all(), false, Wanted::VersionsAbove(since), Reading::Cache)?;
-        let merge = Merge::new(cursors, Space::Data, false);
+        let wanted = Wanted::VersionsAbove(since);
+        let backward = false;
+        let cursors = pin.cursors_of(Space::Data, &Bounds::all(), backward, wanted, Reading::Cache)?;
+        let merge = Merge::new(cursors, Space::Data, backward);
         Ok(Delta { merge, view, since, cleared, clears, decided: None, failed: false, pin })
     }
 }

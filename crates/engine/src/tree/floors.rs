@@ -78,6 +78,7 @@ impl Tree {
     }
 
     /// Returns the size of the files of the past that only the [tombstone floor](Tree::set_tombstone_floor) keeps.
+    /// No read needs them any more, because the history floor and the expiry horizon have passed their entries.
     pub fn discarded_past_bytes(&self) -> u64 {
         let floor = self.state.floor(FloorKind::History);
         let horizon = self.state.expiry_horizon();
@@ -108,6 +109,8 @@ impl Tree {
         Ok(())
     }
 
+    /// Raises one of the tree's floors to `value`, unless it is already that high. The next manifest edit makes it
+    /// durable.
     fn raise(&self, floor: FloorKind, value: u64) -> Result<()> {
         if value <= self.state.floor(floor) {
             return Ok(());

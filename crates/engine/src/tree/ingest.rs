@@ -63,10 +63,12 @@ impl Tree {
             let to = dir.join(format!("{:012}.sst", table.id()));
             link(&*shared.parts.fs, &table.path(), &to)?;
             exported.files.push((to, table.meta.file_bytes));
+            // A table that was itself ingested gets a second file, with the metadata that only the manifest has.
             exported.files.extend(Origin::write(&*shared.parts.fs, dir, table)?);
             exported.largest_version = exported.largest_version.max(table.meta.properties.largest_version);
         }
 
+        // Each run of the past (a sorted list of tables with old versions) gets a file that names its tables.
         for run in pin.past.runs() {
             exported.files.push(ExportedRun::write(&*shared.parts.fs, dir, run)?);
         }
@@ -132,6 +134,8 @@ impl Tree {
                 .collect::<Vec<_>>()
         };
 
+        // The order matters: a table needs its blob files and its origin file, which has the metadata of an earlier
+        // ingestion, and a run of old versions needs its tables.
         for path in with_extension("blob") {
             self.take_blob(path, progress)?;
         }
@@ -150,11 +154,13 @@ impl Tree {
                 shared.parts.fs.sync_dir(dir).map_err(|e| Error::io("sync", dir, e))?;
             }
         }
-        shared.install_foreign(&self.state, self.arrived(progress)?)
+        shared.install_foreign(&self.state, self.prepare_installation(progress)?)
     }
 
-    /// Prepares the ingested files for installation. The first table that was given is the newest.
-    fn arrived(&self, progress: &mut IngestProgress) -> Result<IngestedFiles> {
+    /// Moves the linked files out of `progress` into the form in which they are installed, and reads the clears
+    /// (tombstones for the whole tree) from the tables. The tables were given newest first, and are returned oldest
+    /// first.
+    fn prepare_installation(&self, progress: &mut IngestProgress) -> Result<IngestedFiles> {
         let files = &self.shared.files;
         let tree = self.state.id;
 
@@ -285,6 +291,7 @@ fn foreign_clears(files: &Arc<Files>, tables: &[(TableMeta, IngestedMeta)]) -> R
         }
     }
 
+    // Replay the clears and the markers that undo them in the order in which the source wrote them.
     operations.sort_by_key(|head| head.sequence);
     for head in &operations {
         clears = with_operation(&clears, head, &[]);
@@ -332,6 +339,7 @@ pub(crate) fn link(fs: &dyn Fs, from: &Path, to: &Path) -> Result<()> {
     }
 }
 
+/// Copies a file to the new file `to`, and syncs the copy but not its directory.
 fn copy(fs: &dyn Fs, from: &Path, to: &Path) -> Result<()> {
     let source = fs.open(from, false).map_err(|e| Error::io("open", from, e))?;
     let target = fs.create(to).map_err(|e| Error::io("create", to, e))?;

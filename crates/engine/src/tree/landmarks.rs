@@ -19,11 +19,12 @@ impl Tree {
         let sources = self.state.sources.load_full();
         let mut keys = Vec::new();
         for memtable in sources.memtables() {
-            memtable.sample(usize::try_from(entries).unwrap_or(usize::MAX).max(1), &mut keys);
+            let step = usize::try_from(entries).unwrap_or(usize::MAX).max(1);
+            memtable.sample(step, &mut keys);
         }
         for file in sources.levels.tables() {
-            let table_entries = file.meta.properties.entries;
-            file.table()?.sample(table_entries.div_ceil(entries.max(1)), &mut keys)?;
+            let key_count = file.meta.properties.entries.div_ceil(entries.max(1));
+            file.table()?.sample(key_count, &mut keys)?;
         }
 
         keys.sort_unstable();

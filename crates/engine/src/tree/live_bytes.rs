@@ -48,7 +48,8 @@ impl Tree {
     }
 }
 
-/// Estimates the share of a table's uncompressed bytes that have expired by `time`.
+/// Estimates the share of a table's uncompressed bytes that have expired by `time`, as a lower and an upper bound in
+/// thousandths.
 fn expired_thousandths(properties: &Properties, time: u64) -> RangeInclusive<u64> {
     match (properties.expiry, &properties.expiry_spread) {
         (Some((earliest, _)), Some(spread)) if earliest <= time => {
@@ -63,8 +64,9 @@ fn expired_thousandths(properties: &Properties, time: u64) -> RangeInclusive<u64
     }
 }
 
-/// Returns the stored size of a share of a table and its large values. That share may compress better than the rest,
-/// which is therefore assumed not to compress at all.
+/// Estimates the size on disk of a share of a table and its values in blob files, given in thousandths of the
+/// uncompressed size. That share may compress better than the rest. To avoid an overestimate, the rest is assumed not
+/// to compress at all, and is subtracted from the total.
 fn bytes_of_share(properties: &Properties, file_bytes: u64, thousandths: u64) -> u64 {
     if thousandths == 0 {
         return 0;

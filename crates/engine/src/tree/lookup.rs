@@ -39,6 +39,8 @@ enum LookupStart<'k, T> {
 }
 
 impl Tree {
+    /// Returns the entry that the view sees for a key, from its hot object (a cached copy of its newest entry) or else
+    /// from the memtables and tables. `admit` decides whether the entry may become a hot object.
     pub(super) fn get_by(&self, key: &[u8], view: &View<'_>, access: Access, admit: Admit) -> Result<Cached> {
         let copy = |object: Object<'_>| found(&object.head(), Bytes::copy_from_slice(object.value()));
         match self.begin_lookup(key, view, admit, copy)? {
@@ -61,6 +63,7 @@ impl Tree {
             out.extend_from_slice(value);
         };
 
+        // The closure runs if a hot object, the cached copy of a key's newest entry, answers the lookup.
         let start = self.begin_lookup(key, &view, Admit::IfNewest, |object| {
             append(object.value());
             FoundVersion::of(&object.head())
@@ -81,7 +84,8 @@ impl Tree {
         Ok(Cached::Ready(found.map(|found| found.without_value())))
     }
 
-    /// Searches the memtables and tables, and reads the value if it is in a blob file.
+    /// Searches the memtables and tables, and reads the value if it is in a blob file. Returns `WouldRead` if either
+    /// step needs disk I/O that `access` forbids.
     fn get_from_sources(
         &self,
         request: &LookupRequest<'_>,
@@ -247,10 +251,11 @@ impl Tree {
         Ok(Cached::Ready(answer))
     }
 
-    /// Makes the entry that a lookup has found a hot object, if it can be one and there is room.
+    /// Caches the entry that a lookup has found as a hot object, if it can be one and there is room. The request has a
+    /// ticket for this only if it read the newest state.
     fn admit(&self, request: &LookupRequest<'_>, head: &Head, value: &[u8]) {
         let Some(ticket) = request.ticket else { return };
-        // The object of a purge marker would outlive it when compaction drops it.
+        // Compaction drops a purge marker (a range deletion) once it is applied, and its object would outlive it.
         let is_marker = |keys: PurgeKeys| request.key.starts_with(&[keys.marker]);
 
         let object = NewObject { head, hash: request.hash, key: request.key, value };
@@ -267,8 +272,9 @@ fn found(head: &Head, value: Bytes) -> Found {
     FoundVersion::of(head).with_value(value)
 }
 
-/// Offers the memtables' entries to the lookup and returns its last step, or `None` if they have no entry for
-/// the key.
+/// Offers the key's entries up to the version `at` in the memtables to the lookup, newest memtable first. The lookup
+/// keeps the best one, and answers each with a step: go on, skip to the next memtable, or stop. Returns the last step,
+/// or `None` if there is no such entry.
 fn find_in_memory(request: &LookupRequest<'_>, at: Version, lookup: &mut Lookup<'_>) -> Result<Option<Step>> {
     let mut last_step = None;
     for memtable in request.sources.memtables() {
@@ -293,6 +299,7 @@ fn find_in_tables(
     lookup: &mut Lookup<'_>,
 ) -> Result<LookupOutcome> {
     for level in 0..LEVELS {
+        // The tables of level 0 may overlap. In a deeper level, at most one table covers the key.
         let candidates = match level {
             0 => sources.levels.level(0),
             _ => sources.levels.covering(level, key.key).map_or(&[][..], std::slice::from_ref),
@@ -309,7 +316,7 @@ fn find_in_tables(
 }
 
 /// Offers the lookup the entries of every wanted run of the past (tables of old versions) that may have a higher
-/// version than the best so far.
+/// version than the best so far. Returns `WouldRead` if a table needs disk I/O that `access` forbids.
 fn find_in_past(
     sources: &Sources,
     wanted: Wanted,
@@ -355,10 +362,12 @@ fn find_in_table(
     let mut last_step = Ok(Step::Next);
     let table_outcome = table.get(&key, access, &mut |candidate| {
         let mut head = candidate.head;
+        // A lookup does not stop at a late entry, because an older table may have a higher version of its key.
         head.late |= file.is_all_late();
         if let Some(foreign) = file.foreign {
             // The table is from another store, whose sequences are unrelated to ours.
             head.sequence = 0;
+            // The ingestion admitted only the versions up to its ceiling.
             if head.version > foreign.ceiling {
                 return ControlFlow::Continue(());
             }

@@ -44,6 +44,7 @@ impl Tree {
         }
 
         for _ in 0..DRAWS_MAX {
+            // Choose a memtable or table in proportion to its weight, and draw one of its entries.
             let mut place = random_below(total);
             let mut drawn = None;
             for (weight, source) in &weighted {
@@ -92,7 +93,9 @@ impl Tree {
     }
 }
 
-/// Returns the sources that may have keys with this first byte, each with the number of slots among which it draws.
+/// Returns the memtables and tables that may have keys with this first byte, each with its weight for a random choice.
+/// The weight is the number of slots among which the source draws, so that all entries are about equally likely. A
+/// memtable draws among all its entries, and a table has `SLOTS_PER_ENTRY` slots for each matching one.
 fn weighted_sources(sources: &Sources, first: u8) -> Vec<(u64, Source<'_>)> {
     let mut weighted = Vec::new();
     for memtable in sources.memtables().filter(|memtable| memtable.entries_with(first) != Some(0)) {

@@ -70,8 +70,9 @@ impl Tree {
         drop(self.shared.lock_written_back(&self.state, &first_bytes_of(&bounds), Access::Wait));
 
         let Bounds { low, high } = bounds;
+        let backward = false;
         for memtable in self.state.sources.load_full().memtables() {
-            memtable.stretch((low.clone(), high.clone()), false, Access::Wait);
+            memtable.stretch((low.clone(), high.clone()), backward, Access::Wait);
         }
     }
 
@@ -85,7 +86,8 @@ impl Tree {
         access: Access,
         limit: ScanLimit,
     ) -> Result<Scan> {
-        // Pinning fails if writing back the dirty objects in the range would take longer than `access` allows.
+        // Pinning first copies the range's deferred writes to the memtable, and fails if that would take longer than
+        // `access` allows. The scan then gets incomplete sources, which it never reads.
         let pinned = self.pin_keys(&first_bytes_of(&bounds), view, access);
         let is_complete = pinned.is_some();
         let (pin, upto) = pinned.unwrap_or_else(|| self.pin(&self.shared.lock(&self.state), view));
@@ -108,7 +110,8 @@ impl Tree {
         };
         let merge = Merge::new(cursors, Space::Data, backward);
 
-        // A reader of the past wants entries that are dead in the present, so cleaning would not help it.
+        // The dead entries that a scan skips count towards a flush or compaction. That is not so for a reader of the
+        // past, which wants entries that are dead in the present.
         let reads_present = matches!(wanted, Wanted::Present) && self.past_since.is_none();
         let waste = Waste::new(reads_present, self.state.expired_by());
 

@@ -65,6 +65,7 @@ impl ExportedRun {
     }
 }
 
+/// Creates and syncs a file of little-endian numbers, followed by their CRC-32C. Returns its path and length.
 fn write_numbers(fs: &dyn Fs, path: PathBuf, numbers: impl Iterator<Item = u64>) -> Result<(PathBuf, u64)> {
     let mut bytes: Vec<u8> = numbers.flat_map(u64::to_le_bytes).collect();
     bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
@@ -75,7 +76,8 @@ fn write_numbers(fs: &dyn Fs, path: PathBuf, numbers: impl Iterator<Item = u64>)
     Ok((path, bytes.len() as u64))
 }
 
-/// Reads a file of at least `count_min` numbers.
+/// Reads a file of little-endian numbers, followed by their CRC-32C. Fails with `Damaged` if the checksum or the length
+/// is wrong, or if there are fewer than `count_min` numbers.
 fn read_numbers(fs: &dyn Fs, path: &Path, count_min: usize) -> Result<Vec<u64>> {
     let io = |e| Error::io("read", path, e);
     let file = fs.open(path, false).map_err(io)?;

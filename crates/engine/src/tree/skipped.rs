@@ -19,6 +19,7 @@ impl Sources {
         }
 
         for (level, tables) in self.levels.iter().enumerate() {
+            // Only the deeper levels are sorted by key, so that a search can narrow down their tables.
             let candidates = if level == 0 { 0..tables.len() } else { keys.within(tables) };
             for table in tables.get(candidates).unwrap_or_default() {
                 let properties = &table.meta.properties;

@@ -211,13 +211,16 @@ impl Sources {
 }
 
 impl TreeState {
-    /// Creates the state of a tree from its manifest record.
+    /// Creates the state of a tree from its manifest record, without memtables. Reads the tables that hold clears
+    /// (tombstones for the whole tree), because readers need those in memory.
     pub(crate) fn new(id: TreeId, record: &TreeRecord, files: &Arc<Files>) -> Result<TreeState> {
         let levels = Levels::of(record, files);
         let largest = levels.tables().map(|t| t.meta.properties.largest_version).max().unwrap_or(0);
         let clears = read_clears(&levels)?;
         let blobs = Arc::new(BlobSet::new(files, record.blobs.values().copied()));
         let past = Arc::new(Past::of(&record.past, files));
+        // The present floor, up to which dead entries move to the past, is not stored. It was at least as high as the
+        // one with which the runs of the past were written.
         let present_floor = past.until().version;
         let sources = Sources { levels: Arc::new(levels), past, blobs, clears, ..Sources::default() };
 
@@ -266,6 +269,7 @@ impl TreeState {
     /// Returns whether a burst of deletions has ended, and a flush would now remove them.
     pub(crate) fn has_removable_deletions(&self, sources: &Sources) -> bool {
         let history = if self.settings.newest_only { Version::MAX } else { self.floor(FloorKind::History) };
+        // A flush can move tombstones up to the present floor to the past, and drop those that both other floors allow.
         let floor = self.present_floor().max(history.min(self.floor(FloorKind::Tombstone)));
         sources.active.as_ref().is_some_and(|active| active.summary().is_mostly_deleted(floor))
             && sources.levels.level(0).len() < GARBAGE_FLUSH_TABLES_MAX
@@ -282,7 +286,8 @@ impl TreeState {
     }
 
     /// Sets the limits of expiry, which are the only ones that may be lowered. Entries that expired by the lower of
-    /// the two times may become tombstones.
+    /// the two times may become tombstones. Those that expired by `expired_by` but after `horizon` are dead for
+    /// current reads, but are kept for reads of the past.
     pub(crate) fn set_expiry(&self, expired_by: u64, horizon: u64) {
         let floor = expired_by.min(horizon);
         self.expiry_horizon.store(horizon, Release);
@@ -303,7 +308,8 @@ impl TreeState {
         fresh
     }
 
-    /// Seals the active memtable, if there is one. The tree's lock must be held.
+    /// Moves the active memtable, if there is one, to the front of the sealed ones, which wait for a flush. The tree's
+    /// lock must be held.
     pub(crate) fn seal(&self) {
         let Some(active) = self.sources.load().active.clone() else { return };
         // Raise the highest version outside the active memtable. Later writes at or below it are marked as
@@ -318,6 +324,8 @@ impl TreeState {
         });
     }
 
+    /// Returns the total bytes and entries of the active and the sealed memtables. The other fields keep their
+    /// defaults.
     pub(crate) fn memtables_summary(&self) -> Summary {
         let mut total = Summary::default();
         for memtable in self.sources.load().memtables() {
@@ -346,7 +354,8 @@ impl TreeState {
         self.superseded.load(Acquire)
     }
 
-    /// Records that an entry which is shadowed at `version` was dropped. The tree's lock must be held.
+    /// Records that an entry which is shadowed at `version` was dropped, so that reads below that version fail from now
+    /// on. A tree without history has no such reads. The tree's lock must be held.
     #[inline]
     pub(crate) fn note_superseded(&self, version: Version) {
         if version > self.superseded()
@@ -357,6 +366,9 @@ impl TreeState {
         }
     }
 
+    /// Fails with `HistoryGone` if entries that a read at the version `at` needs may have been dropped, and with
+    /// `Dropped` if the tree was dropped and is set to fail its reads then.
+    ///
     /// Must be called after the sources were loaded, because they may be replaced at any time before.
     pub(crate) fn check_readable(&self, at: Version) -> Result<()> {
         if self.dropped.load(Acquire) && self.fails_when_dropped.load(Acquire) {

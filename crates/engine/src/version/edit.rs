@@ -197,6 +197,7 @@ impl Change {
     /// Appends the body of this change, and returns the tag that identifies its kind in the manifest.
     fn encode(&self, out: &mut Vec<u8>) -> u64 {
         let mut numbers = |numbers: &[u64]| numbers.iter().for_each(|number| put_varint(out, *number));
+
         match self {
             Change::TreeCreated { tree, name, newest_only } => {
                 numbers(&[u64::from(*tree), u64::from(*newest_only)]);
@@ -334,7 +335,8 @@ fn table(body: &mut Reader<'_>) -> Option<(TableMeta, Option<IngestedMeta>)> {
     Some((TableMeta::decode(body)?, foreign))
 }
 
-/// Reads a run, which has at least one table and extends to the end of the body.
+/// Reads the record of a run of the past (a sorted list of tables with old entries): the version and time from which it
+/// is unneeded, and then at least one table, up to the end of the body.
 fn run(body: &mut Reader<'_>) -> Option<RunRecord> {
     let until = Until { version: body.varint()?, time: body.varint()? };
     let mut tables = vec![table(body)?];

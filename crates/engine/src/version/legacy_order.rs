@@ -40,7 +40,7 @@ pub(crate) fn repair_legacy_order(state: &mut StoreState) {
         }
         for level in 0..record.levels.len() {
             for index in 0..record.levels[level].len() {
-                verify(record, level, index);
+                classify_late_bits(record, level, index);
             }
         }
     }
@@ -52,12 +52,13 @@ pub(crate) fn repair_legacy_order(state: &mut StoreState) {
 ///
 /// That applies if the table was ingested from another store (`foreign`), or if an older table overlaps its keys and
 /// reaches its versions. Otherwise its late bits are marked as correct.
-fn verify(record: &mut TreeRecord, level: usize, index: usize) {
+fn classify_late_bits(record: &mut TreeRecord, level: usize, index: usize) {
     let (meta, foreign) = &record.levels[level][index];
     if meta.properties.late_bits != LateBits::Unverified {
         return;
     }
 
+    // The manifest lists level 0 oldest first. The tables of a deeper level do not overlap each other.
     let older_in_level = if level == 0 { &record.levels[0][..index] } else { &[] };
     let mut older = older_in_level.iter().chain(record.levels[level + 1..].iter().flatten());
     let is_suspect =

@@ -113,7 +113,8 @@ impl TableFile {
         self.foreign.is_some() || self.meta.properties.late_bits == LateBits::Ignored
     }
 
-    /// Returns the table, opening it if necessary.
+    /// Returns the table, opening it if necessary. Damage that the opening finds is also recorded for the store's
+    /// reports.
     pub(crate) fn table(&self) -> Result<&Arc<Table>> {
         if let Some(table) = self.open.get() {
             return Ok(table);
@@ -140,6 +141,7 @@ impl TableFile {
 }
 
 impl Drop for TableFile {
+    /// Queues the file for deletion by a background thread, if the table has left the manifest.
     fn drop(&mut self) {
         if self.removed.load(Relaxed) {
             // Close the table first, so that the cache releases it.
@@ -194,7 +196,7 @@ impl Levels {
         covering(self.level(level), key)
     }
 
-    /// Adds a table to a level. In level 0 it becomes the newest table.
+    /// Adds a table to a level. In level 0 it becomes the newest table, and in the others it is inserted by its keys.
     pub(crate) fn add(&mut self, level: usize, table: Arc<TableFile>) {
         let Some(tables) = self.levels.get_mut(level).map(Arc::make_mut) else { return };
         let position = match level {

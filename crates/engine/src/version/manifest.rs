@@ -155,6 +155,7 @@ impl Manifest {
     }
 }
 
+/// Encodes the header of the manifest with this number.
 fn head(number: u64) -> Vec<u8> {
     let mut head = Vec::with_capacity(HEAD_BYTES);
     head.extend_from_slice(&MAGIC);
@@ -164,13 +165,15 @@ fn head(number: u64) -> Vec<u8> {
     head
 }
 
-/// Encodes one copy of an edit with its header.
+/// Encodes one copy of an edit with its header. `number` is that of the manifest, and `serial` the edit's position in
+/// it. The checksum covers both, so that an edit from elsewhere is not accepted.
 fn framed(number: u64, serial: u64, changes: &[Change]) -> Result<Vec<u8>> {
     let mut body = Vec::new();
     edit::encode(changes, &mut body);
     let length =
         u32::try_from(body.len()).map_err(|_| Error::Invalid("a manifest edit exceeds 4 GiB".into()))?;
 
+    // The capacity includes the second copy, which `Manifest::prepare` appends.
     let mut frame = Vec::with_capacity((EDIT_HEAD_BYTES + body.len()) * 2);
     frame.extend_from_slice(&EDIT_MAGIC);
     frame.extend_from_slice(&length.to_le_bytes());
@@ -192,7 +195,8 @@ fn checksum(number: u64, serial: u64, body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc, body)
 }
 
-/// Reads a small file.
+/// Reads a whole file into memory. Fails with `Damaged` if it is longer than `bytes_max`, or ends before its stated
+/// length.
 pub(crate) fn read_whole(fs: &dyn Fs, path: &Path, bytes_max: u64) -> Result<Vec<u8>> {
     let file = fs.open(path, false).map_err(|e| Error::io("open", path, e))?;
     let len = file.len().map_err(|e| Error::io("read", path, e))?;
@@ -225,6 +229,7 @@ pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<StoredManifest>> {
 
     let content = read_whole(fs, &current, 1 << 10)?;
     let line = String::from_utf8_lossy(&content);
+    // The line is valid if it equals the one that would be written for its name, which includes a checksum.
     let valid_number = line.split(' ').next().filter(|name| line == current_line(name)).and_then(number_of);
     let number = valid_number.ok_or_else(|| {
         Error::damaged(&current, 0, "a manifest's name and its checksum", format!("{line:?}"))
@@ -260,6 +265,7 @@ fn parse(path: &Path, number: u64, bytes: &[u8]) -> Result<Vec<Change>> {
     // The last edit is followed by preallocated zeros.
     while !is_zero(bytes.get(at..).unwrap_or_default()) {
         let Some((frame_at, body)) = next_edit(path, number, bytes, at, serial)? else {
+            // With preallocated space, a crash cannot leave a file that ends within an edit.
             if is_preallocated && is_cut_short(bytes.get(at..).unwrap_or_default(), previous, serial) {
                 let found = "the end of the file: it was truncated";
                 return Err(Error::damaged(path, bytes.len() as u64, "the rest of an edit", found));
@@ -296,6 +302,7 @@ fn parse(path: &Path, number: u64, bytes: &[u8]) -> Result<Vec<Change>> {
 /// or of the edit with the next `serial`.
 fn is_cut_short(tail: &[u8], previous: &[u8], serial: u64) -> bool {
     let mut reader = Reader::new(tail);
+    // An edit begins with its magic number, the length of its body, and its serial.
     let mut head = || Some((reader.slice(4)?, reader.u32()?, reader.u64()?));
     previous.starts_with(tail)
         || head().map_or(tail.starts_with(&EDIT_MAGIC), |(magic, length, found)| {
@@ -338,6 +345,7 @@ fn next_edit<'b>(
     Ok(None)
 }
 
+/// Checks the header of a manifest: its magic number and checksum, its format, and that it has the expected `number`.
 fn check_head(path: &Path, number: u64, bytes: &[u8]) -> Result<()> {
     let mut reader = Reader::new(bytes);
     let mut head = || Some((reader.slice(4)?, reader.u32()?, reader.u64()?, reader.u32()?));
@@ -367,7 +375,8 @@ fn edit_at(bytes: &[u8], at: usize, number: u64, serial: Option<u64>) -> Option<
         .map(|(_, body)| body)
 }
 
-/// Returns the serial and body of the edit at an offset, if it is intact.
+/// Returns the serial and body of the edit at an offset, if it is intact. `number` is that of the manifest, which is
+/// part of each checksum.
 pub(super) fn any_edit_at(bytes: &[u8], at: usize, number: u64) -> Option<(u64, &[u8])> {
     let mut reader = Reader::at(bytes, at);
     if reader.slice(4)? != EDIT_MAGIC {

@@ -54,6 +54,8 @@ pub(crate) struct Run {
 }
 
 impl Run {
+    /// Builds a run of the past (a sorted list of tables with old entries) from its manifest record, and computes its
+    /// size and its range of versions. Opens no file.
     pub(crate) fn new(files: &Arc<Files>, number: u64, record: &RunRecord) -> Arc<Run> {
         let metas = || record.tables.iter().map(|(meta, _)| meta);
         let tables =
@@ -122,6 +124,7 @@ impl Past {
     /// Returns the number of the oldest runs that are unneeded, because they all satisfy `is_passed`.
     #[inline]
     pub(crate) fn count_passed(&self, is_passed: impl Fn(Until) -> bool) -> usize {
+        // `self.until` is the maximum over all runs, so this saves examining each.
         if is_passed(self.until) {
             return self.runs.len();
         }

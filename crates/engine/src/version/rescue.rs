@@ -36,6 +36,7 @@ pub(crate) fn rescue(fs: &dyn Fs, dir: &Path) -> Result<Option<StoreState>> {
     let fullest = remnants.max_by_key(worth).map(|(_, remnant)| remnant).filter(knows_trees);
     let at_shutdown = closed::copied_manifest(fs, dir).map(|bytes| rescued(&bytes, 0)).filter(knows_trees);
 
+    // If the manifest is the newer one, the copy still supplies the names of trees whose creation it has lost.
     Ok(match (fullest, at_shutdown) {
         (Some(fullest), Some(copy)) if fullest.is_newer_than(&copy.state) => {
             Some(with_names(fullest.state, &copy.state))
@@ -78,8 +79,10 @@ pub(crate) fn current_is_missing(dir: &Path) -> Error {
     Error::damaged(&dir.join(CURRENT), 0, "the name of the store's manifest", "no file")
 }
 
-/// Returns the state that results from the intact edits, and from the intact changes of a damaged first edit.
+/// Returns the state that results from the intact edits of the manifest with this number, and from the intact changes
+/// of a damaged first edit. The remnant's `certain` state has only the former, because the latter have no checksum.
 fn rescued(bytes: &[u8], number: u64) -> Remnant {
+    // Collect one copy of each edit by its serial, skipping damage byte by byte.
     let mut edits = BTreeMap::new();
     let mut offset = HEAD_BYTES;
     while offset + EDIT_HEAD_BYTES <= bytes.len() {
@@ -99,15 +102,15 @@ fn rescued(bytes: &[u8], number: u64) -> Remnant {
         let end = (begin..bytes.len()).find(|&offset| any_edit_at(bytes, offset, number).is_some());
         let body = bytes.get(begin..end.unwrap_or(bytes.len())).unwrap_or_default();
         for change in intact_changes(body) {
-            take(&mut state, change);
+            apply_leniently(&mut state, change);
         }
     }
 
     let mut certain = StoreState::default();
     for body in edits.into_values() {
         for change in edit::decode(body).into_iter().flatten() {
-            take(&mut certain, change.clone());
-            take(&mut state, change);
+            apply_leniently(&mut certain, change.clone());
+            apply_leniently(&mut state, change);
         }
     }
 
@@ -120,7 +123,7 @@ fn rescued(bytes: &[u8], number: u64) -> Remnant {
 }
 
 /// Extracts the changes from a damaged first edit. That edit describes the whole state and only adds things,
-/// so a change that removes something must be a misparse.
+/// so a change that removes something must be a misparse. Where no acceptable change begins, the next byte is tried.
 fn intact_changes(body: &[u8]) -> Vec<Change> {
     let adds = |change: &Change| {
         matches!(
@@ -152,7 +155,7 @@ fn intact_changes(body: &[u8]) -> Vec<Change> {
 
 /// Applies a change. If it adds a file to a tree whose creation is lost, the tree is created under
 /// `lost+found/`.
-fn take(state: &mut StoreState, change: Change) {
+fn apply_leniently(state: &mut StoreState, change: Change) {
     if let Some(tree) = change.needs_tree()
         && !state.trees.contains_key(&tree)
         && matches!(change, Change::TableAdded { .. } | Change::RunAdded { .. } | Change::BlobAdded { .. })

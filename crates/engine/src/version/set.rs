@@ -48,6 +48,7 @@ impl VersionSet {
         number: u64,
         mut state: StoreState,
     ) -> Result<VersionSet> {
+        // Ids start at 1. The manifest reserves some file ids in advance, so that their allocation needs no edit.
         let next_file = state.next_file.max(1);
         state.next_file = next_file + FILE_IDS_AHEAD;
         state.next_tree = state.next_tree.max(1);
@@ -73,6 +74,7 @@ impl VersionSet {
         }
 
         let mut inner = self.inner.lock();
+        // Another thread may have reserved the id while this one waited for the lock.
         if id >= inner.state.next_file {
             let ahead = Change::NextIds { file: id + FILE_IDS_AHEAD, tree: inner.state.next_tree };
             self.write(&mut inner, &[ahead])?;

@@ -86,6 +86,7 @@ impl StoreState {
             }
             Change::NeededFrom { sequence } => {
                 self.needed_from = self.needed_from.max(sequence);
+                // `log_begins` allows a copied store to have no log yet, which ends with its first flush.
                 self.log_begins = None;
             }
             Change::LogBegins { sequence } => self.log_begins = Some(sequence),
@@ -133,6 +134,7 @@ impl StoreState {
             Change::NextIds { file: self.next_file, tree: self.next_tree },
             Change::NeededFrom { sequence: self.needed_from },
         ];
+        // This must follow `NeededFrom`, which resets it.
         changes.extend(self.log_begins.map(|sequence| Change::LogBegins { sequence }));
 
         for (&tree, record) in &self.trees {

@@ -9,7 +9,9 @@ use crate::fs::Fs;
 use crate::version::{Change, Manifest, StoreState, read_manifest};
 use std::path::Path;
 
-/// Durably replaces the catalog in the log directory with the trees of `state`.
+/// Durably replaces the catalog in the log directory with the trees of `state`. The catalog is a manifest without
+/// files. It gives the names and GC limits of the trees, which a rebuild from the log needs because records have only
+/// their ids.
 pub(crate) fn write_catalog(fs: &dyn Fs, dir: &Path, state: &StoreState) -> Result<()> {
     let mut changes = vec![Change::NextIds { file: 1, tree: state.next_tree }];
     for (&tree, record) in &state.trees {
@@ -23,7 +25,7 @@ pub(crate) fn write_catalog(fs: &dyn Fs, dir: &Path, state: &StoreState) -> Resu
     Manifest::create(fs, dir, number, &changes).map(drop)
 }
 
-/// Reads the catalog in the log directory.
+/// Reads the catalog in the log directory, which is a manifest that has only the trees with their names and GC limits.
 ///
 /// # Errors
 /// A missing catalog is also reported as `Damaged`.

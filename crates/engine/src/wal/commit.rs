@@ -48,7 +48,8 @@ impl Commit {
         self.log.outcome(self.sequence, self.durability).is_some()
     }
 
-    /// Blocks until the commit resolves, leading the group if it has no leader.
+    /// Blocks until the write has its durability. If no other thread is doing the necessary I/O, this one writes and
+    /// syncs the log for all waiting callers.
     ///
     /// # Errors
     /// [`Error::Poisoned`](crate::Error::Poisoned) if the log failed. Whether the write is on disk is unknown
@@ -58,6 +59,7 @@ impl Commit {
             let waker = || UNPARK.with(Waker::clone);
             match self.log.look(self.sequence, self.durability, &mut self.ticket, waker) {
                 PollOutcome::Done(result) => {
+                    // `Buffered` writers never wait for I/O, so they must write the buffer before it fills up.
                     self.log.write_if_half_full(self.durability);
                     return result;
                 }
@@ -81,6 +83,7 @@ impl Future for Commit {
             let waker = || context.waker().clone();
             match this.log.look(this.sequence, this.durability, &mut this.ticket, waker) {
                 PollOutcome::Done(result) => {
+                    // `Buffered` writers never wait for I/O, so they must write the buffer before it fills up.
                     this.log.write_if_half_full(this.durability);
                     return Poll::Ready(result);
                 }

@@ -43,7 +43,7 @@ pub(super) struct Core {
     write_wanted: Sequence,
     sync_wanted: Sequence,
     /// The last sequence in the forming group that requested only `Written` durability.
-    content_with_written: Sequence,
+    last_requesting_written: Sequence,
     /// Whether a thread is writing a group.
     is_writing: bool,
     /// Whether a thread is syncing a segment, or will do so once it has written its group.
@@ -116,7 +116,7 @@ impl Core {
             acknowledged: last,
             write_wanted: last,
             sync_wanted: last,
-            content_with_written: 0,
+            last_requesting_written: 0,
             is_writing: false,
             is_syncing: false,
             unsynced_bytes: 0,
@@ -157,9 +157,11 @@ impl Core {
         self.next += u64::from(operations);
 
         let last = self.next - 1;
+        // A record counts as acknowledged once it has its durability: at once, after the group's write, or after its
+        // sync.
         match durability {
             Durability::Buffered => self.acknowledged = self.acknowledged.max(last),
-            Durability::Written => self.content_with_written = last,
+            Durability::Written => self.last_requesting_written = last,
             Durability::Synced => {}
         }
         self.want(last, durability);
@@ -182,6 +184,7 @@ impl Core {
         let bytes_with_header = RECORD_HEADER_BYTES + record_bytes;
 
         let is_large = GROUP_HEADER_BYTES + bytes_with_header > limit;
+        // The forming group may already hold `limit` bytes, and its total length must fit into 32 bits.
         let large_bytes_max = if admitted { GROUP_BYTES_MAX - limit } else { 0 };
         if is_large && bytes_with_header > large_bytes_max {
             return Err(Error::TooLarge {
@@ -198,10 +201,12 @@ impl Core {
         if is_full { Err(Error::Busy { retry_after: RETRY_AFTER }) } else { Ok(()) }
     }
 
-    /// Checks that a record would fit, with space to spare for other writers that check at the same time.
+    /// Checks that a record would fit, with space to spare for other writers that check at the same time. If the buffer
+    /// is more than half full, requests that it be written and fails with `Busy`. Also fails if the current segment is
+    /// full and the next one could not be created.
     pub(super) fn admission(&mut self) -> Result<()> {
         self.check_open()?;
-        if self.half_full() {
+        if self.request_write_if_half_full() {
             return Err(Error::Busy { retry_after: RETRY_AFTER });
         }
 
@@ -223,7 +228,7 @@ impl Core {
 
     /// Returns whether the log buffer is more than half full, and if so requests that it be written to the
     /// file.
-    pub(super) fn half_full(&mut self) -> bool {
+    pub(super) fn request_write_if_half_full(&mut self) -> bool {
         let half_full = self.forming.len() > self.buffer_bytes_max / 2;
         if half_full {
             self.want(self.last(), Durability::Written);

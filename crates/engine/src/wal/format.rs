@@ -58,6 +58,7 @@ impl SegmentHeader {
         let mut page = Vec::with_capacity(HEADER_BYTES);
         page.extend_from_slice(MAGIC);
         page.extend_from_slice(&FORMAT.to_le_bytes());
+        // The checksum is filled in below.
         page.extend_from_slice(&[0; 4]);
         for number in [self.id, self.previous_id, self.previous_end, self.first_sequence, self.salt] {
             page.extend_from_slice(&number.to_le_bytes());
@@ -66,18 +67,20 @@ impl SegmentHeader {
         let checksum = header_checksum(&page);
         page[12..16].copy_from_slice(&checksum.to_le_bytes());
 
+        // This field has a checksum of its own, so that releases that do not know it can still read the header.
         page.extend_from_slice(&self.reserved_bytes.to_le_bytes());
         page.extend_from_slice(&crc32c::crc32c(&page).to_le_bytes());
         page.resize(HEADER_BYTES, 0);
         page
     }
 
-    /// Reads a header from the first bytes of a segment.
+    /// Classifies the first bytes of a segment as blank, invalid, of an unknown format, or a valid header.
     pub(crate) fn decode(page: &[u8]) -> HeaderPage {
         if page.iter().all(|&byte| byte == 0) {
             return HeaderPage::Blank;
         }
 
+        // `used` is what the main checksum covers. The page must also have room for the field that follows it.
         let Some(used) = page.get(..HEADER_USED_BYTES).filter(|_| page.len() >= RESERVED_END) else {
             return HeaderPage::Bad(format!("{} bytes", page.len()));
         };
@@ -107,6 +110,8 @@ impl SegmentHeader {
     }
 }
 
+/// Returns the file length that a segment's header records, or `None` if that field's own checksum is wrong. Releases
+/// up to 0.2.0 wrote zeros there.
 fn reserved_bytes(page: &[u8]) -> Option<u64> {
     let covered = page.get(..RESERVED_END - 4)?;
     let is_whole = u32_at(page, covered.len())? == crc32c::crc32c(covered);
@@ -145,7 +150,8 @@ impl GroupHeader {
     }
 }
 
-/// Computes the checksum of `group`, which is a whole group at `offset` in a segment with this salt.
+/// Computes the checksum of `group`, which is a whole group at `offset` in a segment with this salt. Including those
+/// two makes data from another place invalid. Bytes 4 to 8 are left out, because they hold the checksum itself.
 pub(crate) fn group_checksum(salt: u64, offset: u64, group: &[u8]) -> u32 {
     let mut location = [0; 16];
     location[..8].copy_from_slice(&salt.to_le_bytes());
@@ -156,7 +162,9 @@ pub(crate) fn group_checksum(salt: u64, offset: u64, group: &[u8]) -> u32 {
     crc32c::crc32c_append(checksum, group.get(8..).expect_or_default())
 }
 
-/// Fills in the header of a group whose records follow [`GROUP_HEADER_BYTES`] reserved bytes.
+/// Fills in the header of a group whose records follow [`GROUP_HEADER_BYTES`] reserved bytes. `durable_seq` is the
+/// sequence up to which the log is already synced. The checksum also covers the segment's `salt` and the group's
+/// `offset`.
 pub(crate) fn seal_group(
     group: &mut [u8],
     salt: u64,

@@ -18,6 +18,7 @@ pub(crate) fn read_intact_records(
     replay: &mut dyn FnMut(Sequence, &[u8]),
 ) -> Result<Vec<Error>> {
     let mut damages = Vec::new();
+    // The chain of segments is resolved only to report a missing or unreadable one.
     if let Err(error) = segments::resolve(fs, dir, needed_from) {
         damages.push(only_damage(error)?);
     }
@@ -87,6 +88,7 @@ fn read_segment(
     Ok(())
 }
 
+/// Returns `Ok` with an error that means damage, so that it can be collected, and fails with any other.
 fn only_damage(error: Error) -> Result<Error> {
     match error {
         Error::Damaged { .. } => Ok(error),

@@ -123,8 +123,11 @@ impl Log {
     ) -> Result<(Arc<Log>, UnreplayedLog)> {
         let lock = open_directory(&*fs, dir)?;
         let chain = segments::resolve(&*fs, dir, settings.needed_from)?;
-        let stored = UnreplayedLog::settle(&*fs, dir, settings, &chain, true)?;
+        // Finding the end also makes the newest segment durable, because new records will depend on it.
+        let writable = true;
+        let stored = UnreplayedLog::settle(&*fs, dir, settings, &chain, writable)?;
 
+        // Remove the segments that never had a record, and unneeded ones with a damaged header unless all are retained.
         let mut unwanted = chain.void.clone();
         for path in &chain.unreadable {
             if settings.retention == WalRetention::All {
@@ -176,7 +179,8 @@ impl Log {
         replay: &mut dyn FnMut(Sequence, &[u8]) -> Result<()>,
     ) -> Result<(Arc<Log>, super::recovery::Recovered)> {
         let (log, stored) = Log::open(fs, dir, settings)?;
-        log.prepare(true);
+        let eager = true;
+        log.prepare_next_segment(eager);
         let recovered = stored.replay(&*log.fs, replay)?;
         Ok((log, recovered))
     }
@@ -205,6 +209,7 @@ impl Log {
             let mut core = self.core.lock();
             match core.push(record, operations, durability, admitted)? {
                 Pushed::At(first) => {
+                    // Such a record is acknowledged at once, so the lock-free copy of that sequence must follow.
                     if durability == Durability::Buffered {
                         self.publish(&core);
                     }
@@ -317,6 +322,7 @@ impl Log {
         while let Some(segment) = freed.next() {
             if let Err(error) = self.fs.remove(&segment.path) {
                 let error = Error::io("remove", &segment.path, error);
+                // Put the remaining segments back at the front of the list, for the next call.
                 let not_removed = std::iter::once(segment).chain(freed);
                 self.segments.lock().sealed.splice(0..0, not_removed);
                 return Err(error);
@@ -345,7 +351,8 @@ impl Log {
     /// Makes the next group go to a new segment, so that the current one can be freed once it is flushed.
     #[cfg(test)]
     pub(crate) fn rotate(&self) {
-        self.prepare(true);
+        let eager = true;
+        self.prepare_next_segment(eager);
         self.core.lock().rotate();
     }
 
@@ -390,7 +397,7 @@ impl Log {
         };
 
         self.commit(last, Durability::Synced).wait()?;
-        self.mark();
+        self.write_marker();
         Ok(())
     }
 
@@ -412,6 +419,7 @@ impl Log {
 
         let mut core = self.core.lock();
         let outcome = core.outcome(sequence, durability);
+        // A success may have advanced the acknowledged sequence.
         self.publish(&core);
         outcome
     }
@@ -419,7 +427,7 @@ impl Log {
     /// Makes a `Buffered` writer, which never has to wait, write the buffer when it is half full. Otherwise
     /// later writers would find no space.
     pub(super) fn write_if_half_full(&self, durability: Durability) {
-        if durability == Durability::Buffered && self.core.lock().half_full() {
+        if durability == Durability::Buffered && self.core.lock().request_write_if_half_full() {
             self.lead(Durability::Written);
         }
     }
@@ -433,6 +441,7 @@ impl Log {
         ticket: &mut Option<Ticket>,
         waker: impl FnOnce() -> Waker,
     ) -> PollOutcome {
+        // This needs no lock, unless the caller has a waiter slot (`ticket`) that must be released.
         if ticket.is_none() && sequence <= self.synced() {
             return PollOutcome::Done(Ok(()));
         }
@@ -440,6 +449,7 @@ impl Log {
         let mut core = self.core.lock();
         let outcome = core.look(sequence, durability, ticket, waker);
         if matches!(outcome, PollOutcome::Done(_)) {
+            // The acknowledged sequence may have advanced, so update its lock-free copy.
             self.publish(&core);
         }
         outcome

@@ -55,7 +55,8 @@ impl SegmentReader {
     }
 
     /// Returns `len` bytes at `offset`, or fewer at the end of the file. Never allocates more than the size
-    /// of the file.
+    /// of the file. They come from the read buffer (`window`), which is refilled from `offset` unless it has all of
+    /// them.
     fn bytes(&mut self, offset: u64, len: usize) -> Result<&[u8]> {
         let left = self.segment.file_bytes.saturating_sub(offset);
         let len = len.min(usize::try_from(left).unwrap_or(usize::MAX));
@@ -79,11 +80,12 @@ impl SegmentReader {
     }
 
     /// Discards the read buffer, so that the data is read from the file again.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn clear_buffer(&mut self) {
         self.window.clear();
     }
 
-    /// Returns the group at `offset`, or the reason why there is none.
+    /// Returns the group of records at `offset` if its length and checksum are valid, and otherwise the reason why
+    /// there is none. `blank` then says that nothing was written there. The outer error is for failed reads.
     pub(super) fn group_at(&mut self, offset: u64) -> Result<std::result::Result<Group, BadGroup>> {
         let bad = |found: String| Ok(Err(BadGroup { found, blank: false }));
         let salt = self.segment.header.salt;
@@ -108,7 +110,8 @@ impl SegmentReader {
         Ok(Ok(Group { header, offset }))
     }
 
-    /// Passes each record of the group to `replay` and returns the sequence after the last one.
+    /// Passes each record of the group to `replay`, with the sequence of its first operation. Returns the sequence
+    /// after the last record.
     pub(super) fn records(
         &mut self,
         group: Group,
@@ -153,6 +156,7 @@ impl SegmentReader {
         first: Sequence,
         needed_from: Sequence,
     ) -> Result<Option<Group>> {
+        // A blank first group is the sign that records were discarded on purpose.
         if first >= needed_from || !self.group_at(FIRST_GROUP_AT)?.is_err_and(|first| first.blank) {
             return Ok(None);
         }
@@ -179,6 +183,7 @@ impl SegmentReader {
         while piece_at < self.segment.file_bytes {
             let piece = self.bytes(piece_at, WINDOW_BYTES)?;
             let read = piece.len() as u64;
+            // `is_zero` is much faster than the search, and most pieces are unused.
             if !is_zero(piece)
                 && let Some(last) = piece.iter().rposition(|&byte| byte != 0)
             {
@@ -253,7 +258,7 @@ impl SegmentReader {
     }
 
     /// Returns whether the data at `offset` could be a matching group, using only checks that are cheaper
-    /// than the checksum.
+    /// than the checksum. It must satisfy `is_sought`, and begin at the sequence `first` or plausibly far after it.
     fn may_be_group(
         &mut self,
         offset: u64,
@@ -267,6 +272,7 @@ impl SegmentReader {
         Ok(header.length as usize >= GROUP_HEADER_BYTES
             && u64::from(header.length) <= left
             && is_sought(&header)
+            // A group cannot have been synced before it was written.
             && header.durable_seq < header.first_sequence
             && header.first_sequence >= first
             // Each operation takes at least one byte of a record.

@@ -79,7 +79,8 @@ pub(crate) fn inspect(
     replay: &mut dyn FnMut(Sequence, &[u8]) -> Result<()>,
 ) -> Result<Recovered> {
     let chain = segments::resolve(fs, dir, settings.needed_from)?;
-    UnreplayedLog::settle(fs, dir, settings, &chain, false)?.replay(fs, replay)
+    let writable = false;
+    UnreplayedLog::settle(fs, dir, settings, &chain, writable)?.replay(fs, replay)
 }
 
 impl UnreplayedLog {
@@ -145,10 +146,11 @@ impl UnreplayedLog {
             })?;
 
         if let Some(bad) = bad {
+            // This fails if a later group proves that the invalid data had been synced.
             self.torn = judge_end(&mut reader, end, next, bad)?;
         }
         if writable && !is_mutated(Mutation::ReplayedNotMadeDurable) {
-            reader.make_durable(fs, unproven.from(end), end)?;
+            reader.make_durable(fs, unproven.first_offset_or(end), end)?;
         }
         Ok((end, next))
     }
@@ -219,7 +221,8 @@ impl UnreplayedLog {
         Ok(Recovered { next_sequence: self.next_sequence, records, record_bytes, torn: self.torn.clone() })
     }
 
-    /// Checks that a segment begins where the previous one ended.
+    /// Checks that the segment at `index` continues the previous one: it must begin at the sequence `expected`, and its
+    /// header must name that segment.
     fn check_link(&self, index: usize, expected: Sequence) -> Result<()> {
         let Some(SegmentEnd { segment, .. }) = self.segments.get(index) else { return Ok(()) };
         let header = &segment.header;
@@ -243,7 +246,8 @@ impl UnreplayedLog {
 
 /// Calls `each` for the groups of a segment, up to `end` or the first invalid group. `each` returns the
 /// sequence after its group. Records below `needed_from` may be missing. Returns the offset at which reading
-/// stopped, and the invalid group if there is one.
+/// stopped, and the invalid group if there is one. `next` is the sequence at which the next group must begin, and is
+/// advanced past each group.
 fn read_groups(
     reader: &mut SegmentReader,
     end: Option<u64>,
@@ -272,6 +276,7 @@ fn read_groups(
         };
 
         if read_again {
+            // The second read has failed too. Go on only if this is a gap of records that were discarded as unneeded.
             let Some(group) = reader.skip_unneeded(offset, *next, needed_from)? else {
                 return Ok((offset, Some(bad)));
             };
@@ -283,7 +288,7 @@ fn read_groups(
 
         // Read again, so that a transient misread is not taken for the end of the log.
         read_again = true;
-        reader.forget();
+        reader.clear_buffer();
     }
     Ok((offset, None))
 }
@@ -340,7 +345,7 @@ impl Unproven {
         self.groups.push_back((group.offset, next_sequence));
     }
 
-    fn from(&self, end: u64) -> u64 {
+    fn first_offset_or(&self, end: u64) -> u64 {
         self.groups.front().map_or(end, |&(offset, _)| offset)
     }
 }

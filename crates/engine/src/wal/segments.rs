@@ -93,8 +93,8 @@ pub(super) fn resolve(fs: &dyn Fs, dir: &Path, needed_from: Sequence) -> Result<
     Ok(chain)
 }
 
-/// A crash never shortens a segment. Without this check, the records that a truncation took from the newest one
-/// would look as if they had never been written.
+/// Fails with `Damaged` if a segment is shorter than its header says. A crash never shortens one. Without this check,
+/// the records that a truncation took from the newest segment would look as if they had never been written.
 fn check_length(segment: &Segment) -> Result<()> {
     let found = segment.file_bytes;
     let reserved = segment.header.reserved_bytes;
@@ -114,6 +114,7 @@ pub(super) fn all_valid(fs: &dyn Fs, dir: &Path) -> Result<Vec<Segment>> {
         let path = dir.join(&entry.name);
         match read_header(fs, &path, id) {
             Ok(Ok((header, file_bytes))) => drop(valid.insert(id, Segment { path, header, file_bytes })),
+            // The header is blank, invalid, or that of another segment.
             Ok(Err(_)) | Err(Error::Damaged { .. }) => {}
             Err(error) => return Err(error),
         }
@@ -271,7 +272,8 @@ fn directory_of(segment: &Path) -> &Path {
     segment.parent().expect("the path of a segment includes its directory")
 }
 
-/// Converts an error that occurred while the segment at `path` was prepared.
+/// Converts an error that occurred while the segment at `path` was prepared. A lack of space becomes `DiskFull`, with
+/// the free and the needed bytes.
 fn failure(
     fs: &dyn Fs,
     action: &'static str,

@@ -107,7 +107,7 @@ impl Writer {
         Writer { fs, current: None, previous }
     }
 
-    /// Writes a group to the current segment.
+    /// Fills in the header of a group of records, and appends the group to the current segment without a sync.
     pub(super) fn write(&mut self, write: &mut GroupWrite) -> Result<()> {
         let current =
             self.current.as_mut().ok_or_else(|| Error::Invalid("the log has no segment".to_owned()))?;
@@ -125,7 +125,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Returns the segment that a sync must cover, or `None` if nothing was written since the log was opened.
+    /// Returns the segment that a sync must cover, or `None` if nothing was written since the log was opened. During
+    /// a series of small syncs, first writes zeros after the last group, so that later ones need not update file
+    /// metadata.
     pub(super) fn before_sync(&mut self) -> Result<Option<SegmentFile>> {
         let Some(current) = &mut self.current else { return Ok(None) };
         if is_mutated(Mutation::AcknowledgedBeforeSync) {

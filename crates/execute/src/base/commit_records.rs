@@ -86,7 +86,8 @@ impl ShardChanges {
         usize::from(self.clears) + keys.chain(elements).sum::<usize>()
     }
 
-    /// Describes the prepare record with these changes, whose stored form is `content`.
+    /// Describes the prepare record with these changes, whose stored form is `content`. That includes the locks of the
+    /// keys and idempotency records that it writes, or of everything if it clears the shard.
     pub fn record(&self, shard: ShardId, slot: u16, content: Bytes) -> PrepareRecord<ShardId, Bytes> {
         let keys = self.keys.iter().map(|change| user_lock(&change.key));
         let requests = self.requests.iter().map(|change| lock_of(&change.key));
@@ -133,8 +134,8 @@ pub fn lowest_prepared(transactions: &Transactions) -> Option<Stamp> {
         .min()
 }
 
-/// Reads the records of a group for its leader of `epoch`. Blocks. These are the prepare and decision records of
-/// transactions across groups. The result has the locks of the prepared ones again.
+/// Rebuilds the state of the transactions across replica groups for a group's new leader of `epoch`, from the prepare
+/// and decision records in the trees of its shards. The prepared transactions hold their locks again. Blocks.
 pub fn recover(shards: ShardRange, trees: &[Tree], epoch: Epoch, now: Moment) -> Result<Transactions> {
     let malformed = |DecodeError(expected)| Error::Storage(format!("a transaction record lacks {expected}"));
     let mut prepared = BTreeMap::<_, Vec<_>>::new();

@@ -68,7 +68,7 @@ pub struct WaitTime {
 }
 
 impl WaitTime {
-    /// Records a wait of length `time` that starts at `now`.
+    /// Records a wait of length `time` that starts at `now`. Only the part after the end of all earlier waits is added.
     pub(crate) fn note(&self, now: Duration, time: Duration) {
         let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let until = nanos(now.saturating_add(time));

@@ -13,16 +13,19 @@ pub struct Interruption {
 }
 
 impl Interruption {
-    /// Returns the interruption by a write that has failed with `error`, if that is temporary.
+    /// Returns the interruption of a pipeline by a write that has failed with `error`, if that is temporary. It holds
+    /// the error with which the later commands are refused, because they may rely on that write.
     pub fn by_error(error: &ErrorReply) -> Option<Interruption> {
         if !error.is_temporary() {
             return None;
         }
+        // A standby refuses all writes alike. The error keeps its cause, by which `refuses_all` lets reads pass.
         if error.cause() == Cause::Role {
             return Some(Interruption { error: error.clone() });
         }
 
-        // Some clients repeat the whole pipeline after the other codes, which must not happen if the write may have run.
+        // If the write may have run, the code is `UNAVAILABLE`, because some clients repeat the whole pipeline after
+        // the other codes.
         let code = if error.is_unknown() { "UNAVAILABLE" } else { error.first_word() };
         let text = format!("{code} an earlier write of the pipeline was interrupted: nothing was executed");
         Some(Interruption { error: ErrorReply::new(text) })

@@ -43,6 +43,7 @@ impl UserCache {
         }
 
         let mut known = self.known.write();
+        // Another thread may have replaced the accounts between the two locks.
         if agreed.version > known.version {
             *known = Arc::new(agreed.clone());
         }
@@ -53,12 +54,14 @@ impl UserCache {
 impl LocalStore {
     /// Changes the users of a node without a cluster, and returns whether anything has changed. Blocks.
     pub fn change_users(&self, change: &UsersChange) -> Result<bool> {
-        let _one = self.users.changing.lock();
+        let _changing = self.users.changing.lock();
         let mut users = Users::clone(&self.users.known.read());
-        if !users.apply(change).map_err(Error::Invalid)? {
+        let has_changed = users.apply(change).map_err(Error::Invalid)?;
+        if !has_changed {
             return Ok(false);
         }
 
+        // The change is durable before connections see it.
         self.store_users(&users)?;
         let version = users.version;
         *self.users.known.write() = Arc::new(users);

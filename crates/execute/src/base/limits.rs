@@ -154,7 +154,8 @@ impl Limits {
     }
 }
 
-/// Rejects effects that the store would refuse, before anything is changed.
+/// Fails if a command's effects exceed the size limit for a key, a value or a whole batch. The store would refuse them,
+/// so this is checked before anything is changed.
 pub(crate) fn check_size(limits: &Limits, effects: &Effects<'_>) -> Result<(), Stop> {
     for effect in effects.as_slice() {
         let key = effect.key().len();

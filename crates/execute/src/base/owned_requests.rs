@@ -17,6 +17,7 @@ struct OwnedRequest {
 }
 
 impl OwnedRequest {
+    /// Copies a request. Its words are concatenated in one buffer, and `ends` has the end offset of each.
     fn of(request: &Request<'_>) -> OwnedRequest {
         let Request { namespace, spec, args } = *request;
         let mut end = 0;
@@ -50,6 +51,8 @@ impl OwnedRequests {
         self.0.iter().map(|request| request.spec)
     }
 
+    /// Calls `then` with the requests in their borrowed form. They cannot be returned, because they borrow temporary
+    /// lists of words.
     pub(crate) fn with_requests<T>(&self, then: impl FnOnce(&[Request<'_>]) -> T) -> T {
         let words: Vec<Vec<&[u8]>> = self.0.iter().map(|request| request.words().collect()).collect();
         let requests = self.0.iter().zip(&words).map(|(request, words)| Request {

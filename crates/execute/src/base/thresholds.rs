@@ -61,6 +61,7 @@ impl Thresholds {
     }
 }
 
+/// Returns random limits for collections that are stored as a single value, for a test.
 pub(crate) fn draw_packed_limits(rng: &mut Rng) -> PackedLimits {
     let usual = PackedLimits::default();
     PackedLimits {

@@ -76,8 +76,8 @@ pub fn encode_watches(keys: &[(NamespaceId, Bytes, Watch)]) -> Vec<(Bytes, u64)>
     keys.iter().flat_map(|(_, key, watch)| watch.numbers().map(|number| (key.clone(), number))).collect()
 }
 
-/// Converts the concatenated wire forms of distinct `keys` to the output of [`encode_watches`]. Returns `None` if there
-/// are too few numbers.
+/// Pairs the numbers that another node has sent for the watched, distinct `keys` with their keys, which gives the form
+/// of [`encode_watches`]. An existing key has one number, its version. Returns `None` if there are too few numbers.
 pub fn decode_versions(keys: Vec<Bytes>, mut numbers: &[u64]) -> Option<Vec<(Bytes, u64)>> {
     let mut pairs = Vec::with_capacity(numbers.len());
     for key in keys {
@@ -89,7 +89,7 @@ pub fn decode_versions(keys: Vec<Bytes>, mut numbers: &[u64]) -> Option<Vec<(Byt
     Some(pairs)
 }
 
-/// Decodes the output of [`encode_watches`].
+/// Decodes the output of [`encode_watches`], in which the one or two numbers of a key's watch are in consecutive pairs.
 pub fn decode_watches(encoded: &[(Bytes, u64)]) -> Vec<(&[u8], Watch)> {
     let of_one_key = encoded.chunk_by(|(key, _), (next, _)| key == next);
     of_one_key

@@ -54,6 +54,7 @@ impl Candidates {
     /// left. Without a recent pop from the set, it only creates an empty pool, so that a pop soon afterwards reads ahead.
     pub(crate) fn next(&self, set: Set<'_>, now_ms: u64) -> Next {
         let mut pools = self.0.lock();
+        // Pops that are further apart must choose their members independently.
         pools.retain(|pool| now_ms.abs_diff(pool.read_ms) <= FRESH_MS);
 
         if let Some(pool) = pools.iter_mut().find(|pool| pool.is_of(set)) {
@@ -63,13 +64,14 @@ impl Candidates {
             };
         }
 
-        pool_of(&mut pools, set, now_ms);
+        get_or_create_pool(&mut pools, set, now_ms);
         Next::NoRecentPop
     }
 
-    /// Caches members of `set` that were just read, for later random pops to use.
+    /// Caches members of `set` that were just read, for later random pops to use, and doubles the size of the next
+    /// read.
     pub(crate) fn keep(&self, set: Set<'_>, now_ms: u64, keys: Vec<TreeKey>) {
-        if let Some(pool) = pool_of(&mut self.0.lock(), set, now_ms) {
+        if let Some(pool) = get_or_create_pool(&mut self.0.lock(), set, now_ms) {
             pool.read_ms = now_ms;
             pool.members = (pool.members * 2).min(MEMBERS_MAX);
             pool.keys.extend(keys);
@@ -80,7 +82,7 @@ impl Candidates {
 
 /// Returns the members that are cached for random pops (`SPOP`) from `set`. Creates an empty pool for the set
 /// if there is none and the limit on pools allows it.
-fn pool_of<'p>(pools: &'p mut Vec<Pool>, set: Set<'_>, now_ms: u64) -> Option<&'p mut Pool> {
+fn get_or_create_pool<'p>(pools: &'p mut Vec<Pool>, set: Set<'_>, now_ms: u64) -> Option<&'p mut Pool> {
     if pools.len() < SETS_MAX && !pools.iter().any(|pool| pool.is_of(set)) {
         let (tree, prefix) = set;
         let prefix = prefix.into();

@@ -96,7 +96,8 @@ impl Cursor {
         let shard = if key.is_some() || self.is_at_start() {
             self.shard()
         } else if self.layout.seed == 0 {
-            // The cursor may have been issued before the upgrade, and then belongs to an earlier shard.
+            // The cursor may have been issued before an upgrade of the cluster, when each shard had `STRIDE_MAX`
+            // numbers. That gives the earliest shard to which it can belong.
             (self.number / STRIDE_MAX) as u16
         } else {
             // The cursor may be one of another layout, in which its shard has other keys.
@@ -107,11 +108,12 @@ impl Cursor {
     }
 
     /// Finds the key with this cursor's digest, or returns `None` if it no longer exists. Blocks while it
-    /// scans the shard's keys.
+    /// scans the shard's keys. Deleted keys count too, because they still mark the position.
     pub fn search(self, tree: &Tree, view: &View<'_>) -> Result<Option<Bytes>> {
         let keys = tree.range(&user_key(b"")[..]..USER_KEYS_END, view, Direction::Forward)?;
         for entry in keys.with_tombstones().keys_only() {
             let (tree_key, _) = entry?;
+            // The first byte is the kind of the key, and not part of the user's key.
             let key = tree_key.slice(1..);
             if self.layout.digest(&key) == self.number % self.layout.stride {
                 return Ok(Some(key));
@@ -157,6 +159,8 @@ impl Cursors {
         }
     }
 
+    /// Returns how the namespace's cursors are numbered: how many numbers each shard has (`stride`), and the seed of
+    /// the keys' digests. From cluster version 5 on, the stride is so small that Lua prints every cursor exactly.
     fn layout(&self, namespace: NamespaceId) -> Layout {
         let shards = u64::from(namespace.shards());
         let short = STRIDE_MAX.min(SHORT_END / shards);
@@ -168,6 +172,9 @@ impl Cursors {
 
     /// Decodes a `SCAN` cursor that a client sent. A cursor that lies beyond the last shard restarts the scan if another
     /// layout may have issued it, and otherwise points past the last shard, which ends the scan.
+    ///
+    /// A cursor is its shard's index times the layout's `stride`, plus a digest of its key. The layout changes with an
+    /// upgrade of the cluster, or when a copy with other shards replaces the namespace.
     pub fn read(&self, namespace: NamespaceId, number: u64) -> Result<Cursor, ErrorReply> {
         if number >> CURSOR_BITS > 0 {
             return Err(ErrorReply::new("ERR invalid cursor"));
@@ -185,7 +192,8 @@ impl Cursors {
         Ok(Cursor { number, layout })
     }
 
-    /// Returns the cursor for a position and remembers its key.
+    /// Returns the cursor for a position and remembers its key. The cursor is the shard's index times the layout's
+    /// stride, plus a digest of the key. It is never 0, which would end the scan.
     pub fn give(&mut self, namespace: NamespaceId, position: &ScanPosition) -> u64 {
         let layout = self.layout(namespace);
         let base = u64::from(position.shard) * layout.stride;

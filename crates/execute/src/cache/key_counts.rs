@@ -112,20 +112,28 @@ impl KeyCounts {
         let cached = if tree.may_wait() { Some(slot.lock()) } else { slot.try_lock() };
         let mut cached = cached.ok_or(kvorum_engine::Error::WouldRead)?;
 
+        // With more changed keys than this, looking them up would cost more than reading all keys.
         let changed_max = (estimate / LOOKUP_COST).clamp(CHANGED_MIN, CHANGED_MAX) as usize;
         if let Some(count) = &mut *cached
             && count.update(tree, snapshot, now_ms, changed_max)?
         {
-            return Ok(self.result(tree.id(), count, mark, now_ms));
+            return Ok(self.remember_result(tree.id(), count, mark, now_ms));
         }
 
-        let expiries_max = self.reserve(tree.id(), estimate / KEYS_PER_EXPIRY);
+        let expiries_max = self.reserve_expiries(tree.id(), estimate / KEYS_PER_EXPIRY);
         let count = TreeCount::read(tree, snapshot, now_ms, expiries_max as usize)?;
-        Ok(self.result(tree.id(), cached.insert(count), mark, now_ms))
+        Ok(self.remember_result(tree.id(), cached.insert(count), mark, now_ms))
     }
 
-    /// Returns a count at the time `now_ms`, and keeps that result for [`KeyCounts::recent`].
-    fn result(&self, tree: TreeId, count: &TreeCount, mark: Option<ChangeMark>, now_ms: u64) -> Counted {
+    /// Returns a count at the time `now_ms`, and keeps that result for [`KeyCounts::recent`]. It holds until the next
+    /// key expires or the tree changes. Without a `mark` that identifies the tree's content, nothing is kept.
+    fn remember_result(
+        &self,
+        tree: TreeId,
+        count: &TreeCount,
+        mark: Option<ChangeMark>,
+        now_ms: u64,
+    ) -> Counted {
         let counted = count.at(now_ms);
         let next_expiry = count.expiring.range(now_ms..).next().map_or(count.until_ms, |(time, _)| *time);
 
@@ -144,8 +152,9 @@ impl KeyCounts {
         Arc::clone(&entry.count)
     }
 
-    /// Returns how many of the `wanted` expiry times the count of a tree may have.
-    fn reserve(&self, tree: TreeId, wanted: u64) -> u64 {
+    /// Reserves memory for up to `wanted` distinct expiry times in the count of a tree, out of the budget of all trees.
+    /// Returns the tree's reservation, which never shrinks.
+    fn reserve_expiries(&self, tree: TreeId, wanted: u64) -> u64 {
         let mut trees = self.trees.lock();
         let free = self.expiries_max.saturating_sub(trees.values().map(|entry| entry.expiries_max).sum());
         let entry = trees.entry(tree).or_default();
@@ -154,7 +163,8 @@ impl KeyCounts {
         entry.expiries_max
     }
 
-    /// Drops the counts that are no longer asked for. Called once a second.
+    /// Drops the counts that are no longer asked for. Also drops all recent results, so that each count that is in use
+    /// moves on to a newer snapshot. Called once a second.
     pub fn forget_unused(&self) {
         self.trees.lock().retain(|_, entry| {
             let is_kept = entry.seconds_left > 0;
@@ -171,7 +181,8 @@ impl KeyCounts {
 }
 
 impl TreeCount {
-    /// Counts all keys.
+    /// Counts all keys that the tree has in `snapshot`, except those that Kvorum stores for itself. Records up to
+    /// `expiries_max` distinct expiry times, so that the count also holds for some time after `now_ms`.
     fn read(tree: &Tree, snapshot: &Snapshot, now_ms: u64, expiries_max: usize) -> Result<TreeCount> {
         let mut count = TreeCount {
             baseline: tree.baseline(snapshot),
@@ -200,8 +211,9 @@ impl TreeCount {
         Ok(count)
     }
 
-    /// Moves the count to another snapshot and time. Returns `false` if all keys must be read. An error leaves the count
-    /// as it was.
+    /// Moves the count to another snapshot and time: for each changed key, subtracts its former entry and adds its new
+    /// one. Returns `false` if all keys must be read, because the count does not cover `now_ms`, or the changed keys
+    /// are unknown or more than `changed_max`. An error leaves the count as it was.
     fn update(&mut self, tree: &Tree, snapshot: &Snapshot, now_ms: u64, changed_max: usize) -> Result<bool> {
         if !self.covers(now_ms) {
             return Ok(false);
@@ -228,6 +240,7 @@ impl TreeCount {
         }
 
         self.baseline = baseline;
+        // Recent expiry times are kept for a concurrent count whose time is slightly earlier.
         self.forget_before(now_ms.saturating_sub(PASSED_MS));
         for expiry in removed {
             self.remove(expiry);
@@ -236,6 +249,7 @@ impl TreeCount {
             self.add(expiry);
         }
 
+        // Too many new expiry times may have shortened the period that the count covers.
         Ok(self.covers(now_ms))
     }
 
@@ -243,6 +257,8 @@ impl TreeCount {
         (self.from_ms..=self.until_ms).contains(&now_ms)
     }
 
+    /// Moves the start of the period that the count covers up to `from_ms`, and drops the keys that have expired by
+    /// then.
     fn forget_before(&mut self, from_ms: u64) {
         self.from_ms = self.from_ms.max(from_ms);
         while let Some(first) = self.expiring.first_entry().filter(|first| *first.key() < self.from_ms) {
@@ -253,7 +269,8 @@ impl TreeCount {
     }
 
     /// Counts a key with this expiry time, unless it has expired before the period that the count covers. If there are
-    /// then too many distinct expiry times, the period is shortened to end at the latest of them.
+    /// then too many distinct expiry times, the period is shortened to end at the latest of them. Keys that exist
+    /// throughout the period count as `lasting`, and need no expiry time.
     fn add(&mut self, expires_at: Option<u64>) {
         if let Some(expired) = expired_since(expires_at, self.from_ms) {
             self.expired = self.expired.max(Some(expired));
@@ -277,6 +294,7 @@ impl TreeCount {
     /// is not part of it.
     fn remove(&mut self, expires_at: Option<u64>) {
         let Some(time) = expires_at.filter(|time| *time < self.until_ms) else {
+            // The key exists throughout the period, so it was counted without its expiry time.
             debug_assert!(self.lasting > 0, "the key was counted");
             self.lasting = self.lasting.saturating_sub(1);
             return;

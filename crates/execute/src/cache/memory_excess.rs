@@ -23,7 +23,9 @@ impl MemoryExcess {
         self.bytes.load(Relaxed)
     }
 
-    /// Takes a measurement into account. Only one thread calls this.
+    /// Adjusts the memory that is withheld from the caches to a measurement of the process. It grows at once by any
+    /// excess over the budget, up to a limit, and shrinks by one step while a margin is free. Only one thread calls
+    /// this.
     pub(crate) fn observe(&self, resident_bytes: u64, budget_bytes: u64) {
         let mut bytes = self.bytes() + resident_bytes.saturating_sub(budget_bytes);
         if resident_bytes < budget_bytes - budget_bytes / MARGIN_PART {

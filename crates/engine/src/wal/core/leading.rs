@@ -42,7 +42,7 @@ pub(in crate::wal) struct GroupWrite {
     pub(in crate::wal) segment: Option<Prepared>,
     /// Whether the leader keeps the role of syncing after this write.
     is_followed_by_sync: bool,
-    content_with_written: Sequence,
+    last_requesting_written: Sequence,
 }
 
 /// A sync of the current segment.
@@ -93,19 +93,24 @@ impl Core {
     pub(in crate::wal) fn begin(&mut self, durability: Durability) -> Option<Work> {
         if durability == Durability::Synced && self.can_sync() {
             let has_group = !self.is_writing && self.forming.len() > GROUP_HEADER_BYTES;
-            let write = if has_group { Some(self.take_group(true)) } else { None };
+            let is_followed_by_sync = true;
+            let write = if has_group { Some(self.take_group(is_followed_by_sync)) } else { None };
+
             let last = write.as_ref().map_or(self.written, |write| write.last);
-            return Some(Work { write, sync: Some(self.take_sync(last, false)) });
+            let is_for_marker = false;
+            return Some(Work { write, sync: Some(self.take_sync(last, is_for_marker)) });
         }
 
         if !self.can_write() {
             return None;
         }
-        Some(Work { write: Some(self.take_group(false)), sync: None })
+        let is_followed_by_sync = false;
+        Some(Work { write: Some(self.take_group(is_followed_by_sync)), sync: None })
     }
 
-    /// Like [`Core::begin`], but for a marker: a group without records that records on disk that the previous
-    /// group is durable. Requires that everything is synced.
+    /// Assigns the calling thread the write and sync of a marker: a group without records that records on disk that the
+    /// previous group is durable. Returns `None` unless a marker is due and fits, everything is synced, and no other
+    /// thread is writing or syncing.
     pub(in crate::wal) fn begin_marker(&mut self) -> Option<Work> {
         let all_synced = self.synced == self.last();
         let fits = self.room_bytes >= GROUP_HEADER_BYTES as u64 || self.ready.is_some();
@@ -114,7 +119,11 @@ impl Core {
         }
 
         self.marker_due = false;
-        Some(Work { write: Some(self.take_group(true)), sync: Some(self.take_sync(self.synced, true)) })
+        let is_followed_by_sync = true;
+        let write = self.take_group(is_followed_by_sync);
+        let is_for_marker = true;
+        let sync = self.take_sync(self.synced, is_for_marker);
+        Some(Work { write: Some(write), sync: Some(sync) })
     }
 
     /// Takes the buffered log records as the next group to write, and gives the caller the role of writing. Reserves
@@ -145,7 +154,7 @@ impl Core {
             switch,
             segment,
             is_followed_by_sync,
-            content_with_written: self.content_with_written,
+            last_requesting_written: self.last_requesting_written,
         }
     }
 
@@ -166,26 +175,29 @@ impl Core {
         self.is_writing = false;
         // A switch to a new segment has also held the role of syncing. Release it, unless this leader syncs next.
         self.is_syncing &= !write.switch || write.is_followed_by_sync;
-        if self.has_failed(result, wakers) {
+        if self.poison_on_error(result, wakers) {
             return;
         }
 
+        // New records call for a marker, an empty group that will later prove on disk that they are durable.
         self.marker_due |= write.last > self.written;
         self.written = write.last;
         // The records that asked only for `Written` durability now have it.
-        self.acknowledged = self.acknowledged.max(write.content_with_written);
+        self.acknowledged = self.acknowledged.max(write.last_requesting_written);
         // The switch has synced the previous segment, which holds all earlier records.
         if write.switch {
             self.synced = self.synced.max(write.first - 1);
         }
 
+        // Keep the buffer for a later group.
         self.spare = write.group;
         self.spare.clear();
         self.spare.shrink_to(SPARE_BYTES_MAX);
         self.wake_waiters(wakers);
     }
 
-    /// Like [`Core::finish_write`], for a sync.
+    /// Records the result of a sync of the log. Fills `wakers` with all callers whose wait is over, and with those that
+    /// must write or sync next.
     pub(in crate::wal) fn finish_sync(
         &mut self,
         sync: &LogSync,
@@ -193,11 +205,13 @@ impl Core {
         wakers: &mut Vec<Waker>,
     ) {
         self.is_syncing = false;
-        if self.has_failed(result, wakers) {
+        if self.poison_on_error(result, wakers) {
             return;
         }
 
+        // A marker, which is an empty group, will record this sync on disk. The sync of a marker needs no further one.
         self.marker_due |= !sync.is_for_marker;
+        // Groups that were written during the sync may not be covered by it.
         let last = if is_mutated(Mutation::SyncCoversLaterWrites) { self.written } else { sync.last };
         self.synced = self.synced.max(last);
         self.wake_waiters(wakers);
@@ -205,7 +219,7 @@ impl Core {
 
     /// Poisons the log if `result` is an error, and returns whether it is poisoned. All waiters have then received
     /// the error, and the written and synced sequences must not advance.
-    fn has_failed(&mut self, result: Result<()>, wakers: &mut Vec<Waker>) -> bool {
+    fn poison_on_error(&mut self, result: Result<()>, wakers: &mut Vec<Waker>) -> bool {
         if let Err(error) = result {
             self.poison(&error.to_string(), wakers);
         }

@@ -33,7 +33,9 @@ fn segment_bytes_for(group_bytes: usize) -> u64 {
 }
 
 impl Core {
-    /// Returns the segment that must be created before a record of this size can join the forming group.
+    /// Returns the segment that must be created before a record of this size can join the group that is being formed,
+    /// or `None` if the group would still fit into the current segment or the prepared one. A group never spans
+    /// segments.
     pub(super) fn segment_needed_for(&self, record_bytes: usize) -> Option<SegmentRequest> {
         let group_bytes = self.forming.len() + RECORD_HEADER_BYTES + record_bytes;
         let fits_current = format::aligned(group_bytes as u64) <= self.room_bytes;
@@ -64,7 +66,8 @@ impl Core {
     /// Ends the work that [`Core::begin_preparing`] has assigned. `failure` is the reason why no segment was made.
     pub(in crate::wal) fn finish_preparing(&mut self, failure: Option<Error>) {
         self.preparing = false;
-        self.unavailable = failure.filter(|_| self.ready.is_none());
+        // The failure does not matter if a writer has created a segment in the meantime.
+        self.unavailable = if self.ready.is_none() { failure } else { None };
     }
 
     /// Makes `segment` the next one, unless a better one exists. Returns the segment that is left over.

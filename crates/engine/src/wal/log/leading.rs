@@ -20,7 +20,9 @@ impl Log {
     pub(crate) fn lead(&self, durability: Durability) -> bool {
         let Some(work) = self.core.lock().begin(durability) else { return false };
         self.carry_out(work);
-        self.prepare(false);
+
+        let eager = false;
+        self.prepare_next_segment(eager);
         true
     }
 
@@ -30,9 +32,9 @@ impl Log {
     pub(crate) fn maintain(&self) {
         let is_idle = self.core.lock().was_idle();
         self.catch_up();
-        self.shrink();
+        self.replace_oversized_segments();
         if is_idle {
-            self.mark();
+            self.write_marker();
         }
         self.truncate_sealed();
     }
@@ -45,7 +47,9 @@ impl Log {
             core.want(last, Durability::Synced);
         }
         self.lead(Durability::Synced);
-        self.prepare(true);
+
+        let eager = true;
+        self.prepare_next_segment(eager);
     }
 
     /// Frees the log buffer by writing its records on this thread. If another thread's write or sync prevents that,
@@ -66,7 +70,7 @@ impl Log {
     }
 
     /// Writes a marker: a group without records, which proves that all earlier groups are durable.
-    pub(super) fn mark(&self) {
+    pub(super) fn write_marker(&self) {
         let work = self.core.lock().begin_marker();
         if let Some(work) = work {
             self.carry_out(work);
@@ -110,6 +114,7 @@ impl Log {
         writer.write(write)
     }
 
+    /// Syncs the current segment, unless the log has failed, and reports the result to the waiting callers.
     fn sync(&self, sync: &LogSync) {
         // The writer's lock is released before the sync begins, so that other threads can write meanwhile.
         let segment = if self.is_poisoned() { Ok(None) } else { self.writer.lock().before_sync() };
@@ -117,6 +122,8 @@ impl Log {
         self.finish(|core, wakers| core.finish_sync(sync, result, wakers));
     }
 
+    /// Ends a write or a sync: lets `report` record its result under the lock, and updates the lock-free copies of the
+    /// sequences. After unlocking, wakes the threads that wait for room and the callers that `report` has collected.
     fn finish(&self, report: impl FnOnce(&mut Core, &mut Vec<Waker>)) {
         let mut wakers = Vec::new();
         let mut core = self.core.lock();

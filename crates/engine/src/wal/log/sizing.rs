@@ -28,8 +28,10 @@ pub(super) fn is_quiet(recent_bytes: u64) -> bool {
 }
 
 impl Log {
-    /// Prepares the next segment if that is due. See [`Core::begin_preparing`](crate::wal::core::Core).
-    pub(crate) fn prepare(&self, eager: bool) {
+    /// Creates and syncs the next segment ahead of its use, unless there is one or another thread is creating it.
+    /// Without `eager`, does so only if the current segment is half full and the last attempt did not fail. A failure
+    /// is logged and remembered, so that admission rejects writes once the current segment is full.
+    pub(crate) fn prepare_next_segment(&self, eager: bool) {
         if !self.core.lock().begin_preparing(eager) {
             return;
         }
@@ -51,15 +53,18 @@ impl Log {
         Ok(())
     }
 
-    /// Replaces segments that are far too large, because writes have become rare or the disk is filling up.
-    pub(super) fn shrink(&self) {
+    /// Replaces the prepared and the current segment if they are far too large, because writes have become rare or the
+    /// disk is filling up. Called in each round of maintenance, so it also decays the count of recent writes on which
+    /// the usual size of a segment depends.
+    pub(super) fn replace_oversized_segments(&self) {
         self.core.lock().forget_some_writes();
         let usual_bytes = self.usual_bytes();
 
         let oversized = self.core.lock().take_oversized(usual_bytes);
         if let Some(oversized) = oversized {
             oversized.remove(&*self.fs);
-            self.prepare(true);
+            let eager = true;
+            self.prepare_next_segment(eager);
         }
         self.core.lock().leave_if_oversized(usual_bytes);
     }
@@ -70,8 +75,9 @@ impl Log {
         let mut wasteful = Vec::new();
         {
             let mut segments = self.segments.lock();
-            let newest = usize::from(segments.current_first.is_none());
-            for segment in segments.sealed.iter_mut().rev().skip(newest) {
+            // Until the first write after opening, the newest segment is a sealed one.
+            let newest_count = usize::from(segments.current_first.is_none());
+            for segment in segments.sealed.iter_mut().rev().skip(newest_count) {
                 // The end of a segment that recovery did not need is unknown.
                 if segment.end > 0 && segment.file_bytes >= segment.end + TRUNCATED_BYTES_MIN {
                     segment.file_bytes = segment.end;
@@ -88,7 +94,8 @@ impl Log {
         }
     }
 
-    /// Returns whether the device of the log has less space left than a flush would free, and little of it.
+    /// Returns whether the log's device is short of space (less than half of the reserve is free), and a flush would
+    /// help, because the sealed segments that it frees are larger than the free space.
     pub(crate) fn needs_flush(&self) -> bool {
         let free_bytes = self.free_bytes.load(Ordering::Relaxed);
         if free_bytes >= self.reserve_bytes / 2 || self.retention == WalRetention::All {
@@ -99,7 +106,8 @@ impl Log {
         free_bytes < sealed_bytes
     }
 
-    /// Returns the size of a segment that is created now.
+    /// Returns the size of a segment that is created now: about the writes of the last four seconds, within the limits
+    /// of the free space and the settings. Measures the free space, and records it for `needs_flush` and `usage`.
     fn usual_bytes(&self) -> u64 {
         let free_bytes = self.fs.free_bytes(&self.dir).unwrap_or(u64::MAX);
         self.free_bytes.store(free_bytes, Ordering::Relaxed);
@@ -129,7 +137,8 @@ impl Log {
         segments.next_id - 1
     }
 
-    /// Syncs a segment before any record can depend on it, so that a failure does not poison the log.
+    /// Syncs a new segment and offers it to the log as the next one, or removes it if the sync fails. No record depends
+    /// on it yet, so such a failure does not poison the log.
     fn offer_durably(&self, mut segment: Prepared) -> Result<()> {
         let synced = segment.make_durable(&*self.fs);
         match synced {
@@ -139,6 +148,7 @@ impl Log {
         synced
     }
 
+    /// Makes `segment` the next one unless a better one exists, and removes the file of whichever is left over.
     fn offer(&self, segment: Prepared) {
         let left_over = self.core.lock().offer(segment);
         if let Some(left_over) = left_over {

@@ -43,7 +43,8 @@ const CAUSES: [Cause; 12] = [
     Cause::Arity,
 ];
 
-/// Appends an encoded error.
+/// Appends an error with its length. The typed format has a header with its origin, outcome and cause. The untyped one,
+/// which nodes before cluster version 6 need, expresses the cause by the number of newlines after the text.
 pub fn put(error: &ErrorReply, format: ErrorFormat, to: &mut BytesMut) {
     let text = error.text().as_bytes();
     match format {
@@ -136,7 +137,9 @@ fn decode_text(bytes: &[u8]) -> Result<&str> {
     str::from_utf8(bytes).map_err(|_| DecodeError("an error in UTF-8"))
 }
 
-/// Attributes a temporary error without a type to a script, unless it has a wording that leaders use.
+/// Corrects the origin of an error that was decoded from the untyped format, which does not record one. Its code alone
+/// may make it count as a temporary error of routing, but a script can return such a code too. It is therefore
+/// attributed to a script, unless it has a wording that leaders use.
 fn infer_origin(error: ErrorReply) -> ErrorReply {
     const PREFIXES: [&str; 4] = [
         "UNKNOWN the command was executed, ",

@@ -42,7 +42,8 @@ const BY_KEY: u8 = 17;
 /// Only commands that earlier releases lack have such a reply.
 const BY_PROTOCOL: u8 = 18;
 
-/// Appends an encoded reply.
+/// Appends a reply in the encoding for other nodes: a byte for its kind, and then its body. `format` applies to the
+/// errors in it.
 pub fn put(reply: &Reply, format: ErrorFormat, to: &mut BytesMut) {
     let mut text = |kind: u8, bytes: &[u8]| {
         to.put_u8(kind);
@@ -98,6 +99,7 @@ fn put_double(kind: u8, number: f64, to: &mut BytesMut) {
 
 /// Returns the approximate encoded size of a reply, which also approximates its size in memory.
 pub fn reply_bytes(reply: &Reply) -> u64 {
+    // Each reply has one byte for its kind. A length or a count takes four more, and a number eight.
     let total = |replies: &[Reply]| replies.iter().map(reply_bytes).sum::<u64>();
     let text = |bytes: &[u8]| 5 + bytes.len() as u64;
     match reply {

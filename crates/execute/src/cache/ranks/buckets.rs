@@ -113,8 +113,8 @@ pub(crate) fn halve(buckets: impl IntoIterator<Item = Bucket>) -> Vec<Bucket> {
 }
 
 impl Buckets {
-    /// Creates the index from sorted buckets with a target size of `every`. The first bucket is extended to
-    /// the start of the set.
+    /// Creates a sorted set's rank index from sorted buckets (key ranges with their member counts), whose target size
+    /// is `every` members. The first bucket is extended to the start of the set.
     pub(crate) fn new(mut buckets: Vec<Bucket>, every: u64) -> Buckets {
         match buckets.first_mut() {
             Some(first) => first.from = Key::default(),
@@ -124,6 +124,7 @@ impl Buckets {
         let count = buckets.iter().map(|bucket| bucket.count).sum();
         let bytes = buckets.iter().map(Bucket::bytes).sum();
 
+        // Chunks, which are runs of adjacent buckets, start half full so that they can grow before they are split.
         let mut chunks = Vec::with_capacity(buckets.len().div_ceil(CHUNK_BUCKETS_MAX / 2));
         let mut buckets = buckets.into_iter().peekable();
         while buckets.peek().is_some() {
@@ -160,10 +161,11 @@ impl Buckets {
         self.count
     }
 
-    /// Returns the indexes of the chunk and the bucket that contain a key.
+    /// Returns the indexes of the chunk and the bucket that contain a key: the last of each that starts at or before
+    /// it. The search compares the scores in the chunks' summaries, and whole keys only on a tie.
     fn index(&self, key: &[u8]) -> (usize, usize) {
         let score = score_in(key);
-        let starts_by_key = |chunk_index: usize| {
+        let starts_not_after_key = |chunk_index: usize| {
             let order = self
                 .summaries
                 .get(chunk_index)
@@ -176,7 +178,7 @@ impl Buckets {
             }
         };
 
-        let chunk_index = partition(self.summaries.len(), starts_by_key).saturating_sub(1);
+        let chunk_index = partition(self.summaries.len(), starts_not_after_key).saturating_sub(1);
         (chunk_index, self.chunks.get(chunk_index).map_or(0, |chunk| chunk.index(score, key)))
     }
 
@@ -188,6 +190,7 @@ impl Buckets {
     /// Returns the bucket that contains the member with this rank, or the last bucket if the rank is past the
     /// end.
     pub(crate) fn of_rank(&self, rank: u64) -> Option<BucketPosition> {
+        // Skip whole chunks (runs of adjacent buckets) by their totals, and then buckets within the remaining chunk.
         let mut chunk = 0;
         let mut remaining = rank;
         while let Some(summary) = self.summaries.get(chunk)
@@ -211,7 +214,8 @@ impl Buckets {
         self.place((chunk, bucket))
     }
 
-    /// Returns the key range and the counts of the bucket with these indexes.
+    /// Returns the key range of the bucket with these indexes, its number of members, and the number of members before
+    /// it. The range ends where the next bucket starts, which may be in the next chunk.
     fn place(&self, (chunk_index, bucket): (usize, usize)) -> Option<BucketPosition> {
         let chunk = self.chunks.get(chunk_index)?;
         let to =
@@ -301,7 +305,8 @@ impl Buckets {
         let every = self.every;
         let Some(chunk) = self.chunks.last_mut() else { return false };
         let last = chunk.start_keys.back().zip(chunk.counts.back());
-        if last.is_none_or(|(from, count)| *count < every || **from >= *key) {
+        let starts_bucket = last.is_some_and(|(from, count)| *count >= every && **from < *key);
+        if !starts_bucket {
             return false;
         }
 
@@ -345,7 +350,8 @@ impl Buckets {
         self.split_if_large(chunk_index);
     }
 
-    /// Splits a chunk if it has too many buckets.
+    /// Splits a chunk (a run of adjacent buckets) that has too many into chunks that are at most half full, and
+    /// replaces its summary with theirs.
     fn split_if_large(&mut self, chunk_index: usize) {
         let Some(chunk) = self.chunks.get_mut(chunk_index).filter(|chunk| chunk.len() > CHUNK_BUCKETS_MAX)
         else {
@@ -387,16 +393,17 @@ impl Chunk {
         ChunkSummary { score: self.scores.front().copied().unwrap_or(0), count: self.counts.iter().sum() }
     }
 
-    /// Returns the index of the bucket that contains a key with this score.
+    /// Returns the index of the bucket that contains `key`, which is the last that starts at or before it. `score` is
+    /// that of the key, and decides each comparison unless there is a tie.
     fn index(&self, score: u64, key: &[u8]) -> usize {
-        let starts_by_key = |index: usize| {
+        let starts_not_after_key = |index: usize| {
             let order = self.scores.get(index).map_or(Ordering::Greater, |other| other.cmp(&score));
             match order {
                 Ordering::Equal => self.starts_at_or_before(index, key),
                 _ => order.is_lt(),
             }
         };
-        partition(self.len(), starts_by_key).saturating_sub(1)
+        partition(self.len(), starts_not_after_key).saturating_sub(1)
     }
 
     /// Returns whether the bucket (a key range of the rank index) at `index` starts at or before `key`.

@@ -95,10 +95,11 @@ impl CachedSet {
         SET_BYTES + self.owner.len() + last + self.empty_ranges.bytes() + self.front.bytes() + log + buckets
     }
 
-    /// Applies the addition or removal of a member. Returns `false` if the cached data turns out to be
-    /// inconsistent.
+    /// Applies the addition or removal of a member to the cached members, the known empty ranges and the rank index.
+    /// Returns `false` if the cached data turns out to be inconsistent.
     #[must_use]
     pub(super) fn change(&mut self, version: Version, key: &[u8], is_added: bool) -> bool {
+        // A pending scan reads an earlier state, and needs the changes since. With too many, it is given up.
         if let Some(log) = &mut self.log {
             log.bytes += key.len();
             log.changes.push(LoggedChange { version, key: key.into(), is_added });
@@ -109,7 +110,7 @@ impl CachedSet {
 
         self.front.change(key, is_added);
         if is_added {
-            self.empty_ranges.fill(key);
+            self.empty_ranges.split_at_member(key);
         }
 
         // A member beyond the last one may start a new bucket (a key range with its count) of the rank index.
@@ -125,8 +126,8 @@ impl CachedSet {
         buckets.change(key, is_added)
     }
 
-    /// Replaces the members of a set that is cached whole with a rank index, or halves the rank index unless its
-    /// buckets already have a target size of `every_max` or more. Returns whether it did.
+    /// Saves memory: replaces the members of a set that is cached whole with a rank index, or halves the rank index
+    /// unless its buckets already have a target size of `every_max` or more. Returns whether it did either.
     pub(super) fn thin_out(&mut self, every_max: u64) -> bool {
         let every = BUCKET_MEMBERS_MIN.min(every_max);
         let Some((buckets, last)) = self.front.take_as_buckets(every as usize) else {
@@ -173,7 +174,7 @@ impl CachedSet {
             Scanned::EmptyRange(range) => {
                 self.empty_ranges.add(range);
                 for key in log.added_since(version) {
-                    self.empty_ranges.fill(&key);
+                    self.empty_ranges.split_at_member(&key);
                 }
             }
             Scanned::Whole { members, low, high, has_long_names } => {

@@ -5,7 +5,7 @@
 //! All writes to large sets are recorded, because a later command in the same buffer may be the first to
 //! cache something about the set.
 
-use super::{Ranks, SetId, VersionedSet};
+use super::{IfMissing, Ranks, SetId, VersionedSet};
 use kvorum_catalog::keys::with_user_key;
 use kvorum_engine::{Cached, FoundKind, Tree, Version, View};
 use kvorum_model::{Effect, ElementChanges, TreeKey, ValueType, incarnation_in};
@@ -66,8 +66,11 @@ impl RankChanges {
         else {
             return;
         };
+
+        // A small collection holds its elements in its value, and has no incarnation (the id in its elements' keys).
         let Some(incarnation) = incarnation_in(value.as_slice()) else { return };
-        if ranks.every().is_none() {
+        let are_caches_disabled = ranks.every().is_none();
+        if are_caches_disabled {
             return;
         }
 
@@ -77,6 +80,7 @@ impl RankChanges {
             let added = elements.pending(shard, incarnation).filter(|(_, change)| change.value.is_some());
             added.map(|(key, _)| (TreeKey::from_slice(key), true)).collect()
         } else {
+            // Only members that appear or disappear in the score index matter.
             let changed = elements.by_score(shard, incarnation).filter_map(|(key, change)| {
                 let is_there = change.value.is_some();
                 (is_there != change.was_there).then(|| (TreeKey::from_slice(key), is_there))
@@ -88,6 +92,7 @@ impl RankChanges {
             id: SetId { tree: tree.id(), incarnation },
             tree: tree.clone(),
             owner: key.as_slice().into(),
+            // `begin` fills this in, just before the batch is written.
             before: 0,
             after: version,
             members,
@@ -95,7 +100,8 @@ impl RankChanges {
     }
 
     /// Records the version that each changed sorted set has before the batch, so that `taken` can check that
-    /// the cached data is current. Called just before the batch is written.
+    /// the cached data is current. Drops the changes of sets that are not cached. Called just before the batch is
+    /// written.
     pub fn begin(&mut self, ranks: &Ranks) {
         if ranks.is_empty() {
             self.0.clear();
@@ -105,22 +111,25 @@ impl RankChanges {
         let mut latest: SmallVec<(SetId, Version), 2> = SmallVec::new();
         for SetChange { id, tree, owner, before, after, .. } in &mut self.0 {
             match latest.iter_mut().find(|(other, _)| other == id) {
+                // An earlier change in this batch has given the set the version from which this one starts.
                 Some((_, version)) => *before = std::mem::replace(version, *after),
                 None => {
                     // If the batch renames the set, `owner` is its new key. The version read here then
                     // differs from the cached one, and `taken` evicts the set from the caches.
-                    *before = version_in(tree, owner, true).unwrap_or(0);
+                    let is_write = true;
+                    *before = version_in(tree, owner, is_write).unwrap_or(0);
                     latest.push((*id, *after));
                 }
             }
         }
     }
 
-    /// Applies the changes to the caches after the store has accepted the batch.
+    /// Applies the changes to the caches after the store has accepted the batch. A set is evicted if its cached data
+    /// has another version than the one before the change, or contradicts the change.
     pub fn taken(&mut self, ranks: &Ranks) {
         for SetChange { id, owner, before, after, members, .. } in self.0.drain(..) {
             let set = VersionedSet { id, owner: &owner, version: before };
-            ranks.with(set, false, |cached| {
+            ranks.with_entry(set, IfMissing::Skip, |cached| {
                 cached.version = after;
                 let is_consistent =
                     members.iter().all(|(key, is_added)| cached.change(after, key, *is_added));

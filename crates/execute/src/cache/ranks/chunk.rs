@@ -119,7 +119,10 @@ impl Chunk {
         self.insert_owned(index, Member::from(member));
     }
 
+    /// Inserts a member at `index` in ascending order. The member itself is appended to `members`, and only its score
+    /// and its place there are inserted in order, which moves far fewer bytes.
     fn insert_owned(&mut self, index: usize, member: Member) {
+        // Grow in small steps, because doubling would waste the memory of the cache.
         if self.len() == self.members.capacity() {
             self.scores.reserve_exact(CAPACITY_STEP);
             self.places.reserve_exact(CAPACITY_STEP);

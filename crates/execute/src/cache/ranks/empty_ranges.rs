@@ -32,7 +32,8 @@ impl EmptyRanges {
         self.0.iter().map(|range| range.from.len() + range.to.len() + EMPTY_RANGE_BYTES).sum()
     }
 
-    /// Adds a range and merges it with the ranges that it overlaps or touches.
+    /// Adds a range without members, and merges it with the ranges that it overlaps or touches, summing their
+    /// tombstones (`crossed`). May evict another range if there are too many.
     pub(super) fn add(&mut self, mut new: EmptyRange) {
         if new.from >= new.to {
             return;
@@ -47,11 +48,12 @@ impl EmptyRanges {
         }
 
         self.0.insert(first, new);
-        self.limit();
+        self.evict_if_too_many();
     }
 
-    /// Records a new member, splitting the range that contains it.
-    pub(super) fn fill(&mut self, key: &[u8]) {
+    /// Records a new member, splitting the empty range that contains it into the parts below and above the key. A part
+    /// without any possible key is dropped.
+    pub(super) fn split_at_member(&mut self, key: &[u8]) {
         let index = self.0.partition_point(|range| *range.to <= *key);
         let Some(range) = self.0.get_mut(index).filter(|range| *range.from <= *key) else { return };
 
@@ -67,11 +69,11 @@ impl EmptyRanges {
             self.0.remove(index);
         }
 
-        self.limit();
+        self.evict_if_too_many();
     }
 
     /// Evicts the inner range with the fewest tombstones if there are too many ranges.
-    fn limit(&mut self) {
+    fn evict_if_too_many(&mut self) {
         // Keep the first and the last range, because queues are popped at the ends.
         let inner = self.0.iter().enumerate().skip(1).take(self.0.len().saturating_sub(2));
         if self.0.len() > EMPTY_RANGES_MAX
@@ -164,7 +166,7 @@ mod tests {
                 let (one, other) = (dice.u8(..), dice.u8(..));
                 if dice.bool() {
                     members.insert(key(one));
-                    empty_ranges.fill(&key(one));
+                    empty_ranges.split_at_member(&key(one));
                 } else {
                     // Add the range that a reader would have skipped to reach the next member.
                     let from = key(one);

@@ -29,7 +29,8 @@ impl Front {
         Front { members, end, whole_prefix: Some(prefix), has_long_names }
     }
 
-    /// If the whole set is cached, drops it and returns buckets of `every` members, with the key of the last member.
+    /// If the whole set is cached, drops its members and returns what a rank index needs instead: buckets (start keys
+    /// with member counts) of `every` members each, and the key of the last member. Otherwise changes nothing.
     pub(super) fn take_as_buckets(&mut self, every: usize) -> Option<(Vec<Bucket>, Option<Key>)> {
         let prefix = self.whole_prefix.take()?;
         let members = std::mem::take(self).members;
@@ -79,6 +80,7 @@ impl Front {
         visitor: impl FnMut(&[u8]) -> ControlFlow<()>,
     ) -> bool {
         let members = self.members.range(self.positions(low, high));
+        // All members before `end` are cached.
         let is_complete = *high <= *self.end;
         if is_backward {
             return is_complete && self.visit_named(members.rev().take(count), visitor);
@@ -101,6 +103,8 @@ impl Front {
         are_named
     }
 
+    /// Returns the positions of the cached members between two tree keys. A key beyond the set's score index stands for
+    /// the end, and its bare prefix for the start.
     fn positions(&self, low: &[u8], high: &[u8]) -> Range<Position> {
         let position = |key: &[u8]| match rest_of(key) {
             _ if !is_by_score(key) => self.members.end(),
@@ -138,7 +142,8 @@ impl Front {
             && let Some(last) = self.members.get(MEMBERS_MAX).map(<[u8]>::to_vec)
         {
             self.members.remove(&last);
-            self.end = [&key[..key.len() - member.len()], &last].concat().into();
+            let set_prefix = &key[..key.len() - member.len()];
+            self.end = [set_prefix, &last].concat().into();
         }
     }
 }

@@ -67,6 +67,7 @@ impl Members {
     pub(super) fn rank(&self, position: Position) -> usize {
         let (before, after) = self.counts.split_at(position.chunk);
         let sum = |counts: &[u32]| counts.iter().map(|count| *count as usize).sum::<usize>();
+        // Sum whichever side has fewer chunks.
         let in_earlier_chunks =
             if before.len() <= after.len() { sum(before) } else { self.count - sum(after) };
         in_earlier_chunks + position.index
@@ -108,6 +109,7 @@ impl Members {
     /// Adds a member that is greater than all others.
     pub(crate) fn push(&mut self, member: &[u8]) {
         debug_assert!(self.chunks.last().is_none_or(|chunk| chunk.last() < member));
+        // Start a new chunk before the last one is full, so that later insertions do not split it at once.
         if self.counts.last().is_none_or(|count| *count as usize >= CHUNK_MEMBERS_MAX - CAPACITY_STEP) {
             self.add_chunk(self.chunks.len(), Chunk::default());
         }
@@ -132,7 +134,8 @@ impl Members {
         self.split_if_large(chunk);
     }
 
-    /// Removes a member, if it is present.
+    /// Removes a member, if it is present. Its chunk is dropped if it becomes empty, and merged with a neighbour if it
+    /// becomes small.
     pub(super) fn remove(&mut self, member: &[u8]) {
         let position @ Position { chunk, index } = self.seek(member);
         if !self.is_at(position, member) {
@@ -146,6 +149,7 @@ impl Members {
         match self.counts[chunk] as usize {
             0 => _ = self.take_chunk(chunk),
             ..CHUNK_MEMBERS_MIN if self.chunks.len() > 1 => {
+                // The last chunk has no next one, so the previous one is merged with it.
                 self.merge_with_next(chunk.min(self.chunks.len() - 2));
             }
             _ => {}
@@ -165,7 +169,7 @@ impl Members {
         }
     }
 
-    /// Changes a chunk, and updates its summary.
+    /// Changes a chunk, and updates what is stored apart from it: its last score, its count, and the memory usage.
     fn change_chunk<T>(&mut self, index: usize, change: impl FnOnce(&mut Chunk) -> T) -> T {
         let chunk = &mut self.chunks[index];
         self.bytes -= chunk.bytes();

@@ -90,6 +90,13 @@ pub struct Ranks {
     pub(crate) scanning: Mutex<()>,
 }
 
+/// What an access does if the set has no current cache entry.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfMissing {
+    Skip,
+    Create,
+}
+
 #[derive(Default)]
 struct SetCaches {
     sets: HashMap<SetId, CachedSet>,
@@ -137,15 +144,16 @@ impl Ranks {
         !self.is_empty() && self.known.lock().sets.contains_key(&id)
     }
 
-    /// Runs `work` on the cache entry of a set. The entry is evicted if it belongs to another version, or if
-    /// `work` returns `None`. With `creates`, a missing entry is created.
-    fn with<T>(
+    /// Runs `work` on the cache entry of a set, and returns its result, or `None` if there is no entry. An entry of
+    /// another version is evicted first, and counts as missing. The entry is also evicted if `work` returns `None`,
+    /// which means that it is inconsistent. Afterwards the caches are shrunk if they exceed their limit.
+    fn with_entry<T>(
         &self,
         set: VersionedSet<'_>,
-        creates: bool,
+        if_missing: IfMissing,
         work: impl FnOnce(&mut CachedSet) -> Option<T>,
     ) -> Option<T> {
-        if self.is_empty() && !creates {
+        if self.is_empty() && if_missing == IfMissing::Skip {
             return None;
         }
 
@@ -158,7 +166,7 @@ impl Ranks {
             self.forget(caches, set.id);
         }
 
-        if creates && !caches.sets.contains_key(&set.id) {
+        if if_missing == IfMissing::Create && !caches.sets.contains_key(&set.id) {
             let new = CachedSet::new(set.owner, set.version);
             caches.bytes += new.bytes();
             caches.sets.insert(set.id, new);
@@ -189,15 +197,17 @@ impl Ranks {
 
     /// If the caches exceed their limit, shrinks them to three quarters of it: first by replacing members with
     /// rank indexes and thinning those out, then by evicting whole sets. The least recently used sets go first.
+    /// In any case, updates the totals that are read without the lock.
     fn make_room(&self, caches: &mut SetCaches) {
         if caches.bytes > self.bytes_max {
             let target_bytes = self.bytes_max / 4 * 3;
             let mut by_use: Vec<_> = caches.sets.iter().map(|(id, set)| (set.used, *id)).collect();
             by_use.sort_unstable_by_key(|(used, _)| *used);
 
-            let mut is_thinner = true;
-            while is_thinner {
-                is_thinner = false;
+            // Each round thins every set by one step, until the target is reached or no set can be thinned further.
+            let mut has_thinned = true;
+            while has_thinned {
+                has_thinned = false;
                 for (_, id) in &by_use {
                     if caches.bytes <= target_bytes {
                         break;
@@ -205,7 +215,7 @@ impl Ranks {
 
                     let Some(set) = caches.sets.get_mut(id) else { break };
                     let before = set.bytes();
-                    is_thinner |= set.thin_out(self.every);
+                    has_thinned |= set.thin_out(self.every);
                     caches.bytes = caches.bytes + set.bytes() - before;
                 }
             }
@@ -223,15 +233,16 @@ impl Ranks {
     }
 
     /// Returns the first part of a range that may contain members, or the last part if `is_backward`. Returns
-    /// `None` if the whole range is empty.
+    /// `None` if the whole range is known to be empty. For a set without cached data, the part is the whole range.
     pub(crate) fn next_part(
         &self,
         set: VersionedSet<'_>,
         (low, high): (&[u8], &[u8]),
         is_backward: bool,
     ) -> Option<(Key, Key)> {
-        let found =
-            self.with(set, false, |cached| Some(cached.empty_ranges.next_part(low, high, is_backward)));
+        let found = self.with_entry(set, IfMissing::Skip, |cached| {
+            Some(cached.empty_ranges.next_part(low, high, is_backward))
+        });
         found.unwrap_or_else(|| Some((low.into(), high.into())))
     }
 
@@ -245,26 +256,27 @@ impl Ranks {
     ) -> bool {
         let bounds = range.bounds();
         let count = range.elements_max();
-        let visited = self
-            .with(set, false, |cached| Some(cached.front.visit(bounds, range.is_backward(), count, visitor)));
+        let visited = self.with_entry(set, IfMissing::Skip, |cached| {
+            Some(cached.front.visit(bounds, range.is_backward(), count, visitor))
+        });
         visited == Some(true)
     }
 
     /// Returns the number of members in a range, or `None` unless the set is cached whole.
     pub(crate) fn count_in_whole(&self, set: VersionedSet<'_>, low: &[u8], high: &[u8]) -> Option<u64> {
-        self.with(set, false, |cached| Some(cached.front.count(low, high)))
+        self.with_entry(set, IfMissing::Skip, |cached| Some(cached.front.count(low, high)))
             .flatten()
             .map(|count| count as u64)
     }
 
-    /// Returns the member with this rank, or the last one if there is none. Returns `None` unless the set is cached
-    /// whole.
+    /// Returns the member with this rank, or the last one if there is none, together with its actual rank. Returns
+    /// `None` unless the set is cached whole, and `Some(None)` if it is empty.
     pub(crate) fn anchor_in_whole(&self, set: VersionedSet<'_>, rank: u64) -> Option<Option<Anchor>> {
         let anchor = |all: &Members| {
             let rank = usize::try_from(rank).unwrap_or(usize::MAX).min(all.len().saturating_sub(1));
             all.get(rank).map(|member| (member.into(), rank as u64))
         };
-        self.with(set, false, |cached| Some(cached.front.all().map(anchor))).flatten()
+        self.with_entry(set, IfMissing::Skip, |cached| Some(cached.front.all().map(anchor))).flatten()
     }
 
     /// Returns the memory that one set may take when it is loaded whole, in bytes.
@@ -280,21 +292,21 @@ impl Ranks {
     /// Records the cost of a read from the tree, in entries. Returns the number of members for which it has become
     /// worthwhile to load the whole set.
     pub(crate) fn note_read(&self, set: VersionedSet<'_>, cost: u64) -> u64 {
-        self.with(set, true, |cached| Some(cached.note_read(cost))).unwrap_or(0)
+        self.with_entry(set, IfMissing::Create, |cached| Some(cached.note_read(cost))).unwrap_or(0)
     }
 
     /// Returns the exclusive upper bound of the sorted set's cached first members, from which a scan can
     /// continue to cache more. The key is empty if no member is cached. Returns `None` if the set has no
     /// cache entry, or if the number of cached first members has reached its limit.
     pub(crate) fn front_end(&self, set: VersionedSet<'_>) -> Option<Key> {
-        self.with(set, false, |cached| Some(cached.front.open_end().map(Key::from))).flatten()
+        self.with_entry(set, IfMissing::Skip, |cached| Some(cached.front.open_end().map(Key::from))).flatten()
     }
 
     /// Appends `members` to the cached first members of a sorted set. They must be all of its members from
     /// the bound that `front_end` returned up to the key `end`. `low` is a lower bound for the keys of the
     /// set.
     pub(crate) fn extend_front(&self, set: VersionedSet<'_>, low: &[u8], members: &[Key], end: Key) {
-        self.with(set, false, |cached| {
+        self.with_entry(set, IfMissing::Skip, |cached| {
             cached.front.extend(members, end);
             // Record the range before the first member as empty, so that scans skip the tombstones of popped
             // members.
@@ -303,13 +315,13 @@ impl Ranks {
         });
     }
 
-    /// Records ranges in which a set has no members.
+    /// Records ranges in which a set has no members, so that later reads can skip their tombstones.
     pub(crate) fn note_empty_ranges(
         &self,
         set: VersionedSet<'_>,
         empty_ranges: impl IntoIterator<Item = EmptyRange>,
     ) {
-        self.with(set, true, |cached| {
+        self.with_entry(set, IfMissing::Create, |cached| {
             for range in empty_ranges {
                 cached.empty_ranges.add(range);
             }
@@ -320,26 +332,33 @@ impl Ranks {
     /// Returns the bucket (a key range with its member count) of a sorted set's rank index that contains
     /// `key`, or `None` if the set has no rank index.
     pub(crate) fn of_key(&self, set: VersionedSet<'_>, key: &[u8]) -> Option<BucketPosition> {
-        self.with(set, false, |cached| Some(cached.buckets.as_ref().and_then(|all| all.of_key(key))))
-            .flatten()
+        self.with_entry(set, IfMissing::Skip, |cached| {
+            Some(cached.buckets.as_ref().and_then(|all| all.of_key(key)))
+        })
+        .flatten()
     }
 
     /// Returns the bucket (a key range with its member count) of a sorted set's rank index that contains the
     /// member with this rank.
     pub(crate) fn of_rank(&self, set: VersionedSet<'_>, rank: u64) -> Option<BucketPosition> {
-        self.with(set, false, |cached| Some(cached.buckets.as_ref().and_then(|all| all.of_rank(rank))))
-            .flatten()
+        self.with_entry(set, IfMissing::Skip, |cached| {
+            Some(cached.buckets.as_ref().and_then(|all| all.of_rank(rank)))
+        })
+        .flatten()
     }
 
     /// Returns the number of members, or `None` if the set has no rank index.
     pub(crate) fn count(&self, set: VersionedSet<'_>) -> Option<u64> {
-        self.with(set, false, |cached| Some(cached.buckets.as_ref().map(buckets::Buckets::count))).flatten()
+        self.with_entry(set, IfMissing::Skip, |cached| {
+            Some(cached.buckets.as_ref().map(buckets::Buckets::count))
+        })
+        .flatten()
     }
 
     /// Splits a bucket (a key range with its member count) of a sorted set's rank index: replaces the one
     /// that starts at `from` with `parts`.
     pub(crate) fn split(&self, set: VersionedSet<'_>, from: &[u8], parts: Vec<Bucket>) {
-        self.with(set, false, |cached| {
+        self.with_entry(set, IfMissing::Skip, |cached| {
             if let Some(buckets) = &mut cached.buckets {
                 buckets.split(from, parts);
             }
@@ -350,7 +369,7 @@ impl Ranks {
     /// Starts recording the changes to a sorted set that is about to be scanned, so that writes made during
     /// the scan can be applied to its result. `is_whole` means that the scan tries to load all members.
     pub(crate) fn begin_scan(&self, set: VersionedSet<'_>, is_whole: bool) {
-        self.with(set, true, |cached| {
+        self.with_entry(set, IfMissing::Create, |cached| {
             cached.begin_log(is_whole);
             Some(())
         });
@@ -369,6 +388,6 @@ impl Ranks {
         let Some((owner, latest)) = current.filter(|(_, latest)| *latest >= version) else { return };
 
         let set = VersionedSet { id, owner: &owner, version: latest };
-        self.with(set, false, |cached| cached.learn(version, scanned).then_some(()));
+        self.with_entry(set, IfMissing::Skip, |cached| cached.learn(version, scanned).then_some(()));
     }
 }
