@@ -94,6 +94,7 @@ impl ErrorReply {
         }
 
         let code = Code::of_text(&text);
+        // An error that is worth repeating says that the request has not reached the data, or its reply was lost.
         let origin = if code.retry() == Retry::Never { Origin::Command } else { Origin::Routing };
         let outcome = if code == Code::Unknown { Outcome::Unknown } else { Outcome::NotExecuted };
         ErrorReply { text, code, cause: Cause::Coded, origin, outcome }

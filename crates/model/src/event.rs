@@ -89,6 +89,7 @@ impl EventClasses {
 }
 
 impl fmt::Display for EventClasses {
+    /// Writes the classes as the letters of `notify-keyspace-events`, with `A` in place of all those that it stands for.
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         let has_all = self.has(ALL);
         if has_all {

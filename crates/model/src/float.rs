@@ -116,6 +116,7 @@ pub(crate) fn parse(text: &[u8]) -> Option<f64> {
     }
 
     let (number, spelled) = nearest(text)?;
+    // Digits are out of range if they were rounded to infinity, or to 0 although they are not all zeros.
     let fits = match spelled {
         NumberText::Infinite => true,
         NumberText::Digits { .. } => number.is_finite() && (number != 0.0 || spelled.is_zero()),
@@ -140,6 +141,7 @@ fn nearest(text: &[u8]) -> Option<(f64, NumberText<'_>)> {
         NumberText::Digits { whole, fraction, exponent, .. } => {
             let (value, power, has_more) = hex(whole, fraction, exponent);
             let power = i32::try_from(power.clamp(-4_000, 4_000)).ok()?;
+            // Setting the lowest bit for dropped digits keeps the conversion from rounding as if they were zeros.
             // Scale in two steps, because for the smallest numbers the whole power of 2 would underflow.
             (value | u128::from(has_more)) as f64 * 2f64.powi(power / 2) * 2f64.powi(power - power / 2)
         }
@@ -169,7 +171,7 @@ pub fn double_text(number: f64) -> String {
 
     const WHOLE_MAX: f64 = (i64::MAX / 2) as f64;
     if number.abs() <= WHOLE_MAX && number.fract() == 0.0 {
-        // Integers have no negative zero.
+        // Zero is formatted as a double, because an integer would lose the sign of -0.
         return if number == 0.0 { number.to_string() } else { (number as i64).to_string() };
     }
 
@@ -198,7 +200,7 @@ pub fn double_text(number: f64) -> String {
 }
 
 /// A double with up to 17 decimals and without an exponent: the format of
-/// [`Reply::Decimal`](crate::Reply::Decimal).
+/// [`Reply::Decimal`](crate::Reply::Decimal). Trailing zeros are left out, and a number that rounds to 0 has no sign.
 pub fn decimal_text(number: f64) -> String {
     if !number.is_finite() {
         return double_text(number);

@@ -31,7 +31,10 @@ enum Unit {
     Character,
 }
 
+/// Returns whether `text` matches a glob pattern with Redis' rules. `unit` says whether `?` matches one byte or one
+/// character of UTF-8. After a mismatch, the last `*` consumes one more byte, and matching resumes behind it.
 fn matches(pattern: &[u8], text: &[u8], case: Case, unit: Unit) -> bool {
+    // As in Redis, not even `*` matches the empty text.
     if text.is_empty() {
         return pattern.is_empty();
     }
@@ -54,7 +57,7 @@ fn matches(pattern: &[u8], text: &[u8], case: Case, unit: Unit) -> bool {
                 retry = Some((pattern_index, text_index));
                 continue;
             }
-            _ => element(rest, *byte, case),
+            _ => match_element(rest, *byte, case),
         };
 
         if fits {
@@ -73,6 +76,7 @@ fn matches(pattern: &[u8], text: &[u8], case: Case, unit: Unit) -> bool {
         }
     }
 
+    // The text is used up, so only stars may remain of the pattern.
     pattern.get(pattern_index..).unwrap_or_default().iter().all(|symbol| *symbol == b'*')
 }
 
@@ -93,11 +97,11 @@ pub fn literal_prefix(pattern: &[u8]) -> Vec<u8> {
 
 /// Returns whether the first element of `pattern` matches `byte`, and the length of that element. The pattern
 /// must not be empty or begin with `*`.
-fn element(pattern: &[u8], byte: u8, case: Case) -> (bool, usize) {
+fn match_element(pattern: &[u8], byte: u8, case: Case) -> (bool, usize) {
     match pattern {
         [b'?', ..] => (true, 1),
         [b'[', class @ ..] => {
-            let (fits, width) = class_element(class, byte, case);
+            let (fits, width) = match_class(class, byte, case);
             (fits, width + 1)
         }
         [b'\\', literal, ..] => (same(*literal, byte, case), 2),
@@ -107,8 +111,9 @@ fn element(pattern: &[u8], byte: u8, case: Case) -> (bool, usize) {
 }
 
 /// Matches a character class, given without its opening `[`. Returns whether it contains `byte`, and its
-/// length including the `]`.
-fn class_element(class: &[u8], byte: u8, case: Case) -> (bool, usize) {
+/// length including the `]`. As in Redis, an unclosed class ends with the pattern, an escaped character is always
+/// case-sensitive, and the ends of a range may be in either order.
+fn match_class(class: &[u8], byte: u8, case: Case) -> (bool, usize) {
     let negated = class.first() == Some(&b'^');
     let mut index = usize::from(negated);
     let mut is_listed = false;
@@ -164,7 +169,7 @@ mod tests {
         }
     }
 
-    use super::{Case, class_element, element, glob_match};
+    use super::{Case, glob_match, match_class, match_element};
     use proptest::prelude::*;
 
     fn exact(pattern: &str, text: &str) -> bool {
@@ -229,7 +234,7 @@ mod tests {
             (_, []) | ([], _) => false,
             ([b'*', rest @ ..], [_, behind @ ..]) => plain(rest, text) || plain(pattern, behind),
             (_, [byte, behind @ ..]) => {
-                let (fits, width) = element(pattern, *byte, Case::Exact);
+                let (fits, width) = match_element(pattern, *byte, Case::Exact);
                 fits && plain(&pattern[width..], behind)
             }
         }
@@ -247,7 +252,7 @@ mod tests {
         #[test]
         fn arbitrary_patterns_do_not_panic(pattern: Vec<u8>, text: Vec<u8>, byte: u8) {
             glob_match(&pattern, &text, Case::Ignored);
-            prop_assert!(class_element(&pattern, byte, Case::Exact).1 <= pattern.len());
+            prop_assert!(match_class(&pattern, byte, Case::Exact).1 <= pattern.len());
         }
     }
 }

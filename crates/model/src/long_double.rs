@@ -17,7 +17,7 @@ const DECIMAL_EXPONENTS: std::ops::RangeInclusive<i64> = -4_970..=4_940;
 
 /// The number of decimal places in formatted output.
 const DECIMALS: usize = 17;
-const ONE_IN_TEXT: u128 = 10u128.pow(17);
+const DECIMAL_SCALE: u128 = 10u128.pow(17);
 
 /// A 64-bit mantissa times a power of 2, or infinity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,6 +51,7 @@ impl LongDouble {
         let (value, power, has_more) =
             if is_hex { hex(whole, fraction, exponent) } else { decimal(whole, fraction, exponent)? };
         let power = i32::try_from(power.clamp(-100_000, 100_000)).ok()?;
+        // The digits are finite and not all zeros, so infinity means overflow, and 0 underflow.
         match rounded(is_negative, value, power, has_more) {
             LongDouble::Infinite { .. } | LongDouble::Finite { mantissa: 0, .. } => None,
             number => Some(number),
@@ -110,13 +111,15 @@ impl LongDouble {
         }
 
         let text = if exponent >= 0 {
-            let mut whole = Large::new(mantissa);
+            let mut whole = BigInteger::new(mantissa);
             whole.shift_left(exponent.unsigned_abs());
             whole.text()
         } else {
-            let wide = u128::from(mantissa) * ONE_IN_TEXT;
-            let all = round_off(wide, exponent.unsigned_abs(), false);
-            let text = format!("{}.{:0width$}", all / ONE_IN_TEXT, all % ONE_IN_TEXT, width = DECIMALS);
+            // Scale the number by 10^17 and round it to an integer, whose last 17 digits are then the decimals.
+            let wide = u128::from(mantissa) * DECIMAL_SCALE;
+            let scaled = round_off(wide, exponent.unsigned_abs(), false);
+            let text =
+                format!("{}.{:0width$}", scaled / DECIMAL_SCALE, scaled % DECIMAL_SCALE, width = DECIMALS);
             text.trim_end_matches('0').trim_end_matches('.').to_owned()
         };
         if is_negative && text != "0" { format!("-{text}") } else { text }
@@ -141,6 +144,7 @@ fn round_off(value: u128, bits: u32, has_more: bool) -> u128 {
 /// that the exact value is slightly greater than `value`.
 fn rounded(is_negative: bool, value: u128, exponent: i32, has_more: bool) -> LongDouble {
     let excess_bits = (u128::BITS - value.leading_zeros()).saturating_sub(u64::BITS);
+    // Drop more bits if the exponent would otherwise stay below the smallest one.
     let too_small = u32::try_from(EXPONENT_MIN.saturating_sub(exponent)).unwrap_or(0);
     let dropped = excess_bits.max(too_small);
     let mut retained = round_off(value, dropped, has_more);
@@ -177,7 +181,8 @@ fn decimal(whole: &[u8], fraction: &[u8], exponent: i64) -> Option<(u128, i64, b
         return None;
     }
 
-    let mut value = Large::new(0);
+    // Work in steps of nine digits, because 10^9 is the largest power of ten in a `u32`.
+    let mut value = BigInteger::new(0);
     for chunk in digits.chunks(NINE_DIGITS) {
         let number = chunk.iter().fold(0, |sum, digit| sum * 10 + u32::from(digit - b'0'));
         value.multiply_add(10u32.pow(u32::try_from(chunk.len()).ok()?), number);
@@ -200,19 +205,19 @@ fn decimal(whole: &[u8], fraction: &[u8], exponent: i64) -> Option<(u128, i64, b
         power += step;
     }
 
-    let (top, dropped, is_cut) = value.top();
-    Some((top, i64::from(dropped) - i64::from(bits), has_more || is_cut))
+    let (top, dropped_bits, has_dropped_ones) = value.top();
+    Some((top, i64::from(dropped_bits) - i64::from(bits), has_more || has_dropped_ones))
 }
 
 const NINE_DIGITS: usize = 9;
 
 /// An arbitrary-precision unsigned integer: 32-bit limbs, least significant first. The most significant limb
 /// is never 0.
-struct Large(Vec<u32>);
+struct BigInteger(Vec<u32>);
 
-impl Large {
-    fn new(number: u64) -> Large {
-        let mut new = Large(vec![(number & u64::from(u32::MAX)) as u32, (number >> 32) as u32]);
+impl BigInteger {
+    fn new(number: u64) -> BigInteger {
+        let mut new = BigInteger(vec![(number & u64::from(u32::MAX)) as u32, (number >> 32) as u32]);
         new.trim();
         new
     }
@@ -270,7 +275,7 @@ impl Large {
         (top, u32::try_from(below).unwrap_or(0) * u32::BITS, low.iter().any(|place| *place != 0))
     }
 
-    /// Formats the integer in decimal.
+    /// Formats the integer in decimal. Repeated division yields groups of nine digits, the least significant first.
     fn text(mut self) -> String {
         let mut parts = Vec::new();
         while !self.0.is_empty() {

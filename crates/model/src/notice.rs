@@ -45,8 +45,9 @@ pub struct NotificationSettings<'v> {
 }
 
 impl NotificationSettings<'_> {
-    /// Adds the notifications about a command's effects to its reply. `view`: the state before the
-    /// command.
+    /// Attaches the notifications about a command's effects to its reply, to be published when that is sent. `view` is
+    /// the state before the command. If creating them fails, for example because a key has to be read from the disk
+    /// first, the effects are discarded, because a command that stops must have none.
     pub fn add_to(
         &self,
         reply: Reply,
@@ -94,7 +95,7 @@ impl NotificationSettings<'_> {
             }
         }
 
-        for effect in in_order(spec.event_order, args, effects) {
+        for effect in in_event_order(spec.event_order, args, effects) {
             if self.classes.is_on() {
                 let is_put = matches!(effect, Effect::Put { .. });
                 if is_put && self.classes.has(EventClasses::NEW) && !exists(effect.key())? {
@@ -118,12 +119,12 @@ impl NotificationSettings<'_> {
             if let Effect::Put { value, expires_at, value_type, .. } = effect
                 && (self.is_cached || self.classes.is_on())
             {
-                let of_fields = if *value_type == ValueType::Hash {
+                let first_field_expiry = if *value_type == ValueType::Hash {
                     earliest_field_expiry(value.as_slice())
                 } else {
                     None
                 };
-                self.await_expiry(effect.key(), *expires_at, of_fields);
+                self.schedule_expiry_notifications(effect.key(), *expires_at, first_field_expiry);
             }
         }
 
@@ -131,10 +132,15 @@ impl NotificationSettings<'_> {
     }
 
     /// Schedules notifications for the expiry of a key and of its earliest hash field, if any are wanted.
-    fn await_expiry(&self, key: &[u8], expires_at: Option<u64>, of_fields: Option<u64>) {
-        let of_hash = of_fields.is_some() && self.classes.reports_expired_fields();
-        if self.is_cached || self.classes.reports_expired_keys() || of_hash {
-            for time_ms in expires_at.into_iter().chain(of_fields) {
+    fn schedule_expiry_notifications(
+        &self,
+        key: &[u8],
+        expires_at: Option<u64>,
+        first_field_expiry: Option<u64>,
+    ) {
+        let reports_fields = first_field_expiry.is_some() && self.classes.reports_expired_fields();
+        if self.is_cached || self.classes.reports_expired_keys() || reports_fields {
+            for time_ms in expires_at.into_iter().chain(first_field_expiry) {
                 self.listeners.will_expire(&self.database, key, time_ms);
             }
         }
@@ -174,9 +180,14 @@ impl NotificationSettings<'_> {
 }
 
 /// Returns the effects in the order in which Redis publishes their events.
-fn in_order<'e, 'r>(order: EventOrder, args: Args<'_>, effects: &'e Effects<'r>) -> Vec<&'e Effect<'r>> {
+fn in_event_order<'e, 'r>(
+    order: EventOrder,
+    args: Args<'_>,
+    effects: &'e Effects<'r>,
+) -> Vec<&'e Effect<'r>> {
     let mut ordered: Vec<&Effect<'_>> =
         effects.as_slice().iter().filter(|effect| !is_internal_key(effect.key())).collect();
+    // The sorts are stable, and put the effects for which the key is `false` first. Argument 1 is the source key.
     match order {
         EventOrder::AsChanged => {}
         EventOrder::DestinationFirst => ordered.sort_by_key(|effect| effect.key() == args.at(1)),
@@ -219,6 +230,7 @@ fn may_unblock_clients(
         Effect::Put { value_type: ValueType::Stream, .. } => {
             spec.group != Group::Stream || spec.flags.has(Flags::WAKES_READERS)
         }
+        // Overwriting or deleting a stream ends the wait of its group readers. `view` still has the former type.
         Effect::Put { .. } if !listeners.may_have_group_readers(effect.key()) => false,
         Effect::Put { .. } | Effect::Delete { .. } => {
             view.meta(effect.key())?.is_some_and(|meta| meta.value_type == ValueType::Stream)

@@ -87,7 +87,8 @@ impl<'r> Context<'_, 'r> {
     }
 
     /// Visits a range of a collection's elements. `each` receives each element's storage key without the
-    /// common prefix, and its value; it can end the visit by returning `Break`.
+    /// common prefix, and its value; it can end the visit by returning `Break`. Each element counts against the budget
+    /// of a short evaluation. Exceeding that fails with `Stop::TooLong`, which takes precedence over the view's error.
     pub(crate) fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
         let visited = self.view().elements(&self.within_budget(range), &mut |rest, value| {
             if self.count_work(value.len()).is_err() {
@@ -144,6 +145,7 @@ impl<'r> Context<'_, 'r> {
             }
         }
 
+        // The changes that remain do not count towards the next piece.
         staged.kept_bytes = self.changed_elements().batch_bytes();
         self.staged = Some(staged);
     }

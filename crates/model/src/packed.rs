@@ -97,6 +97,7 @@ impl Packed {
             offset += 1 + usize::from(length);
         }
 
+        // From the first longer length on, decode each element in full.
         rest = rest.get(offset..).ok_or(Unreadable::Damaged)?;
         while !rest.is_empty() {
             (_, rest) = first_element(rest).ok_or(Unreadable::Damaged)?;
@@ -276,7 +277,8 @@ pub(crate) struct Packer {
 
 impl Packer {
     /// Creates an empty packer. `bytes` is the estimated size of the value; the total length of the elements
-    /// plus one byte for each is a good estimate.
+    /// plus one byte for each is a good estimate. The value may grow to twice the estimate plus `COPIED_BYTES_MAX`,
+    /// which stops commands that multiply their input.
     pub(crate) fn new(bytes: usize) -> Packer {
         let mut value = Vec::with_capacity(bytes.saturating_add(1).min(PACKED_BYTES_MAX));
         value.push(PACKED);
@@ -311,9 +313,10 @@ impl Packer {
         copy
     }
 
-    /// Adds an element at the end.
+    /// Adds an element at the end, preceded by its length as a varint. Beyond the size limit it is only counted, and
+    /// finishing the packer then fails.
     pub(crate) fn push(&mut self, element: &[u8]) {
-        if self.makes_room(encoded_bytes(element.len())) {
+        if self.still_fits(encoded_bytes(element.len())) {
             let mut length = element.len();
             while length >= usize::from(MORE) {
                 self.value.push(u8::try_from(length & usize::from(!MORE)).unwrap_or(0) | MORE);
@@ -329,7 +332,7 @@ impl Packer {
 
     /// Appends already encoded elements of an existing collection.
     pub(crate) fn run(&mut self, run: Run<'_>) {
-        if self.makes_room(run.bytes.len()) {
+        if self.still_fits(run.bytes.len()) {
             self.value.extend_from_slice(run.bytes);
         }
         self.count += run.count;
@@ -337,7 +340,7 @@ impl Packer {
 
     /// Returns whether `bytes` more bytes fit within the limit. Once an element has been omitted, all later
     /// ones are omitted too.
-    fn makes_room(&mut self, bytes: usize) -> bool {
+    fn still_fits(&mut self, bytes: usize) -> bool {
         self.is_over |= self.value.len().saturating_add(bytes) > self.bytes_max;
         !self.is_over
     }

@@ -51,7 +51,8 @@ pub struct Publication {
 }
 
 impl Publication {
-    /// The message of `PUBLISH` or `SPUBLISH` with these arguments.
+    /// Creates the message of `PUBLISH` or `SPUBLISH` from its arguments, the channel and the content. Fails if the
+    /// name of the channel is too long.
     pub fn of(command: SessionCommand, args: Args<'_>) -> Result<Publication, ErrorReply> {
         check_channel(args.at(1))?;
         Ok(Publication {

@@ -34,7 +34,8 @@ impl ReplyBudget {
         self.add(bytes)
     }
 
-    /// Charges `bytes` to the reply, and fails if the total exceeds the limit.
+    /// Charges `bytes` to the reply, and fails if the total exceeds the limit. If part of the total is the overhead of
+    /// array items, the error says so, because the values alone may be below the limit.
     fn add(&mut self, bytes: u64) -> Result<(), ErrorReply> {
         self.used = self.used.saturating_add(bytes);
         if self.used <= self.bytes_max {

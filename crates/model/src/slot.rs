@@ -36,6 +36,8 @@ const fn crc16_tables() -> [[u16; 256]; STRIDE] {
 /// Computes CRC16 eight bytes at a time ("slicing", Kounavis and Berry 2005). A CRC is linear, so the
 /// checksum of a stride is the XOR of the checksums of its bytes.
 fn crc16(bytes: &[u8]) -> u16 {
+    // Table `k` has the checksums of a byte that `k` more follow. The CRC so far enters through the first two bytes of
+    // a stride.
     let [one, .., eighth] = &CRC16;
     let (strides, rest) = bytes.as_chunks::<STRIDE>();
     let mut crc = 0u16;
@@ -56,7 +58,8 @@ fn crc16(bytes: &[u8]) -> u16 {
 fn has_brace(key: &[u8]) -> bool {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
     let has_brace = |word: &[u8; 8]| {
-        // Only a byte that is zero gets its high bit from the subtraction alone.
+        // The XOR turns each brace into a zero byte. Subtracting 1 from each byte then sets a high bit that was clear
+        // before only if some byte is zero.
         let differences = u64::from_ne_bytes(*word) ^ (ONES * u64::from(b'{'));
         differences.wrapping_sub(ONES) & !differences & (ONES << 7) != 0
     };
@@ -70,6 +73,7 @@ fn has_brace(key: &[u8]) -> bool {
 
 /// The part of the key that is hashed: the bytes between the first `{` and the next `}`, if it is not empty; else the whole key.
 pub fn hashed_part(key: &[u8]) -> &[u8] {
+    // This is a fast path, because most keys have no hash tag.
     if !has_brace(key) {
         return key;
     }

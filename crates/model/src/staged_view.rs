@@ -22,8 +22,9 @@ pub struct StagedView<'s, 'r> {
 }
 
 impl StagedView<'_, '_> {
-    /// Returns whether all collections that still have placeholder ids were created by these changes.
-    fn has_all_new(&self) -> bool {
+    /// Returns whether all collections that still have placeholder ids were created by these changes. The view below
+    /// then has none of their elements, and need not be asked for them.
+    fn created_all_new_collections(&self) -> bool {
         self.below.settings().requested_incarnations == 0
     }
 
@@ -45,6 +46,8 @@ impl View for StagedView<'_, '_> {
         self.below.expiry_time(now_ms)
     }
 
+    /// Returns the key's record with the changes of the earlier commands applied, which may include a flush of all
+    /// keys. A changed key has the version that it will get when those changes are stored.
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         match self.effects.get(key) {
             None if self.effects.clears_all() => Ok(None),
@@ -59,6 +62,8 @@ impl View for StagedView<'_, '_> {
         }
     }
 
+    /// Returns the key's metadata with the changes of the earlier commands applied, which may include a flush of all
+    /// keys. A changed key has the version that it will get when those changes are stored.
     fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
         match self.effects.get(key) {
             None if self.effects.clears_all() => Ok(None),
@@ -79,16 +84,18 @@ impl View for StagedView<'_, '_> {
     fn element(&self, key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
         match self.effects.elements().get(self.shard(key.owner()), key.tree_key()) {
             Some(change) => Ok(change.value.as_ref().map(Value::to_bytes)),
-            None if key.is_requested() && self.has_all_new() => Ok(None),
+            None if key.is_requested() && self.created_all_new_collections() => Ok(None),
             None => self.below.element(key),
         }
     }
 
     fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
         merge_changes(self.shard(range.owner()), range, self.effects.elements(), each, |range, each| {
-            match range.is_requested() && self.has_all_new() {
-                true => Ok(()),
-                false => self.below.elements(range, each),
+            // A collection that these changes have created has no elements in the view below.
+            if range.is_requested() && self.created_all_new_collections() {
+                Ok(())
+            } else {
+                self.below.elements(range, each)
             }
         })
     }
@@ -145,13 +152,21 @@ impl Hints for StagedView<'_, '_> {
     }
 
     fn quick_count(&self, range: &ElementRange<'_>) -> Result<Option<u64>, Stop> {
-        let before = if range.is_requested() && self.has_all_new() { 0 } else { self.below.count(range)? };
+        let before = if range.is_requested() && self.created_all_new_collections() {
+            0
+        } else {
+            self.below.count(range)?
+        };
         Ok(Some(self.effects.elements().count_after(self.shard(range.owner()), range, before)))
     }
 
     fn anchor(&self, range: &ElementRange<'_>, rank: u64) -> Result<Option<Anchor>, Stop> {
         self.effects.elements().anchor_after(self.shard(range.owner()), range, rank, |rank| {
-            if range.is_requested() && self.has_all_new() { Ok(None) } else { self.below.anchor(range, rank) }
+            if range.is_requested() && self.created_all_new_collections() {
+                Ok(None)
+            } else {
+                self.below.anchor(range, rank)
+            }
         })
     }
 

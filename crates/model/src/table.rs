@@ -105,6 +105,7 @@ const fn ending(name: &[u8]) -> u64 {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
     const HIGH_BITS: u64 = ONES << 7;
 
+    // Earlier bytes are shifted out at the top.
     let mut word = 0;
     let mut position = 0;
     while position < name.len() {
@@ -117,6 +118,7 @@ const fn ending(name: &[u8]) -> u64 {
     let from_first = low_bits + ONES * (0x80 - b'A' as u64);
     let after_last = low_bits + ONES * (0x7f - b'Z' as u64);
     let capitals = from_first & !after_last & !word & HIGH_BITS;
+    // Shifted by two, the high bit becomes 0x20, which turns a capital into lower case.
     word | capitals >> 2
 }
 
@@ -166,7 +168,8 @@ pub fn lookup(name: &[u8]) -> Option<&'static CommandSpec> {
     TABLE.get(place(name)?)
 }
 
-/// Returns the index in the [`table`] of the command with this name.
+/// Returns the index in the [`table`] of the command with this name, ignoring case. It probes a hash table that is
+/// keyed by the last eight bytes of each name in lower case (its ending).
 pub fn place(name: &[u8]) -> Option<usize> {
     if name.len() > NAME_BYTES_MAX {
         return None;
@@ -197,6 +200,7 @@ pub fn resolve(args: Args<'_>) -> Result<&'static CommandSpec, ErrorReply> {
         return if spec.takes(args.len()) { Ok(spec) } else { Err(ErrorReply::wrong_arity(spec.name)) };
     }
 
+    // Some commands with subcommands are also valid without one, but a mere container is not.
     let Some(word) = args.get(1) else {
         let is_valid_alone = !matches!(spec.run, Run::Container) && spec.takes(args.len());
         return if is_valid_alone { Ok(spec) } else { Err(ErrorReply::wrong_arity(spec.name)) };
@@ -236,10 +240,12 @@ pub(crate) fn subcommand(spec: &CommandSpec, word: &[u8]) -> Option<&'static Com
 /// The maximum number of bytes of names and arguments that an error message quotes.
 const QUOTED_BYTES_MAX: usize = 128;
 
-fn quoted(word: &[u8], bytes_max: usize) -> String {
+fn truncated_text(word: &[u8], bytes_max: usize) -> String {
     String::from_utf8_lossy(word.get(..bytes_max).unwrap_or(word)).into_owned()
 }
 
+/// Returns Redis' error for an unknown command, which quotes its name and about `QUOTED_BYTES_MAX` bytes of its
+/// arguments. `SWAPDB`, which Kvorum leaves out on purpose, gets an explanation instead.
 fn unknown_command(args: Args<'_>) -> ErrorReply {
     let mut list = String::new();
     for word in args.from(1) {
@@ -247,11 +253,11 @@ fn unknown_command(args: Args<'_>) -> ErrorReply {
             break;
         }
         list.push('\'');
-        list.push_str(&quoted(word, QUOTED_BYTES_MAX - (list.len() - 1)));
+        list.push_str(&truncated_text(word, QUOTED_BYTES_MAX - (list.len() - 1)));
         list.push_str("' ");
     }
 
-    let name = quoted(args.name(), QUOTED_BYTES_MAX);
+    let name = truncated_text(args.name(), QUOTED_BYTES_MAX);
     if name.eq_ignore_ascii_case("swapdb") {
         return ErrorReply::new(
             "ERR SWAPDB is not supported: nodes learn the names of databases at different moments, so two of them cannot \
@@ -263,7 +269,7 @@ fn unknown_command(args: Args<'_>) -> ErrorReply {
 }
 
 fn unknown_subcommand(spec: &CommandSpec, word: &[u8]) -> ErrorReply {
-    let word = quoted(word, QUOTED_BYTES_MAX);
+    let word = truncated_text(word, QUOTED_BYTES_MAX);
     let container = spec.name.to_ascii_uppercase();
     ErrorReply::new(format!("ERR unknown subcommand '{word}'. Try {container} HELP."))
 }

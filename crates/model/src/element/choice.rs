@@ -4,23 +4,26 @@
 /// likely.
 pub(crate) struct Choice {
     random: fastrand::Rng,
+    /// The number of elements that have yet to be chosen.
     wanted: usize,
-    coming: usize,
+    /// The number of elements of the sequence that have not been considered yet.
+    remaining: usize,
 }
 
 impl Choice {
-    pub(crate) fn new(random: fastrand::Rng, wanted: usize, of: usize) -> Choice {
-        Choice { random, wanted, coming: of }
+    pub(crate) fn new(random: fastrand::Rng, wanted: usize, total: usize) -> Choice {
+        Choice { random, wanted, remaining: total }
     }
 
-    /// Whether the next element is chosen.
+    /// Decides whether the next element of the sequence is chosen, and advances past it. Choosing it with the
+    /// probability `wanted / remaining` makes every selection equally likely.
     pub(crate) fn takes_next(&mut self) -> bool {
-        if self.coming == 0 || self.wanted == 0 {
+        if self.remaining == 0 || self.wanted == 0 {
             return false;
         }
 
-        let is_taken = self.wanted >= self.coming || self.random.usize(..self.coming) < self.wanted;
-        self.coming -= 1;
+        let is_taken = self.wanted >= self.remaining || self.random.usize(..self.remaining) < self.wanted;
+        self.remaining -= 1;
         self.wanted -= usize::from(is_taken);
         is_taken
     }

@@ -11,7 +11,8 @@ use crate::value_type::ValueType;
 use crate::view::Record;
 
 impl<'r> Context<'_, 'r> {
-    /// Copies the expanded value `record` of the key `from` to the key `to`. It must not be a stream.
+    /// Copies the expanded value `record` (one with a separate entry for each element or page) of the key `from` to the
+    /// key `to`, under a new collection id. It must not be a stream. Fails if elements turn out to be missing.
     pub(crate) fn copy_entries(&mut self, from: &[u8], to: &'r [u8], record: &Record) -> Result<(), Stop> {
         let all =
             Expanded::read(&record.value, record.expires_at).ok_or_else(|| damaged(from, "is damaged"))?;
@@ -26,6 +27,7 @@ impl<'r> Context<'_, 'r> {
             }
             Some(Shape::Set) => &[(Space::MEMBERS, true)],
             Some(Shape::Sorted) => &[(Space::MEMBERS, true), (Space::SCORES, true)],
+            // The count of a paged string is its length in bytes, and pages of zeros need not be stored.
             None => &[(Space::PAGES, record.value_type == ValueType::Bloom)],
         };
 
@@ -43,7 +45,8 @@ impl<'r> Context<'_, 'r> {
         Ok(())
     }
 
-    /// Copies a range of entries into a space of another collection. Returns their number.
+    /// Copies a range of entries into `space` of the collection `incarnation` under `key`, and returns their number.
+    /// Fails as soon as the command's changes exceed its write limit.
     pub(crate) fn copy_range(
         &mut self,
         range: ElementRange<'_>,

@@ -35,7 +35,9 @@ impl<'k> Cursor<'k> {
 
     /// Returns the next element without advancing. Reads the next page if the current one is used up.
     pub(super) fn peek(&mut self, context: &Context<'_, '_>) -> Result<Option<&StoredElement>, Stop> {
-        if let Some(range) = self.unread.take_if(|_| self.page.is_empty()) {
+        if self.page.is_empty()
+            && let Some(range) = self.unread.take()
+        {
             let mut bytes = 0;
             context.elements(&range, &mut |rest, value| {
                 bytes += size_of::<StoredElement>() + rest.len() + value.len();
@@ -44,8 +46,9 @@ impl<'k> Cursor<'k> {
             })?;
 
             // A page that is not full has reached the end of the range.
-            let last = self.page.back().filter(|_| bytes >= self.page_bytes);
-            self.unread = last.map(|(rest, _)| range.beyond(rest));
+            if bytes >= self.page_bytes {
+                self.unread = self.page.back().map(|(last_key, _)| range.beyond(last_key));
+            }
         }
         Ok(self.page.front())
     }

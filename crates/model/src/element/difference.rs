@@ -51,7 +51,8 @@ impl Difference {
         new.is_some() && old == new
     }
 
-    /// Returns the encoded patch that repeats the change.
+    /// Returns the encoded patch with which a standby repeats the change. It deletes the key, updates entries of the
+    /// same expanded collection, or replaces the whole value.
     pub fn to_patch(&self) -> Bytes {
         let Some(new) = &self.new else { return Bytes::from_static(Patch::DELETE) };
 

@@ -37,13 +37,15 @@ impl Difference {
         }
 
         match (new.value_type, new_packed) {
-            (ValueType::List, Some(list)) => edits.packed_list(&old_packed.unwrap_or_default(), &list),
-            (value_type, Some(all)) => {
-                edits.packed_members(value_type, &old_packed.unwrap_or_default(), &all);
+            (ValueType::List, Some(list)) => {
+                edits.add_packed_list_changes(&old_packed.unwrap_or_default(), &list);
             }
-            (ValueType::List, None) => edits.list(self, new)?,
-            (ValueType::Stream, None) => edits.stream(self, new)?,
-            (value_type, None) => edits.members(self, value_type)?,
+            (value_type, Some(all)) => {
+                edits.add_packed_member_changes(value_type, &old_packed.unwrap_or_default(), &all);
+            }
+            (ValueType::List, None) => edits.add_expanded_list_changes(self, new)?,
+            (ValueType::Stream, None) => edits.add_stream_changes(self, new)?,
+            (value_type, None) => edits.add_expanded_member_changes(self, value_type)?,
         }
         Some(edits.0)
     }
@@ -93,7 +95,7 @@ impl Edits {
     }
 
     /// Adds the command that sets one field or member, or that removes it if `value` is `None`.
-    fn member(&mut self, value_type: ValueType, name: &[u8], value: Option<&[u8]>) {
+    fn add_member(&mut self, value_type: ValueType, name: &[u8], value: Option<&[u8]>) {
         match (value_type, value) {
             (ValueType::Hash, Some(value)) => self.add("HSET", &[name, value]),
             (ValueType::Hash, None) => self.add("HDEL", &[name]),
@@ -105,35 +107,35 @@ impl Edits {
     }
 
     /// Adds the commands that turn the packed hash, set or sorted set `old` into `new`.
-    fn packed_members(&mut self, value_type: ValueType, old: &Packed, new: &Packed) {
-        let mut removed: BTreeMap<_, _> = members_of(value_type, old).into_iter().collect();
+    fn add_packed_member_changes(&mut self, value_type: ValueType, old: &Packed, new: &Packed) {
+        let mut unmatched_old: BTreeMap<_, _> = members_of(value_type, old).into_iter().collect();
         for (name, value) in members_of(value_type, new) {
-            if removed.remove(name) != Some(value) {
-                self.member(value_type, name, Some(value));
+            let old_value = unmatched_old.remove(name);
+            if old_value != Some(value) {
+                self.add_member(value_type, name, Some(value));
             }
         }
 
-        for name in removed.into_keys() {
-            self.member(value_type, name, None);
+        for name in unmatched_old.into_keys() {
+            self.add_member(value_type, name, None);
         }
     }
 
     /// Adds a command for each changed field, member and field expiry time of an expanded hash, set or sorted set.
     /// Returns `None` if an entry cannot be decoded.
-    fn members(&mut self, difference: &Difference, value_type: ValueType) -> Option<()> {
+    fn add_expanded_member_changes(&mut self, difference: &Difference, value_type: ValueType) -> Option<()> {
         let space = if value_type == ValueType::Hash { Space::FIELDS } else { Space::MEMBERS };
         for entry in difference.entries_in(space) {
             let (name, value) = entry.name_and_new_or_deleted_value()?;
+            // Entries store a score in its order-preserving encoding, but `add_member` takes the packed one.
             let score = if value_type == ValueType::SortedSet {
                 Some(float::score_bytes(name::score(value)?))
             } else {
                 None
             };
-            self.member(
-                value_type,
-                name,
-                entry.value.is_some().then_some(score.as_ref().map_or(value, |score| score)),
-            );
+            let score_or_value = score.as_ref().map_or(value, |score| score);
+            let new_value = if entry.value.is_some() { Some(score_or_value) } else { None };
+            self.add_member(value_type, name, new_value);
         }
 
         for entry in difference.entries_in(Space::FIELD_TIMES) {
@@ -150,7 +152,7 @@ impl Edits {
 
     /// Adds the commands that turn the packed list `old` into `new`. Of a few likely alignments of the two lists (at
     /// either end, or after pops or pushes on the left), it takes the one that writes the fewest elements.
-    fn packed_list(&mut self, old: &Packed, new: &Packed) {
+    fn add_packed_list_changes(&mut self, old: &Packed, new: &Packed) {
         let [old, new] = [old, new].map(|list| list.iter().collect::<Vec<_>>());
 
         // The old list begins at the position `new.len()`, so that no position is negative.
@@ -172,32 +174,36 @@ impl Edits {
 
         let written: Vec<_> = changed(first).map(|(position, element)| (position as u64, *element)).collect();
         let range = |first: usize, count: usize| first as u64..(first + count) as u64;
-        self.moved_list(range(new.len(), old.len()), range(first, new.len()), &written);
+        self.add_list_commands(range(new.len(), old.len()), range(first, new.len()), &written);
     }
 
     /// Adds the commands that repeat the changes of an expanded list. Returns `None` if the list has gaps before or
     /// after them, because positions then do not give indexes.
-    fn list(&mut self, difference: &Difference, new: &Record) -> Option<()> {
-        fn written(entry: &EntryChange) -> Option<(u64, &[u8])> {
+    fn add_expanded_list_changes(&mut self, difference: &Difference, new: &Record) -> Option<()> {
+        // The name of an entry is one byte for its kind, and then its position. A deleted entry yields `None`.
+        fn position_and_new_value(entry: &EntryChange) -> Option<(u64, &[u8])> {
             Some((number(entry.name.get(1..)?)?, entry.value.as_deref()?))
         }
 
         // A list that replaces another value is compared with an empty one.
-        let old = difference.old.as_ref().filter(|_| difference.is_update()).map_or(Some(0..0), positions)?;
+        let old = match &difference.old {
+            Some(old) if difference.is_update() => positions(old)?,
+            _ => 0..0,
+        };
         let new = positions(new)?;
 
         let written: Vec<_> = difference
             .entries_in(Space::LIST)
-            .filter_map(written)
+            .filter_map(position_and_new_value)
             .filter(|(position, _)| new.contains(position))
             .collect();
-        self.moved_list(old, new, &written);
+        self.add_list_commands(old, new, &written);
         Some(())
     }
 
     /// Adds the commands for a list whose elements were at the positions `old`, and are now at `new`: a trim to the
     /// overlap, and then a push or `LSET` for each element in `written`, which is ordered by position.
-    fn moved_list(&mut self, old: Range<u64>, new: Range<u64>, written: &[(u64, &[u8])]) {
+    fn add_list_commands(&mut self, old: Range<u64>, new: Range<u64>, written: &[(u64, &[u8])]) {
         let mut retained = old.start.max(new.start)..old.end.min(new.end);
         if retained.is_empty() {
             retained = new.start..new.start;
@@ -212,6 +218,7 @@ impl Edits {
 
         let (before, rest) =
             written.split_at(written.partition_point(|(position, _)| *position < retained.start));
+        // Each `LPUSH` puts its element first, so the lowest position must come last.
         for (_, element) in before.iter().rev() {
             self.add("LPUSH", &[element]);
         }
@@ -226,9 +233,10 @@ impl Edits {
 
     /// Adds `XADD` or `XDEL` for each changed entry of a stream, and `XTRIM` if a range was purged. Changes of consumer
     /// groups are left out. Returns `None` if an id or the stream's state cannot be decoded.
-    fn stream(&mut self, difference: &Difference, new: &Record) -> Option<()> {
+    fn add_stream_changes(&mut self, difference: &Difference, new: &Record) -> Option<()> {
         for entry in difference.entries_in(Space::STREAM) {
             let id = stream_id(entry.name.get(1..)?)?;
+            // The value holds the fields and their values, each preceded by its length. A deleted entry has none.
             let mut fields = entry.value.as_deref().unwrap_or_default();
             let words: Vec<_> =
                 [id.as_bytes()].into_iter().chain(std::iter::from_fn(|| take_counted(&mut fields))).collect();

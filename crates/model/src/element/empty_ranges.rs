@@ -14,7 +14,8 @@ const RANGES_MAX: usize = 16;
 pub(super) struct EmptyRanges(Mutex<Vec<(TreeKey, TreeKey)>>);
 
 impl EmptyRanges {
-    /// Returns the bounds without the empty range, if any, at which a scan in this direction would begin.
+    /// Narrows the bounds `low..high` of a scan, and returns them. If the scan would begin in a range that is known to
+    /// hold no element, it begins at the far side of that range instead. A backward scan begins at `high`.
     pub(super) fn skip(&self, low: &TreeKey, high: &TreeKey, is_backward: bool) -> (TreeKey, TreeKey) {
         let ranges = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if is_backward {
@@ -27,7 +28,8 @@ impl EmptyRanges {
         }
     }
 
-    /// Records that no element exists from `low` up to, but not including, `high`.
+    /// Records that no element exists from `low` up to, but not including, `high`. Forgets the ranges that this one
+    /// contains, and the oldest range if there are too many.
     pub(super) fn add(&self, low: TreeKey, high: TreeKey) {
         let mut ranges = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         ranges.retain(|(from, to)| *from < low || high < *to);
@@ -39,7 +41,8 @@ impl EmptyRanges {
         }
     }
 
-    /// Records that an element is written under `key`, which splits the ranges that contain it.
+    /// Records that an element is written under `key`. Each range known to be empty that contains the key is split into
+    /// the parts before and after it.
     pub(super) fn fill(&mut self, key: &TreeKey) {
         let ranges = self.0.get_mut().unwrap_or_else(PoisonError::into_inner);
         if ranges.is_empty() {

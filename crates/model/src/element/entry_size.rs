@@ -23,6 +23,7 @@ pub(crate) fn expanded_bytes_min(value_type: ValueType, elements: &Packed) -> u6
     let named_entry_bytes = ENTRY_BYTES + HASH_BYTES as u64;
     let contents: u64 = elements.iter().map(|string| string.len() as u64).sum();
 
+    // A field with its value, and a member with its score, are two strings each.
     match value_type {
         ValueType::List => contents + strings * LIST_ENTRY_BYTES,
         ValueType::Set => contents + strings * named_entry_bytes,

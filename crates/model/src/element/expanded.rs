@@ -57,12 +57,13 @@ impl Expanded {
         Some(Expanded { incarnation, count, state: value.slice_ref(state), expires_at })
     }
 
-    /// Encodes the metadata entry. `has_field_times` is set for a hash whose fields have their own expiry.
+    /// Encodes the metadata entry. `has_field_times` is set for a hash whose fields have their own expiry. Such a hash
+    /// gets a marker that releases without field expiry reject, because they would return its expired fields.
     pub(crate) fn value(&self, has_field_times: bool) -> Bytes {
-        let times = if has_field_times { WITH_FIELD_TIMES.len() } else { 0 };
+        let marker_bytes = if has_field_times { WITH_FIELD_TIMES.len() } else { 0 };
         // Reserve the exact length: converting a vector with spare capacity to `Bytes` needs another
         // allocation.
-        let length = 1 + INCARNATION_BYTES + times + varint_bytes(self.count) + self.state.len();
+        let length = 1 + INCARNATION_BYTES + marker_bytes + varint_bytes(self.count) + self.state.len();
         let mut value = Vec::with_capacity(length);
 
         value.push(EXPANDED);
@@ -110,6 +111,7 @@ pub(crate) fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut number = 0u64;
     for (index, byte) in (0u32..).zip(bytes) {
         let bits = u64::from(byte & !MORE);
+        // Shifting back detects bits that were lost at the top.
         let shifted = bits
             .checked_shl(VARINT_BITS * index)
             .filter(|shifted| shifted >> (VARINT_BITS * index) == bits)?;

@@ -157,6 +157,7 @@ impl<'r> Context<'_, 'r> {
         let range =
             by_time_from(key, incarnation, earliest).before(&self.expiry_ms().to_be_bytes()).limit(limit);
 
+        // The key of each entry is the expiry time followed by the name. The value has the name if that is too long.
         self.elements(&range, &mut |rest, value| {
             let parts = rest.split_at_checked(TIME_BYTES);
             let field = parts.and_then(|(time_bytes, in_key)| {
@@ -198,6 +199,7 @@ impl<'r> Context<'_, 'r> {
             let expired = times.into_iter().filter(|(_, time_ms)| *time_ms < now_ms);
             return Ok(expired
                 .map(|(name, time_ms)| {
+                    // Tell the view that the reply depends on this time having passed.
                     self.view().note_expired(time_ms);
                     name
                 })
@@ -288,6 +290,8 @@ impl<'r> Context<'_, 'r> {
 
         let mut found = DueTimes::new();
         let mut is_damaged = false;
+        // The key of each entry is the hash of the name followed by the name. The value has the expiry time, which a
+        // name that is too long for the key precedes.
         self.elements(&ElementRange::all(key, all.incarnation, Space::FIELD_TIMES), &mut |rest, stored| {
             let in_key = rest.get(name::HASH_BYTES..).unwrap_or_default();
             let parts = name::split(in_key, stored);
@@ -327,11 +331,13 @@ impl<'r> Context<'_, 'r> {
         due: &Due<'_>,
     ) -> Result<(), Stop> {
         let timed_metadata = self.hash_with_times(key);
+        // Take the ordinary path if no field has an expiry time, and none can get one.
         if timed_metadata.is_none() && !matches!(due, Due::Each(_)) {
             return self.put_collection(key, ValueType::Hash, fields, expires_at);
         }
 
         let new = fields.into_packed(expires_at)?;
+        // If the command has read only the fields `old` of an expanded hash, store how `new` differs from them.
         if let Some((old, incarnation, count)) = self.part_of(key) {
             let hash = if let Some(all) = &timed_metadata
                 && let Some(times) = self.field_times(key, all)?
@@ -388,6 +394,7 @@ impl<'r> Context<'_, 'r> {
 
     /// Removes up to `limit` expired fields from a stored hash. Returns the number removed.
     pub(crate) fn remove_due_fields(&mut self, key: &'r [u8], limit: usize) -> Result<usize, Stop> {
+        // `hash_with_times` finds the metadata only after `record` has read it.
         if self.meta(key)?.is_none_or(|meta| meta.value_type != ValueType::Hash)
             || self.record(key)?.is_none()
         {

@@ -76,7 +76,8 @@ enum Layout {
 }
 
 impl<'r> Context<'_, 'r> {
-    /// The list under a key; an absent one is empty.
+    /// Returns the list under `key`; an absent one is empty. Of a list with a separate entry for each element, only the
+    /// metadata is read. Fails if the key holds another type.
     pub(crate) fn list<'k>(&self, key: &'k [u8]) -> Result<List<'k>, Stop> {
         match self.record(key)? {
             Some(record) if record.value_type == ValueType::List && Expanded::is(&record.value) => {
@@ -165,7 +166,7 @@ impl<'k> LongList<'k> {
             Layout::Dense(first) => Ok(first.wrapping_add(rank as u64)),
             Layout::Sparse(sparse) => {
                 let found = sparse.stretches(context, self.entries(), &(rank..rank + 1))?;
-                found.first().map(|found| found.first).ok_or_else(|| self.missing())
+                found.first().map(|found| found.first).ok_or_else(|| self.lost_elements_error())
             }
         }
     }
@@ -177,18 +178,18 @@ impl<'k> LongList<'k> {
         ranks: &Range<usize>,
     ) -> Result<LongReply, Stop> {
         let places = self.places(context, ranks)?;
-        let (first, further) = places.split_first().ok_or_else(|| self.missing())?;
+        let (first, further) = places.split_first().ok_or_else(|| self.lost_elements_error())?;
         Ok(LongReply::new(first, PageItems::Elements, ranks.len()).with_more_ranges(further))
     }
 
-    fn missing(&self) -> Stop {
-        self.entries().has_lost()
+    fn lost_elements_error(&self) -> Stop {
+        self.entries().lost_elements_error()
     }
 
     /// Returns the element at `rank`.
     pub(crate) fn get(&self, context: &Context<'_, '_>, rank: usize) -> Result<Bytes, Stop> {
         let position = self.position(context, rank)?;
-        context.element(&self.entries().at(position))?.ok_or_else(|| self.missing())
+        context.element(&self.entries().at(position))?.ok_or_else(|| self.lost_elements_error())
     }
 
     /// The element at one end.
@@ -207,7 +208,8 @@ impl<'k> LongList<'k> {
         Ok(found)
     }
 
-    /// Calls `each` for the elements of `ranks`, until it breaks.
+    /// Calls `each` for the elements of `ranks`, from the last to the first if `is_backward`, until it breaks. Fails if
+    /// fewer elements are stored than the list counts.
     pub(crate) fn visit(
         &self,
         context: &Context<'_, '_>,
@@ -254,7 +256,7 @@ impl<'k> LongList<'k> {
         if is_cold {
             return Err(Stop::WouldRead);
         }
-        if visited == ranks.len() || flow.is_break() { Ok(()) } else { Err(self.missing()) }
+        if visited == ranks.len() || flow.is_break() { Ok(()) } else { Err(self.lost_elements_error()) }
     }
 }
 
@@ -266,7 +268,7 @@ impl LongList<'_> {
     }
 
     /// Writes the elements into a new dense list for `key`, except those at the ascending ranks `removed`. The
-    /// caller must store the new list's metadata.
+    /// caller must store the new list's metadata. Fails if fewer elements are stored than the list counts.
     fn rebuilt<'r>(
         &self,
         context: &mut Context<'_, 'r>,
@@ -283,6 +285,7 @@ impl LongList<'_> {
             while let Some((_, element)) = cursor.next(context)? {
                 if removed.next_if_eq(&&rank).is_none() {
                     context.set_element(&entries.at(position(count)), Value::Owned(element));
+                    // A long command stores its writes in pieces as it goes. Stop if one of them has failed.
                     context.check_staging()?;
                     count += 1;
                 }
@@ -291,7 +294,7 @@ impl LongList<'_> {
         }
 
         if rank != self.len() {
-            return Err(self.missing());
+            return Err(self.lost_elements_error());
         }
 
         let all = Expanded { incarnation: entries.incarnation, count, ..self.all.clone() };
@@ -382,6 +385,7 @@ impl<'r> LongList<'r> {
             End::Right => self.len() - count..self.len(),
         };
 
+        // `room` counts down the bytes that the reply may still take.
         let mut room = context.room();
         room.take_items(count)?;
         context.expect_work(count)?;
@@ -415,8 +419,9 @@ impl<'r> LongList<'r> {
         Ok(element)
     }
 
-    /// Removes `count` elements at one end of the list. If none remain, no element is deleted here, because
-    /// deleting the list's key later discards them all.
+    /// Removes `count` elements at one end of the list: a few one by one, and many with a range deletion. The caller
+    /// must store the list's metadata. If none remain, no element is deleted here, because deleting the list's key
+    /// later discards them all.
     fn cut(&mut self, context: &mut Context<'_, 'r>, end: End, count: usize) -> Result<(), Stop> {
         let entries = self.entries();
         let remaining = self.len() - count;
@@ -544,7 +549,7 @@ impl<'r> LongList<'r> {
             layout => {
                 let mut sparse = layout.into_sparse(self.all.count);
                 sparse.insert(context, entries, rank as u64, element)?;
-                sparse.join(context, entries)?;
+                sparse.merge_short_runs(context, entries)?;
 
                 self.layout = Layout::Sparse(sparse);
                 self.all.count += 1;
@@ -601,6 +606,7 @@ impl<'r> LongList<'r> {
 
         let first_position = match self.layout {
             Layout::Dense(first_position) if moves_few => first_position,
+            // If few elements remain of a sparse list, write them as a new list.
             Layout::Sparse(_) if remaining <= MOVED_MAX => {
                 let all = self.range(context, 0..self.len())?;
                 let remaining = all.iter().enumerate().filter(|(rank, _)| is_retained(*rank));
@@ -609,7 +615,7 @@ impl<'r> LongList<'r> {
             layout => {
                 let mut sparse = layout.into_sparse(self.all.count);
                 sparse.remove(context, entries, ranks)?;
-                sparse.join(context, entries)?;
+                sparse.merge_short_runs(context, entries)?;
 
                 self.layout = Layout::Sparse(sparse);
                 self.all.count = remaining as u64;

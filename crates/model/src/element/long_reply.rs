@@ -73,10 +73,11 @@ pub struct LongReply {
     is_backward: bool,
     items: PageItems,
     /// The number of leading elements still to skip.
-    passed: usize,
+    to_skip: usize,
+    /// The number of elements still to return.
     left: usize,
     /// The metadata of the hash, if it contains expired fields.
-    timed: Option<Expanded>,
+    hash_with_expired_fields: Option<Expanded>,
 }
 
 fn size(count: u64) -> usize {
@@ -104,7 +105,7 @@ impl Context<'_, '_> {
         }
 
         let reply = LongReply::new(&members.by_name(), items, size(all.count.saturating_sub(expired_fields)));
-        Ok(Some(LongReply { timed: (expired_fields > 0).then_some(all), ..reply }))
+        Ok(Some(LongReply { hash_with_expired_fields: (expired_fields > 0).then_some(all), ..reply }))
     }
 
     /// Prepares a paged reply with a part of a sorted set that is stored with one entry per member. Returns
@@ -120,21 +121,22 @@ impl Context<'_, '_> {
         let members = Members { key, shape: Shape::Sorted, incarnation: all.incarnation };
         let Some((range, selection)) = self.selection(&members, all.count, part)? else { return Ok(None) };
 
-        let Selection { is_reversed, skip: passed, count: count_max } = selection;
+        let Selection { is_reversed, skip: to_skip, count: count_max } = selection;
         let range = if is_reversed { range.backward() } else { range };
         let count = match part {
+            // Ranks are already clamped to the set. The members in a range of scores or names have to be counted.
             Part::Ranks { .. } => count_max,
             _ => {
-                let wanted = range.clone().limit(passed.saturating_add(count_max));
-                size(self.view().count(&wanted)?).saturating_sub(passed)
+                let wanted = range.clone().limit(to_skip.saturating_add(count_max));
+                size(self.view().count(&wanted)?).saturating_sub(to_skip)
             }
         };
 
         // A paged reply scans past the skipped members, whereas normal evaluation can use the index of ranks.
-        if passed > SKIPPED_MIN.max(count.saturating_mul(SKIPPED_PER_RETURNED)) {
+        if to_skip > SKIPPED_MIN.max(count.saturating_mul(SKIPPED_PER_RETURNED)) {
             return Ok(None);
         }
-        Ok(Some(LongReply { passed, ..LongReply::new(&range, PageItems::Sorted { has_scores }, count) }))
+        Ok(Some(LongReply { to_skip, ..LongReply::new(&range, PageItems::Sorted { has_scores }, count) }))
     }
 }
 
@@ -144,7 +146,17 @@ impl LongReply {
         let ElementRange { owner, low, high, is_backward, .. } = range.clone();
         let key = owner.to_vec();
         let further = VecDeque::new();
-        LongReply { key, low, high, further, is_backward, items, passed: 0, left, timed: None }
+        LongReply {
+            key,
+            low,
+            high,
+            further,
+            is_backward,
+            items,
+            to_skip: 0,
+            left,
+            hash_with_expired_fields: None,
+        }
     }
 
     /// Appends further ranges, which are read after the first one.
@@ -173,6 +185,7 @@ impl LongReply {
     /// the reply began.
     pub fn next(&mut self, view: &dyn View, now_ms: u64, bytes_max: u64) -> Result<Reply, Stop> {
         let (mut found, mut bytes) = self.read(view, bytes_max)?;
+        // A read that leaves room in the page has exhausted its range, so continue with the next range.
         while bytes < bytes_max
             && let Some(next) = self.further.pop_front()
         {
@@ -187,10 +200,11 @@ impl LongReply {
         }
 
         let page = self.page(view, now_ms, found)?;
-        self.left = match length(&page) {
-            items if items <= self.left => self.left - items,
-            _ => return Err(damaged(&self.key, "has more elements than it counts")),
-        };
+        let returned = length(&page);
+        if returned > self.left {
+            return Err(damaged(&self.key, "has more elements than it counts"));
+        }
+        self.left -= returned;
         Ok(page)
     }
 
@@ -201,13 +215,14 @@ impl LongReply {
             Vec::with_capacity(self.left.min(size(bytes_max / ITEM_BYTES)).min(RESERVED_ELEMENTS_MAX));
         let mut bytes = 0;
         let mut last = Vec::new();
+        // The keys share a buffer, which saves an allocation for each.
         let mut keys = BytesMut::with_capacity(KEY_BUFFER_BYTES);
         let reply_bytes_max = view.settings().reply_bytes_max;
 
         // Expired hash fields are still stored but do not count towards the reply's remaining elements, so
         // that number cannot limit the read.
-        let count_max = if self.timed.is_some() { usize::MAX } else { self.left };
-        let to_skip = &mut self.passed;
+        let count_max = if self.hash_with_expired_fields.is_some() { usize::MAX } else { self.left };
+        let to_skip = &mut self.to_skip;
         let is_sorted = matches!(self.items, PageItems::Sorted { .. });
         let mut range = ElementRange {
             owner: &self.key,
@@ -278,14 +293,15 @@ impl LongReply {
         })
     }
 
-    /// Removes expired fields from `fields`.
+    /// Removes the hash fields that have expired by `now_ms` from `fields`, which are names with their values. Does
+    /// nothing unless the hash had expired fields when the reply began.
     fn remove_expired_fields(
         &self,
         view: &dyn View,
         now_ms: u64,
         fields: &mut Vec<(Bytes, Bytes)>,
     ) -> Result<(), Stop> {
-        let Some(all) = &self.timed else { return Ok(()) };
+        let Some(all) = &self.hash_with_expired_fields else { return Ok(()) };
 
         let mut effects = Effects::new();
         let context = Context::reading(view, now_ms, &mut effects);
@@ -309,6 +325,7 @@ impl LongReply {
         let Some(((first, _), (last, _))) = found.first().zip(found.last()) else { return Ok(found) };
         let mut effects = Effects::new();
         let context = Context::reading(view, now_ms, &mut effects);
+        // This range only identifies the set: `slice` ignores its bounds.
         let set = ElementRange::between(&self.key, &self.low, &self.high, false);
 
         let slice = context.slice(&set, first, last)?;

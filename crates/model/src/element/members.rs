@@ -87,7 +87,7 @@ impl Shape {
 /// Sorts the members of a sorted set by their scores, and then by their names.
 pub(super) fn sort_by_score(members: &mut [Member]) {
     let score_order = |(_, value): &Member| u64::from_be_bytes(name::ordered(score(value)));
-    // The members of a backward scan would be the worst case for sorting a short slice.
+    // The members of a backward scan are in descending order, which would be the worst case for sorting a short slice.
     if members.first().map(score_order) > members.last().map(score_order) {
         members.reverse();
     }
@@ -147,7 +147,9 @@ impl<'k> Members<'k> {
         self.read_with(range, rest, stored, |name, value| (name.to_vec(), value.to_vec()))
     }
 
-    /// Like [`Members::read`], but passes the name and the value to `then` instead of copying them.
+    /// Decodes the name and value of a field or member from a storage entry in `range`, and passes them to `then`
+    /// without copying them. `rest` is the entry's key without the common prefix. The value of a sorted set's member is
+    /// its score, converted from the order-preserving to the packed encoding. Returns `None` if the entry is damaged.
     pub(super) fn read_with<T>(
         &self,
         range: &ElementRange<'_>,
@@ -169,8 +171,8 @@ impl<'k> Members<'k> {
         }
     }
 
-    /// Writes one element, whose name and value come from the collection `new`. `before` is the element's
-    /// previous value.
+    /// Writes one element. `value` comes from the collection `new`, whose buffer it shares if possible. `before` is
+    /// the element's previous value, which a sorted set needs to delete the member's old by-score entry.
     pub(super) fn set<'r>(
         &self,
         context: &mut Context<'_, 'r>,
@@ -199,7 +201,8 @@ impl<'k> Members<'k> {
         }
     }
 
-    /// Changes both entries of a member of a sorted set. A score of `None` stands for the member's absence.
+    /// Changes both entries of a member of a sorted set: the one by name, whose value is the score, and the one by
+    /// score, whose key has it and which must therefore be replaced. A score of `None` stands for the member's absence.
     pub(super) fn change_score<'r>(
         &self,
         context: &mut Context<'_, 'r>,

@@ -32,6 +32,7 @@ pub fn merge_changes(
         return below(range, each);
     }
 
+    // The keys of the changes begin with their shard.
     let low = in_shard(shard, low);
     let high = in_shard(shard, high);
     match changes.range(&low, &high).take(COUNTED_MAX).count() {
@@ -116,6 +117,7 @@ fn merge(
             visitor.give(rest, value)
         })?;
 
+        // A read that returned less than its limit has reached the end of the range.
         let Some(last_of_full_read) = last_of_full_read else { break };
         if visitor.left == 0 {
             break;

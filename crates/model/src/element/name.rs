@@ -62,7 +62,8 @@ pub(super) fn by_score<'k>(
     with_name(owner, incarnation, Space::SCORES, &ordered(score), name)
 }
 
-/// Returns the key of an element whose suffix consists of `before` followed by the name.
+/// Returns the key of an element whose suffix consists of `before` followed by the name. Of a long name, the key has
+/// only the beginning and a digest, which bounds the size of keys.
 pub(super) fn with_name<'k>(
     owner: &'k [u8],
     incarnation: Incarnation,

@@ -84,12 +84,14 @@ impl Context<'_, '_> {
                 continue;
             }
 
-            let names_to_look_up =
-                names.as_ref().filter(|names| names.len().saturating_mul(LOOKUP_MEMBERS) < operand.size);
-            operand.elements = match names_to_look_up.zip(operand.value_type).filter(|_| operand.is_expanded)
+            operand.elements = if operand.is_expanded
+                && let Some(value_type) = operand.value_type
+                && let Some(names) = &names
+                && names.len().saturating_mul(LOOKUP_MEMBERS) < operand.size
             {
-                Some((names, value_type)) => self.part(key, value_type, &Part::Named(names))?,
-                None => self.all_members(key, operand)?,
+                self.part(key, value_type, &Part::Named(names))?
+            } else {
+                self.all_members(key, operand)?
             };
             admit(operand)?;
         }
@@ -108,6 +110,7 @@ impl Context<'_, '_> {
         let sets = keys.iter().map(|key| Ok((*key, self.operand_without_members(key, value_types)?)));
         let mut sets = sets.collect::<Result<Vec<_>, Stop>>()?;
         sets.sort_by_key(|(_, set)| set.size);
+        // An absent key has no type, and no members in common with anything.
         let [(key, Operand { value_type: Some(value_type), size, .. }), others @ ..] = &sets[..] else {
             return Ok(false);
         };
@@ -116,6 +119,8 @@ impl Context<'_, '_> {
         let mut count = wanted.max(SEARCHED_FIRST);
         let mut found = 0;
         while count <= size / LOOKUP_MEMBERS {
+            // Scan a page of the smallest set as `SSCAN` does, and look its members up in the others. A cursor of 0
+            // marks the end of the scan.
             let Some((page, next)) = self.scanned(key, *value_type, cursor, count)? else { break };
             let mut common: Vec<&[u8]> = names(&page, Some(*value_type)).collect();
             for (key, set) in others {

@@ -30,13 +30,13 @@ pub(crate) struct Text {
     /// The length in bytes, or 0 if the key is absent.
     pub(crate) length: usize,
     expires_at: Option<u64>,
-    kept: StringLayout,
+    layout: StringLayout,
 }
 
 impl Text {
     /// Whether the key exists. The string may be empty.
     pub(crate) fn exists(&self) -> bool {
-        !matches!(self.kept, StringLayout::Absent)
+        !matches!(self.layout, StringLayout::Absent)
     }
 }
 
@@ -73,32 +73,34 @@ fn pages(bytes: &Range<usize>) -> Range<usize> {
 }
 
 impl<'r> Context<'_, 'r> {
-    /// The string under a key, for reading or changing parts of it.
+    /// Opens the string under `key`, for reading or changing parts of it. The pages of a paged string are not read. An
+    /// absent key yields an empty string, and another type an error.
     pub(crate) fn text(&self, key: &[u8]) -> Result<Text, Stop> {
         let Some(Record { value, expires_at, value_type, .. }) = self.record(key)? else {
-            return Ok(Text { length: 0, expires_at: None, kept: StringLayout::Absent });
+            return Ok(Text { length: 0, expires_at: None, layout: StringLayout::Absent });
         };
         match value_type {
             ValueType::String => {
-                Ok(Text { length: value.len(), expires_at, kept: StringLayout::Whole(value) })
+                Ok(Text { length: value.len(), expires_at, layout: StringLayout::Whole(value) })
             }
             ValueType::PagedString => {
                 let all = Expanded::read(&value, expires_at).ok_or_else(|| damaged(key, "is damaged"))?;
                 let length = usize::try_from(all.count).map_err(|_| damaged(key, "is damaged"))?;
-                Ok(Text { length, expires_at, kept: StringLayout::InPages(all.incarnation) })
+                Ok(Text { length, expires_at, layout: StringLayout::InPages(all.incarnation) })
             }
             _ => Err(ErrorReply::wrong_type().into()),
         }
     }
 
-    /// Returns a byte range of a string, truncated at the end of the string.
+    /// Returns a byte range of a string, truncated at the end of the string. Of a paged string, only the pages in the
+    /// range are read, and the range must fit into a reply.
     pub(crate) fn text_part(&self, key: &[u8], text: &Text, bytes: Range<usize>) -> Result<Bytes, Stop> {
         let bytes = bytes.start.min(text.length)..bytes.end.min(text.length);
         if bytes.is_empty() {
             return Ok(Bytes::new());
         }
 
-        let incarnation = match &text.kept {
+        let incarnation = match &text.layout {
             StringLayout::Absent => return Ok(Bytes::new()),
             StringLayout::Whole(value) => return Ok(value.slice(bytes)),
             StringLayout::InPages(incarnation) => *incarnation,
@@ -120,21 +122,22 @@ impl<'r> Context<'_, 'r> {
             .before(&number(pages.end));
 
         self.elements(&range, &mut |rest, page| {
-            let begin =
+            let page_number =
                 rest.try_into().ok().and_then(|number| usize::try_from(u32::from_be_bytes(number)).ok());
-            let begin = begin.and_then(|number| number.checked_mul(PAGE_BYTES));
+            let begin = page_number.and_then(|number| number.checked_mul(PAGE_BYTES));
             // Copy the overlap of this page and `bytes`. What no page covers stays zero.
-            let is_placed = begin.filter(|_| page.len() <= PAGE_BYTES).is_some_and(|begin| {
-                let from = begin.max(bytes.start);
-                let to = (begin + page.len()).min(bytes.end);
-                if from >= to {
-                    return true;
-                }
-                let place = part.get_mut(from - bytes.start..to - bytes.start);
-                let found = page.get(from - begin..to - begin);
-                place.zip(found).map(|(place, found)| place.copy_from_slice(found)).is_some()
-            });
-            is_damaged |= !is_placed;
+            let is_valid = page.len() <= PAGE_BYTES
+                && begin.is_some_and(|begin| {
+                    let from = begin.max(bytes.start);
+                    let to = (begin + page.len()).min(bytes.end);
+                    if from >= to {
+                        return true;
+                    }
+                    let place = part.get_mut(from - bytes.start..to - bytes.start);
+                    let found = page.get(from - begin..to - begin);
+                    place.zip(found).map(|(place, found)| place.copy_from_slice(found)).is_some()
+                });
+            is_damaged |= !is_valid;
             if is_damaged { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
 
@@ -176,7 +179,7 @@ impl<'r> Context<'_, 'r> {
 
         // A short string is read whole. Of a long one, read only the pages that contain the byte range, up to
         // the end of the string.
-        let window = match &text.kept {
+        let window = match &text.layout {
             StringLayout::Absent | StringLayout::Whole(_) if stays_whole => 0..length,
             _ => {
                 let pages = pages(&bytes);
@@ -196,7 +199,7 @@ impl<'r> Context<'_, 'r> {
         }
 
         let new = new.freeze();
-        let incarnation = match text.kept {
+        let incarnation = match text.layout {
             StringLayout::Absent | StringLayout::Whole(_) if stays_whole => {
                 self.put_owned(key, new, text.expires_at);
                 return Ok((outcome, length));
@@ -206,6 +209,7 @@ impl<'r> Context<'_, 'r> {
             StringLayout::InPages(incarnation) => incarnation,
         };
 
+        // Write only the pages that have changed.
         for page in pages(&window) {
             let begin = page * PAGE_BYTES - window.start;
             let page_of = |all: &Bytes| all.slice(begin.min(all.len())..(begin + PAGE_BYTES).min(all.len()));
@@ -221,7 +225,8 @@ impl<'r> Context<'_, 'r> {
         Ok((outcome, length))
     }
 
-    /// Splits a string that was stored as a single value into pages and writes them.
+    /// Splits a string that was stored as a single value into pages, writes them under a new collection id, and returns
+    /// that id. Pages of zeros are left out, because a missing page reads as zeros.
     fn put_pages(&mut self, key: &'r [u8], value: &Bytes) -> Result<Incarnation, Stop> {
         let incarnation = self.new_incarnation(key)?;
         for page in pages(&(0..value.len())) {

@@ -102,7 +102,7 @@ impl ScoreRange {
 impl<'r> Context<'_, 'r> {
     /// Reads the part of a collection that a command accesses. A packed (single-value) collection is returned
     /// whole. For an expanded one, which has separate entries for each element, the result holds those of the
-    /// requested elements that exist.
+    /// requested elements that exist. They are also remembered, so that a later write stores only the changes to them.
     pub(crate) fn part(&self, key: &[u8], value_type: ValueType, part: &Part<'_>) -> Result<Packed, Stop> {
         match self.read_part(key, self.record(key)?, value_type, part)? {
             ReadPart::Whole(whole) => Ok(whole),
@@ -114,7 +114,9 @@ impl<'r> Context<'_, 'r> {
         }
     }
 
-    /// Like [`Context::part`], for a command that only returns the members of a sorted set, and so need not pack them.
+    /// Reads a part of a sorted set for a command that only returns the members, and so need not pack them. Returns the
+    /// finished reply (with scores if `has_scores`) if one short scan yields it, the whole set if the command has to
+    /// select the part itself, and otherwise the members of the part in ascending order.
     pub(crate) fn sorted_part(
         &self,
         key: &[u8],
@@ -158,20 +160,21 @@ impl<'r> Context<'_, 'r> {
         let expired = self.expired_field_names(&members, &all, named)?;
         let mut elements = match part {
             Part::Named(names) => self.look_up_names(&members, names)?,
-            Part::Random(1) => self.pop_window(&members, all.count)?,
+            Part::Random(1) => self.candidates_for_pop(&members, all.count)?,
             Part::Random(count) => self.draw(&members, *count, all.count)?,
             Part::Ranks { start, stop, is_reversed } => {
                 let size = usize::try_from(all.count).unwrap_or(usize::MAX);
                 let ranks = places(*start, *stop, size);
+                // Reversed ranks count from the highest score, but `members_at_ranks` counts from the lowest.
                 let ranks = if *is_reversed { size - ranks.end..size - ranks.start } else { ranks };
-                self.ranked(&members, &ranks, size)?
+                self.members_at_ranks(&members, &ranks, size)?
             }
             Part::Scores { scores, is_reversed, skip, count } => {
                 let selection = Selection { is_reversed: *is_reversed, skip: *skip, count: *count };
-                self.selected(&members, members.of_scores(*scores), selection, all.count)?
+                self.selected(&members, members.range_of_scores(*scores), selection, all.count)?
             }
-            Part::AllScores(ranges) => self.of_all_scores(&members, ranges)?,
-            Part::Names { names, is_reversed, skip, count } => match self.of_names(&members, names)? {
+            Part::AllScores(ranges) => self.members_in_score_ranges(&members, ranges)?,
+            Part::Names { names, is_reversed, skip, count } => match self.range_of_names(&members, names)? {
                 Some(range) => {
                     let selection = Selection { is_reversed: *is_reversed, skip: *skip, count: *count };
                     self.selected(&members, range, selection, all.count)?
@@ -311,7 +314,7 @@ impl<'r> Context<'_, 'r> {
     /// Returns the members of a set among which a single pop chooses: those whose name hashes fall in a random range.
     /// Taking the successors of a random hash instead would make most pops hit the end of the longest gap left by
     /// earlier pops, and lengthen it. `total` is the size of the set.
-    fn pop_window(&self, members: &Members<'_>, total: u64) -> Result<Vec<Member>, Stop> {
+    fn candidates_for_pop(&self, members: &Members<'_>, total: u64) -> Result<Vec<Member>, Stop> {
         // For a large set, the view may offer a random member, from a range that successive pops share.
         if total > INDEPENDENT_POPS_MEMBERS_MAX
             && let Some(name) = self.candidate(members, total)?
@@ -355,6 +358,7 @@ impl<'r> Context<'_, 'r> {
                 return Ok(found);
             }
 
+            // Repeated misses mean that the hashes are unevenly spread, so widen the window.
             if attempt >= NARROW_WINDOWS {
                 let Some(wider) = width.max(1).checked_mul(2) else { break };
                 width = wider;
@@ -408,8 +412,9 @@ impl<'r> Context<'_, 'r> {
         Ok(found)
     }
 
-    /// Calls `each` with the name and value of the fields or members in `range` whose index
-    /// `is_wanted`. Each counts against the limit on reads with its size plus `overhead_bytes`.
+    /// Calls `each` with the name and value of the fields or members in `range` for whose index in the range
+    /// `is_wanted` returns true. Each of them counts with its size plus `overhead_bytes` against the size limit of a
+    /// reply, and the call fails once that is exceeded.
     pub(super) fn visit_members(
         &self,
         members: &Members<'_>,
@@ -426,11 +431,11 @@ impl<'r> Context<'_, 'r> {
         self.elements(range, &mut |rest, value| {
             seen += 1;
             if is_wanted(seen - 1) {
-                let show = |name: &[u8], value: &[u8]| {
+                let count_and_visit = |name: &[u8], value: &[u8]| {
                     bytes += (name.len() + value.len() + overhead_bytes) as u64;
                     each(name, value);
                 };
-                is_damaged = members.read_with(range, rest, value, show).is_none();
+                is_damaged = members.read_with(range, rest, value, count_and_visit).is_none();
             }
             if is_damaged || bytes > bytes_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
@@ -485,6 +490,7 @@ impl<'r> Context<'_, 'r> {
             }
         }
 
+        // Deleting the key discards all its elements, so they need not be deleted one by one.
         if count == 0 {
             self.delete(key);
             return Ok(());
@@ -503,7 +509,7 @@ impl<'r> Context<'_, 'r> {
     }
 
     /// Replaces a collection of `count` elements with one that has those that `is_retained` accepts, and
-    /// the elements of `new`.
+    /// the elements of `new`. Fails if fewer or more than `count` are stored.
     fn rebuild(
         &mut self,
         members: &Members<'r>,
@@ -512,7 +518,9 @@ impl<'r> Context<'_, 'r> {
         new: &Packed,
     ) -> Result<(), Stop> {
         let mut builder = Builder::new(members.key, members.shape);
-        if builder.add_range(self, members, &members.by_name(), |(name, _)| is_retained(name))? != count {
+        let read_count =
+            builder.add_range(self, members, &members.by_name(), |(name, _)| is_retained(name))?;
+        if read_count != count {
             return Err(damaged(members.key, "has lost elements"));
         }
 

@@ -70,7 +70,8 @@ impl<'p> Patch<'p> {
     /// The encoded patch that deletes its key.
     pub const DELETE: &'static [u8] = &[PatchKind::Delete as u8, 0, 0, 0];
 
-    /// Decodes the head of a patch.
+    /// Decodes the head of a patch: its kind, and the key's type, expiry time (0 for none) and value. The entries that
+    /// follow stay encoded. Returns `None` if the head is malformed.
     pub fn read(bytes: &'p [u8]) -> Option<Patch<'p>> {
         let ([kind, tag], rest) = bytes.split_first_chunk()?;
         let kind = *[PatchKind::Delete, PatchKind::Replace, PatchKind::Update].get(usize::from(*kind))?;
@@ -229,7 +230,8 @@ impl<'r> Context<'_, 'r> {
         Ok(())
     }
 
-    /// Returns the incarnation of the collection that an update changes. It may have expired, but must have its elements.
+    /// Returns the id (incarnation) of the collection that an update changes, which the command must have read. It may
+    /// have expired, but must still have its elements, as its owner record shows. Fails with `NOBASE` otherwise.
     fn base_of_update(&self, key: &[u8]) -> Result<Incarnation, Stop> {
         let (incarnation, _) = self.seen(key).ok_or_else(no_base)?;
         let has_expired =
@@ -245,6 +247,7 @@ impl<'r> Context<'_, 'r> {
     /// `incarnation`, and advances past it. Returns `None` if it is malformed.
     fn apply_entry(&mut self, key: &'r [u8], incarnation: Incarnation, entries: &mut &'r [u8]) -> Option<()> {
         let kind = *entries.split_off_first()?;
+        // The keys of a space end where those of the next begin, so `u8::MAX` cannot be a space.
         let (space, rest) = take_counted(entries)?.split_first().filter(|(space, _)| **space < u8::MAX)?;
         let element = ElementKey::new(key, incarnation, Space(*space), &[rest]);
 
@@ -273,6 +276,7 @@ impl<'r> Context<'_, 'r> {
         let record = self.record(from)?.ok_or_else(no_base)?;
         self.prepare_overwrite(to)?;
 
+        // Deleting `from` would otherwise discard the separate entries of its elements.
         if let Some((incarnation, _)) = self.seen(from) {
             self.keep_elements(from);
             self.set_owner(to, incarnation);

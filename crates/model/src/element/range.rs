@@ -49,8 +49,8 @@ impl Context<'_, '_> {
 
         let members = Members { key, shape: Shape::Sorted, incarnation: all.incarnation };
         let range = match part {
-            Part::Scores { scores, .. } => Some(members.of_scores(*scores)),
-            Part::Names { names, .. } => self.of_names(&members, names)?,
+            Part::Scores { scores, .. } => Some(members.range_of_scores(*scores)),
+            Part::Names { names, .. } => self.range_of_names(&members, names)?,
             _ => None,
         };
         range.map(|range| Ok(size(self.view().count(&range)?))).transpose()
@@ -70,11 +70,11 @@ impl Context<'_, '_> {
                 Some((members.by_score(), Selection { is_reversed, skip: ranks.start, count: ranks.len() }))
             }
             Part::Scores { scores, is_reversed, skip, count } => {
-                Some((members.of_scores(scores), Selection { is_reversed, skip, count }))
+                Some((members.range_of_scores(scores), Selection { is_reversed, skip, count }))
             }
-            Part::Names { names, is_reversed, skip, count } => {
-                self.of_names(members, &names)?.map(|range| (range, Selection { is_reversed, skip, count }))
-            }
+            Part::Names { names, is_reversed, skip, count } => self
+                .range_of_names(members, &names)?
+                .map(|range| (range, Selection { is_reversed, skip, count })),
             Part::Named(_) | Part::Random(_) | Part::AllScores(_) => None,
         })
     }
@@ -82,7 +82,7 @@ impl Context<'_, '_> {
     /// Returns the key range of the sorted set's members with names in `names`. Returns `None` unless all scores are
     /// equal. Long names that begin alike are not stored in their order ([ties](super::ties)); among those, the range
     /// has the keys with the ranks of the wanted members.
-    pub(super) fn of_names<'k>(
+    pub(super) fn range_of_names<'k>(
         &self,
         members: &Members<'k>,
         names: &NameRange<'_>,
@@ -97,21 +97,22 @@ impl Context<'_, '_> {
             return Ok(None);
         }
 
-        let boundary = |name, includes_name| self.boundary(members, score(lowest_score), name, includes_name);
+        let boundary_before = |name| self.boundary(members, score(lowest_score), name, false);
+        let boundary_after = |name| self.boundary(members, score(lowest_score), name, true);
         let range = match names.min {
             NameLimit::Open => all,
-            NameLimit::With(name) => all.from(&boundary(name, false)?),
-            NameLimit::Without(name) => all.from(&boundary(name, true)?),
+            NameLimit::With(name) => all.from(&boundary_before(name)?),
+            NameLimit::Without(name) => all.from(&boundary_after(name)?),
         };
         Ok(Some(match names.max {
             NameLimit::Open => range,
-            NameLimit::With(name) => range.before(&boundary(name, true)?),
-            NameLimit::Without(name) => range.before(&boundary(name, false)?),
+            NameLimit::With(name) => range.before(&boundary_after(name)?),
+            NameLimit::Without(name) => range.before(&boundary_before(name)?),
         }))
     }
 
-    /// Returns the members whose scores are in any of `ranges`.
-    pub(super) fn of_all_scores(
+    /// Returns the members whose scores are in any of `ranges`. Fails if together they exceed the size limit of a reply.
+    pub(super) fn members_in_score_ranges(
         &self,
         members: &Members<'_>,
         ranges: &[ScoreRange],
@@ -121,7 +122,7 @@ impl Context<'_, '_> {
         let mut is_cold = false;
 
         for scores in ranges {
-            match self.members(members, &members.of_scores(*scores), 0, usize::MAX) {
+            match self.members(members, &members.range_of_scores(*scores), 0, usize::MAX) {
                 // Continue after a cache miss, so that all missing entries are recorded and fetched from the
                 // disk together.
                 Err(Stop::WouldRead) => is_cold = true,
@@ -164,13 +165,13 @@ impl Context<'_, '_> {
             let start = first_rank.saturating_add(skip).min(end_rank);
             start..start.saturating_add(count).min(end_rank)
         };
-        self.ranked(members, &ranks, size(total))
+        self.members_at_ranks(members, &ranks, size(total))
     }
 
     /// Returns the members at `ranks` in a sorted set of `total` members, in no particular order. The scan starts at
     /// the nearer end, or at a nearby member from the rank index (an anchor) if both ends are far. An anchor comes with
     /// the number of members before it.
-    pub(super) fn ranked(
+    pub(super) fn members_at_ranks(
         &self,
         members: &Members<'_>,
         ranks: &Range<usize>,
@@ -217,7 +218,7 @@ impl Context<'_, '_> {
 
 impl<'k> Members<'k> {
     /// Returns the key range of the members with these scores.
-    pub(super) fn of_scores(&self, scores: ScoreRange) -> ElementRange<'k> {
+    pub(super) fn range_of_scores(&self, scores: ScoreRange) -> ElementRange<'k> {
         let (low, high) = scores.places();
         self.by_score().from(&low).before(&high)
     }

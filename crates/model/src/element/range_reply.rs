@@ -14,8 +14,9 @@ const MEMBER_BYTES: usize = 32;
 const RESERVED_MEMBERS_MAX: usize = 32;
 
 impl Context<'_, '_> {
-    /// Returns the members in `part` of the sorted set `all`, in the order of the reply. Returns `None` unless a single
-    /// short scan yields them in that order.
+    /// Builds the reply with the members in `part` of the expanded sorted set whose metadata is `all`, with their
+    /// scores if `has_scores`. This is a fast path that uses one buffer for all members. It returns `None` unless a
+    /// single short scan yields them in the order of the reply.
     pub(super) fn range_reply(
         &self,
         key: &[u8],

@@ -42,6 +42,7 @@ impl<'r> Context<'_, 'r> {
 
         let result = result.into_packed(None)?;
         let Some(changed) = self.changed_members(&former, &result)? else {
+            // Too much differs, so write the whole result, with an entry for each member.
             return self.expand(key, value_type, &result);
         };
 
@@ -58,7 +59,8 @@ impl<'r> Context<'_, 'r> {
         value_type: ValueType,
         result: &Packer,
     ) -> Result<Option<(Members<'r>, u64)>, Stop> {
-        // A long command stages its result, which delays no other command.
+        // A long command (one on the slow path) stores its result in pieces, which delays no other command, so it
+        // need not compare. `seen` knows the key only if it holds an expanded collection.
         if self.is_long() || self.seen(key).is_none() {
             return Ok(None);
         }
@@ -78,7 +80,8 @@ impl<'r> Context<'_, 'r> {
         Ok((is_large && is_similar && is_within_budget).then_some((members, former.count)))
     }
 
-    /// Compares a stored set with `result`. Returns `None` as soon as too much differs.
+    /// Compares a stored set with `result`, and returns the members that differ: in `old` those that are removed or get
+    /// another score, and in `new` those that are added or get another score. Returns `None` as soon as too much differs.
     fn changed_members(&self, former: &Members<'_>, result: &Packed) -> Result<Option<ChangedMembers>, Stop> {
         let shape = former.shape;
         let mut unmatched = HashMap::default();
@@ -109,6 +112,7 @@ impl<'r> Context<'_, 'r> {
             return Err(damaged(former.key, "is damaged"));
         }
 
+        // The unmatched members are new. Iterating over `result` keeps their order independent of the hash map.
         if !unmatched.is_empty() && changed.are_few(result) {
             for (name, value) in shape.unpack(result).filter(|(name, _)| unmatched.contains_key(name)) {
                 shape.push(&mut changed.new, name, value);

@@ -129,7 +129,8 @@ pub(super) fn count(runs: &[Run]) -> u64 {
     runs.iter().map(|run| run.count).sum()
 }
 
-/// Encodes a list's runs (ranges of consecutive positions) for storage.
+/// Encodes a list's runs (ranges of consecutive positions) for storage. Each run is two varints: its distance from the
+/// end of the previous run, and its length with two flags in the low bits.
 pub(super) fn encode(runs: &[Run]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(4 * runs.len());
     let mut end = MIDDLE;
@@ -171,7 +172,7 @@ pub(super) fn decode(mut bytes: &[u8]) -> Option<Vec<Run>> {
 
 /// Removes the list elements at `ranks`, which must be in ascending order, and returns the remaining runs
 /// (ranges of consecutive positions). `rank` is the rank of the first element of `runs`. `on_removed` is called
-/// with the position of each removed element.
+/// with the position of each removed element. Ranks beyond these runs are left in `ranks`.
 pub(super) fn take_out(
     runs: Vec<Run>,
     mut rank: u64,
@@ -204,14 +205,16 @@ pub(super) fn take_out(
 pub(super) fn take_off(runs: &mut Vec<Run>, end: End, count: u64) -> Vec<Run> {
     let mut whole_runs = 0;
     let mut remaining = count;
-    let next = |index: usize| if end == End::Left { Some(index) } else { runs.len().checked_sub(index + 1) };
-    while let Some(run) = next(whole_runs).and_then(|index| runs.get(index))
+    let index_from_end =
+        |index: usize| if end == End::Left { Some(index) } else { runs.len().checked_sub(index + 1) };
+    while let Some(run) = index_from_end(whole_runs).and_then(|index| runs.get(index))
         && run.count <= remaining
     {
         whole_runs += 1;
         remaining -= run.count;
     }
 
+    // Take the whole runs, and the `remaining` elements from the run next to them.
     match end {
         End::Left => {
             let mut taken: Vec<Run> = runs.drain(..whole_runs).collect();
@@ -262,6 +265,7 @@ pub(super) fn make_room(runs: &mut Vec<Run>, rank: u64, new_area: impl FnOnce() 
         }
     }
 
+    // Start a run in a new area, and split the run that contains `rank` around it.
     let new = Run::in_area(new_area());
     match runs.get(index) {
         Some(run) => {

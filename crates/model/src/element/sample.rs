@@ -35,7 +35,8 @@ pub(crate) struct Sample {
 }
 
 impl Context<'_, '_> {
-    /// Returns at least `count` distinct random elements of a collection, or all if it has fewer.
+    /// Returns at least `count` distinct random elements of a collection, or all if it has fewer or is stored in a
+    /// single value. If too many of the drawn hash fields have expired, a larger sample is drawn.
     pub(crate) fn sample(&self, key: &[u8], value_type: ValueType, count: usize) -> Result<Sample, Stop> {
         let found = self.record(key)?;
         let all = found.as_ref().filter(|record| record.value_type == value_type);
@@ -63,7 +64,8 @@ impl Context<'_, '_> {
         }
     }
 
-    /// Returns `count` distinct random elements of the `total` that are stored, or all if there are fewer.
+    /// Returns `count` distinct random elements of the `total` that are stored, or all if there are fewer. A small
+    /// share is drawn from random ranges of name hashes, and a larger one by scanning the whole collection.
     pub(super) fn draw(&self, members: &Members<'_>, count: usize, total: u64) -> Result<Vec<Member>, Stop> {
         // The command's own choice among the result must not use the same random numbers.
         let mut random = self.random().fork();
@@ -97,7 +99,8 @@ impl Context<'_, '_> {
                 break;
             }
 
-            // With a generator for each window, the next evaluation asks for the same windows.
+            // After a cache miss the command is evaluated again. With a generator for each window, it then asks for the
+            // same windows, which have been fetched meanwhile.
             match self.draw_from_window(members, width, random.fork()) {
                 Ok(Some((name, value))) if names.insert(name.clone()) => {
                     bytes += size_of::<Member>() + name.len() + value.len();
@@ -122,6 +125,7 @@ impl Context<'_, '_> {
         width: u32,
         mut random: Rng,
     ) -> Result<Option<Member>, Stop> {
+        // Even an empty window counts against the command's budget.
         self.count_work(0)?;
         let from = random.u32(..);
         let (to, wraps) = from.overflowing_add(width);
@@ -137,6 +141,7 @@ impl Context<'_, '_> {
         let mut seen = 0;
         let mut chosen = None;
         let mut outcome = Ok(());
+        // Read the second range even after a cache miss in the first, so that both are fetched from the disk together.
         for range in ranges.iter().flatten() {
             outcome = outcome.and(self.elements(range, &mut |rest, stored| {
                 // Beyond `SLOTS` elements, this is reservoir sampling.

@@ -64,6 +64,7 @@ impl<'k> SetMerge<'k> {
         for (index, (key, set)) in keys.iter().zip(&sets).enumerate() {
             let is_scanned = scanned_max.is_none_or(|size| set.size <= size);
             let mut input = Input::open(context, key, is_scanned.then_some(page_bytes))?;
+            // No input contains the whole of a union, so it merges them all through a heap of their next keys.
             if first.is_none() {
                 merge.next_keys.extend(input.next_key(context)?.map(|key| Reverse((key, index))));
             }
@@ -136,7 +137,8 @@ fn score_of(value: &[u8]) -> f64 {
 
 impl<'k> Input<'k> {
     /// Opens the set under `key`. An expanded set is scanned in pages of `page_bytes`, if that is given. Otherwise its
-    /// members are looked up one by one.
+    /// members are looked up one by one. A packed set is read whole, and sorted by the keys that its members would have
+    /// if it were expanded, so that all inputs have the same order.
     fn open(context: &Context<'_, '_>, key: &'k [u8], page_bytes: Option<usize>) -> Result<Input<'k>, Stop> {
         let Some(record) = context.record(key)? else { return Ok(Input::Packed(Vec::new())) };
         let shape = Shape::of(record.value_type).ok_or_else(|| damaged(key, "is damaged"))?;
@@ -186,7 +188,8 @@ impl<'k> Input<'k> {
         }
     }
 
-    /// Returns the value of the member `name`, whose key is `key`. Calls must come in ascending order of keys.
+    /// Returns the value of the member `name`, whose key is `key`, if this input has it. Calls must come in ascending
+    /// order of keys, because an input that is read in order advances past all members up to that key.
     fn find(&mut self, context: &Context<'_, '_>, key: &[u8], name: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
         if let Input::LookedUp(members) = self {
             let Some(stored) = context.element(&members.key_of(name))? else { return Ok(None) };

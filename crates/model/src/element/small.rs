@@ -38,7 +38,8 @@ pub(crate) fn in_reply_order(set: Packed) -> Result<Packed, ErrorReply> {
 }
 
 impl Context<'_, '_> {
-    /// Returns whether an expanded collection of `count` elements is a small set of integers.
+    /// Returns whether an expanded collection of `count` elements is a small set of integers, which Redis returns in
+    /// ascending order. Reads the members, whose names follow a hash in their keys, until one is not an integer.
     pub(super) fn is_expanded_intset(&self, members: &Members<'_>, count: u64) -> Result<bool, Stop> {
         let mut is_intset = members.shape == Shape::Set && count <= INTEGERS_MAX as u64;
         if is_intset {

@@ -44,8 +44,9 @@ impl<'r> Context<'_, 'r> {
             // Count ranks from the nearer end.
             let Selection { is_reversed, skip, count } = selection;
             let behind = usize::try_from(all.count).unwrap_or(usize::MAX) - skip - count;
-            selection =
-                Selection { is_reversed: is_reversed != (behind < skip), skip: skip.min(behind), count };
+            if behind < skip {
+                selection = Selection { is_reversed: !is_reversed, skip: behind, count };
+            }
         }
 
         let mut cursor = Cursor::new(if selection.is_reversed { range.backward() } else { range });

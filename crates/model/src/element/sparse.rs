@@ -69,7 +69,7 @@ impl<'k> Entries<'k> {
         all.from(&stretch.first.to_be_bytes()).up_to(&stretch.last.to_be_bytes()).limit(stretch.count)
     }
 
-    pub(super) fn has_lost(self) -> Stop {
+    pub(super) fn lost_elements_error(self) -> Stop {
         damaged(self.key, "has lost elements")
     }
 }
@@ -109,7 +109,9 @@ impl Sparse {
         Sparse { next: 1, leaves: vec![leaf], emptied: Vec::new() }
     }
 
-    /// Decodes the metadata state of a list with `elements` elements. Returns `None` if it is damaged.
+    /// Decodes the metadata state of a list with `elements` elements: the next unused number, and then the number and
+    /// element count of each leaf (stored group of position ranges). Returns `None` if it is damaged, which includes an
+    /// empty leaf, and counts that do not add up to `elements`.
     pub(super) fn read(state: &[u8], elements: u64) -> Option<Sparse> {
         let (next, mut rest) = varint(state.strip_prefix(&[SPARSE])?)?;
         let mut leaves = Vec::new();
@@ -117,7 +119,10 @@ impl Sparse {
         while !rest.is_empty() {
             let (number, after) = varint(rest)?;
             let (count, after) = varint(after)?;
-            sum = sum.checked_add(count).filter(|_| count > 0)?;
+            if count == 0 {
+                return None;
+            }
+            sum = sum.checked_add(count)?;
             leaves.push(Leaf { number, count, changed: None });
             rest = after;
         }
@@ -132,7 +137,8 @@ impl Sparse {
             return Ok(runs.clone());
         }
 
-        let stored = context.element(&entries.leaf(leaf.number))?.ok_or_else(|| entries.has_lost())?;
+        let stored =
+            context.element(&entries.leaf(leaf.number))?.ok_or_else(|| entries.lost_elements_error())?;
         let runs = runs::decode(&stored).filter(|runs| runs::count(runs) == leaf.count);
         runs.ok_or_else(|| damaged(entries.key, "is damaged"))
     }
@@ -204,8 +210,9 @@ impl Sparse {
         (self.leaves.len(), rank)
     }
 
-    /// Modifies the runs (ranges of consecutive list positions) stored in a leaf. `change` also receives the counter
-    /// from which new areas (blocks of positions) are numbered.
+    /// Modifies the runs (ranges of consecutive list positions) stored in a leaf, and updates its element count. The
+    /// runs stay in memory until `store` writes them. `change` also receives the counter from which new areas (blocks
+    /// of positions) are numbered.
     fn change<T>(
         &mut self,
         context: &Context<'_, '_>,
@@ -216,7 +223,7 @@ impl Sparse {
         let mut runs = match self.leaves.get_mut(leaf_index).and_then(|leaf| leaf.changed.take()) {
             Some(runs) => runs,
             None => {
-                let leaf = self.leaves.get(leaf_index).ok_or_else(|| entries.has_lost())?;
+                let leaf = self.leaves.get(leaf_index).ok_or_else(|| entries.lost_elements_error())?;
                 self.runs(context, entries, leaf)?
             }
         };
@@ -251,6 +258,8 @@ impl Sparse {
         end: End,
         count: u64,
     ) -> Result<(), Stop> {
+        // Take the runs (ranges of consecutive positions) off the layout, leaf by leaf, and group them by their area
+        // (block of positions). Their elements are deleted afterwards.
         let mut remaining = count;
         let mut removed_by_area = BTreeMap::<u64, Vec<Run>>::new();
         while remaining > 0 && !self.leaves.is_empty() {
@@ -258,7 +267,7 @@ impl Sparse {
             let taken =
                 self.change(context, entries, leaf_index, |runs, _| runs::take_off(runs, end, remaining))?;
             remaining -= runs::count(&taken);
-            self.drop_empty();
+            self.drop_empty_leaves();
             for run in taken {
                 removed_by_area.entry(runs::area(run.start)).or_default().push(run);
             }
@@ -295,13 +304,14 @@ impl Sparse {
         Ok(())
     }
 
-    fn drop_empty(&mut self) {
+    fn drop_empty_leaves(&mut self) {
         let emptied = self.leaves.iter().filter(|leaf| leaf.count == 0).map(|leaf| leaf.number);
         self.emptied.extend(emptied);
         self.leaves.retain(|leaf| leaf.count > 0);
     }
 
-    /// Removes the elements at `ranks`, which must be in ascending order.
+    /// Removes the elements at `ranks`, which must be in ascending order. No other element moves: the runs (ranges of
+    /// consecutive positions) are split around the gaps, and only the leaves (groups of runs) with such a rank are read.
     pub(super) fn remove<'r>(
         &mut self,
         context: &mut Context<'_, 'r>,
@@ -325,11 +335,11 @@ impl Sparse {
         for position in removed {
             context.delete_element(&entries.at(position));
         }
-        self.drop_empty();
+        self.drop_empty_leaves();
         Ok(())
     }
 
-    /// Inserts an element before the one at `rank`.
+    /// Inserts an element before the one at `rank`. It gets a free position, so that no other element moves.
     pub(super) fn insert<'r>(
         &mut self,
         context: &mut Context<'_, 'r>,
@@ -346,8 +356,9 @@ impl Sparse {
     }
 
     /// Merges short neighbouring runs (ranges of consecutive list positions) in the groups of runs that this
-    /// command has changed, which keeps the number of runs small relative to the list's length.
-    pub(super) fn join<'r>(
+    /// command has changed, which keeps the number of runs small relative to the list's length. Unless two runs already
+    /// touch, this moves elements to other positions.
+    pub(super) fn merge_short_runs<'r>(
         &mut self,
         context: &mut Context<'_, 'r>,
         entries: Entries<'r>,
@@ -369,7 +380,7 @@ impl Sparse {
                 if former.touches(&run) {
                     joined.push(former.with(run));
                 } else if former.count < short && run.count < short {
-                    joined.push(self.join_two(context, entries, former, run)?);
+                    joined.push(self.merge_by_moving(context, entries, former, run)?);
                 } else {
                     joined.extend([former, run]);
                 }
@@ -385,7 +396,7 @@ impl Sparse {
     /// Merges two neighbouring runs (ranges of consecutive list positions) by moving elements, and returns the result.
     /// If they are in different areas (blocks of positions), `next` moves behind `one`, which first moves to a new area
     /// if it has no room.
-    fn join_two<'r>(
+    fn merge_by_moving<'r>(
         &mut self,
         context: &mut Context<'_, 'r>,
         entries: Entries<'r>,
@@ -411,6 +422,7 @@ impl Sparse {
         };
 
         let next = entries.shift(context, next, one.end())?;
+        // The rest of the area was free after `one`, so it is free after the merged run.
         Ok(one.with(Run { is_free_after: true, ..next }))
     }
 
@@ -464,9 +476,9 @@ impl Sparse {
 
 impl<'r> Entries<'r> {
     /// Moves the consecutive list elements of `run` to the positions from `start` on. The old and new
-    /// positions may overlap.
+    /// positions may overlap. Returns the run at its new positions.
     fn shift(self, context: &mut Context<'_, 'r>, run: Run, start: u64) -> Result<Run, Stop> {
-        let elements = self.current(context, run)?;
+        let elements = self.read_run(context, run)?;
 
         let new = start..start + run.count;
         let old = (run.start..run.end()).filter(|position| !new.contains(position));
@@ -480,7 +492,7 @@ impl<'r> Entries<'r> {
     }
 
     /// Returns the list elements at the consecutive positions of `run`, including this command's changes.
-    fn current(self, context: &Context<'_, '_>, run: Run) -> Result<Vec<Bytes>, Stop> {
+    fn read_run(self, context: &Context<'_, '_>, run: Run) -> Result<Vec<Bytes>, Stop> {
         let count = usize::try_from(run.count).unwrap_or(usize::MAX);
         let range = self.range(Stretch { first: run.start, last: run.end() - 1, count });
 
@@ -494,7 +506,7 @@ impl<'r> Entries<'r> {
         merge_changes(shard, &range, context.changed_elements(), &mut each, |range, each| {
             context.elements(range, each)
         })?;
-        if found.len() == count { Ok(found) } else { Err(self.has_lost()) }
+        if found.len() == count { Ok(found) } else { Err(self.lost_elements_error()) }
     }
 }
 

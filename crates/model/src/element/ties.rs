@@ -58,8 +58,8 @@ impl Slice<'_> {
         }
     }
 
-    fn contains_name(&self, place: [u8; SCORE_BYTES], name: &[u8]) -> bool {
-        let compare = |end: &SortKey| (place, name).cmp(&(end.0, &end.1));
+    fn contains_name(&self, encoded_score: [u8; SCORE_BYTES], name: &[u8]) -> bool {
+        let compare = |end: &SortKey| (encoded_score, name).cmp(&(end.0, &end.1));
         self.lowest.as_ref().is_none_or(|end| compare(end).is_ge())
             && self.highest.as_ref().is_none_or(|end| compare(end).is_le())
     }
@@ -69,7 +69,7 @@ impl Slice<'_> {
 pub(super) struct ScoreEntry<'e> {
     pub(super) rest: &'e [u8],
     pub(super) stored: &'e ElementValue<'e>,
-    place: [u8; SCORE_BYTES],
+    encoded_score: [u8; SCORE_BYTES],
     name: &'e [u8],
 }
 
@@ -121,7 +121,7 @@ impl Context<'_, '_> {
         let mut bytes = 0;
 
         self.visit_by_score(&slice.range, |entry| {
-            if slice.contains_name(entry.place, entry.name) {
+            if slice.contains_name(entry.encoded_score, entry.name) {
                 bytes += (size_of::<Member>() + entry.name.len()) as u64;
                 each(entry);
             }
@@ -223,12 +223,13 @@ impl Context<'_, '_> {
             let candidates = (low.as_ref().map(Vec::as_slice), high.as_ref().map(Vec::as_slice));
             let is_candidate = |name: &[u8]| RangeBounds::<[u8]>::contains(&candidates, name);
 
+            // Collect up to a page of the names between `low` and `high`. If that is all of them, they decide.
             let mut pivots = Vec::new();
             let mut bytes = 0;
             self.visit_by_score(run, |entry| {
                 if is_candidate(entry.name) {
                     bytes += entry.name.len();
-                    pivots.push((entry.place, entry.name.to_vec()));
+                    pivots.push((entry.encoded_score, entry.name.to_vec()));
                 }
                 if bytes < PAGE_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             })?;
@@ -247,6 +248,7 @@ impl Context<'_, '_> {
                 ControlFlow::Continue(())
             })?;
 
+            // Return the pivot that has the rank, or narrow the bounds to the gap between pivots that contains it.
             for ((score, name), count) in pivots.into_iter().zip(counts) {
                 if rank + 1 == count {
                     return Ok((score, name));
@@ -270,10 +272,10 @@ impl Context<'_, '_> {
     ) -> Result<(), Stop> {
         let mut outcome = Ok(());
         self.elements(range, &mut |rest, stored| {
-            if let Some((&place, in_key)) = rest.split_first_chunk()
+            if let Some((&encoded_score, in_key)) = rest.split_first_chunk()
                 && let Some((name, _)) = split(in_key, stored)
             {
-                return each(&ScoreEntry { rest, stored, place, name });
+                return each(&ScoreEntry { rest, stored, encoded_score, name });
             }
             outcome = Err(damaged(range.owner, "is damaged"));
             ControlFlow::Break(())

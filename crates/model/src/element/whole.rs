@@ -65,6 +65,7 @@ impl<'r> Context<'_, 'r> {
         let all = all.ok_or_else(|| damaged(key, "is damaged"))?;
         self.expect_work(usize::try_from(all.count).unwrap_or(usize::MAX))?;
 
+        // Only lists have elements without names, and so no shape.
         let Some(shape) = Shape::of(record.value_type) else { return self.gather_list(key, &all) };
         self.gather_members(&Members { key, shape, incarnation: all.incarnation }, &all)
     }
@@ -156,7 +157,8 @@ impl<'r> Context<'_, 'r> {
         Ok(())
     }
 
-    /// Writes a collection with one entry per element (the expanded encoding).
+    /// Writes a collection with one entry per element (the expanded encoding), under a new collection id. Fails before
+    /// it builds any entry if they cannot fit into the command's budget or write limit.
     pub(super) fn expand(
         &mut self,
         key: &'r [u8],
@@ -170,6 +172,7 @@ impl<'r> Context<'_, 'r> {
         }
 
         let incarnation = self.new_incarnation(key)?;
+        // Hashes, sets and sorted sets have a shape. What remains is a list.
         if let Some(shape) = Shape::of(value_type) {
             let members = Members { key, shape, incarnation };
             for (name, value) in shape.unpack(elements) {
@@ -203,13 +206,15 @@ impl<'r> Context<'_, 'r> {
     }
 
     /// Returns the number of separately stored elements and their mean size in bytes, including keys. The
-    /// mean is taken over the first `samples` elements, or over all if `samples` is 0.
+    /// mean is taken over the first `samples` elements, or over all if `samples` is 0. Both are 0 for a value without
+    /// separate entries. For a paged string, the number of pages is estimated unless all were sampled.
     pub(crate) fn sampled(
         &self,
         key: &[u8],
         record: &Record,
         samples: usize,
     ) -> Result<(usize, usize), Stop> {
+        // The bytes of a plain string may happen to look like metadata.
         let all = Expanded::read(&record.value, None).filter(|_| record.value_type != ValueType::String);
         let Some(all) = all else { return Ok((0, 0)) };
 
@@ -249,6 +254,7 @@ impl<'r> Context<'_, 'r> {
     /// collection whose elements are stored as separate entries, the later write then purges those entries too.
     pub(crate) fn prepare_overwrite(&self, key: &[u8]) -> Result<(), Stop> {
         if self.meta(key)?.is_some_and(|meta| meta.value_type != ValueType::String) {
+            // Reading the record makes the context remember an expanded collection.
             self.record(key)?;
             self.forget_part(key);
         }

@@ -29,7 +29,8 @@ pub(super) fn from_registers(all: &Registers) -> Vec<u8> {
     fours.iter().flat_map(|[a, b, c, d]| [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2]).collect()
 }
 
-/// Raises a register to `rank`. Returns whether it was lower.
+/// Raises a register to `rank`. Returns whether it was lower. A register has 6 bits and may span two bytes, so it is
+/// changed within a little-endian pair of bytes. The last byte has no successor.
 pub(super) fn raise(body: &mut [u8], register: usize, rank: u8) -> bool {
     let first = register * BITS / 8;
     let shift = register * BITS % 8;

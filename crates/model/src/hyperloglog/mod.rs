@@ -106,7 +106,8 @@ impl HyperLogLog {
         (count >> (u64::BITS - 1) == 0).then_some(count)
     }
 
-    /// Estimates the number of distinct elements.
+    /// Estimates the number of distinct elements, unless the header has a valid cached count. Recent estimates for the
+    /// dense encoding are remembered per thread, because a read does not write them into the header.
     pub(crate) fn count(&self) -> Result<u64, Fault> {
         let count_dense = || count(&dense::registers(&self.body));
         match (self.known_count(), self.encoding) {
@@ -135,7 +136,8 @@ impl HyperLogLog {
         self.raise(register, rank.min(RANK_MAX) as u8)
     }
 
-    /// Raises a register to `rank`. Returns whether it was lower.
+    /// Raises a register to `rank`. Returns whether it was lower. Converts to the dense encoding if the sparse one
+    /// cannot hold the rank, or would grow too large.
     pub(crate) fn raise(&mut self, register: usize, rank: u8) -> Result<bool, Fault> {
         if self.encoding == Encoding::Sparse {
             match sparse::raise(&mut self.body, register, rank, SPARSE_BYTES_MAX - HEADER_BYTES) {

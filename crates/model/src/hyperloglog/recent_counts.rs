@@ -12,7 +12,8 @@ type Slot = Option<(u128, u64)>;
 
 thread_local!(static RECENT: RefCell<Vec<Slot>> = RefCell::new(vec![None; SLOTS]));
 
-/// Returns the estimate for these encoded registers. Calls `estimate` unless it is remembered.
+/// Returns the estimate for these encoded registers. Calls `estimate` unless this thread remembers the result under the
+/// hash of `body`. A new result replaces the one in its slot.
 pub(super) fn count(body: &[u8], estimate: impl FnOnce() -> u64) -> u64 {
     let hash = xxh3_128(body);
     RECENT.with_borrow_mut(|recent| {

@@ -36,7 +36,8 @@ impl Run {
         })
     }
 
-    /// Appends a run of `registers` registers. Appends nothing if that is 0.
+    /// Appends a run of `registers` registers in Redis' encoding: `1vvvvvll` for a rank of `v + 1`, and `00llllll` or
+    /// `01llllll llllllll` for zeros, where the length is `l + 1`. Appends nothing if `registers` is 0.
     fn write(into: &mut Vec<u8>, rank: u8, registers: usize) {
         let Some(length) = registers.checked_sub(1) else { return };
         if rank > 0 {
@@ -139,13 +140,13 @@ pub(super) fn raise(runs: &mut Vec<u8>, register: usize, rank: u8, bytes_max: us
     }
 
     runs.splice(offset..offset + run.bytes, parts);
-    join(runs, previous_offset);
+    merge_equal_runs(runs, previous_offset);
     Some(Raised::Yes)
 }
 
 /// Merges adjacent runs of equal registers, starting at `offset`. It merges exactly as far as Redis does,
 /// so that the same registers yield the same string.
-fn join(runs: &mut Vec<u8>, mut offset: usize) {
+fn merge_equal_runs(runs: &mut Vec<u8>, mut offset: usize) {
     for _ in 0..JOINED_RUNS_MAX {
         let Some(run) = runs.get(offset..).and_then(Run::read) else { return };
         let next = runs.get(offset + run.bytes..).and_then(Run::read);
@@ -162,7 +163,8 @@ fn join(runs: &mut Vec<u8>, mut offset: usize) {
     }
 }
 
-/// The runs as `PFDEBUG DECODE` shows them.
+/// Formats the runs as `PFDEBUG DECODE` shows them: `z` is a run of zeros in one byte, `Z` one in two bytes, and `v` a
+/// run of another rank.
 pub(super) fn describe(runs: &[u8]) -> String {
     let mut text = String::new();
     for (_, Run { rank, registers, bytes }) in walk(runs) {

@@ -31,6 +31,8 @@ pub(crate) fn error_of(stop: Stop) -> ErrorReply {
 }
 
 impl Budget {
+    /// Creates the budget of a command that may use `bytes_max` bytes of memory for documents. At a short `pace`, the
+    /// work is also limited to about the time that reading that many elements takes, and ends with `Stop::TooLong`.
     pub(crate) fn new(bytes_max: u64, pace: Pace<'_>) -> Budget {
         let short_steps = match pace {
             Pace::Short(elements) => (elements as u64).saturating_mul(STEPS_PER_ELEMENT),

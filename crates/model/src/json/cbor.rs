@@ -49,7 +49,8 @@ impl<'t> Reader<'t, '_> {
         str::from_utf8(self.take(length)?).map(Cow::Borrowed).map_err(|_| invalid())
     }
 
-    /// Creates a vector for `count` items, each of which takes at least one byte of the input.
+    /// Creates a vector for the `count` items of an array or object that is nested in `depth` others, and counts its
+    /// memory against the budget. Each item takes at least one byte of the input, so a larger count is invalid.
     fn vector<T>(&self, count: usize, depth: usize) -> Result<Vec<T>, Stop> {
         if depth == DEPTH_MAX {
             return Err(too_deep().into());

@@ -5,7 +5,8 @@ use crate::error::Stop;
 use foldhash::HashMap;
 
 impl<'t> Json<'t> {
-    /// Merges `patch` into this value. A member of the patch that is `null` removes the member with its name.
+    /// Merges `patch` into this value, as RFC 7396 defines it. A member of the patch that is `null` removes the member
+    /// with its name, and a patch that is not an object replaces the value. New members follow the existing ones.
     pub(crate) fn merge(&mut self, patch: &Json<'t>, budget: &Budget) -> Result<(), Stop> {
         let Json::Object(changes) = patch else {
             self.clone_from(patch);
@@ -31,6 +32,7 @@ impl<'t> Json<'t> {
 
         for (name, change) in changes {
             if *change != Json::Null && unapplied.contains_key(&**name) {
+                // Merging instead of cloning drops the `null` members of nested objects.
                 let mut value = Json::Null;
                 value.merge(change, budget)?;
                 members.push((name.clone(), value));

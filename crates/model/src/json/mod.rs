@@ -127,7 +127,7 @@ impl<'t> Json<'t> {
                 one.iter().zip(other).all(|(one, other)| one.equals(other, same_number))
             }
             (Json::Object(one), Json::Object(other)) if one.len() == other.len() => {
-                let mut pairs = by_name(one).into_iter().zip(by_name(other));
+                let mut pairs = sorted_by_name(one).into_iter().zip(sorted_by_name(other));
                 pairs.all(|((name, value), (other_name, other_value))| {
                     name == other_name && value.equals(other_value, same_number)
                 })
@@ -144,7 +144,8 @@ impl<'t> Json<'t> {
         self.for_each_child(Json::sort_members);
     }
 
-    /// Rounds the arrays that consist of numbers to a narrower format.
+    /// Rounds the elements of all arrays, at any depth, that consist only of numbers to the precision of `format`.
+    /// Fails if one is out of its range.
     pub(crate) fn round_arrays(&mut self, format: FloatFormat) -> Result<(), ErrorReply> {
         let is_numeric =
             matches!(self, Json::Array(_)) && self.children().all(|child| matches!(child, Json::Number(_)));
@@ -168,7 +169,7 @@ impl<'t> Json<'t> {
     }
 }
 
-fn by_name<'m, 't>(members: &'m [Member<'t>]) -> Vec<&'m Member<'t>> {
+fn sorted_by_name<'m, 't>(members: &'m [Member<'t>]) -> Vec<&'m Member<'t>> {
     let mut sorted = Vec::from_iter(members);
     sorted.sort_unstable_by(|one, other| one.0.cmp(&other.0));
     sorted

@@ -25,6 +25,7 @@ pub(crate) fn parse_stored<'t>(text: &'t [u8], budget: &Budget) -> Result<Json<'
 /// value of its last.
 pub(super) fn without_repeated_names(members: Vec<Member<'_>>) -> Vec<Member<'_>> {
     let is_repeated = |index: usize| members[..index].iter().any(|earlier| earlier.0 == members[index].0);
+    // For a few members, comparing all pairs avoids the hash table.
     if members.len() <= FEW_MEMBERS && !(1..members.len()).any(is_repeated) {
         return members;
     }
@@ -49,6 +50,8 @@ struct Builder<'b> {
 }
 
 impl Builder<'_> {
+    /// Parses a whole JSON text within the budget. If the budget has ended the parse, returns its error from
+    /// `self.stop`, because `serde_json` passes on only texts.
     fn parse(self, text: &[u8]) -> Result<Json<'_>, Stop> {
         self.budget.process_text(text.len())?;
         let text =
@@ -141,6 +144,7 @@ impl<'t> Visitor<'t> for &Builder<'_> {
             self.push(&mut members, (name, access.next_value_seed(self)?))?;
         }
 
+        // A client's text may repeat a name. A stored document never does, so it skips the check.
         if self.may_repeat_names {
             members = without_repeated_names(members);
         }

@@ -41,7 +41,7 @@ impl<'w> Writer<'w> {
     }
 
     pub(crate) fn finish(mut self) -> Result<Vec<u8>, Stop> {
-        self.count_text()?;
+        self.charge_new_text()?;
         Ok(self.text)
     }
 
@@ -115,7 +115,7 @@ impl<'w> Writer<'w> {
     #[inline]
     fn begin_line(&mut self) -> Result<(), Stop> {
         if self.text.len() - self.counted_bytes > UNCHECKED_BYTES {
-            self.count_text()?;
+            self.charge_new_text()?;
         }
 
         let Layout { indent, newline, .. } = self.layout;
@@ -129,7 +129,7 @@ impl<'w> Writer<'w> {
         Ok(())
     }
 
-    fn count_text(&mut self) -> Result<(), Stop> {
+    fn charge_new_text(&mut self) -> Result<(), Stop> {
         let bytes = self.text.len() - self.counted_bytes;
         self.counted_bytes = self.text.len();
         self.budget.allocate(bytes)?;

@@ -8,7 +8,8 @@ use crate::spec::{Available, CommandSpec, Run};
 use crate::table::table;
 use std::fmt::Write;
 
-/// Returns the page `docs/guide/coming-from-redis.md`.
+/// Returns the page `docs/guide/coming-from-redis.md`: a template, followed by the notes in the command table on how
+/// commands differ from Redis. The table names a subcommand `command|subcommand`.
 pub fn coming_from_redis() -> String {
     // Commands with the same note share a line, at the place of the first.
     let mut notes: Vec<(&str, Vec<String>)> = Vec::new();
@@ -28,7 +29,8 @@ pub fn coming_from_redis() -> String {
     page
 }
 
-/// Returns the page `docs/reference/commands.md`.
+/// Returns the page `docs/reference/commands.md`: a template, followed by a table for each group that has commands. A
+/// command with subcommands has a row for each of them instead of its own.
 pub fn command_reference() -> String {
     let mut page = include_str!("commands.txt").to_owned();
     for (group, title) in [
@@ -63,9 +65,11 @@ pub fn command_reference() -> String {
         );
         for spec in table().iter().filter(|spec| spec.group == group) {
             if spec.subcommands.is_empty() {
-                row(&mut page, spec);
+                append_row(&mut page, spec);
             } else {
-                spec.subcommands.iter().for_each(|sub| row(&mut page, sub));
+                for subcommand in spec.subcommands {
+                    append_row(&mut page, subcommand);
+                }
             }
         }
     }
@@ -79,9 +83,10 @@ fn line(page: &mut String, text: std::fmt::Arguments<'_>) {
 
 /// Appends a command's row to the table of the command reference: its syntax, its summary, and whether available
 /// (leaderless) namespaces support it.
-fn row(page: &mut String, spec: &CommandSpec) {
+fn append_row(page: &mut String, spec: &CommandSpec) {
     let name = spec.name.to_ascii_uppercase().replace('|', " ");
     let words = spec.arguments.iter().map(Argument::syntax);
+    // An unescaped `|` would end the cell of the Markdown table.
     let syntax = std::iter::once(name).chain(words).collect::<Vec<_>>().join(" ").replace('|', "\\|");
     let needs_strong_feature = matches!(
         spec.run,

@@ -1,6 +1,6 @@
 //! Reads and writes values one element at a time, for files whose values need not fit into memory.
 
-use super::hash_times::{has_times, with_times};
+use super::hash_times::{has_times, read_hash_with_times};
 use super::load::{collection, type_of};
 use super::modules::{self, BLOOM_CHUNK_BYTES, ModuleValue};
 use super::reader::Reader;
@@ -56,7 +56,8 @@ pub fn version_for(kind: u8) -> u16 {
     if kind == kind::HASH_WITH_TIMES { VERSION_WITH_TIMES } else { VERSION }
 }
 
-/// Reads a value of type `kind` in format `version`, and passes its elements to `each`.
+/// Reads a value with the RDB type byte `kind` in format `version`, and passes its elements to `each`. Returns its
+/// type, with the state of a stream. A valid value that Kvorum cannot store is skipped, and reported as unsupported.
 pub fn read_value(
     from: &mut Reader<'_>,
     kind: u8,
@@ -71,7 +72,9 @@ pub fn read_value(
     }
 
     if has_times(kind, version) {
-        with_times(kind, version, from, &mut |field, value, time| each(Element::Field(field, value, time)))?;
+        read_hash_with_times(kind, version, from, &mut |field, value, time| {
+            each(Element::Field(field, value, time))
+        })?;
         return Ok(Decoded::Plain(ValueType::Hash));
     }
 
@@ -123,7 +126,8 @@ fn read_module_value(from: &mut Reader<'_>, each: &mut dyn FnMut(Element<'_>) ->
     }
 }
 
-/// Returns the type in which elements follow each other without any packing.
+/// Returns the RDB type byte under which a value is written. For a collection, it is that of the plain encoding, in
+/// which elements follow each other without any packing, so that they can be written one at a time.
 pub fn type_byte(value_type: ValueType, has_field_times: bool) -> u8 {
     match value_type {
         ValueType::List => kind::LIST,

@@ -59,6 +59,7 @@ fn skip_array(from: &mut Reader<'_>) -> Read<()> {
         from.length()?;
     }
 
+    // The tags 0 and 3 precede a string, and 1 and 2 a value of eight bytes.
     for _ in 0..count {
         from.length()?;
         match from.length()? {

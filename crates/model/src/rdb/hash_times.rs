@@ -17,7 +17,9 @@ use crate::number::parse_u64;
 use crate::packed::Packed;
 use bytes::Bytes;
 
-/// Returns the payload of a hash whose fields have the expiry times `times`, which must not be empty.
+/// Returns the `DUMP` payload, in the format of Redis 7.4, of a hash whose fields have the expiry times `times`, which
+/// must not be empty. A small hash becomes a listpack of field, value and time, ordered by time. In a larger one, each
+/// field is preceded by its time less the earliest time, plus 1. In both, 0 stands for no expiry.
 pub(crate) fn save_hash_with_times(all: &Packed, times: &DueTimes) -> Bytes {
     let earliest = times.values().copied().min().unwrap_or(0);
     let mut body = room_for(all.bytes() + all.bytes() / 4 + 9 * all.len());
@@ -62,12 +64,18 @@ type EachField<'e> = &'e mut dyn FnMut(&[u8], &[u8], Option<u64>) -> Read<()>;
 
 /// Reads a hash with field expiry times in any format of Redis or Valkey. Passes each field to `each`, with its value
 /// and its expiry in Unix milliseconds, if it has one.
-pub(super) fn with_times(kind: u8, version: u16, from: &mut Reader<'_>, each: EachField<'_>) -> Read<()> {
+pub(super) fn read_hash_with_times(
+    kind: u8,
+    version: u16,
+    from: &mut Reader<'_>,
+    each: EachField<'_>,
+) -> Read<()> {
     if is_of_valkey(version) {
         for _ in 0..from.length()? {
             let field = from.string()?;
             let value = from.string()?;
-            // Valkey allows times after the year 4199, which is the limit in Redis and in Kvorum.
+            // A negative time means no expiry. Valkey allows times after the year 4199, which is the limit in Redis
+            // and in Kvorum.
             let time = u64::try_from(i64::from_le_bytes(from.fixed()?)).ok();
             each(&field, &value, time.map(|time_ms| time_ms.min(FIELD_TIME_MAX)))?;
         }
@@ -81,12 +89,14 @@ pub(super) fn with_times(kind: u8, version: u16, from: &mut Reader<'_>, each: Ea
     let earliest = if is_early { 1 } else { u64::from_le_bytes(from.fixed()?) };
     if matches!(kind, kind::HASH_WITH_TIMES | kind::EARLY_HASH_WITH_TIMES) {
         for _ in 0..from.length()? {
+            // The stored number is 0 for no expiry, and otherwise the time less `earliest`, plus 1.
             let time = from.length()?.checked_sub(1).map(|since| checked(earliest.checked_add(since)));
             each(&from.string()?, &from.string()?, time.transpose()?)?;
         }
         return Ok(());
     }
 
+    // The listpack has three elements for each field: its name, its value, and its time, or 0 for no expiry.
     let mut index = 0;
     let mut field = Vec::new();
     let mut value = Vec::new();

@@ -18,6 +18,7 @@ pub(super) struct Listpack {
 /// Encodes the length that follows an element of `bytes` bytes, and returns it with its size. It is read
 /// backwards, and has seven bits per byte, most significant first.
 pub(super) fn encode_back_length(bytes: usize) -> ([u8; LENGTH_BYTES_MAX], usize) {
+    // The limits are those of Redis 7, in which each width above 2 begins one value earlier than necessary.
     let width = match bytes {
         0..=127 => 1,
         128..16_383 => 2,

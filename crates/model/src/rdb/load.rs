@@ -1,7 +1,7 @@
 //! Reads values dumped by any supported release of Redis.
 
 use super::blobs::{Each, intset, listpack, ziplist, zipmap};
-use super::hash_times::{has_times, with_times};
+use super::hash_times::{has_times, read_hash_with_times};
 use super::modules::{self, ModuleValue};
 use super::reader::Reader;
 use super::stream::{DumpedStream, is_stream, stream};
@@ -51,7 +51,7 @@ pub(crate) fn load_value(
     limits: WriteLimits,
 ) -> Result<Loaded, ErrorReply> {
     let (version, bytes) = unseal_with_version(payload)?;
-    body(bytes, version, string_bytes_max, limits).map_err(|why| why.into_error("ERR Bad data format"))
+    decode_body(bytes, version, string_bytes_max, limits).map_err(|why| why.into_error("ERR Bad data format"))
 }
 
 /// Returns whether a payload claims to hold a string.
@@ -78,7 +78,7 @@ fn stream_value(kind: u8, mut reader: Reader<'_>) -> Read<Loaded> {
 
 /// Decodes and validates the body of a `DUMP` payload: a type byte and one value, with nothing after it. Hashes, lists,
 /// sets and sorted sets are returned in the packed encoding.
-fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits) -> Read<Loaded> {
+fn decode_body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits) -> Read<Loaded> {
     let (kind, rest) = body.split_first().ok_or(Unreadable::Damaged)?;
     if *kind == kind::STRING {
         let mut reader = Reader::new(rest, string_bytes_max);
@@ -102,7 +102,7 @@ fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits)
     let mut all = Packer::new(rest.len());
     let mut times = DueTimes::new();
     let value_type = if has_times(*kind, version) {
-        with_times(*kind, version, &mut reader, &mut |field, value, time| {
+        read_hash_with_times(*kind, version, &mut reader, &mut |field, value, time| {
             all.push(field);
             all.push(value);
             if let Some(time_ms) = time {
@@ -118,6 +118,7 @@ fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits)
         })?;
         value_type
     } else {
+        // Skipping the value tells a valid type that Kvorum lacks from a damaged payload.
         return Err(
             foreign::skip(*kind, version, &mut reader).map_or(Unreadable::Damaged, |name| unsupported(&name))
         );
@@ -134,6 +135,7 @@ fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits)
     }
 
     let value = all.value();
+    // Refuse a collection that cannot be written before validating it, which takes memory for each element.
     limits.check_batch(expanded_bytes_min(value_type, &all)).map_err(Unreadable::Refused)?;
 
     let is_valid = match value_type {
@@ -141,7 +143,7 @@ fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits)
         ValueType::Set => are_distinct(all.iter()),
         ValueType::Hash => all.len().is_multiple_of(2) && are_distinct(all.pairs().map(|(field, _)| field)),
         ValueType::SortedSet => {
-            return sorted(&all).map(|value| Loaded { times, ..Loaded::new(value, value_type) });
+            return pack_sorted_set(&all).map(|value| Loaded { times, ..Loaded::new(value, value_type) });
         }
         ValueType::String
         | ValueType::PagedString
@@ -188,7 +190,8 @@ pub(super) fn type_of(kind: u8) -> Option<ValueType> {
     })
 }
 
-/// Reads the elements of a collection, with each score after its member.
+/// Reads a list, set, hash or sorted set with the RDB type byte `kind`, and passes its strings to `push` in order. A
+/// value follows its field, and a score, as eight bytes, its member.
 pub(super) fn collection(kind: u8, from: &mut Reader<'_>, push: Each<'_>) -> Read<()> {
     match kind {
         kind::LIST => strings(from, 1, push),
@@ -216,7 +219,7 @@ pub(super) fn collection(kind: u8, from: &mut Reader<'_>, push: Each<'_>) -> Rea
         kind::HASH_ZIPMAP => zipmap(&from.string()?, push),
         kind::HASH_ZIPLIST => ziplist(&from.string()?, push),
         kind::HASH_LISTPACK => listpack(&from.string()?, push),
-        _ => scored(kind, from, push),
+        _ => read_sorted_set(kind, from, push),
     }
 }
 
@@ -228,12 +231,12 @@ fn strings(from: &mut Reader<'_>, width: u64, push: Each<'_>) -> Read<()> {
     Ok(())
 }
 
-/// Reads the members of a sorted set, each followed by its score.
-fn scored(kind: u8, from: &mut Reader<'_>, push: Each<'_>) -> Read<()> {
+/// Reads the members of a sorted set, and passes each to `push`, followed by its score in the packed encoding.
+fn read_sorted_set(kind: u8, from: &mut Reader<'_>, push: Each<'_>) -> Read<()> {
     let mut is_score = false;
     // In ziplists and listpacks, scores are stored as text.
-    let mut either = |element: &[u8]| {
-        let score = is_score.then(|| parse(element).ok_or(Unreadable::Damaged)).transpose()?;
+    let mut push_member_or_score = |element: &[u8]| -> Read<()> {
+        let score = if is_score { Some(parse(element).ok_or(Unreadable::Damaged)?) } else { None };
         is_score = !is_score;
         match score {
             Some(score) => push(&score_bytes(score)),
@@ -242,8 +245,8 @@ fn scored(kind: u8, from: &mut Reader<'_>, push: Each<'_>) -> Read<()> {
     };
 
     match kind {
-        kind::SORTED_SET_ZIPLIST => ziplist(&from.string()?, &mut either),
-        kind::SORTED_SET_LISTPACK => listpack(&from.string()?, &mut either),
+        kind::SORTED_SET_ZIPLIST => ziplist(&from.string()?, &mut push_member_or_score),
+        kind::SORTED_SET_LISTPACK => listpack(&from.string()?, &mut push_member_or_score),
         kind::SORTED_SET | kind::SORTED_SET_OF_TEXTS => {
             for _ in 0..from.length()? {
                 push(&from.string()?)?;
@@ -259,8 +262,9 @@ fn scored(kind: u8, from: &mut Reader<'_>, push: Each<'_>) -> Read<()> {
     }
 }
 
-/// Validates pairs of member and score, and packs them as a sorted set.
-fn sorted(all: &Packed) -> Read<Bytes> {
+/// Packs pairs of member and score as a sorted set, ordered by score and then by member. Fails if a score is missing or
+/// NaN, or a member occurs twice.
+fn pack_sorted_set(all: &Packed) -> Read<Bytes> {
     let mut entries: Vec<Entry<'_>> =
         all.pairs().map(|(member, score)| Entry::read((score, member))).collect();
 

@@ -8,7 +8,8 @@ const LITERALS: u8 = 32;
 /// length.
 const LONG: usize = 7;
 
-/// Decompresses `input`. Returns `None` unless it is valid and yields exactly `length` bytes.
+/// Decompresses the LZF data `input`, in which each control byte starts either literal bytes or a back-reference to
+/// earlier output. Returns `None` unless it is valid and yields exactly `length` bytes.
 pub(super) fn decompress(mut input: &[u8], length: usize) -> Option<Vec<u8>> {
     let mut output = Vec::with_capacity(length);
     while let Some((control, rest)) = input.split_first() {
@@ -17,7 +18,7 @@ pub(super) fn decompress(mut input: &[u8], length: usize) -> Option<Vec<u8>> {
             output.extend_from_slice(literals);
             input = rest;
         } else {
-            input = repeat(&mut output, usize::from(*control), rest)?;
+            input = copy_back_reference(&mut output, usize::from(*control), rest)?;
         }
 
         if output.len() > length {
@@ -27,8 +28,10 @@ pub(super) fn decompress(mut input: &[u8], length: usize) -> Option<Vec<u8>> {
     (output.len() == length).then_some(output)
 }
 
-/// Appends the bytes of a back-reference to `output`. Returns the remaining input.
-fn repeat<'i>(output: &mut Vec<u8>, control: usize, mut rest: &'i [u8]) -> Option<&'i [u8]> {
+/// Appends the bytes of a back-reference to `output`. Returns the remaining input. The top three bits of `control` are
+/// the length less 2, to which the next byte is added if all are set. Its other bits and one more byte are the distance
+/// less 1.
+fn copy_back_reference<'i>(output: &mut Vec<u8>, control: usize, mut rest: &'i [u8]) -> Option<&'i [u8]> {
     let mut next = || {
         let (first, others) = rest.split_first()?;
         rest = others;

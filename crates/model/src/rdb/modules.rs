@@ -46,6 +46,7 @@ pub(super) fn read<'p>(from: &mut Reader<'p>, bytes_max: u64) -> Read<ModuleValu
     let name = foreign::module_name(id);
     let budget = &Budget::new(bytes_max, Pace::Unlimited);
 
+    // The low bits of the id are the version of the encoding.
     let value = match (ValueType::from_name(name.as_bytes()), id % (1 << VERSION_BITS)) {
         (Some(ValueType::Json), version @ (JSON_TEXT | JSON_CBOR)) => {
             let encoded = string_item(from)?;
@@ -109,7 +110,7 @@ fn read_filter<'p>(from: &mut Reader<'p>) -> Read<ModuleValue<'p>> {
         if bit_count != bytes * 8 {
             return Err(Unreadable::Damaged);
         }
-        from.retain(bits.len())?;
+        from.charge_retained(bits.len())?;
         layers.push(Layer { bytes, items, error_rate, bits_per_item, hashes, capacity, exponent });
         all_bits.push(bits);
     }
@@ -168,7 +169,8 @@ pub struct BloomWriter {
 }
 
 impl BloomWriter {
-    /// Appends what precedes the layers.
+    /// Appends the header of a Bloom filter as Redis saves it: the id of its module type, its numbers of items and of
+    /// layers, its options and its growth factor. Returns the writer for the layers that must follow.
     pub fn begin(body: &mut Vec<u8>, filter: BloomFilter) -> BloomWriter {
         write_id(body, ValueType::Bloom, BLOOM_VERSION);
         for number in
@@ -213,6 +215,7 @@ impl BloomWriter {
         write_unsigned(body, layer.bits());
         write_unsigned(body, layer.exponent.into());
 
+        // Begin the string item that holds the bits: its opcode and its length. The caller appends the contents.
         length(body, STRING);
         write_number(body, layer.bytes);
         Ok((layer, layer.bytes))

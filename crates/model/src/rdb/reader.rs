@@ -40,7 +40,7 @@ impl<'p> Reader<'p> {
     }
 
     /// Accounts for data that stays in memory until the value ends. A payload's own size already limits that.
-    pub(super) fn retain(&mut self, bytes: usize) -> Read<()> {
+    pub(super) fn charge_retained(&mut self, bytes: usize) -> Read<()> {
         if self.input.is_some() { self.spend(bytes) } else { Ok(()) }
     }
 
@@ -101,7 +101,7 @@ impl<'p> Reader<'p> {
 
     /// Reads an RDB length, or the marker of a special string encoding in its place. The top two bits of the first byte
     /// tell which.
-    fn either_length(&mut self) -> Read<Length> {
+    fn length_or_encoding(&mut self) -> Read<Length> {
         let first = self.byte()?;
         let low = first & 0x3f;
         Ok(match first >> 6 {
@@ -116,7 +116,7 @@ impl<'p> Reader<'p> {
 
     /// Reads a length or count.
     pub fn length(&mut self) -> Read<u64> {
-        match self.either_length()? {
+        match self.length_or_encoding()? {
             Length::Plain(length) => Ok(length),
             Length::Special(_) => Err(Unreadable::Damaged),
         }
@@ -127,11 +127,13 @@ impl<'p> Reader<'p> {
         self.string_within(usize::MAX)?.ok_or(Unreadable::Damaged)
     }
 
-    /// Reads a string, or skips it if it is longer than `bytes_max`.
+    /// Reads a string that is stored plainly, compressed or as an integer. If it is longer than `bytes_max` and not an
+    /// integer, skips it and returns `None`.
     pub fn string_within(&mut self, bytes_max: usize) -> Read<Option<Cow<'p, [u8]>>> {
-        let stored_bytes = match self.either_length()? {
+        let stored_bytes = match self.length_or_encoding()? {
             Length::Plain(length) if length <= bytes_max as u64 => return self.bytes(length).map(Some),
             Length::Plain(length) => length,
+            // The compressed size precedes the size of the string itself.
             Length::Special(special::COMPRESSED) => match (self.length()?, self.length()?) {
                 (compressed, length) if length <= bytes_max as u64 => {
                     return Ok(Some(self.compressed(compressed, length)?.into()));
@@ -141,6 +143,7 @@ impl<'p> Reader<'p> {
             Length::Special(kind) => return self.integer(kind).map(Some),
         };
 
+        // Skip the stored bytes in pieces, so that they need not fit into memory.
         for start in (0..stored_bytes).step_by(EAGER_BYTES_MAX) {
             self.bytes((stored_bytes - start).min(EAGER_BYTES_MAX as u64))?;
         }
@@ -162,17 +165,20 @@ impl<'p> Reader<'p> {
     fn compressed(&mut self, compressed: u64, length: u64) -> Read<Vec<u8>> {
         let input = self.bytes(compressed)?;
         let length = usize::try_from(length).unwrap_or(usize::MAX);
+        // For a file, `spend` is called only to fail.
         if self.input.is_none() || length > self.bytes_max {
             self.spend(length)?;
         }
 
+        // Reject a length that LZF cannot reach before allocating it.
         if length > input.len().saturating_mul(EXPANSION_MAX) {
             return Err(Unreadable::Damaged);
         }
         lzf::decompress(&input, length).ok_or(Unreadable::Damaged)
     }
 
-    /// Reads a double stored as text, as early Redis releases wrote it.
+    /// Reads a double stored as text, as early Redis releases wrote it. The length 253 stands for NaN, which is no valid
+    /// score, and 254 and 255 for the infinities.
     pub(super) fn double_text(&mut self) -> Read<f64> {
         match self.byte()? {
             253 => Err(Unreadable::Damaged),

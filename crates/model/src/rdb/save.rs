@@ -31,14 +31,14 @@ pub(crate) fn save_string(value: &[u8]) -> Bytes {
     seal(body)
 }
 
-/// The payload of a collection of this type.
+/// Returns the `DUMP` payload of a hash, set, sorted set or list, in the encoding that Redis 7.0 chooses by default.
 pub(crate) fn save_collection(all: &Packed, value_type: ValueType) -> Bytes {
     let mut body = room_for(all.bytes() + all.bytes() / 4);
     match value_type {
-        ValueType::Hash => hash(&mut body, all),
-        ValueType::Set => set(&mut body, all),
-        ValueType::SortedSet => sorted_set(&mut body, all),
-        ValueType::List => list(&mut body, all),
+        ValueType::Hash => write_hash(&mut body, all),
+        ValueType::Set => write_set(&mut body, all),
+        ValueType::SortedSet => write_sorted_set(&mut body, all),
+        ValueType::List => write_list(&mut body, all),
         ValueType::String
         | ValueType::PagedString
         | ValueType::Stream
@@ -97,15 +97,16 @@ pub(super) fn string(body: &mut Vec<u8>, value: &[u8]) {
         -32_768..=32_767 => (special::INT16, 2),
         _ => (special::INT32, 4),
     };
+    // The top two bits mark a special encoding in place of a length.
     body.push(kind | 0xc0);
     body.extend(number.to_le_bytes().iter().take(width));
 }
 
 /// Appends a hash with its type byte: as one listpack if it is small, and otherwise as separate strings.
-fn hash(body: &mut Vec<u8>, all: &Packed) {
+fn write_hash(body: &mut Vec<u8>, all: &Packed) {
     if is_small_hash(all) {
         body.push(kind::HASH_LISTPACK);
-        return one_piece(body, all.iter());
+        return write_listpack(body, all.iter());
     }
 
     body.push(kind::HASH);
@@ -115,7 +116,7 @@ fn hash(body: &mut Vec<u8>, all: &Packed) {
     }
 }
 
-fn one_piece<'e>(body: &mut Vec<u8>, elements: impl Iterator<Item = &'e [u8]>) {
+fn write_listpack<'e>(body: &mut Vec<u8>, elements: impl Iterator<Item = &'e [u8]>) {
     let mut piece = Listpack::new();
     for element in elements {
         piece.push(element);
@@ -124,7 +125,7 @@ fn one_piece<'e>(body: &mut Vec<u8>, elements: impl Iterator<Item = &'e [u8]>) {
 }
 
 /// Appends a list with its type byte, as listpacks of about `PIECE_BYTES_MAX` each.
-fn list(body: &mut Vec<u8>, all: &Packed) {
+fn write_list(body: &mut Vec<u8>, all: &Packed) {
     let mut pieces = Vec::new();
     let mut piece = Listpack::new();
     for element in all.iter() {
@@ -145,7 +146,7 @@ fn list(body: &mut Vec<u8>, all: &Packed) {
 
 /// Appends a set with its type byte: as an intset if it has only integers and few of them, and otherwise as separate
 /// strings.
-fn set(body: &mut Vec<u8>, all: &Packed) {
+fn write_set(body: &mut Vec<u8>, all: &Packed) {
     let integers: Option<Vec<i64>> =
         if all.len() <= INTEGERS_MAX { all.iter().map(parse_i64).collect() } else { None };
     if let Some(integers) = integers {
@@ -182,13 +183,13 @@ fn intset(mut integers: Vec<i64>) -> Vec<u8> {
 
 /// Appends a sorted set with its type byte: as one listpack if it is small, and otherwise as members with binary
 /// scores.
-fn sorted_set(body: &mut Vec<u8>, all: &Packed) {
+fn write_sorted_set(body: &mut Vec<u8>, all: &Packed) {
     // Only the members can fail the check on element size, because each score is stored in eight bytes.
     if is_small(all, MEMBERS_MAX) {
         body.push(kind::SORTED_SET_LISTPACK);
         let scores: Vec<String> = entries(all).map(|entry| crate::float::double_text(entry.score)).collect();
         let pairs = entries(all).zip(&scores).flat_map(|(entry, score)| [entry.member, score.as_bytes()]);
-        return one_piece(body, pairs);
+        return write_listpack(body, pairs);
     }
 
     body.push(kind::SORTED_SET);

@@ -108,13 +108,14 @@ fn number(body: &mut Vec<u8>, number: u64) {
     length(body, usize::try_from(number).unwrap_or(usize::MAX));
 }
 
-fn id(body: &mut Vec<u8>, id: EntryId) {
+fn write_id(body: &mut Vec<u8>, id: EntryId) {
     for half in halves(id) {
         number(body, half);
     }
 }
 
-/// The payload of a stream.
+/// Returns the `DUMP` payload of a stream in the format of Redis 7.0: its entries as listpacks, and then its ids,
+/// counters and consumer groups.
 pub fn save_stream(stream: &DumpedStream) -> Bytes {
     let mut body = room_for(64);
     body.push(kind::STREAM);
@@ -130,34 +131,35 @@ pub fn save_stream(stream: &DumpedStream) -> Bytes {
 
 pub(super) fn write_pieces(body: &mut Vec<u8>, pieces: &[(EntryId, Vec<u8>)]) {
     for (first, piece) in pieces {
-        string_of_id(body, *first);
+        write_id_as_string(body, *first);
         string(body, piece);
     }
 }
 
-/// Appends the part of a stream that follows its `count` entries.
+/// Appends the part of a stream that follows its `count` entries in the format of Redis 7.0: that count, its ids, and
+/// its consumer groups. `stream.entries` is not used, so that the entries can be written without being in memory.
 pub fn write_stream_state(body: &mut Vec<u8>, stream: &DumpedStream, count: u64, first_id: EntryId) {
     number(body, count);
-    id(body, stream.last_id);
-    id(body, first_id);
-    id(body, stream.max_deleted_id);
+    write_id(body, stream.last_id);
+    write_id(body, first_id);
+    write_id(body, stream.max_deleted_id);
     number(body, stream.entries_added);
 
     length(body, stream.groups.len());
     for dumped_group in &stream.groups {
-        group(body, dumped_group);
+        write_group(body, dumped_group);
     }
 }
 
-fn string_of_id(body: &mut Vec<u8>, id: EntryId) {
+fn write_id_as_string(body: &mut Vec<u8>, id: EntryId) {
     length(body, size_of::<EntryId>());
     body.extend(id.to_be_bytes());
 }
 
 /// Appends a consumer group with its pending entries and consumers, in the RDB format.
-fn group(body: &mut Vec<u8>, group: &DumpedGroup) {
+fn write_group(body: &mut Vec<u8>, group: &DumpedGroup) {
     string(body, &group.name);
-    id(body, group.last_id);
+    write_id(body, group.last_id);
     // An unknown count is stored as −1.
     number(body, group.entries_read.unwrap_or(u64::MAX));
 
@@ -168,6 +170,7 @@ fn group(body: &mut Vec<u8>, group: &DumpedGroup) {
         number(body, pending.deliveries);
     }
 
+    // The format records who owns a pending entry by listing its id again under that consumer.
     let mut ids_by_consumer = vec![Vec::new(); group.consumers.len()];
     for pending in &group.pending {
         if let Some(ids) = ids_by_consumer.get_mut(pending.consumer) {
@@ -265,7 +268,8 @@ pub(super) fn stream(kind: u8, from: &mut Reader<'_>) -> Read<DumpedStream> {
     Ok(DumpedStream { entries, ..state })
 }
 
-/// Like [`stream`], but passes the entries to `each` instead of returning them.
+/// Reads and validates a stream with the RDB type byte `kind`. Passes its entries to `each`, and returns the rest: its
+/// ids, counters and consumer groups. The ids of the entries must ascend, and the names of the groups be distinct.
 pub(super) fn read(kind: u8, from: &mut Reader<'_>, each: EachEntry<'_>) -> Read<DumpedStream> {
     let mut seen = 0;
     let mut top_id = 0;
@@ -285,10 +289,10 @@ pub(super) fn read(kind: u8, from: &mut Reader<'_>, each: EachEntry<'_>) -> Read
 
     let count = from.length()?;
     let last_id = read_id(from)?;
-    let is_newer = kind != kind::STREAM_OF_5;
+    let has_fields_of_7_0 = kind != kind::STREAM_OF_5;
     let mut max_deleted_id = 0;
     let mut entries_added = count;
-    if is_newer {
+    if has_fields_of_7_0 {
         // Skip the first id: it equals the id of the first entry.
         read_id(from)?;
         max_deleted_id = read_id(from)?;
@@ -316,7 +320,7 @@ pub(super) fn read(kind: u8, from: &mut Reader<'_>, each: EachEntry<'_>) -> Read
     }
 
     let entries = Vec::new();
-    let lacks_read_counts = !is_newer;
+    let lacks_read_counts = !has_fields_of_7_0;
     Ok(DumpedStream {
         entries,
         last_id,
@@ -348,7 +352,8 @@ pub(super) fn without_unsupported(mut stream: DumpedStream) -> DumpedStream {
     DumpedStream { unsupported: None, ..stream }
 }
 
-/// Skips the state of idempotent producers, and returns whether it remembers any message.
+/// Skips the state of idempotent producers, and returns whether it remembers any message. Each producer has a name and
+/// a list of messages, each of which is an idempotency key with the id of its entry.
 fn skip_producers(from: &mut Reader<'_>) -> Read<bool> {
     let _duration = from.length()?;
     let _size_max = from.length()?;
@@ -376,11 +381,11 @@ fn read_group(kind: u8, from: &mut Reader<'_>, unsupported: &mut Option<&'static
     let name = from.string()?.into_owned();
     let last_id = read_id(from)?;
     let entries_read = if kind == kind::STREAM_OF_5 { u64::MAX } else { from.length()? };
-    from.retain(size_of::<DumpedGroup>() + name.len())?;
+    from.charge_retained(size_of::<DumpedGroup>() + name.len())?;
 
     let mut pending = Vec::new();
     for _ in 0..from.length()? {
-        from.retain(size_of::<DumpedPending>())?;
+        from.charge_retained(size_of::<DumpedPending>())?;
         let id = EntryId::from_be_bytes(from.fixed()?);
         let delivered_at = u64::from_le_bytes(from.fixed()?);
         // The index of the entry's consumer is filled in later, when the consumers and their pending ids are
@@ -399,9 +404,10 @@ fn read_group(kind: u8, from: &mut Reader<'_>, unsupported: &mut Option<&'static
         } else {
             seen_at.cast_signed()
         };
-        from.retain(size_of::<DumpedConsumer>() + name.len())?;
+        from.charge_retained(size_of::<DumpedConsumer>() + name.len())?;
         consumers.push(DumpedConsumer { name, seen_at, active_at: u64::try_from(active_at).ok() });
 
+        // Assign the consumer's pending entries to it. Each must exist, and have no consumer yet.
         for _ in 0..from.length()? {
             let id = EntryId::from_be_bytes(from.fixed()?);
             let found = pending.binary_search_by_key(&id, |pending| pending.id).ok();
@@ -458,6 +464,7 @@ fn read_piece(first: EntryId, piece: &[u8], each: EachEntry<'_>) -> Read<()> {
         Ok(())
     })?;
 
+    // The header: the numbers of live entries, of deleted entries and of shared field names, then those names and a 0.
     let mut all = Elements(all.into_iter());
     let count = all.integer()?;
     let deleted = all.integer()?;
@@ -486,6 +493,7 @@ fn read_piece(first: EntryId, piece: &[u8], each: EachEntry<'_>) -> Read<()> {
             }
         }
 
+        // An entry ends with the number of its listpack elements.
         let read_count = remaining - all.0.len();
         let is_deleted = flags & DELETED != 0;
         if usize::try_from(all.integer()?) != Ok(read_count) || words.is_empty() {

@@ -51,7 +51,8 @@ impl Templates {
         }
     }
 
-    /// Reads a hash that refers to a template, and passes its fields to `each`.
+    /// Reads a hash that stores only the id of a template (a shared list of field names) and one value for each of its
+    /// fields. Passes the fields with their values to `each`.
     pub fn read_hash(
         &self,
         from: &mut Reader<'_>,
@@ -66,15 +67,14 @@ impl Templates {
             return Ok(Decoded::Plain(ValueType::Hash));
         }
 
+        // In a listpack, the first element is the id. `remaining` then has the fields that still need a value.
         let mut remaining: Option<std::slice::Iter<'_, Vec<u8>>> = None;
         listpack(&from.string()?, &mut |word| match &mut remaining {
             None => fields_of(parse_u64(word)).map(|fields| remaining = Some(fields.iter())),
             Some(fields) => each(Element::Field(fields.next().ok_or(Unreadable::Damaged)?, word, None)),
         })?;
 
-        remaining
-            .filter(|fields| fields.len() == 0)
-            .map(|_| Decoded::Plain(ValueType::Hash))
-            .ok_or(Unreadable::Damaged)
+        let has_all_values = remaining.is_some_and(|fields| fields.len() == 0);
+        if has_all_values { Ok(Decoded::Plain(ValueType::Hash)) } else { Err(Unreadable::Damaged) }
     }
 }

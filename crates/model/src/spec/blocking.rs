@@ -106,6 +106,7 @@ impl<'r> BlockingCall<'r> {
     /// removed, or if the command cannot be reversed.
     pub fn undo(spec: &CommandSpec, args: Args<'_>, reply: &Reply) -> Option<Vec<Bytes>> {
         let reply = if let Reply::Publishing(publishing) = reply { &publishing.reply } else { reply };
+        // A successful pop replies with the key, followed by what it has removed.
         let Reply::Array(items) = reply else { return None };
         let (Reply::Bulk(key), popped) = items.split_first()? else { return None };
 

@@ -86,9 +86,10 @@ impl KeySpec {
                 let first = after_keyword(args, word);
                 (first, first + all.len().saturating_sub(first) / 2)
             }
-            KeyPlace::Option { word, from, valued } => one(option_value(args, from, word, valued)),
-            KeyPlace::Unknown(find) => one(find(args)),
-            KeyPlace::Made(_) => one(None),
+            KeyPlace::Option { word, from, valued } => range_of_one(option_value(args, from, word, valued)),
+            KeyPlace::Unknown(find) => range_of_one(find(args)),
+            // These keys are generated from a pattern, so they are not among the words.
+            KeyPlace::Made(_) => range_of_one(None),
         };
 
         let step = if let KeyPlace::Counted { step, .. } = self.place { step } else { 1 };
@@ -110,11 +111,12 @@ fn after_keyword(args: Args<'_>, word: &str) -> usize {
     args.len()
 }
 
-fn one(place: Option<usize>) -> (usize, usize) {
+fn range_of_one(place: Option<usize>) -> (usize, usize) {
     place.map_or((0, 0), |index| (index, index + 1))
 }
 
-/// Converts the fixed key indexes `first` and `last` to a half-open range, for a command of `words` words.
+/// Converts the fixed key indexes `first` and `last` to a half-open range, for a command of `words` words. A
+/// negative `last` counts from the end. A `first` of 0 means that there are no such keys, and yields an empty range.
 #[inline]
 fn range(words: usize, first: i32, last: i32) -> (usize, usize) {
     let first = usize::try_from(first).unwrap_or(0);

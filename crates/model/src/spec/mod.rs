@@ -409,7 +409,8 @@ impl CommandSpec {
         matches!((self.group, self.run), (Group::Transactions, Run::Data(_)))
     }
 
-    /// All access categories, those that follow from the flags included.
+    /// Returns all ACL categories of the command, including those that follow from its flags. As in Redis, a command
+    /// that runs scripts is not in `@read` even if it is read-only.
     pub fn all_categories(&self) -> Categories {
         let mut all = self.categories;
         let mut add = |when: bool, category| {

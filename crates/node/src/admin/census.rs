@@ -88,7 +88,7 @@ impl Censuses {
         let snapshot = local.store.snapshot();
         let mut counted = HashMap::new();
         for namespace in used_namespaces(local) {
-            let count = match self.unchanged(local, namespace, &snapshot) {
+            let count = match self.still_valid_count(local, namespace, &snapshot) {
                 Some(count) => count,
                 None => count_namespace(local, namespace, &snapshot)?,
             };
@@ -98,11 +98,14 @@ impl Censuses {
 
         let ended = local.clock.monotonic();
         let took = ended.saturating_sub(begun);
+        // A slow count is cached for a multiple of its duration, because some clients request it on every connection.
         *good_until = if took > QUICK { ended + GOOD_FOR_MAX.min(4 * took) } else { ended };
         Ok(())
     }
 
-    /// Like [`Censuses::count`], but returns `false` instead of reading any keys or waiting.
+    /// Brings the cached key counts of all namespaces up to date if that needs neither waiting nor reading any keys:
+    /// they are recent, or no key has been written or has expired since. Returns `false` if they have to be counted
+    /// with [`Censuses::count`].
     pub(crate) fn count_quickly(&self, local: &LocalStore) -> bool {
         let Some(good_until) = self.good_until.try_lock() else { return false };
         if local.clock.monotonic() < *good_until {
@@ -111,7 +114,7 @@ impl Censuses {
 
         let snapshot = local.store.snapshot();
         let counted = used_namespaces(local)
-            .map(|namespace| Some((namespace.id(), self.unchanged(local, namespace, &snapshot)?)));
+            .map(|namespace| Some((namespace.id(), self.still_valid_count(local, namespace, &snapshot)?)));
         let Some(counted) = counted.collect() else { return false };
         *self.known.lock() = Some(counted);
         true
@@ -119,7 +122,12 @@ impl Censuses {
 
     /// Returns the cached count of a namespace, with its mean TTL reduced by the time that has passed. Returns `None`
     /// if there is none, or a key may have been written or have expired since.
-    fn unchanged(&self, local: &LocalStore, namespace: NamespaceId, snapshot: &Snapshot) -> Option<Counted> {
+    fn still_valid_count(
+        &self,
+        local: &LocalStore,
+        namespace: NamespaceId,
+        snapshot: &Snapshot,
+    ) -> Option<Counted> {
         let mut count = self.known.lock().as_ref()?.get(&namespace.id())?.clone();
         let now_ms = expiry_time(local, namespace);
         let elapsed_ms = now_ms.checked_sub(count.at_ms)?;
@@ -173,12 +181,13 @@ fn count_namespace(local: &LocalStore, namespace: NamespaceId, snapshot: &Snapsh
     for tree in &trees {
         totals.count(tree, &user_key(b""), USER_KEYS_END, snapshot, now_ms)?;
         if totals.keys > COUNTED_MAX {
-            (totals, factor) = sampled(&trees, snapshot, now_ms, local.cursors.lock().draw())?;
+            // The sample covers all trees, and replaces what has been counted so far. The cursors only supply its seed.
+            (totals, factor) = count_sample(&trees, snapshot, now_ms, local.cursors.lock().draw())?;
             break;
         }
     }
     Ok(Counted {
-        census: totals.times(factor),
+        census: totals.scaled_by(factor),
         marks,
         at_ms: now_ms,
         first_expiry_ms: totals.first_expiry_ms,
@@ -186,7 +195,8 @@ fn count_namespace(local: &LocalStore, namespace: NamespaceId, snapshot: &Snapsh
 }
 
 impl KeyCounts {
-    /// Counts the keys in `from..end`, stopping once `COUNTED_MAX` is exceeded.
+    /// Adds the keys in `from..end` to these totals, except internal and expired ones. Stops once the total exceeds
+    /// `COUNTED_MAX`.
     fn count(
         &mut self,
         tree: &Tree,
@@ -201,15 +211,18 @@ impl KeyCounts {
 
         for entry in tree.range(from..end, &View::newest().of(snapshot), Direction::Forward)?.keys_only() {
             let (key, found) = entry?;
+            // A tree key is one byte for its kind, followed by the client's key.
             let is_internal = key.get(1..).is_some_and(is_internal_key);
             if is_internal || expired_since(found.expires_at, now_ms).is_some() {
                 continue;
             }
 
+            // The TTL is that of the key itself. The entry of a hash may expire earlier, with its last field, and that
+            // is when the count becomes outdated.
             let ttl_ms = key_expiry(ValueType::from_tag(found.tag), &found.value, found.expires_at)
                 .map(|expires_at| expires_at.saturating_sub(now_ms));
 
-            self.note_expiry(found.expires_at);
+            self.lower_first_expiry(found.expires_at);
             self.keys += 1;
             self.expires += u64::from(ttl_ms.is_some());
             self.ttl_ms = self.ttl_ms.saturating_add(ttl_ms.unwrap_or(0));
@@ -221,11 +234,11 @@ impl KeyCounts {
         Ok(())
     }
 
-    fn note_expiry(&mut self, expires_at: Option<u64>) {
+    fn lower_first_expiry(&mut self, expires_at: Option<u64>) {
         self.first_expiry_ms = self.first_expiry_ms.into_iter().chain(expires_at).min();
     }
 
-    fn times(self, factor: f64) -> Census {
+    fn scaled_by(self, factor: f64) -> Census {
         let scaled = |count: u64| (count as f64 * factor).round() as u64;
         Census {
             keys: scaled(self.keys),
@@ -238,7 +251,7 @@ impl KeyCounts {
 /// Estimates the number of keys by counting randomly chosen key ranges of the trees. Sampling stops once the
 /// relative standard error of the mean count per range is small (`ERROR_ENOUGH`). Returns the totals of the sample,
 /// and the factor by which the trees are larger.
-fn sampled(trees: &[&Tree], snapshot: &Snapshot, now_ms: u64, seed: u64) -> Result<(KeyCounts, f64)> {
+fn count_sample(trees: &[&Tree], snapshot: &Snapshot, now_ms: u64, seed: u64) -> Result<(KeyCounts, f64)> {
     let entries: u64 = trees.iter().map(|tree| tree.stats().entries).sum();
     let entries_per_part = (entries / PARTS_MAX).max(PART_ENTRIES_MIN);
     // Divide the trees into ranges of similar size: the tree's index, the first key, and the exclusive end.
@@ -263,7 +276,7 @@ fn sampled(trees: &[&Tree], snapshot: &Snapshot, now_ms: u64, seed: u64) -> Resu
             part.count(tree, from, end, snapshot, now_ms)?;
         }
 
-        totals.note_expiry(part.first_expiry_ms);
+        totals.lower_first_expiry(part.first_expiry_ms);
         totals.keys += part.keys;
         totals.expires += part.expires;
         totals.ttl_ms = totals.ttl_ms.saturating_add(part.ttl_ms);

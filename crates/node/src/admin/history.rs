@@ -37,8 +37,8 @@ impl Inner {
             Some(cluster) if !is_mutated!("history-by-stored-setting") => Some(cluster.control.map()),
             _ => None,
         };
-        let mapped = map.and_then(|map| Some(map.namespaces.get(&namespace)?.settings.history_ms));
-        mapped.or_else(|| Some(self.namespaces.get(namespace)?.settings().history_ms)).unwrap_or(0)
+        let in_cluster_map = map.and_then(|map| Some(map.namespaces.get(&namespace)?.settings.history_ms));
+        in_cluster_map.or_else(|| Some(self.namespaces.get(namespace)?.settings().history_ms)).unwrap_or(0)
     }
 
     /// Tells this node's replica of the group that begins with `first` which old versions its history of changes still
@@ -63,10 +63,12 @@ impl Inner {
         }
 
         let history_ms = self.wanted_history_ms(first.namespace);
+        // If the history exceeds its size limit, this is the time from which it would fit.
         let fits_from_ms =
             self.namespaces.get(first.namespace).and_then(|known| known.history_fits_from_ms());
 
         cluster.with_replica(first, |replica, now, out| {
+            // The retention was computed without the latch, so it applies only if the replica still has those trees.
             let current_ids = replica.trees().as_slice().iter().map(|tree| tree.id());
             let has_same_trees = current_ids.eq(trees.as_slice().iter().map(|tree| tree.id()));
             if has_same_trees {

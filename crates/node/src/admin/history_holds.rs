@@ -45,11 +45,12 @@ impl<'n> HistoryHolds<'n> {
         for (holder, margin_ms) in [own].into_iter().chain(cluster.map(|holder| (holder, MEMBER_MARGIN_MS))) {
             let link = holder.settings().link().clone();
             match link.role {
-                // Without writes the history does not grow.
+                // These roles accept no writes, so the history does not grow and can be kept whole.
                 Role::HandingOver { .. } | Role::Superseded { .. } | Role::Rewinding { .. } => {
                     return TrustedTime::ZERO;
                 }
                 _ if !link.standbys.is_empty() && self.has_room(namespace) => {
+                    // Trimming keeps `history_ms` before the returned time, so add that to the standbys' position.
                     let needed_ms = holder.standby_time_ms.load(Relaxed).saturating_sub(margin_ms);
                     time =
                         time.at_most(needed_ms.saturating_add(settings.history_ms).saturating_sub(ahead_ms));

@@ -99,7 +99,8 @@ impl Node {
         self.inner.accesses.reset(self.inner.time.now());
     }
 
-    /// Returns the most accessed keys of all nodes. Waits for at most a second.
+    /// Returns the `keys_max` most accessed keys of all nodes, and the nodes that did not answer. The other nodes are
+    /// asked concurrently, for at most a second. A key has a separate row for each node that reports it.
     pub async fn hot_keys_of_cluster(&self, keys_max: usize) -> HotKeys {
         let mut found = HotKeys { keys: self.hot_keys(keys_max), silent: Vec::new() };
         if let Some(cluster) = self.inner.cluster.get() {

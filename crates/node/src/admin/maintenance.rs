@@ -52,6 +52,8 @@ impl Inner {
             ("orphans", &self.sweeper, Inner::sweep),
             ("watcher", &self.watcher, Inner::watch),
         ];
+        // A worker calls its closure once a second, until that returns false. It holds only a weak reference between
+        // rounds, so that it does not keep the node alive.
         for (name, worker, round) in rounds {
             let node = std::sync::Arc::downgrade(self);
             worker.start(name, move |_| {
@@ -82,6 +84,8 @@ impl Inner {
         let node = std::sync::Arc::downgrade(self);
         let mut indexer = Indexer::default();
 
+        // The worker calls the closure once a second, until it returns false. `pause.wait` returns false if the thread
+        // is to end.
         self.indexer.start("indexer", move |pause| {
             let is_stopped = || !pause.wait(Duration::ZERO);
             loop {
@@ -112,6 +116,7 @@ impl Inner {
             return;
         }
 
+        // `Ok(true)` means that the replacement of the store has been requested for the next start.
         let requested = match cluster.control.cluster_to_rejoin() {
             Some(claim) => repair::rejoin::request(self, &claim).map(|()| true),
             None => repair::request_if_needed(self, cluster),
@@ -157,9 +162,11 @@ impl Inner {
         self.open_reads.forget(self.clock.monotonic());
         self.key_counts.forget_unused();
 
+        // Cached key counts keep compaction from freeing the space of deleted keys.
         if matches!(self.store.admission(), Err(kvorum_engine::Error::DiskFull { .. })) {
             self.key_counts.forget_all();
         }
+        // The hybrid clock has a durable upper bound on its timestamps. Raise that before it is reached.
         if self.hybrid.wants_raise(now) {
             self.raise_stamp_bound()?;
         }
@@ -170,11 +177,12 @@ impl Inner {
         let passed = self.time.trusted().at_most(self.long_commands.holds.earliest_time_ms());
         let holds = HistoryHolds::new(self);
         for namespace in self.due_namespaces() {
-            self.upkeep_of(namespace, synced, passed, holds.trim_time(namespace, passed))?;
+            self.upkeep_of_namespace(namespace, synced, passed, holds.trim_time(namespace, passed))?;
         }
 
         self.measure_namespaces()?;
         self.persist_clock_history()?;
+        // Free the trees of namespaces that a copy has replaced, and the old versions of the node's own metadata.
         self.namespaces.drop_retired(&self.store)?;
         self.system.forget_history()
     }
@@ -206,6 +214,7 @@ impl Inner {
             && groups.all(|(shards, row)| {
                 let has_released =
                     self.namespaces.read_replica(shards.first, ShardReplica::has_released_history);
+                // Without an open replica, there is nothing to release only if this node should not have one.
                 has_released.unwrap_or(!row.has_replica_on(cluster.me))
             })
     }
@@ -226,7 +235,7 @@ impl Inner {
     /// and tombstones, and adjusts its history of changes. `synced` is the durable end of the write-ahead log, `passed`
     /// the time that has certainly been reached, and `trims_by` the time that counts as the present for shortening the
     /// history.
-    fn upkeep_of(
+    fn upkeep_of_namespace(
         &self,
         namespace: &Namespace,
         synced: Sequence,
@@ -236,6 +245,8 @@ impl Inner {
         let settings = namespace.settings();
         let version = self.cluster_version();
         let history_ms = settings.unrecorded_history_ms(version);
+        // Expired data is kept longer while the namespace holds expiry, or in a standby, whose source may have
+        // renewed it.
         let passed = passed.at_most(self.namespaces.discard_time(namespace.id().id(), u64::MAX));
         let is_strong = settings.mode == Mode::Strong;
 
@@ -265,6 +276,7 @@ impl Inner {
             } else if is_standalone {
                 self.upkeep_of_standalone(shard, tree, synced, history_ms, passed)?;
             } else if self.namespaces.first_of_group(id).is_some_and(|(first, _)| first == id) {
+                // One replica serves a whole group of shards, so this runs only for the group's first shard.
                 if let Err(error) = self.upkeep_of_group_history(id, trims_by) {
                     tracing::debug!(?id, "cannot read the history: {error}");
                 }
@@ -286,12 +298,14 @@ impl Inner {
         history_ms: u64,
         passed: TrustedTime,
     ) -> Result<()> {
-        // Choose the candidate first. A history that begins after that needs nothing below it.
+        // Choose the new watermark before reading what the history of changes needs. A history that begins in between
+        // needs nothing below that watermark.
         let uptime_ms = self.time.boot_ms();
         let floor = shard.latch().next_floor(synced, uptime_ms, uptime_ms.saturating_sub(history_ms));
         // An unreadable history is kept whole.
         let retention = Retention::of(tree, &self.store.snapshot(), Version::MAX).unwrap_or_default();
 
+        // The guard keeps the node in standalone mode, in which no other replica needs what is freed here.
         let Some(_guard) = self.standalone() else { return Ok(()) };
         passed.free_expired_keeping(tree, retention.time_ms)?;
         if let Some(floor) = floor {
@@ -307,6 +321,7 @@ impl Inner {
     /// log item that carries the time.
     fn upkeep_of_replica(&self, shard: ShardId, history_ms: u64, passed: TrustedTime) {
         let Some(cluster) = self.cluster.get() else { return };
+        // Overwritten versions are kept for a minimum time, for members of the group that are behind.
         let history_micros = history_ms.max(MEMBER_HISTORY_MS).saturating_mul(1000);
 
         let result = cluster.with_replica(shard, |replica, now, out| {

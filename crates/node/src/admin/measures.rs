@@ -89,7 +89,8 @@ pub struct LeaderChanges {
 }
 
 impl Inner {
-    /// Samples the replication lag of all shards that this node leads.
+    /// Samples the replication lag of the other members of each group that this node leads, and records it for the
+    /// metrics. The sample replaces the previous one.
     pub(crate) fn note_lags(&self) {
         let Some(cluster) = self.cluster.get() else { return };
         let map = cluster.control.map();
@@ -113,12 +114,13 @@ impl Inner {
         self.timings.lags.look(self.clock.monotonic(), &members);
     }
 
-    /// Returns the cluster map's leader change counts for each namespace whose shards have leaders.
+    /// Returns the cluster map's counts of leader changes: one for each reason, in each namespace that has replica
+    /// groups in the map.
     fn leader_changes(&self) -> Vec<LeaderChanges> {
         let Some(cluster) = self.cluster.get() else { return Vec::new() };
         let map = cluster.control.map();
-        let led: BTreeSet<u16> = map.groups.keys().map(|shard| shard.namespace).collect();
-        let known = led.into_iter().filter_map(|id| Some((id, self.namespaces.get(id)?.name())));
+        let with_groups: BTreeSet<u16> = map.groups.keys().map(|shard| shard.namespace).collect();
+        let known = with_groups.into_iter().filter_map(|id| Some((id, self.namespaces.get(id)?.name())));
 
         let changes_of = |(id, namespace): (u16, String)| {
             LeaderChange::ALL.map(|why| LeaderChanges {

@@ -15,6 +15,7 @@ impl Inner {
     /// namespace if its measurement asks for that, so that deletes can free space.
     pub(crate) fn measure_namespaces(&self) -> Result<()> {
         for namespace in self.namespaces.all() {
+            // `measure` updates the remaining space, and returns whether the namespace should be flushed.
             if let Some(bytes_max) = namespace.settings().bytes_max
                 && !namespace.eviction.is_on()
                 && namespace.measure(
@@ -24,6 +25,7 @@ impl Inner {
                     self.time.now(),
                 )
             {
+                // Cached key counts would keep compaction from freeing the space of deleted keys.
                 self.key_counts.forget_all();
                 self.flush(namespace)?;
             }
@@ -39,7 +41,8 @@ impl Inner {
     }
 
     /// Returns the fraction of a namespace that this node stores. The size of the whole namespace is
-    /// extrapolated from it.
+    /// extrapolated from it. It is measured in hash slots for an available (leaderless) namespace, and otherwise in
+    /// shards. The default share stands for the whole namespace.
     fn share_of(&self, namespace: &Namespace) -> LocalShare {
         let Some(cluster) = self.cluster.get() else { return LocalShare::default() };
         if self.standalone().is_some() {

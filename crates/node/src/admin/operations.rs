@@ -10,7 +10,9 @@ impl Node {
         &self.inner.operations
     }
 
-    /// Describes the operations that this node carries out, including those that the cluster has given it.
+    /// Describes the operations that this node carries out, including those that the cluster has given it:
+    /// the replica transfers that it sends, and its own removal. The progress of a removal is the number of the
+    /// cluster's shards that this node does not store.
     pub fn running_operations(&self, cluster: Option<&ClusterStatus>) -> Vec<OperationStatus> {
         let mut all = self.operations().list();
         let Some(cluster) = cluster else { return all };

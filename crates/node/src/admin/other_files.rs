@@ -48,10 +48,11 @@ impl OtherFiles {
         for entry in list(fs, data).unwrap_or_default() {
             let bytes = |linked| bytes_of(fs, &data.join(&entry.name), entry.is_dir, linked, DEPTH_MAX);
             match entry.name.as_str() {
+                // The store's own statistics cover these.
                 name if name == LOG_DIR || LINKED_DIRS.contains(&name) => {}
                 BALLAST => files.ballast_bytes += bytes(&none),
                 CHECKPOINTS => files.checkpoint_bytes += bytes(&linked),
-                // Another store numbers its files in the same way.
+                // A store that was set aside numbers its files in the same way, so equal names are no hard links there.
                 name if crate::repair::is_set_aside(name) => files.other_bytes += bytes(&none),
                 _ => files.other_bytes += bytes(&linked),
             }
@@ -60,7 +61,8 @@ impl OtherFiles {
     }
 }
 
-/// Returns the size of a file or directory, without the files whose names are in `linked`.
+/// Returns the size of a file or directory, without the files whose names are in `linked`. Descends at most `depth`
+/// levels, in case of a loop of symbolic links. What cannot be read counts as empty.
 fn bytes_of(fs: &dyn Fs, path: &Path, is_dir: bool, linked: &BTreeSet<String>, depth: usize) -> u64 {
     if !is_dir {
         return fs.open(path, false).and_then(|file| file.len()).unwrap_or(0);
@@ -77,7 +79,8 @@ fn bytes_of(fs: &dyn Fs, path: &Path, is_dir: bool, linked: &BTreeSet<String>, d
 pub(crate) struct OtherFilesMeter(Mutex<(OtherFiles, Duration)>);
 
 impl OtherFilesMeter {
-    /// Measures the directory if that is due. Blocks.
+    /// Measures the directory if that is due. Listing many files takes long, so the pause until the next measurement
+    /// grows with the CPU time of this one. Blocks.
     pub(crate) fn update(&self, fs: &dyn Fs, data: &Path, now: Duration) {
         let (_, due_at) = *self.0.lock();
         if now < due_at {

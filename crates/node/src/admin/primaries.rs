@@ -54,7 +54,10 @@ pub struct Primary {
 }
 
 impl Node {
-    /// Returns the primary of each namespace. Does not count as a use of the namespaces.
+    /// Returns the nodes of the cluster, this one first, and the node that Sentinel clients should use as the primary
+    /// of each namespace. Every node accepts every command, so the choice only has to be the same everywhere: the leader
+    /// of the namespace's first shard, or else the first running node that is up, or else this one. Does not count as a
+    /// use of the namespaces.
     pub fn primaries(&self) -> Primaries {
         let namespaces = self.namespaces().list().into_iter();
         let Some(cluster) = self.inner.cluster.get() else {

@@ -89,6 +89,7 @@ impl<'r> TimedHash<'r> {
                 Due::Each(time) => time(name).or(time_ms),
             };
             self.set_time(context, name, time_ms, wanted);
+            // A field that has just been set must not be removed as expired below.
             expired.remove(name);
         }
 
@@ -155,9 +156,11 @@ impl<'r> TimedHash<'r> {
         }
     }
 
-    /// Returns the earliest expiry time, or the latest if `is_backward`, including this command's changes.
+    /// Returns the earliest expiry time of any field, or the latest if `is_backward`, including this command's changes.
+    /// At least one field must have such a time.
     fn outermost_time(&self, context: &Context<'_, 'r>, is_backward: bool) -> Result<u64, Stop> {
         let Members { key, incarnation, .. } = self.members;
+        // No field has a time outside the known bounds, so the scan avoids the tombstones that lie there.
         let end = self.latest.saturating_add(1).to_be_bytes();
         let range = by_time_from(key, incarnation, self.times.earliest).before(&end).limit(1);
         let range = if is_backward { range.backward() } else { range };
@@ -178,6 +181,14 @@ impl<'r> TimedHash<'r> {
         found.ok_or_else(|| damaged(key, "is damaged"))
     }
 
+    fn earliest_time(&self, context: &Context<'_, 'r>) -> Result<u64, Stop> {
+        self.outermost_time(context, false)
+    }
+
+    fn latest_time(&self, context: &Context<'_, 'r>) -> Result<u64, Stop> {
+        self.outermost_time(context, true)
+    }
+
     /// Writes the hash's metadata under its key, or deletes the key if no fields remain. If every field has an expiry
     /// time, the metadata expires no later than the last of them.
     pub(super) fn save(mut self, context: &mut Context<'_, 'r>) -> Result<(), Stop> {
@@ -190,9 +201,10 @@ impl<'r> TimedHash<'r> {
         let mut expires_at = self.times.key_expires_at;
         let mut state = Bytes::new();
         if self.times.count > 0 {
-            self.times.earliest = self.outermost_time(context, false)?;
+            // The field with the earliest time may be gone, so that time is looked up again.
+            self.times.earliest = self.earliest_time(context)?;
             if self.times.count == self.count {
-                let last = self.outermost_time(context, true)?;
+                let last = self.latest_time(context)?;
                 expires_at = Some(expires_at.map_or(last, |time_ms| time_ms.min(last)));
             }
             state = self.times.to_bytes();

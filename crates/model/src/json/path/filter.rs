@@ -67,6 +67,7 @@ impl Pattern {
         Ok(pattern)
     }
 
+    /// Returns whether the expression matches any string in `values`, and charges each search to `budget` beforehand.
     fn matches_any(&self, values: &[&Json<'_>], budget: &Budget) -> Result<bool, Stop> {
         for value in values {
             if let Json::String(text) = value {
@@ -129,6 +130,7 @@ impl Term<'_> {
         let mut values = SmallVec::new();
         selection.visit(segments, start, &mut Place::new(), &mut |value, _| {
             values.push(value);
+            // The values are dropped after the test, so their memory is only checked. A vector doubles as it grows.
             selection.budget.check_room(2 * size_of_val(&values[..]))
         })?;
         Ok(values)
@@ -147,8 +149,9 @@ impl Filter<'_> {
         let values = |term: &'d Term<'_>| term.values(current, selection);
 
         match self {
-            Filter::Any(filters) => any_gives(filters, true, current, selection),
-            Filter::All(filters) => Ok(!any_gives(filters, false, current, selection)?),
+            // `||` holds if any operand evaluates to true, and `&&` if none evaluates to false.
+            Filter::Any(filters) => any_evaluates_to(filters, true, current, selection),
+            Filter::All(filters) => Ok(!any_evaluates_to(filters, false, current, selection)?),
             Filter::Exists(term) => Ok(!values(term)?.is_empty()),
             Filter::Compares(left, relation, right) => {
                 relation.holds_for_any(&values(left)?, &values(right)?, budget)
@@ -164,8 +167,9 @@ impl Filter<'_> {
     }
 }
 
-/// Returns whether one of the filters gives `result`.
-fn any_gives<'d>(
+/// Returns whether any of the conditions `filters` evaluates to `result` for the value `current`. Stops at the first
+/// that does, so that `||` and `&&` short-circuit.
+fn any_evaluates_to<'d>(
     filters: &'d [Filter<'_>],
     result: bool,
     current: &'d Json<'d>,
@@ -180,6 +184,7 @@ fn any_gives<'d>(
 }
 
 /// Returns whether any string in `values` matches any string in `patterns`, which are compiled as regular expressions.
+/// The memory of each compiled expression counts against `budget` only while it is in use.
 fn matches_selected(values: &[&Json<'_>], patterns: &[&Json<'_>], budget: &Budget) -> Result<bool, Stop> {
     for pattern in patterns {
         if let Json::String(text) = pattern

@@ -98,6 +98,7 @@ impl<'p> Path<'p> {
 fn places(segments: &[Segment<'_>], root: &Json<'_>, budget: &Budget) -> Result<Vec<Place>, Stop> {
     let mut places = Vec::new();
     Selection { root, budget }.visit(segments, root, &mut Place::new(), &mut |_, place| {
+        // The size counts twice, because the vector doubles as it grows.
         budget.allocate(2 * size_of::<Place>() + size_of_val(place))?;
         budget.step(place.len())?;
         places.push(Place::from(place));

@@ -42,6 +42,7 @@ impl<'d> Selection<'d, '_> {
             Segment::Names(names) => {
                 for name in names {
                     let index = value.index_of(name);
+                    // `index_of` searches linearly, so charge for the names that it has compared.
                     let compared = if is_array { 0 } else { index.unwrap_or(count) };
                     self.budget.step(1 + compared / NAMES_PER_STEP)?;
                     self.visit_children(rest, value, index, place, found)?;
@@ -60,6 +61,7 @@ impl<'d> Selection<'d, '_> {
             Segment::Indexes(_) | Segment::Slice { .. } => Ok(()),
             Segment::Children => self.visit_children(rest, value, 0..count, place, found),
             Segment::Descendants => {
+                // Apply the rest of the path to this value, and then the same `..` to each child.
                 self.visit(rest, value, place, found)?;
                 self.visit_children(segments, value, 0..count, place, found)
             }

@@ -66,6 +66,7 @@ struct Parser<'p, 'b> {
 }
 
 impl<'p> Parser<'p, '_> {
+    /// Returns the syntax error for a path that lacks `what` at the current position.
     fn expected(&self, what: &str) -> Stop {
         let position = self.text.len() - self.rest.len();
         let found: String = self.rest.chars().take(QUOTED_CHARS_MAX).flat_map(char::escape_debug).collect();
@@ -102,6 +103,7 @@ impl<'p> Parser<'p, '_> {
 
     /// Parses consecutive segments of a path, such as `.a[0]..b`, and stops at the first text that begins none.
     fn segments(&mut self) -> Result<Vec<Segment<'p>>, Stop> {
+        // The first segment needs no dot before it, as in the legacy path `a.b`.
         let mut segments = Vec::from_iter(self.selector()?);
         loop {
             self.budget.allocate(2 * size_of::<Segment<'_>>())?;
@@ -182,7 +184,8 @@ impl<'p> Parser<'p, '_> {
         Some(sign * digits.parse().unwrap_or(i64::MAX))
     }
 
-    /// Parses a string in single or double quotes, if one comes next.
+    /// Parses a string in single or double quotes, if one comes next. A backslash may escape only that quote or a
+    /// backslash. A string without escapes is borrowed from the path.
     fn quoted(&mut self) -> Result<Option<Cow<'p, str>>, Stop> {
         let Some(quote) = ["'", "\""].into_iter().find(|quote| self.accept(quote)) else { return Ok(None) };
 
@@ -220,7 +223,8 @@ impl<'p> Parser<'p, '_> {
         self.joined("||", Filter::Any, |parser| parser.joined("&&", Filter::All, Parser::test))
     }
 
-    /// Parses one or more operands with `operator` between them.
+    /// Parses one or more operands with `operator` between them, and combines them with `join`. A single operand is
+    /// returned as it is.
     fn joined(
         &mut self,
         operator: &str,
@@ -255,6 +259,7 @@ impl<'p> Parser<'p, '_> {
             return Ok(Filter::Differs(left, self.term()?));
         }
         if self.accept("=~") {
+            // A literal expression is compiled once, here. One that a path selects is compiled at each evaluation.
             return Ok(match self.term()? {
                 Term::Literal(Json::String(text)) => {
                     Filter::Matches(left, Pattern::compile(&text, self.budget)?)
@@ -305,6 +310,7 @@ impl<'p> Parser<'p, '_> {
             word => number(word).map(Json::Number),
         };
         literal.map(Term::Literal).ok_or_else(|| {
+            // Go back, so that the error points at the start of the word.
             self.rest = before;
             self.expected("`@`, `$`, a string, a number, true, false or null")
         })

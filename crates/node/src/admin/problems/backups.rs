@@ -8,7 +8,8 @@ use kvorum_catalog::problem::Severity;
 use kvorum_catalog::system::RESTORE_GAP_MIN;
 
 impl Node {
-    /// Lists a problem for as long as the data does not come from a restore.
+    /// Records that the settings ask for a restore, and whether the store has no shards yet. A problem is then listed
+    /// for as long as the data does not come from that restore.
     pub fn expect_restore(&self, mut request: RequestedRestore) {
         let has_shards = self.inner.store.tree_names().iter().any(|name| shard_of_tree(name).is_some());
         request.began_empty |= !has_shards;

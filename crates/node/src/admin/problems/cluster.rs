@@ -23,6 +23,8 @@ const FINALIZED_WITHIN: Duration = Duration::from_secs(7 * 24 * 3600);
 pub(super) fn look(status: &ClusterStatus, has_served: bool, electing: &BTreeSet<&str>) -> Vec<Finding> {
     let mut found = Vec::new();
     found.extend(no_cluster(status));
+    // The cluster map has version 0 until the cluster is founded. A displaced node serves nothing, because another
+    // cluster has a node at its name and address.
     if status.version > 0 && !status.displaced {
         found.extend(catching_up(status));
         found.extend(unreachable(status));
@@ -30,6 +32,7 @@ pub(super) fn look(status: &ClusterStatus, has_served: bool, electing: &BTreeSet
         found.extend(congested_links(status));
         found.extend(zones_at_risk(status));
         found.extend(no_control(status));
+        // During a failover that can succeed, missing leaders become critical only if they last.
         let is_expected_to_pass = has_served && can_elect(status);
         found.extend(unserved(status, electing).map(|finding| Finding { is_expected_to_pass, ..finding }));
         found.extend(under_replicated(status));
@@ -93,7 +96,8 @@ fn no_cluster(status: &ClusterStatus) -> Option<Finding> {
     Some(finding.log_after(FOUND_WITHIN))
 }
 
-/// Reports that another cluster expects one of its nodes at this node's name and address.
+/// Reports that another cluster expects one of its nodes at this node's name and address. This is critical if this node
+/// is displaced, that is, serves nothing because of that.
 pub(super) fn second_cluster(status: &ClusterStatus) -> Option<Finding> {
     let caller = status.claimed_by.as_ref()?;
     let mut text = format!(
@@ -122,7 +126,9 @@ pub(super) fn second_cluster(status: &ClusterStatus) -> Option<Finding> {
 fn catching_up(status: &ClusterStatus) -> Option<Finding> {
     let me = status.nodes.iter().find(|node| node.id == status.me);
     let fetching = status.fetching.iter().find(|fetching| me.is_some_and(|me| me.name == fetching.node));
+    // `catching_up` is `None` once the node has caught up.
     let missing_shards = status.catching_up?;
+    // A node whose data has diverged has a problem of its own, and waiting does not help it.
     if status.diverged {
         return None;
     }
@@ -179,7 +185,7 @@ fn first_shards(status: &ClusterStatus) -> impl Iterator<Item = &ShardStatus> {
 
 /// Returns the advice to the operator for a control plane or a group that has no leader. It depends on whether nodes
 /// have diverged, links are broken, an election can be expected, or nodes are down.
-fn regain_majority(status: &ClusterStatus) -> String {
+fn advice_for_missing_leader(status: &ClusterStatus) -> String {
     match names_of_down(status, " ") {
         _ if divergence::prevents_majority(status) && down(status).next().is_none() => divergence::CHOOSE_ONE.to_owned(),
         _ if down(status).next().is_none() && !status.broken_links.is_empty() => "repair the network between the nodes".to_owned(),
@@ -201,7 +207,7 @@ fn unreachable(status: &ClusterStatus) -> impl Iterator<Item = Finding> {
         let remedy = if is_removable {
             format!("start it; if it is permanently lost: kvorum cluster remove --force {}", node.name)
         } else {
-            regain_majority(status)
+            advice_for_missing_leader(status)
         };
         let finding = Finding::new("node_unreachable", Severity::Warning, text, remedy).about(&node.name);
         finding.log_after(FAILOVER_WITHIN)
@@ -253,7 +259,8 @@ fn zones_at_risk(status: &ClusterStatus) -> Option<Finding> {
 /// Reports that the control plane has no leader, unless no node is down and this one merely has a broken link.
 fn no_control(status: &ClusterStatus) -> Option<Finding> {
     let text = "the control plane has no leader: no shard can fail over to another node";
-    let finding = || Finding::new("no_control_plane", Severity::Error, text, regain_majority(status));
+    let finding =
+        || Finding::new("no_control_plane", Severity::Error, text, advice_for_missing_leader(status));
 
     // A node that has lost only its link to the control plane's leader still gets the cluster map through
     // another node, so do not report a missing leader in that case.
@@ -282,7 +289,7 @@ fn unserved(status: &ClusterStatus, electing: &BTreeSet<&str>) -> Option<Finding
         ),
     };
 
-    let finding = Finding::new("shard_without_leader", severity, text, regain_majority(status));
+    let finding = Finding::new("shard_without_leader", severity, text, advice_for_missing_leader(status));
     Some(finding.log_after(FAILOVER_WITHIN))
 }
 

@@ -7,7 +7,9 @@ use kvorum_catalog::problem::Severity;
 /// The remedy if no side serves. Emptying a node could then destroy the only copy of the history that is chosen later.
 pub(super) const CHOOSE_ONE: &str = "the nodes have different histories, and none of them is served: do not empty any node. Choose the node whose data you want to keep, stop all others, and run there: kvorum cluster recover --dry-run, with their names";
 
-/// Reports that this node has committed writes that other nodes lack.
+/// Reports that this node has committed writes that other nodes lack. If the others still serve, the operator can
+/// continue from either side. Otherwise no node may be emptied, because it may have the only copy of the data that is
+/// chosen later.
 pub(super) fn look(status: &ClusterStatus) -> Option<Finding> {
     if !status.diverged {
         return None;
@@ -37,7 +39,7 @@ fn do_others_serve(status: &ClusterStatus) -> bool {
     let takes_part = |node: &NodeStatus| {
         let has_diverged =
             if node.id == status.me { status.diverged } else { status.others_diverged.contains(&node.name) };
-        // A node whose report has not arrived yet already shows that it has halted.
+        // A diverged node whose report has not arrived yet is recognized by its state, because it has halted.
         node.reachable && !has_diverged && node.state != "read-only"
     };
     let active: Vec<&str> =

@@ -13,7 +13,8 @@ pub(crate) struct FirstElections(Mutex<BTreeMap<String, Duration>>);
 impl FirstElections {
     /// Returns the namespaces that came into use less than `FAILOVER_WITHIN` ago and have not had all their leaders
     /// yet, so that missing leaders are no problem there. A namespace that this node finds before it `has_served` may
-    /// be old, and is never returned.
+    /// be old, and is never returned. `has_served` says whether any shard has had a leader since this node started.
+    /// Remembers each namespace's deadline for the next call, and forgets the namespaces that are not in `groups`.
     pub(super) fn look<'g>(
         &self,
         groups: &'g [GroupStatus],
@@ -27,6 +28,7 @@ impl FirstElections {
         for of_namespace in groups.chunk_by(|one, other| one.namespace == other.namespace) {
             let Some(GroupStatus { namespace, .. }) = of_namespace.first() else { continue };
             let mut deadline = earlier.remove(namespace).unwrap_or(now + FAILOVER_WITHIN);
+            // A deadline of zero is carried over, so that a later loss of a leader does not count as a first election.
             if !has_served || of_namespace.iter().all(|group| group.led) {
                 deadline = Duration::ZERO;
             }

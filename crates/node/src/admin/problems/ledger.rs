@@ -40,7 +40,7 @@ impl ProblemTracker {
     /// the current problems. `now` is the monotonic time and `unix_ms` the wall clock time.
     pub(super) fn note(&self, found: Vec<Finding>, now: Duration, unix_ms: u64) -> Vec<Problem> {
         let mut lines = Vec::new();
-        let problems = compare(&mut self.0.lock(), found, now, unix_ms, &mut lines);
+        let problems = update_problems(&mut self.0.lock(), found, now, unix_ms, &mut lines);
         for line in lines {
             line.log();
         }
@@ -62,7 +62,7 @@ impl Line {
 /// Replaces `known` with the problems that were `found`, and adds the log lines that are due to `lines`. Returns the
 /// current problems. One is logged once it has lasted for its `timeout`, and again when its stage (the degree to which
 /// it has worsened) rises. Its end is logged only if its start was.
-fn compare(
+fn update_problems(
     known: &mut BTreeMap<Key, TrackedProblem>,
     found: Vec<Finding>,
     now: Duration,
@@ -83,10 +83,11 @@ fn compare(
 
         let mut entry = before.remove(&key).unwrap_or_else(new);
         let has_lasted = now.saturating_sub(entry.began) >= timeout;
+        // A problem that is expected to pass, such as a failover, is not critical until it has lasted for its timeout.
         let severity =
             if is_expected_to_pass && !has_lasted { severity.min(Severity::Error) } else { severity };
-        let is_new = !entry.is_logged || stage > entry.stage;
-        if is_new && has_lasted {
+        let has_unlogged_stage = !entry.is_logged || stage > entry.stage;
+        if has_unlogged_stage && has_lasted {
             entry.is_logged = true;
             entry.stage = stage;
             lines.push(Line {
@@ -103,6 +104,7 @@ fn compare(
         problems.push(Problem { code: code.into(), severity, node, text, remedy, since });
     }
 
+    // What remains in `before` has not been found again, and has therefore ended.
     for ((code, peer), ended) in before.into_iter().filter(|(_, ended)| ended.is_logged) {
         let seconds = now.saturating_sub(ended.began).as_secs();
         let text = format!("resolved after {seconds} s: {}", ended.text);
@@ -129,11 +131,12 @@ mod tests {
         let (mut known, mut lines) = (BTreeMap::new(), Vec::new());
         for second in 0..20 {
             let found = vec![silent("n2")];
-            let problems = compare(&mut known, found, second * SECOND, 1000 + u64::from(second), &mut lines);
+            let problems =
+                update_problems(&mut known, found, second * SECOND, 1000 + u64::from(second), &mut lines);
             assert_eq!(problems.iter().map(|problem| problem.since).collect::<Vec<_>>(), [1000]);
             assert_eq!(lines.len(), usize::from(second >= 5), "after {second} s");
         }
-        assert_eq!(compare(&mut known, Vec::new(), 20 * SECOND, 0, &mut lines), []);
+        assert_eq!(update_problems(&mut known, Vec::new(), 20 * SECOND, 0, &mut lines), []);
         let line = |event: &str, severity, text: &str| Line {
             event: event.into(),
             peer: Some("n2".into()),
@@ -148,12 +151,12 @@ mod tests {
     fn a_problem_that_gets_worse_is_logged_again() {
         let (mut known, mut lines) = (BTreeMap::new(), Vec::new());
         for stage in [1, 1, 2, 2, 3] {
-            compare(&mut known, vec![silent("n2").at_stage(stage)], 9 * SECOND, 1, &mut lines);
+            update_problems(&mut known, vec![silent("n2").at_stage(stage)], 9 * SECOND, 1, &mut lines);
         }
         // The problem has only just been found, so it is not logged yet.
         assert_eq!(lines, []);
         for stage in [3, 4, 4] {
-            compare(&mut known, vec![silent("n2").at_stage(stage)], 20 * SECOND, 1, &mut lines);
+            update_problems(&mut known, vec![silent("n2").at_stage(stage)], 20 * SECOND, 1, &mut lines);
         }
         assert_eq!(lines.len(), 2);
     }
@@ -161,10 +164,11 @@ mod tests {
     #[test]
     fn transient_problems_are_not_logged_and_are_tracked_per_node() {
         let (mut known, mut lines) = (BTreeMap::new(), Vec::new());
-        compare(&mut known, vec![silent("n2"), silent("n3")], SECOND, 1, &mut lines);
-        let problems = compare(&mut known, vec![silent("n3")], 2 * SECOND, 2, &mut lines);
+        update_problems(&mut known, vec![silent("n2"), silent("n3")], SECOND, 1, &mut lines);
+        let problems = update_problems(&mut known, vec![silent("n3")], 2 * SECOND, 2, &mut lines);
         assert_eq!((problems.len(), problems[0].since), (1, 1));
-        let problems = compare(&mut known, vec![silent("n2"), silent("n3")], 3 * SECOND, 3, &mut lines);
+        let problems =
+            update_problems(&mut known, vec![silent("n2"), silent("n3")], 3 * SECOND, 3, &mut lines);
         assert_eq!(problems.iter().map(|problem| problem.since).collect::<Vec<_>>(), [3, 1], "it began anew");
         assert_eq!(lines, []);
     }

@@ -46,14 +46,16 @@ use std::time::Duration;
 /// The maximum number of problems that a node reports to the others.
 const REPORTED_MAX: usize = 16;
 
-/// Checks for problems of the node itself.
+/// Checks for problems of the node itself. The checks for write overload and for stalled work also take a sample, from
+/// which later calls tell how long the condition has lasted.
 fn of_node(node: &Inner) -> Vec<Finding> {
     let mut found = Vec::new();
     found.extend(store::read_only(node));
     found.extend(store::full_groups(node));
     found.extend(store::copy_too_large(node));
     found.extend(store::stalled(node));
-    found.extend(node.write_overload.look(node.store.pause_after(u64::MAX), node.clock.monotonic()));
+    let pause_for_large_write = node.store.pause_after(u64::MAX);
+    found.extend(node.write_overload.look(pause_for_large_write, node.clock.monotonic()));
     found.extend(node.timeouts.look(node.clock.monotonic()));
     found.extend(
         node.watchdog.look(node.clock.monotonic(), Duration::from_millis(node.settings.stalled_after_ms)),
@@ -150,7 +152,8 @@ impl Node {
         self.inner.script_aborts.note(limit, request, self.inner.clock.monotonic(), &self.inner.settings);
     }
 
-    /// Fails if a node could not come back after a stop.
+    /// Fails if the node `name` could not come back after a stop, because a certificate between nodes has expired, or
+    /// its own certificate files cannot be loaded. A problem that names no node is one of this node.
     pub(crate) fn check_could_return(&self, name: &str) -> Result<()> {
         let is_obstacle = |problem: &Problem| {
             certificates::prevents_restart(problem, problem.node.as_deref().or(self.name()) == Some(name))
@@ -183,7 +186,7 @@ impl Inner {
         let own_count = found.len();
         found.extend(standbys::look(&self.links.lock()));
         if let Some((_, status)) = &cluster {
-            // This is the value from before the update.
+            // `has_served` says whether any shard had a leader at an earlier check: `fetch_or` returns the old value.
             let has_served = self.has_served.fetch_or(status.groups.iter().any(|group| group.led), Relaxed);
             let electing = self.first_elections.look(&status.groups, has_served, self.clock.monotonic());
             found.extend(cluster::look(status, has_served, &electing));
@@ -203,6 +206,7 @@ impl Inner {
 
         let mut problems = self.ledger.note(found, now, self.time.now());
         if let Some((cluster, _)) = &cluster {
+            // The ledger keeps the order of the findings, so this node's own come first.
             let reported = problems.iter().take(own_count.min(REPORTED_MAX)).cloned().collect();
             cluster.control.report(&Report::Problems(reported));
             problems.extend(cluster.problems_of_others());

@@ -74,6 +74,7 @@ fn describe(link: &LinkStatus) -> Option<Finding> {
             };
             Finding::new("standby_behind", Severity::Warning, text, CHECK)
         }
+        // In any other state, the link has a problem only if it reports an error.
         _ => Finding::new(
             "standby_link",
             Severity::Warning,

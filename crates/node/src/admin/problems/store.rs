@@ -8,7 +8,8 @@ use kvorum_catalog::problem::Severity;
 /// The duration of a sync at which an operator should investigate. Leadership moves away sooner.
 const STALLED_AFTER_SECONDS: u64 = 5;
 
-/// Reports that the store refuses writes.
+/// Reports that the store refuses writes, because its disk is full or a write has failed. A critical problem makes the
+/// node unready, which for a full disk helps only if another node can take the writes.
 pub(super) fn read_only(node: &Inner) -> Option<Finding> {
     let halt = Halt::of(&node.store)?;
     let has_writable_peer = node.cluster.get().is_some_and(|cluster| {
@@ -17,7 +18,8 @@ pub(super) fn read_only(node: &Inner) -> Option<Finding> {
     });
 
     let free_space = "free some space on that device, or delete keys of a namespace without a history; writes then resume automatically";
-    let free_space = match node.other_files.latest().checkpoint_bytes >> 20 {
+    let checkpoint_mib = node.other_files.latest().checkpoint_bytes >> 20;
+    let free_space = match checkpoint_mib {
         0 => free_space.to_owned(),
         mib => format!(
             "{free_space}. A checkpoint keeps {mib} MiB: replace it with BGSAVE, or delete the directory checkpoints"
@@ -110,5 +112,6 @@ pub(super) fn damaged(node: &Inner) -> Option<Finding> {
         )
     };
     let finding = Finding::new("file_damaged", severity, format!("{first}{more}"), remedy);
+    // The higher stage has the problem logged again if the damage can no longer be repaired.
     Some(finding.at_stage(usize::from(!is_repairable)))
 }

@@ -128,6 +128,7 @@ impl Drop for WatchedStep<'_> {
 }
 
 impl Watchdog {
+    /// Watches one step of the background task `task`. It is reported as stalled unless the result is dropped in time.
     pub(crate) fn step(&self, task: &'static str) -> WatchedStep<'_> {
         let activity = Activity::default();
         activity.advance();
@@ -142,6 +143,7 @@ impl Watchdog {
     pub(super) fn look(&self, now: Duration, limit: Duration) -> Vec<Finding> {
         let mut last = self.last.lock();
         let (sampled_at, findings) = &mut *last;
+        // A long gap counts only in part, because the whole process may have been suspended.
         let interval = now.saturating_sub(*sampled_at).min(INTERVAL_MAX);
         if interval < INTERVAL_MIN {
             return findings.clone();
