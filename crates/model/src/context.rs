@@ -118,7 +118,8 @@ fn run_command<'r>(
 }
 
 impl<'a, 'r> Context<'a, 'r> {
-    /// Creates a context. Also used for reads outside the evaluation of a command.
+    /// Creates a context without a budget on its work. A command is evaluated in one, and it also serves for reads
+    /// outside a command.
     pub(crate) fn reading(view: &'a dyn View, now_ms: u64, effects: &'a mut Effects<'r>) -> Context<'a, 'r> {
         let seen = RefCell::default();
         let work = Cell::default();
@@ -197,13 +198,14 @@ impl<'r> Context<'_, 'r> {
 
     /// Discards the separately stored elements of the collection that was read under `key`, unless the key's
     /// new `value` still refers to the same collection id (incarnation).
-    fn release(&mut self, key: &'r [u8], value: &[u8]) {
+    fn purge_replaced_elements(&mut self, key: &'r [u8], value: &[u8]) {
         let seen = self.seen.get_mut();
         let Some(index) = seen.iter().position(|seen| *seen.key == *key) else { return };
 
         let incarnation = seen.get(index).map(|seen| seen.all.incarnation);
         if incarnation != Expanded::incarnation(value) {
             let ReadCollection { all, value_type, .. } = seen.swap_remove(index);
+            // The count of a paged string is its length in bytes, not the number of its entries.
             let entries = if value_type == ValueType::PagedString { pages_of(all.count) } else { all.count };
             self.purge(key, all.incarnation, entries);
         }
@@ -363,13 +365,14 @@ impl<'r> Context<'_, 'r> {
             return self.delete(key);
         }
 
-        self.release(key, value.as_slice());
+        self.purge_replaced_elements(key, value.as_slice());
         self.effects.push(Effect::Put { key: Value::Borrowed(key), value, expires_at, value_type });
     }
 
     /// Changes the expiry of an existing key; its value is written again, with the new version.
     pub(crate) fn set_expiry(&mut self, key: &'r [u8], expires_at: Option<u64>) -> Result<(), Stop> {
         let Some(record) = self.record(key)? else { return Ok(()) };
+        // A hash whose fields have their own expiry times keeps the key's expiry in its metadata.
         if let Some(all) = self.hash_with_times(key) {
             return self.set_hash_expiry(key, &all, expires_at);
         }
@@ -392,9 +395,10 @@ impl<'r> Context<'_, 'r> {
         Ok(true)
     }
 
-    /// Deletes the key.
+    /// Deletes the key. If the command has read a collection under it whose elements are stored as separate entries,
+    /// those are purged too.
     pub(crate) fn delete(&mut self, key: &'r [u8]) {
-        self.release(key, &[]);
+        self.purge_replaced_elements(key, &[]);
         self.effects.push(Effect::Delete { key: Value::Borrowed(key) });
     }
 }
@@ -403,7 +407,7 @@ impl<'r> Context<'_, 'r> {
 /// encoding).
 pub(crate) fn read_packed(key: &[u8], record: Record) -> Result<Packed, Stop> {
     let in_pairs = matches!(record.value_type, ValueType::Hash | ValueType::SortedSet);
-    let wrong = match Packed::read(record.value, record.expires_at) {
+    let problem = match Packed::read(record.value, record.expires_at) {
         Ok(packed) if !in_pairs || packed.len().is_multiple_of(2) => return Ok(packed),
         Ok(_) | Err(Unreadable::Damaged) => "is damaged".to_owned(),
         Err(Unreadable::Encoding(other)) => {
@@ -411,7 +415,7 @@ pub(crate) fn read_packed(key: &[u8], record: Record) -> Result<Packed, Stop> {
         }
     };
 
-    Err(damaged(key, &wrong))
+    Err(damaged(key, &problem))
 }
 
 /// Returns the error for a value that cannot be read. `wrong` completes the sentence, for example "is

@@ -19,6 +19,7 @@ pub fn duration_ms(text: &str) -> Option<u64> {
         return Some(0);
     }
 
+    // Each iteration consumes one number and its unit.
     loop {
         let (number, after) = rest.split_at(rest.find(|letter| !is_numeric(letter))?);
         let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
@@ -27,10 +28,11 @@ pub fn duration_ms(text: &str) -> Option<u64> {
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
         // Read the digits without the point, and divide afterwards, so that no floating-point error arises.
         let scaled = format!("{whole}{fraction}").parse::<u128>().ok()?.checked_mul(unit_ms.into())?;
-        let part = scaled.div_ceil(10_u128.checked_pow(fraction.len().try_into().ok()?)?);
+        let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+        let part_ms = scaled.div_ceil(divisor);
 
         rest = after;
-        total = total.checked_add(part.try_into().ok()?)?;
+        total = total.checked_add(part_ms.try_into().ok()?)?;
         if rest.is_empty() {
             return Some(total);
         }

@@ -104,11 +104,11 @@ impl<'r> Effect<'r> {
     /// The key that changes.
     #[inline]
     pub fn key(&self) -> &[u8] {
-        self.owner().as_slice()
+        self.key_as_value().as_slice()
     }
 
     #[inline]
-    fn owner(&self) -> &Value<'r> {
+    fn key_as_value(&self) -> &Value<'r> {
         match self {
             Effect::Put { key, .. } | Effect::Delete { key } => key,
         }
@@ -173,12 +173,18 @@ impl<'r> Effects<'r> {
             return;
         }
 
+        // A short list is searched linearly. The index `places` is built when the list outgrows that, and maintained
+        // from then on.
         if self.list.len() == SCANNED_EFFECTS_MAX {
-            self.places =
-                self.list.iter().enumerate().map(|(place, listed)| (listed.owner().clone(), place)).collect();
+            self.places = self
+                .list
+                .iter()
+                .enumerate()
+                .map(|(place, listed)| (listed.key_as_value().clone(), place))
+                .collect();
         }
         if self.list.len() >= SCANNED_EFFECTS_MAX {
-            self.places.insert(effect.owner().clone(), self.list.len());
+            self.places.insert(effect.key_as_value().clone(), self.list.len());
         }
 
         self.list.push(effect);
@@ -321,9 +327,9 @@ impl<'r> Effects<'r> {
         Some(index)
     }
 
-    /// Appends the effects of a later command. The indexes of its new collection ids (incarnations) must
-    /// continue after those requested here: see
-    /// [`ViewSettings::requested_incarnations`](crate::ViewSettings::requested_incarnations).
+    /// Appends the effects of a later command, without its recorded keyspace events. If it deletes all keys, the
+    /// earlier changes are dropped. The indexes of its new collection ids (incarnations) must continue after those
+    /// requested here: see [`ViewSettings::requested_incarnations`](crate::ViewSettings::requested_incarnations).
     pub fn extend(&mut self, later: Effects<'r>) {
         if later.clears {
             self.clear_all();
@@ -339,7 +345,8 @@ impl<'r> Effects<'r> {
         }
     }
 
-    /// Like [`extend`](Effects::extend), but copies the bytes that `later` borrows.
+    /// Appends the effects of a later command like [`extend`](Effects::extend), but copies the bytes that they borrow.
+    /// If `later` deletes all keys, the earlier changes are dropped.
     pub fn extend_owned(&mut self, later: Effects<'_>) {
         if later.clears {
             self.clear_all();
@@ -384,7 +391,7 @@ impl<'r> Effects<'r> {
     }
 
     /// Replaces the placeholder ids (incarnations) of newly expanded collections with final ones: each gets
-    /// the op id that `op_id` returns for its user key, and its index is offset by `before`.
+    /// the op id (the id of the log entry) that `op_id` returns for its user key, and its index is offset by `before`.
     pub fn settle_incarnations(&mut self, before: u16, op_id: impl Fn(&[u8]) -> u64) {
         if self.requested == 0 {
             return;
@@ -394,6 +401,8 @@ impl<'r> Effects<'r> {
             Incarnation::new(op_id(owner), before.wrapping_add(incarnation.index()))
         };
 
+        // The ids occur in the metadata under each collection's key, and in the storage keys of its elements. A string
+        // is skipped because its bytes could look like such metadata.
         for effect in &mut self.list {
             if let Effect::Put { key, value, value_type, .. } = effect
                 && *value_type != ValueType::String

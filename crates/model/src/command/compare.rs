@@ -115,6 +115,8 @@ fn is_blind_delete(args: Args<'_>) -> bool {
     Comparison::named(args.at(2)).is_none()
 }
 
+/// Implements `DELEX`: deletes a key if it meets the optional condition on its version, value or digest, and replies
+/// with 1 if it did. Another version is a `CONFLICT` error, whereas another value or digest only yields 0.
 fn delex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let should_delete = match args.from(2) {
@@ -128,7 +130,7 @@ fn delex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
             }
             current != 0
         }
-        [option, wanted] => compare(context, key, option, wanted)?,
+        [option, wanted] => meets_condition(context, key, option, wanted)?,
         _ => return Err(ErrorReply::wrong_arity("delex").into()),
     };
 
@@ -140,7 +142,12 @@ fn delex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
 
 /// Whether the key contains a string that satisfies the condition. As in Redis, the reply for an
 /// absent key takes precedence over an invalid option.
-fn compare(context: &Context<'_, '_>, key: &[u8], option: &[u8], wanted: &[u8]) -> Result<bool, Stop> {
+fn meets_condition(
+    context: &Context<'_, '_>,
+    key: &[u8],
+    option: &[u8],
+    wanted: &[u8],
+) -> Result<bool, Stop> {
     let Some(record) = context.whole_record(key)? else { return Ok(false) };
     if record.value_type != ValueType::String {
         return Err(ErrorReply::new("ERR Key should be of string type if conditions are specified").into());

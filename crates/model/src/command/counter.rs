@@ -78,6 +78,8 @@ fn decrby<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
     add(context, args.at(1), increment)
 }
 
+/// Implements `INCRBYFLOAT`, which preserves the key's time to live. It computes with the precision of C's
+/// `long double`, as Redis does.
 fn incrbyfloat<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let found = context.string(args.at(1))?;
     let current = match &found {

@@ -32,6 +32,8 @@ impl<'w> Distinct<'w> {
             return place;
         }
 
+        // A few words are searched linearly. The map `places` is built when they become too many, and maintained from
+        // then on.
         let place = self.words.len();
         if place == COMPARED_WORDS_MAX {
             self.places = self.words.iter().enumerate().map(|(index, (known, _))| (*known, index)).collect();
@@ -40,7 +42,8 @@ impl<'w> Distinct<'w> {
             self.places.insert(word, place);
         }
 
-        self.words.push((word, false));
+        let is_found = false;
+        self.words.push((word, is_found));
         self.left += 1;
         place
     }
@@ -55,7 +58,7 @@ impl<'w> Distinct<'w> {
 
     /// Marks a word as found and returns its index. Returns `None` if it is not in the set or was already
     /// found.
-    pub(super) fn find(&mut self, word: &[u8]) -> Option<usize> {
+    pub(super) fn mark_found(&mut self, word: &[u8]) -> Option<usize> {
         let place = self.place(word)?;
         let (_, is_found) = self.words.get_mut(place).filter(|(_, is_found)| !is_found)?;
         *is_found = true;

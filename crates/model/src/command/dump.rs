@@ -66,6 +66,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("2.6.0", "Creates a key from a value that DUMP returned in Kvorum or Redis, if Kvorum supports its type and features."),
 ];
 
+/// Implements `DUMP`: replies with a key's value in the serialization format of Redis, or with nil if the key is
+/// absent.
 fn dump<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let Some(record) = context.whole_record(key)? else { return Ok(Reply::Nil) };
@@ -77,6 +79,8 @@ fn dump<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
         ValueType::String => save_string(&record.value),
         value_type @ (ValueType::Hash | ValueType::List | ValueType::Set | ValueType::SortedSet) => {
             let all = context.elements_of(key, record)?;
+
+            // Only a hash can have expiry times for its elements. `all` already omits the fields that have expired.
             let mut times = context.all_due_times(key)?;
             times.retain(|_, expires_at| expired_since(Some(*expires_at), context.expiry_ms()).is_none());
             if times.is_empty() {
@@ -90,7 +94,7 @@ fn dump<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
         }
         ValueType::Json => save_json(&record.value),
         ValueType::Bloom => dump_filter(context, key)?,
-        // The pages of a string have already been joined.
+        // `PagedString` cannot occur, because `whole_record` joins the pages into an ordinary string.
         ValueType::PagedString | ValueType::Unknown(_) => {
             return Err(ErrorReply::new("ERR this type of value has no Redis encoding").into());
         }
@@ -164,12 +168,16 @@ fn load(context: &Context<'_, '_>, payload: &[u8]) -> Result<Loaded, Stop> {
     }
 
     let string_bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX).min(STRING_BYTES_MAX);
+    // In a short evaluation, `over_limit` turns the error into the request for a long one.
     load_value(payload, string_bytes_max, limits).map_err(|error| match error.cause() {
         Cause::TooLarge => context.over_limit(error),
         _ => error.into(),
     })
 }
 
+/// Implements `RESTORE key ttl payload [option …]`, which stores a value that `DUMP` has serialized. A `ttl` of 0 means
+/// no expiry. If the expiry time has already passed, nothing is stored, and a key that `REPLACE` would overwrite is
+/// deleted.
 fn restore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let options = options(args.from(4))?;
@@ -181,13 +189,14 @@ fn restore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
     };
 
     let loaded = load(context, args.at(3))?;
-    let begin = if options.is_absolute { 0 } else { context.now_ms() };
-    let expires_at = (ttl > 0).then(|| begin.saturating_add(ttl).min(i64::MAX as u64));
+    let since_ms = if options.is_absolute { 0 } else { context.now_ms() };
+    let expires_at = (ttl > 0).then(|| since_ms.saturating_add(ttl).min(i64::MAX as u64));
     if context.is_past(expires_at) {
         context.delete_present(key)?;
         return Ok(Reply::Ok);
     }
 
+    // Reading the old value makes the write below purge its separately stored elements, if it has any.
     context.prepare_overwrite(key)?;
     if let Some(dumped) = loaded.stream {
         stream::restore(context, key, &dumped, expires_at)?;
@@ -204,9 +213,11 @@ fn restore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
         if loaded.times.is_empty() {
             context.put_collection(key, loaded.value_type, Packer::copy(&elements), expires_at)?;
         } else {
+            // This is a hash whose fields have their own expiry times. Those that have expired are left out.
             let now_ms = context.expiry_ms();
-            let is_due = |field: &[u8]| expired_since(loaded.times.get(field).copied(), now_ms).is_some();
-            let unexpired = without(&elements, 2, is_due).unwrap_or_else(|| Packer::copy(&elements));
+            let has_expired =
+                |field: &[u8]| expired_since(loaded.times.get(field).copied(), now_ms).is_some();
+            let unexpired = without(&elements, 2, has_expired).unwrap_or_else(|| Packer::copy(&elements));
             let time = |field: &[u8]| loaded.times.get(field).copied();
             context.put_hash(key, unexpired, expires_at, &Due::Each(&time))?;
         }

@@ -32,6 +32,9 @@ fn of_collection(all: &Packed, value_type: ValueType) -> &'static str {
         let fits = size <= size_max && all.iter().all(|element| element.len() <= SHORT_BYTES_MAX);
         if fits { "listpack" } else { otherwise }
     };
+
+    // `all` counts the values of a hash and the scores of a sorted set as elements too. The last two arms are for
+    // lists.
     match value_type {
         ValueType::Hash => listpack_or(all.len() / 2, FIELDS_MAX, "hashtable"),
         ValueType::Set
@@ -60,14 +63,17 @@ pub(super) fn name_of(context: &Context<'_, '_>, key: &[u8], record: Record) -> 
                 // takes at least one byte.
                 _ => (LIST_BYTES_MAX, "quicklist"),
             };
+
+            // The count alone decides for a large collection, so that its elements need not be read.
             let (size, _) = context.size(key, value_type)?;
             if size > size_max {
                 return Ok(large_encoding);
             }
 
-            let has_expiry = value_type == ValueType::Hash && earliest_field_expiry(&record.value).is_some();
+            let has_field_expiry =
+                value_type == ValueType::Hash && earliest_field_expiry(&record.value).is_some();
             Ok(match of_collection(&context.elements_of(key, record)?, value_type) {
-                "listpack" if has_expiry => "listpackex",
+                "listpack" if has_field_expiry => "listpackex",
                 name => name,
             })
         }

@@ -56,6 +56,7 @@ fn evict<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, needs_expiry: bool) 
     let mut deleted = Vec::with_capacity(pairs.len());
     for &[key, version] in pairs {
         let version = parse_u64(version).ok_or_else(ErrorReply::syntax)?;
+        // A command does not read its own writes, so a repeated key would otherwise be reported as deleted twice.
         let is_victim = !context.has_changed(key)
             && context.meta(key)?.is_some_and(|meta| meta.version == version)
             && (!needs_expiry || context.expiry(key)?.flatten().is_some());

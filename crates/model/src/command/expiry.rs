@@ -142,18 +142,19 @@ impl<'r> Expiration<'r> {
         words.next().map(make).ok_or_else(ErrorReply::syntax)
     }
 
-    /// Combines `self` with a later option. Only the same option may be repeated, and the last one wins.
+    /// Combines `self` with a later option. Only the same option may be repeated, and the last one wins. `Unchanged`
+    /// means that there has been no option so far.
     pub(super) fn then(self, next: Expiration<'r>) -> Result<Expiration<'r>, ErrorReply> {
         let is_compatible = match (self, next) {
             (Expiration::Unchanged, _) => true,
-            (Expiration::In(before, _), Expiration::In(after, _))
-            | (Expiration::At(before, _), Expiration::At(after, _)) => before == after,
+            (Expiration::In(unit, _), Expiration::In(next_unit, _))
+            | (Expiration::At(unit, _), Expiration::At(next_unit, _)) => unit == next_unit,
             (before, after) => before == after,
         };
         if is_compatible { Ok(next) } else { Err(ErrorReply::syntax()) }
     }
 
-    /// The options of `GETEX`.
+    /// Parses the options of `GETEX`. Only the same option may be repeated, and the last one wins.
     pub(super) fn parse_for_getex(args: Args<'r>) -> Result<Expiration<'r>, ErrorReply> {
         let mut expiration = Expiration::Unchanged;
         let mut words = args.from(2).iter().copied();
@@ -218,6 +219,8 @@ struct Conditions {
 }
 
 impl Conditions {
+    /// Parses the options of `EXPIRE` that restrict when the expiry changes: only if the key has none (`NX`), only if
+    /// it has one (`XX`), or only to a later (`GT`) or an earlier (`LT`) time.
     fn parse(words: &[&[u8]]) -> Result<Conditions, ErrorReply> {
         let mut conditions = Conditions::default();
         for word in words {
@@ -251,6 +254,7 @@ impl Conditions {
     fn allow(self, current: Option<u64>, wanted: i64) -> bool {
         let current = current.map(|at| i64::try_from(at).unwrap_or(i64::MAX));
         match current {
+            // `XX` requires an expiry, and no time is later than never, as `GT` would require.
             None => !self.xx && !self.gt,
             Some(current) => {
                 let refused = self.nx || (self.gt && wanted <= current) || (self.lt && wanted >= current);
@@ -261,7 +265,8 @@ impl Conditions {
 }
 
 /// Implements `EXPIRE` and its variants. The time is in `unit`, and relative to `since_ms`, or absolute if that is
-/// `None`. A time in the past deletes the key. `name` is the command name for error messages.
+/// `None`. A time in the past deletes the key. Replies with 0 if the key is absent or a condition (`NX`, `XX`, `GT` or
+/// `LT`) is not met, and otherwise with 1. `name` is the command name for error messages.
 fn expire_at<'r>(
     context: &mut Context<'_, 'r>,
     args: Args<'r>,

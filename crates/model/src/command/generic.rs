@@ -104,11 +104,13 @@ fn del<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop>
 fn reap<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let mut freed = 0;
     for key in args.from(1) {
+        // A command does not read its own writes, so a repeated key would otherwise be reaped twice.
         if context.has_changed(key) {
             continue;
         }
 
         if let Some(expired) = context.view().expired(key)? {
+            // A hash that has expired with its last field is reported as an expiry of fields, not of the key.
             if expired.value_type == ValueType::Hash && context.has_ended_with_fields(key, &expired)? {
                 context.record_event(key, "hexpired");
             }

@@ -11,6 +11,7 @@ pub(super) fn of(container: &str, subcommands: &[CommandSpec]) -> Reply {
     let mut lines = vec![format!("{title} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:")];
 
     for sub in subcommands {
+        // The full name of a subcommand is `container|subcommand`.
         let name = sub.name.split_once('|').map_or(sub.name, |(_, name)| name).to_ascii_uppercase();
         let words = sub.arguments.iter().map(Argument::syntax);
         lines.push(std::iter::once(name).chain(words).collect::<Vec<_>>().join(" "));

@@ -74,6 +74,8 @@ fn find(context: &Context<'_, '_>, key: &[u8]) -> Result<Option<(HyperLogLog, Op
     context.string(key)?.map(read).transpose()
 }
 
+/// Implements `PFADD`. Replies with 1 if it has created the HyperLogLog or changed a register, and otherwise writes
+/// nothing and replies with 0.
 fn pfadd<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let found = find(context, args.at(1))?;
     let mut changed = found.is_none();
@@ -83,11 +85,14 @@ fn pfadd<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
         changed |= sketch.add(element)?;
     }
     if changed {
+        // `HyperLogLog::changed` serializes the sketch, and marks the count that is cached in it as invalid.
         context.put_owned(args.at(1), sketch.changed(), expires_at);
     }
     Ok(Reply::Integer(i64::from(changed)))
 }
 
+/// Implements `PFCOUNT`: estimates the number of distinct elements in the union of HyperLogLogs. A single one is
+/// counted on its own, which can use the count that is cached in its value.
 fn pfcount<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let counted = |count: u64| Ok(Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX)));
     if args.len() == 2 {
@@ -106,29 +111,34 @@ fn pfcount<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
     counted(hyperloglog::count(&union))
 }
 
+/// Implements `PFMERGE`: stores the union of all given HyperLogLogs, including the destination, under the first key,
+/// which keeps its time to live. If any of them has the dense encoding, so does the result.
 fn pfmerge<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let mut union = [0; REGISTERS];
-    let mut dense = false;
+    let mut is_any_dense = false;
     for key in args.from(1) {
         if let Some((sketch, _)) = find(context, key)? {
-            dense |= sketch.encoding() == Encoding::Dense;
+            is_any_dense |= sketch.encoding() == Encoding::Dense;
             hyperloglog::merge(&mut union, &sketch.registers()?);
         }
     }
 
     let found = find(context, args.at(1))?;
     let (mut sketch, expires_at) = found.unwrap_or_else(|| (HyperLogLog::new(), None));
-    if dense {
+    if is_any_dense {
         sketch.make_dense()?;
     }
     for (register, rank) in union.iter().enumerate().filter(|(_, rank)| **rank > 0) {
         sketch.raise(register, *rank)?;
     }
 
+    // `HyperLogLog::changed` serializes the sketch, and marks the count that is cached in it as invalid.
     context.put_owned(args.at(1), sketch.changed(), expires_at);
     Ok(Reply::Ok)
 }
 
+/// Implements `PFDEBUG`. `ENCODING` and `DECODE` only read the HyperLogLog. Both `TODENSE` and, as in Redis, `GETREG`
+/// convert a sparse one to the dense encoding and store it.
 fn pfdebug<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let subcommand = args.at(1);
     let key = args.at(2);
@@ -156,6 +166,7 @@ fn pfdebug<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
     let was_sparse = sketch.encoding() == Encoding::Sparse;
     if was_sparse {
         sketch.make_dense()?;
+        // The registers are the same as before, so the sketch is serialized with its cached count.
         context.put_owned(key, sketch.unchanged(), expires_at);
     }
 

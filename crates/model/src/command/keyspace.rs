@@ -104,7 +104,7 @@ impl<'r> ScanOptions<'r> {
     }
 
     /// Parses the options of `HSCAN`, `SSCAN` or `ZSCAN`, which follow a key and a cursor and do not include
-    /// `TYPE`.
+    /// `TYPE`. The caller parses the cursor, which is 0 in the result.
     pub(super) fn parse_inside(args: Args<'r>, value_type: ValueType) -> Result<ScanOptions<'r>, ErrorReply> {
         ScanOptions::read(0, args.from(3), Some(value_type))
     }

@@ -38,11 +38,14 @@ pub(crate) const SPECS: &[CommandSpec] = &[CommandSpec::new("lcs", -3, Group::St
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Options {
-    length: bool,
-    places: bool,
+    /// `LEN`: the reply is only the length of the subsequence.
+    only_length: bool,
+    /// `IDX`: the reply has the offsets of the matches.
+    with_offsets: bool,
     /// The minimum length of a reported match.
     match_bytes_min: i64,
-    match_lengths: bool,
+    /// `WITHMATCHLEN`: each reported match includes its length.
+    with_match_lengths: bool,
 }
 
 impl Options {
@@ -52,9 +55,9 @@ impl Options {
         while let Some(word) = words.next() {
             let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
             match () {
-                () if is(b"LEN") => options.length = true,
-                () if is(b"IDX") => options.places = true,
-                () if is(b"WITHMATCHLEN") => options.match_lengths = true,
+                () if is(b"LEN") => options.only_length = true,
+                () if is(b"IDX") => options.with_offsets = true,
+                () if is(b"WITHMATCHLEN") => options.with_match_lengths = true,
                 () if is(b"MINMATCHLEN") => {
                     options.match_bytes_min = number::integer(words.next().ok_or_else(ErrorReply::syntax)?)?;
                 }
@@ -62,13 +65,15 @@ impl Options {
             }
         }
 
-        if options.length && options.places {
+        if options.only_length && options.with_offsets {
             return Err(ErrorReply::new("ERR If you want both the length and indexes, please just use IDX."));
         }
         Ok(options)
     }
 }
 
+/// Implements `LCS`: replies with the longest common subsequence of two strings, with its length (`LEN`), or with the
+/// offsets of the matching runs that it consists of (`IDX`). An absent key counts as empty.
 fn lcs<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let found = [context.whole_record(args.at(1))?, context.whole_record(args.at(2))?];
     if found.iter().flatten().any(|record| record.value_type != ValueType::String) {
@@ -85,20 +90,21 @@ fn lcs<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop>
     }
 
     let table = Table::new(&left, &right);
-    if options.length {
+    if options.only_length {
         return Ok(Reply::count(table.length));
     }
 
     let matches = table.matches(&left, &right);
-    if options.places {
+    if options.with_offsets {
         let reported = matches.iter().filter(|run| run.bytes as i64 >= options.match_bytes_min);
-        let reported = reported.map(|run| run.reply(options.match_lengths)).collect();
+        let reported = reported.map(|run| run.reply(options.with_match_lengths)).collect();
         return Ok(Reply::Map(vec![
             (Reply::text("matches"), Reply::Array(reported)),
             (Reply::text("len"), Reply::count(table.length)),
         ]));
     }
 
+    // Backtracking has found the matches from the last to the first.
     let parts = matches.iter().rev().filter_map(|run| left.get(run.left..run.left + run.bytes));
     Ok(Reply::Bulk(Bytes::from(parts.collect::<Vec<_>>().concat())))
 }
@@ -134,15 +140,16 @@ struct Table {
     /// One row per byte of the left string, with one bit per byte of the right string. A bit is set if
     /// dropping the left byte gives a longer subsequence than dropping the right one.
     rows: Vec<u64>,
-    words_each: usize,
+    words_per_row: usize,
 }
 
 impl Table {
     /// Computes the length of the longest common subsequence by dynamic programming, and records for each pair of bytes
-    /// in which direction backtracking continues.
+    /// in which direction backtracking continues: its bit in `rows` is set if dropping the left byte gives a longer
+    /// subsequence than dropping the right one.
     fn new(left: &[u8], right: &[u8]) -> Table {
-        let words_each = right.len().div_ceil(WORD_BITS);
-        let mut rows = Vec::with_capacity(left.len() * words_each);
+        let words_per_row = right.len().div_ceil(WORD_BITS);
+        let mut rows = Vec::with_capacity(left.len() * words_per_row);
         // The subsequence lengths for the part of the left string processed so far and each prefix of the
         // right string.
         let mut lengths = vec![0u32; right.len()];
@@ -163,27 +170,28 @@ impl Table {
             }
         }
 
-        Table { length: lengths.last().map_or(0, |length| *length as usize), rows, words_each }
+        Table { length: lengths.last().map_or(0, |length| *length as usize), rows, words_per_row }
     }
 
-    /// The matches that make up the subsequence, the last one first.
+    /// Backtracks through the table from the ends of both strings, and returns the runs of equal bytes that make up the
+    /// longest common subsequence, the last one first.
     fn matches(&self, left: &[u8], right: &[u8]) -> Vec<Match> {
         let mut left_end = left.len();
         let mut right_end = right.len();
         let mut matches = Vec::new();
-        let mut open = None::<Match>;
+        let mut current_run = None::<Match>;
 
         while let (Some(row), Some(column)) = (left_end.checked_sub(1), right_end.checked_sub(1)) {
             if left.get(row) == right.get(column) {
-                let bytes = open.map_or(0, |open| open.bytes) + 1;
-                open = Some(Match { left: row, right: column, bytes });
+                let bytes = current_run.map_or(0, |run| run.bytes) + 1;
+                current_run = Some(Match { left: row, right: column, bytes });
                 left_end = row;
                 right_end = column;
                 continue;
             }
 
-            matches.extend(open.take());
-            let word = self.rows.get(row * self.words_each + column / WORD_BITS).copied().unwrap_or(0);
+            matches.extend(current_run.take());
+            let word = self.rows.get(row * self.words_per_row + column / WORD_BITS).copied().unwrap_or(0);
             let drops_left = word >> (column % WORD_BITS) & 1 == 1;
             if drops_left {
                 left_end = row;
@@ -192,7 +200,7 @@ impl Table {
             }
         }
 
-        matches.extend(open);
+        matches.extend(current_run);
         matches
     }
 }

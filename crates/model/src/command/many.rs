@@ -54,6 +54,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("1.0.1", "Sets the values of several keys only if none of the keys exists."),
 ];
 
+/// Implements `MGET`. A key that is absent or not a string yields nil. Fails as soon as the values exceed the size
+/// limit of a reply.
 fn mget<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let mut values = Vec::with_capacity(args.len().saturating_sub(1));
     let mut bytes = 0;
@@ -85,6 +87,7 @@ fn mset<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
     Ok(Reply::Ok)
 }
 
+/// Implements `MSETNX`: sets all keys and replies with 1, or sets none and replies with 0 if any of them exists.
 fn msetnx<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     for (key, _) in pairs(args, "msetnx")? {
         if context.meta(key)?.is_some() {

@@ -45,6 +45,8 @@ struct Request<'r> {
 }
 
 impl<'r> Request<'r> {
+    /// Parses `MSETEX numkeys key value … [NX | XX] [EX | PX | EXAT | PXAT time | KEEPTTL]`. Options may be repeated,
+    /// but not contradict each other.
     fn parse(args: Args<'r>) -> Result<Request<'r>, ErrorReply> {
         let count = parse_u64(args.at(1)).filter(|count| (1..=i32::MAX as u64).contains(count));
         let count = count.ok_or_else(|| ErrorReply::new("ERR invalid numkeys value"))?;
@@ -76,6 +78,8 @@ impl<'r> Request<'r> {
     }
 }
 
+/// Implements `MSETEX`: sets several strings with a common expiry, and replies with 1. Sets none and replies with 0 if
+/// any key exists despite `NX`, or is absent despite `XX`. With `KEEPTTL`, each key keeps its own expiry.
 fn msetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let request = Request::parse(args)?;
     let expires_at = if request.sets_expiry() {
@@ -102,6 +106,7 @@ fn msetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
     Ok(Reply::Integer(1))
 }
 
+/// Returns the keyspace events of `MSETEX` for one key.
 fn events(change: &KeyChange<'_>) -> Vec<Event> {
     let sets_expiry = Request::parse(change.args).is_ok_and(|request| request.sets_expiry());
     // A key is deleted only if the given expiry time has already passed.

@@ -63,6 +63,7 @@ fn check_length(bytes: usize) -> Result<(), ErrorReply> {
     Ok(())
 }
 
+/// Implements `APPEND`, and replies with the new length of the string.
 fn append<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let tail = args.at(2);
@@ -75,8 +76,10 @@ fn append<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
 
     let end = text.length.saturating_add(tail.len());
     check_length(end)?;
-    let bytes = text.length..end;
-    let ((), length) = context.change_text(key, text, bytes, |place| ((), write(place, tail)))?;
+    // `change_text` extends the string to cover the range. Its closure returns a result, which is not needed here, and
+    // whether it has changed any bytes.
+    let appended = text.length..end;
+    let ((), length) = context.change_text(key, text, appended, |place| ((), write(place, tail)))?;
     Ok(Reply::count(length))
 }
 
@@ -105,6 +108,7 @@ fn getrange<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, 
 /// indexes count from the end.
 fn part(bytes: usize, start: i64, end: i64) -> Range<usize> {
     let length = i64::try_from(bytes).unwrap_or(i64::MAX);
+    // This is checked first, because clamping could turn both indexes into 0, which would select the first byte.
     if start < 0 && end < 0 && start > end {
         return 0..0;
     }
@@ -119,6 +123,8 @@ fn part(bytes: usize, start: i64, end: i64) -> Range<usize> {
     }
 }
 
+/// Implements `SETRANGE`: overwrites a string from an offset on, after padding it with zeros if it is shorter, and
+/// replies with its new length. An empty value changes nothing, and does not create the key.
 fn setrange<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let patch = args.at(3);
@@ -132,6 +138,7 @@ fn setrange<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, 
 
     let end = offset.saturating_add(patch.len());
     check_length(end)?;
+    // The closure returns a result, which is not needed here, and whether it has changed any bytes.
     let ((), length) = context.change_text(key, text, offset..end, |place| ((), write(place, patch)))?;
     Ok(Reply::count(length))
 }

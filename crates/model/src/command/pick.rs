@@ -36,23 +36,23 @@ impl Count {
     }
 }
 
-/// Parses the words after the key for a collection of pairs: a count, optionally followed by `option`, which
-/// requests both halves of each pair.
+/// Parses the words after the key of `HRANDFIELD` or `ZRANDMEMBER`: a count, optionally followed by `option`
+/// (`WITHVALUES` or `WITHSCORES`). Returns the count, and whether the option is present.
 pub(super) fn count_of_pairs(words: &[&[u8]], option: &[u8]) -> Result<(Count, bool), ErrorReply> {
     let (count, options) = words.split_first().ok_or_else(ErrorReply::syntax)?;
     let wanted = Count::parse(count)?;
 
-    let has_both = match options {
+    let has_option = match options {
         [] => false,
         [word] if word.eq_ignore_ascii_case(option) => true,
         _ => return Err(ErrorReply::syntax()),
     };
 
     // With values or scores, the reply has two items per element, so twice the count must fit in an `i64`.
-    if has_both && number::integer(count)?.unsigned_abs() > i64::MAX as u64 / 2 {
+    if has_option && number::integer(count)?.unsigned_abs() > i64::MAX as u64 / 2 {
         return Err(ErrorReply::new("ERR value is out of range"));
     }
-    Ok((wanted, has_both))
+    Ok((wanted, has_option))
 }
 
 /// Randomly chooses the requested number of elements from `all`, a sample of a collection of `population`
@@ -93,7 +93,8 @@ fn with_repeats<T: Copy>(
 
     let mut used = 0;
     let draw = |_| {
-        // A draw hits either an element that was drawn before, or any other, for which the next one stands.
+        // The first `used` elements of the sample have been drawn before, and each is hit again with the probability
+        // 1 / `population`. Any other index means a new element, for which the next one of the shuffled sample stands.
         let index = random.usize(..population).min(used);
         used += usize::from(index == used);
         sample.get(index).copied()

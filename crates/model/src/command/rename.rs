@@ -90,13 +90,18 @@ fn copy_value<'r>(
     may_transfer: bool,
 ) -> Result<bool, Stop> {
     let Some(record) = context.record(from)? else { return Ok(false) };
+    // Reading the destination makes the write below purge its separately stored elements, if it has any.
     context.prepare_overwrite(to)?;
     let value_type = record.value_type;
     let expires_at = record.expires_at;
 
-    match Expanded::incarnation(&record.value).filter(|_| value_type != ValueType::String) {
+    // Only a value with separately stored elements has an id (incarnation). The bytes of a string could look like one.
+    let incarnation =
+        if value_type == ValueType::String { None } else { Expanded::incarnation(&record.value) };
+    match incarnation {
         None => context.put_value(to, Value::Owned(record.value), expires_at, value_type),
         Some(incarnation) if may_transfer && context.view().shard(from) == context.view().shard(to) => {
+            // The elements must survive when the caller deletes `from`.
             context.keep_elements(from);
             context.put_value(to, Value::Owned(record.value), expires_at, value_type);
             context.set_owner(to, incarnation);
@@ -134,11 +139,14 @@ fn no_such_key() -> Stop {
     ErrorReply::new("ERR no such key").into()
 }
 
+/// Implements `RENAME`, which overwrites the destination. Renaming a key to itself changes nothing.
 fn rename<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let from = args.at(1);
     let to = args.at(2);
+    // The source is deleted below, so the destination may take over its elements instead of copying them.
+    let may_transfer = true;
     let exists =
-        if from == to { context.meta(from)?.is_some() } else { copy_value(context, from, to, true)? };
+        if from == to { context.meta(from)?.is_some() } else { copy_value(context, from, to, may_transfer)? };
     if !exists {
         return Err(no_such_key());
     }
@@ -149,6 +157,7 @@ fn rename<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
     Ok(Reply::Ok)
 }
 
+/// Implements `RENAMENX`: renames a key and replies with 1, or replies with 0 if the destination exists.
 fn renamenx<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let from = args.at(1);
     let to = args.at(2);
@@ -170,6 +179,8 @@ fn rename_events(change: &KeyChange<'_>) -> Vec<Event> {
     change.written(EventClasses::GENERIC, "rename_to")
 }
 
+/// Implements `COPY` within one namespace. Replies with 1, or with 0 if the source is absent, or if the destination
+/// exists and `REPLACE` is not given.
 fn copy<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let from = args.at(1);
     let to = args.at(2);
@@ -182,6 +193,7 @@ fn copy<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
         } else if word.eq_ignore_ascii_case(b"DB")
             && let Some(database) = options.next()
         {
+            // The session executes a `COPY` with `DB` itself, so one arrives here only from a transaction or script.
             number::integer(database)?;
             return Err(ErrorReply::unsupported(
                 "ERR COPY with DB is not allowed in a transaction or script",
@@ -198,5 +210,8 @@ fn copy<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
     if !replaces && context.meta(to)?.is_some() {
         return Ok(Reply::Integer(0));
     }
-    Ok(Reply::Integer(i64::from(copy_value(context, from, to, false)?)))
+
+    // The source remains, so the destination cannot take over its elements.
+    let may_transfer = false;
+    Ok(Reply::Integer(i64::from(copy_value(context, from, to, may_transfer)?)))
 }

@@ -45,6 +45,7 @@ pub(super) fn scan(
 ) -> Result<Reply, Stop> {
     let from = read_cursor(args.at(2))?;
 
+    // An expanded collection, which has a separate entry for each element, is returned in parts.
     let is_expanded = context
         .record(args.at(1))?
         .is_some_and(|record| record.value_type == value_type && Expanded::is(&record.value));
@@ -60,6 +61,7 @@ pub(super) fn scan(
     // A packed collection (one stored as a single value) is small, so every call returns all its elements,
     // regardless of the cursor.
     let all = context.collection(args.at(1), value_type)?;
+    // As in Redis, the options are not validated if the key is absent.
     let found =
         if all.is_empty() { Vec::new() } else { items(&all, &ScanOptions::parse_inside(args, value_type)?) };
     Ok(Reply::Array(vec![Reply::text("0"), Reply::Array(found)]))

@@ -147,7 +147,8 @@ pub(crate) fn bound(args: Args<'_>) -> Option<&'static CommandSpec> {
 }
 
 /// Rewrites a command that runs a script so that it carries the access rules of its caller. Returns `None`
-/// for any other command, and for one that already carries rules.
+/// for any other command, and for one that already carries rules. The result is the specification and the words of an
+/// internal command (one of `BOUND`), whose arguments are the rules and then the original command.
 pub fn with_caller_rules<'r>(
     rules: &'r [u8],
     spec: &'static CommandSpec,

@@ -36,6 +36,8 @@ pub(super) struct Done {
 }
 
 impl<'r> SetOptions<'r> {
+    /// Parses the options that follow the key and the value of a `SET`. Conflicting conditions or expiry options are a
+    /// syntax error. A time is only stored here, and is validated when the command runs.
     pub(super) fn parse(args: Args<'r>) -> Result<SetOptions<'r>, ErrorReply> {
         let mut options =
             SetOptions { condition: Condition::Always, expiration: Expiration::Unchanged, get: false };
@@ -110,14 +112,17 @@ impl<'r> SetOptions<'r> {
         match self.expiration {
             Expiration::Unchanged => Some(None),
             Expiration::In(..) | Expiration::At(..) => {
-                self.expiration.resolve(now_ms, "").ok().filter(|expires_at| *expires_at > now_ms).map(Some)
+                // The error for an invalid time is discarded, so it needs no command name.
+                let expires_at = self.expiration.resolve(now_ms, "").ok()?;
+                (expires_at > now_ms).then_some(Some(expires_at))
             }
             Expiration::Keep | Expiration::Never => None,
         }
     }
 
     /// Sets the key in argument 1 to argument 2 if the condition is satisfied. `name` is the command name for
-    /// errors about the time to live.
+    /// errors about the time to live. Returns whether the value was written and, with `GET`, the former value. A failed
+    /// `IFVERSION` is a `CONFLICT` error instead.
     pub(super) fn run(
         &self,
         context: &mut Context<'_, 'r>,
@@ -132,6 +137,7 @@ impl<'r> SetOptions<'r> {
 
         let former = if self.get { context.string(key)? } else { None };
         let keeps_expiry = matches!(self.expiration, Expiration::Keep);
+        // A plain `SET` is written without looking the key up.
         if self.condition == Condition::Always && !keeps_expiry {
             context.put(key, args.at(2), expires_at);
             return Ok(Done { former, written: true });
@@ -150,6 +156,7 @@ impl<'r> SetOptions<'r> {
                 true
             }
             Condition::IfValue(comparison, wanted) => {
+                // With `GET`, the value has already been read.
                 let read = if self.get { None } else { context.string(key)? };
                 let current = former.as_ref().or(read.as_ref());
                 comparison.holds(current.map(|record| &record.value[..]), wanted)?

@@ -191,6 +191,7 @@ fn set_access(args: Args<'_>) -> &'static [&'static str] {
     if SetOptions::mentions(args, &["GET"]) { RW_ACCESS_UPDATE } else { OW_UPDATE }
 }
 
+/// Returns the keyspace events of a `SET`: `set`, followed by `expire` if the command has given the key an expiry.
 fn set_events(change: &KeyChange<'_>) -> Vec<Event> {
     let set = (EventClasses::STRING, "set");
     if change.is_deleted {
@@ -204,6 +205,7 @@ fn set_events(change: &KeyChange<'_>) -> Vec<Event> {
     std::iter::once(set).chain(sets_expiry.then_some(EXPIRY_SET)).collect()
 }
 
+/// Returns the value and expiry of a `SET` that does not depend on the key's previous state, or `None` for any other.
 fn set_as_plain_write(args: Args<'_>, now_ms: u64) -> Option<StringWrite<'_>> {
     let expires_at = match args.len() {
         3 => None,
@@ -273,6 +275,8 @@ fn getdel<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
     Ok(value_or_nil(former))
 }
 
+/// Implements `GETEX`: replies with the value of a string, and optionally sets or removes its time to live. Setting a
+/// time always writes the key, even if the time is the same, whereas `PERSIST` does so only if the key has one.
 fn getex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let expiration = Expiration::parse_for_getex(args)?;
     let Some(record) = context.string(args.at(1))? else { return Ok(Reply::Nil) };

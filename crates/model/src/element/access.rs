@@ -44,7 +44,7 @@ impl<'r> Context<'_, 'r> {
 
     /// Requests a new id (incarnation) for a collection under `key`, and writes the record that maps the id back to
     /// `key`. A long command that stages its elements uses the id under which they are staged; any other gets a
-    /// placeholder.
+    /// placeholder, which is replaced once the id of the command's log entry is known.
     pub(crate) fn new_incarnation(&mut self, key: &'r [u8]) -> Result<Incarnation, Stop> {
         let incarnation = match self.begin_staging(key)? {
             Some(staged) => staged,
@@ -64,13 +64,14 @@ impl<'r> Context<'_, 'r> {
     /// Writes the record that maps the collection id `incarnation` to the user key `key`, which owns the
     /// collection's elements from now on.
     pub(crate) fn set_owner(&mut self, key: &'r [u8], incarnation: Incarnation) {
-        self.change(key, &entry(OWNER_KIND, incarnation), Some(Value::Borrowed(key)));
+        self.change(key, &bookkeeping_key(OWNER_KIND, incarnation), Some(Value::Borrowed(key)));
     }
 
     /// Returns whether the collection with the id `incarnation` still has the record of its owner. The sweep deletes that
     /// together with the elements of an expired collection, whose metadata stays until it is compacted.
     pub(super) fn has_owner(&self, key: &[u8], incarnation: Incarnation) -> Result<bool, Stop> {
-        Ok(self.element(&ElementKey { owner: key, tree_key: entry(OWNER_KIND, incarnation) })?.is_some())
+        let tree_key = bookkeeping_key(OWNER_KIND, incarnation);
+        Ok(self.element(&ElementKey { owner: key, tree_key })?.is_some())
     }
 
     /// Sets an element.
@@ -101,8 +102,8 @@ impl<'r> Context<'_, 'r> {
     /// No key may refer to that id afterwards.
     pub(crate) fn purge(&mut self, key: &'r [u8], incarnation: Incarnation, count: u64) {
         self.end_staging(incarnation);
-        self.mark(key, &entry(PURGE_KIND, incarnation), count, &[]);
-        self.change(key, &entry(OWNER_KIND, incarnation), None);
+        self.put_purge_marker(key, &bookkeeping_key(PURGE_KIND, incarnation), count, &[]);
+        self.change(key, &bookkeeping_key(OWNER_KIND, incarnation), None);
     }
 
     /// Marks `count` of a collection's entries of one kind (`space`) as garbage: those whose key suffix is at
@@ -117,9 +118,12 @@ impl<'r> Context<'_, 'r> {
         end: Option<&[u8]>,
         count: u64,
     ) {
+        // A purge marker covers every entry that was stored before it, so the command's later writes to this collection
+        // must not be staged (stored ahead of its other effects).
         self.end_staging(incarnation);
 
-        let mut marker = entry(PURGE_KIND, incarnation);
+        // The marker's key holds the start of the range, and its value the end.
+        let mut marker = bookkeeping_key(PURGE_KIND, incarnation);
         marker.push(space.0);
         marker.extend_from_slice(from);
 
@@ -128,12 +132,12 @@ impl<'r> Context<'_, 'r> {
             Some(end) => (space.0, end),
             None => (space.0 + 1, &[][..]),
         };
-        self.mark(key, &marker, count, &[incarnation.as_bytes(), &[end_space], end_suffix]);
+        self.put_purge_marker(key, &marker, count, &[incarnation.as_bytes(), &[end_space], end_suffix]);
     }
 
     /// Writes a purge marker (range deletion) under the tree key `marker`. Its value is the number of covered entries
     /// and then the parts of `end`, which are absent if it covers the whole collection.
-    fn mark(&mut self, key: &'r [u8], marker: &[u8], count: u64, end: &[&[u8]]) {
+    fn put_purge_marker(&mut self, key: &'r [u8], marker: &[u8], count: u64, end: &[&[u8]]) {
         let mut value = Vec::with_capacity(INCARNATION_BYTES);
         put_varint(&mut value, count);
         for part in end {
@@ -146,6 +150,8 @@ impl<'r> Context<'_, 'r> {
     /// Records the put, or for `None` the deletion, of one storage entry of the collection under `owner`. A long
     /// command may store its pending changes at this point.
     fn change(&mut self, owner: &'r [u8], tree_key: &[u8], value: Option<Value<'r>>) {
+        // A put is assumed to add an entry, and a deletion to remove one. That holds for the by-score entries of a
+        // sorted set, which are the only ones whose `was_there` is relied on.
         let was_there = value.is_none();
         let shard = self.view().shard(owner);
         let change = ElementChange { owner: Value::Borrowed(owner), value, was_there };
@@ -157,7 +163,7 @@ impl<'r> Context<'_, 'r> {
 
 /// Returns the storage key of a collection's bookkeeping entry: depending on `kind`, the record that names
 /// its owning key, or the range deletion of its elements.
-fn entry(kind: u8, incarnation: Incarnation) -> TreeKey {
+fn bookkeeping_key(kind: u8, incarnation: Incarnation) -> TreeKey {
     let mut key = TreeKey::from_slice(&[kind]);
     key.extend_from_slice(incarnation.as_bytes());
     key

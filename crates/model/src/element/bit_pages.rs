@@ -50,7 +50,8 @@ fn place_in_page(bit: u64) -> (usize, u8) {
 }
 
 impl<'r> StoredFilter<'r> {
-    /// Returns the filter under a key, which must not have another type.
+    /// Opens the Bloom filter under a key, which must not have another type. Only its header is read; the pages with
+    /// its bits are read when they are needed.
     pub(crate) fn open(context: &Context<'_, '_>, key: &'r [u8]) -> Result<Option<StoredFilter<'r>>, Stop> {
         let Some(all) = context.expanded(key, ValueType::Bloom)? else { return Ok(None) };
         Ok(Some(StoredFilter {
@@ -94,6 +95,8 @@ impl<'r> StoredFilter<'r> {
         if self.is_new {
             return Ok(None);
         }
+
+        // `read` caches the pages. It is emptied when it is full, which bounds the memory of a command with many items.
         if self.read.len() == READ_PAGES_MAX {
             self.read.clear();
         }
@@ -149,6 +152,7 @@ impl<'r> StoredFilter<'r> {
         let end_page = page_of_byte(range.end + PAGE_BYTES as u64 - 1);
         let count = (end_page - first_page) as usize;
         context.expect_work(count)?;
+        // Fail before allocating more than a reply may hold.
         context.room().take(count * PAGE_BYTES)?;
 
         let mut pages = vec![[0; PAGE_BYTES]; count];
@@ -157,6 +161,7 @@ impl<'r> StoredFilter<'r> {
         context.elements(
             &stored.from(&first_page.to_be_bytes()).before(&end_page.to_be_bytes()),
             &mut |rest, bytes| {
+                // The suffix of the key is the number of the page.
                 let index = rest
                     .try_into()
                     .ok()
@@ -201,7 +206,8 @@ impl<'r> StoredFilter<'r> {
         Ok(())
     }
 
-    /// Gives a new filter all of its bits. A long command stages them, so they need not fit into one write.
+    /// Gives a new Bloom filter all of its bits. Pages of only zeros are not stored, because a missing page reads as
+    /// zeros. A long command stages the pages (stores them in pieces), so they need not fit into one write.
     pub(crate) fn fill(&mut self, context: &mut Context<'_, 'r>, bits: &[u8]) -> Result<(), Stop> {
         context.expect_work(bits.len() / PAGE_BYTES)?;
         for (number, part) in (0..).zip(bits.chunks(PAGE_BYTES)) {
@@ -216,7 +222,8 @@ impl<'r> StoredFilter<'r> {
         Ok(())
     }
 
-    /// Writes the changed pages and the metadata entry.
+    /// Writes the changed pages of the Bloom filter, and the metadata under its key, which holds the filter's header
+    /// and the number of stored pages.
     pub(crate) fn store(mut self, context: &mut Context<'_, 'r>) {
         for (number, page) in std::mem::take(&mut self.changed) {
             let page: Box<[u8]> = page;

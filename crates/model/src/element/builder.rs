@@ -58,6 +58,7 @@ impl<'r> Builder<'r> {
             }
         };
 
+        // All elements are new, so none has an old value.
         for (name, value) in self.buffered.drain(..) {
             members.set(context, &Packed::default(), &name, &value, None);
         }
@@ -94,9 +95,11 @@ impl<'r> Builder<'r> {
         expires_at: Option<u64>,
     ) -> Result<usize, Stop> {
         let Builder { key, shape, count, .. } = self;
+        // Reading the old value makes the write below purge its separately stored elements, if it has any.
         context.prepare_overwrite(key)?;
 
         match self.members {
+            // `add` has already written the elements as separate entries, so only the metadata is missing.
             Some(Members { incarnation, .. }) => {
                 let all = Expanded { incarnation, count, state: Bytes::new(), expires_at };
                 context.put_expanded(key, shape.value_type(), &all);

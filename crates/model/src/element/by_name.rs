@@ -76,6 +76,7 @@ impl<'r> ExpandedMembers<'r> {
             return Ok(Some(stored));
         }
 
+        // A long name does not fit into the key of its entry, so it is stored together with the value.
         let (_, value) = name::split(name, &stored).ok_or_else(|| self.damaged())?;
         Ok(Some(stored.slice_ref(value)))
     }
@@ -116,7 +117,7 @@ impl<'r> ExpandedMembers<'r> {
         new: impl Iterator<Item = (&'r [u8], &'r [u8])>,
     ) -> Result<usize, Stop> {
         let mut added = 0;
-        let mut is_cold = false;
+        let mut has_cache_miss = false;
         let shard = context.view().shard(self.members.key);
 
         for (name, value) in new {
@@ -126,24 +127,26 @@ impl<'r> ExpandedMembers<'r> {
             // Check this command's own pending writes separately, because reads do not see them.
             let is_written = context.changed_elements().get(shard, element_key.tree_key()).is_some();
             match context.element(&element_key) {
+                // A repeated name has been counted already, and only gets its later value.
                 _ if is_written => {}
                 Ok(Some(before)) if before == value.as_slice() => continue,
                 Ok(before) => added += usize::from(before.is_none()),
-                // As in `read_each`, the remaining elements are looked up too.
-                Err(Stop::WouldRead) => is_cold = true,
+                // Continue after a cache miss, so that all missing entries are fetched from the disk together. The
+                // command is then evaluated again.
+                Err(Stop::WouldRead) => has_cache_miss = true,
                 Err(error) => return Err(error),
             }
 
-            if !is_cold {
+            if !has_cache_miss {
                 context.set_element(&element_key, value);
                 context.check_written(0)?;
             }
         }
-        if is_cold {
+        if has_cache_miss {
             return Err(Stop::WouldRead);
         }
 
-        // A set that already contains all the members is not written.
+        // A set that already contains all the members is not written. A hash always is, as its values may have changed.
         if added > 0 || self.members.shape == Shape::Hash {
             self.all.count += added as u64;
             self.store(context);
@@ -164,14 +167,14 @@ pub(crate) fn read_each<'n, T>(
 ) -> Result<PerName<T>, Stop> {
     let names = names.into_iter();
     let mut found = PerName::with_capacity(names.size_hint().0);
-    let mut is_cold = false;
+    let mut has_cache_miss = false;
 
     for name in names {
         match read(name) {
             Ok(one) => found.push(one),
-            Err(Stop::WouldRead) => is_cold = true,
+            Err(Stop::WouldRead) => has_cache_miss = true,
             Err(error) => return Err(error),
         }
     }
-    if is_cold { Err(Stop::WouldRead) } else { Ok(found) }
+    if has_cache_miss { Err(Stop::WouldRead) } else { Ok(found) }
 }

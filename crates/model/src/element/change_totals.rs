@@ -56,14 +56,14 @@ impl ChangeTotals {
             *buckets = split(TreeKey::default(), changes_from(&[]));
         }
 
-        let place = place_of(&buckets, end);
+        let place = bucket_index_of(&buckets, end);
         if let Some(large) = buckets.get(place).filter(|bucket| bucket.totals.changes >= 2 * BUCKET_CHANGES) {
             let count = usize::try_from(large.totals.changes).unwrap_or(usize::MAX);
             let parts = split(large.first.clone(), changes_from(&large.first).take(count));
             buckets.splice(place..=place, parts);
         }
 
-        let (earlier, rest) = buckets.split_at(place_of(&buckets, end));
+        let (earlier, rest) = buckets.split_at(bucket_index_of(&buckets, end));
         let earlier_totals = earlier.iter().fold(Totals::default(), |sum, bucket| sum + bucket.totals);
         let first = rest.first().map_or(end, |bucket| &bucket.first);
         changes_from(first)
@@ -74,7 +74,7 @@ impl ChangeTotals {
     /// Records that the totals of `key` have changed by `difference`.
     pub(super) fn adjust(&mut self, key: &[u8], difference: Totals) {
         let buckets = self.0.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let place = place_of(buckets, key);
+        let place = bucket_index_of(buckets, key);
         if let Some(bucket) = buckets.get_mut(place) {
             bucket.totals = bucket.totals + difference;
         }
@@ -85,11 +85,12 @@ impl ChangeTotals {
     }
 }
 
-fn place_of(buckets: &[Bucket], key: &[u8]) -> usize {
+fn bucket_index_of(buckets: &[Bucket], key: &[u8]) -> usize {
     buckets.partition_point(|bucket| bucket.first.as_slice() <= key).saturating_sub(1)
 }
 
-/// Divides `changes` into buckets, the first of which begins at `first`.
+/// Divides `changes`, which are in key order, into buckets of `BUCKET_CHANGES` changes. A bucket keeps only its lowest
+/// key and the sum of its changes. The first one begins at `first`.
 fn split<'c>(first: TreeKey, changes: impl Iterator<Item = (&'c TreeKey, Totals)>) -> Vec<Bucket> {
     let mut buckets = vec![Bucket { first, totals: Totals::default() }];
     for (key, totals) in changes {

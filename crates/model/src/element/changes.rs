@@ -82,6 +82,7 @@ impl<'r> ElementChanges<'r> {
     /// ensure that it covers no earlier change.
     fn insert(&mut self, key: TreeKey, mut change: ElementChange<'r>) {
         let key_bytes = tree_key(&key).len();
+        // A put invalidates any cached knowledge that a range around its key is empty.
         if change.value.is_some() {
             self.empty_ranges.fill(&key);
         }
@@ -150,21 +151,23 @@ impl<'r> ElementChanges<'r> {
 
     /// Removes the changes from `low` (inclusive) to `high` (exclusive), and returns them.
     fn take_range(&mut self, low: &TreeKey, high: &TreeKey) -> ElementChanges<'r> {
-        let mut few = Vec::from_iter(self.few.extract_if(.., |(key, _)| *low <= *key && *key < *high));
+        // The changes are either all in the sorted vector `few` or all in the map `many`, so `taken` is sorted.
+        let mut taken = Vec::from_iter(self.few.extract_if(.., |(key, _)| *low <= *key && *key < *high));
         if low < high {
-            few.extend(self.many.extract_if(low..high, |_, _| true));
+            taken.extend(self.many.extract_if(low..high, |_, _| true));
         }
 
-        for (key, change) in &few {
+        // `totals` caches sums over `many`, and is rebuilt on demand after it has been cleared.
+        for (key, change) in &taken {
             self.totals.adjust(key, Totals::default() - change.totals());
         }
         if self.many.is_empty() {
             self.totals.clear();
         }
 
-        let batch_bytes = few.iter().map(|(key, change)| change.batch_bytes(tree_key(key).len())).sum();
+        let batch_bytes = taken.iter().map(|(key, change)| change.batch_bytes(tree_key(key).len())).sum();
         self.batch_bytes -= batch_bytes;
-        ElementChanges { few, batch_bytes, ..ElementChanges::default() }
+        ElementChanges { few: taken, batch_bytes, ..ElementChanges::default() }
     }
 
     /// The change of an entry in a shard, if there is one.
@@ -195,6 +198,7 @@ impl<'r> ElementChanges<'r> {
         low: &[u8],
         high: &[u8],
     ) -> impl DoubleEndedIterator<Item = (&TreeKey, &ElementChange<'r>)> + Clone + use<'_, 'r> {
+        // The changes are either all in the sorted vector `few` or all in the map `many`, so the chain is in key order.
         let place = |key: &[u8]| self.place(key).unwrap_or_else(|place| place);
         let few = self.few.get(place(low)..place(high)).unwrap_or_default();
         let many = match self.many.is_empty() {
@@ -378,7 +382,8 @@ impl<'r> ElementChanges<'r> {
         self.range(&prefix, &prefix_end(prefix.clone())).next().is_some()
     }
 
-    /// Divides the changes into parts of about `piece_bytes`.
+    /// Divides the changes, in key order, into pieces that take at most `piece_bytes` in a write batch. A larger change
+    /// is a piece of its own.
     pub(crate) fn into_pieces(mut self, piece_bytes: u64) -> Vec<ElementChanges<'r>> {
         let mut pieces = Vec::new();
         let mut piece = ElementChanges::default();
@@ -412,17 +417,20 @@ impl<'r> ElementChanges<'r> {
 
             let settled = settle(change.owner.as_slice(), requested);
             for (key, _) in collection {
+                // The id follows the shard number and the kind byte.
                 if let Some(place) = key.get_mut(SHARD_BYTES + 1..=SHARD_BYTES + INCARNATION_BYTES) {
                     place.copy_from_slice(settled.as_bytes());
                 }
             }
         }
 
+        // The new ids may have changed the order of the keys, so the set is built anew.
         *self = ElementChanges::from_distinct(changes);
     }
 
     /// Adds changes that were made on top of these.
     pub fn extend(&mut self, later: &ElementChanges<'r>) {
+        // Cloning many changes is faster than inserting them one by one.
         if self.is_empty() && later.len() > FEW {
             *self = later.clone();
             return;
@@ -432,6 +440,7 @@ impl<'r> ElementChanges<'r> {
         // and none of `later` itself.
         for (key, change) in later.all() {
             if let (Some(&PURGE_KIND), Some(value)) = (tree_key(key).first(), &change.value) {
+                // The keys in this set begin with the shard number.
                 let shard = key.first_chunk().copied().map_or(0, u16::from_be_bytes);
                 self.drop_covered(shard, tree_key(key), value.as_slice());
             }
@@ -490,6 +499,7 @@ pub fn covered(marker: &[u8], value: &[u8]) -> (TreeKey, TreeKey) {
         key
     };
 
+    // After its own kind byte, the marker's key is the start of the range.
     let low = key(marker.get(1..).unwrap_or_default());
     // The value is a count and then the end of the range. Without an end, the marker covers all keys that begin with
     // `low`.

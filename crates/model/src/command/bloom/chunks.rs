@@ -30,6 +30,7 @@ pub(super) fn scandump<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Res
         return Ok(chunk_reply(1, stored.filter.header()));
     }
 
+    // A negative iterator is treated like one past the end. A chunk never spans two layers of the filter.
     let start = u64::try_from(iterator).map_or(u64::MAX, |iterator| iterator - 1);
     let Some(end_of_layer) = stored.filter.end_of_layer(start) else { return Ok(chunk_reply(0, Vec::new())) };
     let end = end_of_layer.min(start + BLOOM_CHUNK_BYTES as u64);

@@ -24,6 +24,8 @@ pub(super) fn card<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     Ok(integer(StoredFilter::open(context, args.at(1))?.map_or(0, |stored| stored.filter.items())))
 }
 
+/// Implements `BF.INFO`: replies with all properties of a Bloom filter, or with the one that the argument names. A
+/// single property comes without its title in RESP2, and with it in RESP3.
 pub(super) fn info<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     if args.len() > 3 {
         return Err(ErrorReply::wrong_arity("bf.info").into());
@@ -60,6 +62,8 @@ pub(super) fn info<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     ))
 }
 
+/// Implements `BF.DEBUG`: replies with a line for the number of items in a Bloom filter, and one for each of its
+/// layers.
 pub(super) fn debug<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let filter = existing(context, args.at(1))?;
     let describe = |layer: &Layer| {

@@ -62,7 +62,7 @@ fn look_up_all(context: &Context<'_, '_>, key: &[u8], items: &[&[u8]]) -> Result
     for (index, item) in items.iter().enumerate() {
         let found = contains(context, &mut stored, ItemHash::of(item));
         replies.push(Reply::Boolean(
-            found.map_err(|stop| request_rest(context, &mut stored, &items[index..], stop))?,
+            found.map_err(|stop| prefetch_after_miss(context, &mut stored, &items[index..], stop))?,
         ));
     }
     Ok(replies)
@@ -85,13 +85,13 @@ fn add_all<'r>(
     let mut replies = Vec::with_capacity(items.len());
     for (index, item) in items.iter().enumerate() {
         let reply = add_one(context, &mut stored, ItemHash::of(item));
-        replies.push(reply.map_err(|stop| request_rest(context, &mut stored, &items[index..], stop))?);
+        replies.push(reply.map_err(|stop| prefetch_after_miss(context, &mut stored, &items[index..], stop))?);
         if replies[index].is_error() {
             break;
         }
     }
 
-    // The first item of a new filter is always added.
+    // The filter is stored only if an item was added. That covers a new filter, whose first item is always added.
     if replies.contains(&Reply::Boolean(true)) {
         stored.store(context);
     }
@@ -105,7 +105,7 @@ fn add_one(context: &Context<'_, '_>, stored: &mut StoredFilter<'_>, hash: ItemH
         return Ok(Reply::Boolean(false));
     }
 
-    // The earlier items of the command stay if the filter is full.
+    // A full filter yields an error reply instead of `Err`, which would discard the command's earlier items too.
     let bits = match stored.filter.admit(hash) {
         Ok(bits) => bits,
         Err(error) => return Ok(Reply::Error(error)),
@@ -140,8 +140,8 @@ fn contains(context: &Context<'_, '_>, stored: &mut StoredFilter<'_>, hash: Item
 }
 
 /// After a cache miss, asks for the other pages that the remaining items may need, so that they are fetched together.
-/// Returns `stop` unchanged.
-fn request_rest(
+/// Does nothing unless `stop` is such a miss (`WouldRead`). Returns `stop` unchanged.
+fn prefetch_after_miss(
     context: &Context<'_, '_>,
     stored: &mut StoredFilter<'_>,
     items: &[&[u8]],
@@ -153,6 +153,7 @@ fn request_rest(
 
     for item in items.iter().take(REQUESTED_ITEMS_MAX) {
         for bit in bits_by_layer(stored, ItemHash::of(item)).into_iter().flatten() {
+            // The bit is read only so that a miss of its page is recorded. Any other failure ends the search.
             if !matches!(stored.has_bit(context, bit), Ok(_) | Err(Stop::WouldRead)) {
                 return stop;
             }

@@ -35,8 +35,10 @@ fn error_rate(word: &[u8]) -> Result<f64, ErrorReply> {
 
 fn bounded(word: &[u8], name: &str, least: i64, most: i64) -> Result<u32, ErrorReply> {
     let number = parse_i64(word).ok_or_else(|| ErrorReply::new(format!("ERR bad {name}")))?;
-    let number = u32::try_from(number).ok().filter(|_| (least..=most).contains(&number));
-    number.ok_or_else(|| ErrorReply::new(format!("ERR {name} must be in the range [{least}, {most}]")))
+    match u32::try_from(number) {
+        Ok(accepted) if (least..=most).contains(&number) => Ok(accepted),
+        _ => Err(ErrorReply::new(format!("ERR {name} must be in the range [{least}, {most}]"))),
+    }
 }
 
 fn capacity(word: &[u8]) -> Result<u64, ErrorReply> {
@@ -86,6 +88,8 @@ impl Parameters {
 }
 
 impl<'r> Insertion<'r> {
+    /// Parses `BF.INSERT key [option …] ITEMS item [item …]`. With `NOCREATE`, the result has no parameters, so that a
+    /// missing filter is not created.
     pub(super) fn parse(args: Args<'r>) -> Result<Insertion<'r>, ErrorReply> {
         let mut parameters = Parameters::DEFAULT;
         let mut may_create = true;

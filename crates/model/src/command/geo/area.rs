@@ -24,16 +24,19 @@ pub(super) struct Area {
 
 /// Returns the distance between two positions in metres, using the haversine formula.
 pub(super) fn distance(one: Position, other: Position) -> f64 {
-    let across = ((other.longitude.to_radians() - one.longitude.to_radians()) / 2.0).sin();
-    if across == 0.0 {
+    let longitude_sine = ((other.longitude.to_radians() - one.longitude.to_radians()) / 2.0).sin();
+    // On the same meridian, the formula reduces to the difference in latitude.
+    if longitude_sine == 0.0 {
         return distance_north(one.latitude, other.latitude);
     }
 
-    let south = one.latitude.to_radians();
-    let north = other.latitude.to_radians();
-    let along = ((north - south) / 2.0).sin();
-    let part = along * along + south.cos() * north.cos() * across * across;
-    2.0 * EARTH_RADIUS_METRES * part.sqrt().min(1.0).asin()
+    let one_latitude = one.latitude.to_radians();
+    let other_latitude = other.latitude.to_radians();
+    let latitude_sine = ((other_latitude - one_latitude) / 2.0).sin();
+    let haversine = latitude_sine * latitude_sine
+        + one_latitude.cos() * other_latitude.cos() * longitude_sine * longitude_sine;
+    // Rounding could push the root above 1, where `asin` is undefined.
+    2.0 * EARTH_RADIUS_METRES * haversine.sqrt().min(1.0).asin()
 }
 
 /// Returns the distance between two latitudes in metres.
@@ -44,31 +47,32 @@ fn distance_north(one: f64, other: f64) -> f64 {
 impl Area {
     /// Returns the distance of a position from the centre, or `None` if it is outside the area.
     pub(super) fn distance_inside(&self, position: Position) -> Option<f64> {
-        let (metres_north, metres_east) = match self.shape {
+        let (north_metres_max, east_metres_max) = match self.shape {
             Shape::Circle(radius) => (radius, f64::INFINITY),
             Shape::Box(width, height) => (height / 2.0, width / 2.0),
         };
 
-        let north = distance_north(position.latitude, self.centre.latitude);
+        let latitude_metres = distance_north(position.latitude, self.centre.latitude);
         // Most positions can be excluded cheaply by latitude. For a circle, allow some slack, so that
         // rounding here does not override the exact test below.
         let slack = if matches!(self.shape, Shape::Circle(_)) { 1.0 } else { 0.0 };
-        if north > metres_north + slack {
+        if latitude_metres > north_metres_max + slack {
             return None;
         }
 
         // A box's width is measured at the latitude of the position.
-        if metres_east.is_finite() {
-            let abeam = Position { longitude: self.centre.longitude, latitude: position.latitude };
-            if distance(position, abeam) > metres_east {
+        if east_metres_max.is_finite() {
+            let on_central_meridian =
+                Position { longitude: self.centre.longitude, latitude: position.latitude };
+            if distance(position, on_central_meridian) > east_metres_max {
                 return None;
             }
         }
 
-        let found = distance(self.centre, position);
+        let from_centre = distance(self.centre, position);
         match self.shape {
-            Shape::Circle(radius) if found > radius => None,
-            _ => Some(found),
+            Shape::Circle(radius) if from_centre > radius => None,
+            _ => Some(from_centre),
         }
     }
 
@@ -84,12 +88,15 @@ impl Area {
     /// Returns the maximum difference in longitude and in latitude, in degrees, between the centre and any
     /// position on the map that is inside the area.
     pub(super) fn degrees_max(&self) -> (f64, f64) {
-        let (east, north) = self.metres_max();
-        let north = (north / EARTH_RADIUS_METRES).min(PI).to_degrees();
-        let nearest = (self.centre.latitude.abs() + north).min(LATITUDE_MAX);
-        // Apply the haversine formula at the latitude where a degree of longitude is shortest.
-        let across = ((east / EARTH_RADIUS_METRES).min(PI) / 2.0).sin() / nearest.to_radians().cos();
-        ((2.0 * across.min(1.0).asin()).to_degrees(), north)
+        let (east_metres_max, north_metres_max) = self.metres_max();
+        let degrees_north = (north_metres_max / EARTH_RADIUS_METRES).min(PI).to_degrees();
+
+        // Solve the haversine formula for the longitude, at the latitude where a degree of longitude is shortest.
+        let poleward_latitude = (self.centre.latitude.abs() + degrees_north).min(LATITUDE_MAX);
+        let longitude_sine = ((east_metres_max / EARTH_RADIUS_METRES).min(PI) / 2.0).sin()
+            / poleward_latitude.to_radians().cos();
+        let degrees_east = (2.0 * longitude_sine.min(1.0).asin()).to_degrees();
+        (degrees_east, degrees_north)
     }
 
     /// Returns the distances in metres from the centre to the eastern and northern edges.
@@ -105,11 +112,11 @@ impl Area {
     pub(super) fn edges(&self) -> [f64; 4] {
         let Position { longitude, latitude } = self.centre;
         let (east, north) = self.metres_max();
-        let height = (north / EARTH_RADIUS_METRES).to_degrees();
+        let half_height = (north / EARTH_RADIUS_METRES).to_degrees();
         // A degree of longitude is shortest at the edge that is nearer to a pole.
-        let nearest = if latitude < 0.0 { latitude - height } else { latitude + height };
-        let width = (east / EARTH_RADIUS_METRES / nearest.to_radians().cos()).to_degrees();
-        [longitude - width, longitude + width, latitude - height, latitude + height]
+        let poleward_edge = if latitude < 0.0 { latitude - half_height } else { latitude + half_height };
+        let half_width = (east / EARTH_RADIUS_METRES / poleward_edge.to_radians().cos()).to_degrees();
+        [longitude - half_width, longitude + half_width, latitude - half_height, latitude + half_height]
     }
 }
 

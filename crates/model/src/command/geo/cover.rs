@@ -6,7 +6,7 @@ use super::grid::{Cell, LATITUDE_MAX, LONGITUDE_MAX, STEPS_MAX};
 use std::ops::{Range, RangeInclusive};
 
 /// The maximum number of cells in each direction. The finest grid that needs no more is used.
-const FIELDS_MAX: i64 = 4;
+const LINES_MAX: i64 = 4;
 
 /// The margin added on each side, in degrees, so that rounding cannot exclude a member.
 const MARGIN_DEGREES: f64 = 1e-5;
@@ -16,20 +16,20 @@ const MARGIN_DEGREES: f64 = 1e-5;
 const EDGES: Range<u64> = 1 << (2 * STEPS_MAX)..1 << (2 * STEPS_MAX + 2);
 
 /// Returns sorted, disjoint score ranges that contain all members in the area: those of the cells that cover it, in the
-/// finest grid in which at most `FIELDS_MAX` columns and rows do. The scores of the map's eastern and northern edges
-/// are always included.
+/// finest geohash grid in which at most `LINES_MAX` columns and rows do. Positions exactly on the map's eastern or
+/// northern edge belong to no cell, so their scores (`EDGES`) are always included.
 pub(super) fn scores(area: &Area) -> Vec<Range<u64>> {
     let (east, north) = area.degrees_max();
     let columns_and_rows = |steps: u32| {
         let last = (1 << steps) - 1;
-        let columns = fields(area.centre.longitude, east, LONGITUDE_MAX, steps);
-        let rows = fields(area.centre.latitude, north, LATITUDE_MAX, steps);
+        let columns = grid_lines(area.centre.longitude, east, LONGITUDE_MAX, steps);
+        let rows = grid_lines(area.centre.latitude, north, LATITUDE_MAX, steps);
         // The columns of the geohash grid wrap around the earth, so take each at most once.
         let columns = *columns.start()..=(*columns.end()).min(columns.start() + last);
         (columns, (*rows.start()).max(0)..=(*rows.end()).min(last))
     };
 
-    let are_few = |lines: &RangeInclusive<i64>| lines.end() - lines.start() < FIELDS_MAX;
+    let are_few = |lines: &RangeInclusive<i64>| lines.end() - lines.start() < LINES_MAX;
     let fits = |steps: &u32| {
         let (columns, rows) = columns_and_rows(*steps);
         are_few(&columns) && are_few(&rows)
@@ -46,6 +46,7 @@ pub(super) fn scores(area: &Area) -> Vec<Range<u64>> {
         columns.flat_map(|column| rows.clone().map(move |row| cell(column, row).bits())).collect();
     cells.sort_unstable();
 
+    // Cells whose scores are consecutive are merged into one range.
     let mut ranges = Vec::<Range<u64>>::new();
     for range in cells.into_iter().map(|bits| bits << shift..(bits + 1) << shift).chain([EDGES]) {
         match ranges.last_mut() {
@@ -58,7 +59,7 @@ pub(super) fn scores(area: &Area) -> Vec<Range<u64>> {
 
 /// Returns the geohash grid's columns or rows within `radius` degrees of a coordinate, as if the map
 /// continued beyond its edges at `max` degrees.
-fn fields(degrees: f64, radius: f64, max: f64, steps: u32) -> RangeInclusive<i64> {
+fn grid_lines(degrees: f64, radius: f64, max: f64, steps: u32) -> RangeInclusive<i64> {
     let place = |degrees: f64| ((degrees + max) / (max + max) * f64::from(1u32 << steps)).floor() as i64;
     place(degrees - radius - MARGIN_DEGREES)..=place(degrees + radius + MARGIN_DEGREES)
 }

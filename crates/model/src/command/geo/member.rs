@@ -56,6 +56,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("3.2.0", "Returns the distance between two members."),
 ];
 
+/// Implements `GEOADD key [NX | XX] [CH] longitude latitude member …` as a `ZADD` whose scores encode the positions.
 fn geoadd<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let mut options = AddOptions::default();
     let mut index = 2;
@@ -110,6 +111,7 @@ fn hash_text(score: f64) -> String {
     const POLE: f64 = 90.0;
     let bits = Cell::of(position(score), STEPS_MAX, POLE).bits();
 
+    // Each digit encodes five bits, beginning with the highest.
     let digit = |place: u32| {
         let digit = bits >> (2 * STEPS_MAX - 5 * place) & 31;
         usize::try_from(digit)
@@ -121,8 +123,10 @@ fn hash_text(score: f64) -> String {
     (1..=10).map(digit).chain(['0']).collect()
 }
 
+/// Implements `GEODIST`: replies with the distance between two members, whose scores encode their positions, or with
+/// nil if either is absent.
 fn geodist<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let metres = match args.from(4) {
+    let metres_per_unit = match args.from(4) {
         [] => 1.0,
         [word] => unit(word)?,
         _ => return Err(ErrorReply::syntax().into()),
@@ -130,7 +134,9 @@ fn geodist<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
 
     let named = Named::read(context, args.at(1), [args.at(2), args.at(3)])?;
     Ok(match (named.score(args.at(2)), named.score(args.at(3))) {
-        (Some(one), Some(other)) => distance_reply(area::distance(position(one), position(other)) / metres),
+        (Some(one), Some(other)) => {
+            distance_reply(area::distance(position(one), position(other)) / metres_per_unit)
+        }
         _ => Reply::Nil,
     })
 }

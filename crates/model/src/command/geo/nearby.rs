@@ -16,17 +16,21 @@ const AROUND: [(i32, i32); 9] =
 pub(super) struct CoveringCells([Cell; 9]);
 
 impl CoveringCells {
+    /// Returns the nine cells that Redis searches for an area. If those of the estimated size do not cover it, cells of
+    /// twice the width and height are used.
     pub(super) fn around(area: &Area) -> CoveringCells {
         let steps = steps(area.reach(), area.centre.latitude);
         let cells = CoveringCells::with(area, steps);
-        if steps > 1 && !cells.reach_over(area) { CoveringCells::with(area, steps - 1) } else { cells }
+        if steps > 1 && !cells.extend_beyond(area) { CoveringCells::with(area, steps - 1) } else { cells }
     }
 
     /// Returns the cell of the area's centre and its eight neighbours, in the grid that halves the map `steps` times.
+    /// They are in the order in which Redis searches them.
     fn with(area: &Area, steps: u32) -> CoveringCells {
         let middle = Cell::of(area.centre, steps, LATITUDE_MAX);
         let last = (1 << steps) - 1;
-        // The map wraps around: the first cell follows the last one.
+        // The map wraps around: the first cell follows the last one. An unshifted index is not masked, because that of
+        // a position on the map's eastern or northern edge is beyond `last`.
         let shifted =
             |place: u32, by: i32| if by == 0 { place } else { place.wrapping_add_signed(by) & last };
         CoveringCells(AROUND.map(|(east, north)| Cell {
@@ -37,7 +41,7 @@ impl CoveringCells {
     }
 
     /// Returns whether the cells north, south, east and west of the centre cell extend beyond the area.
-    fn reach_over(&self, area: &Area) -> bool {
+    fn extend_beyond(&self, area: &Area) -> bool {
         let [_, north, south, east, west, ..] = self.0.map(Cell::edges);
         let [area_west, area_east, area_south, area_north] = area.edges();
         let [.., north_edge] = north;
@@ -58,7 +62,8 @@ impl CoveringCells {
     }
 }
 
-/// Returns how often to halve the map so that a cell and its neighbours cover `metres` in each direction.
+/// Estimates how often to halve the map so that a cell and its neighbours cover `metres` in each direction.
+/// `MAP_METRES` is half the width of the map.
 fn steps(mut metres: f64, latitude: f64) -> u32 {
     if metres == 0.0 {
         return STEPS_MAX;
@@ -72,5 +77,6 @@ fn steps(mut metres: f64, latitude: f64) -> u32 {
 
     // Cells are narrower near the poles, so halve the map fewer times there.
     let narrower = i32::from(latitude.abs() > 66.0) + i32::from(latitude.abs() > 80.0);
+    // As in Redis, two steps are taken back, so that a cell is at least as wide as the given distance in most cases.
     u32::try_from((steps - 2 - narrower).max(1)).unwrap_or(1).min(STEPS_MAX)
 }

@@ -64,7 +64,7 @@ pub(super) struct Request<'r> {
 }
 
 impl Form {
-    fn is_search(self) -> bool {
+    fn is_geosearch(self) -> bool {
         matches!(self, Form::Search | Form::SearchStore)
     }
 
@@ -108,7 +108,8 @@ fn length(word: &[u8], text: &'static str) -> Result<f64, ErrorReply> {
 }
 
 impl<'r> Request<'r> {
-    /// Parses a search in `set`, validating the arguments in the same order as Redis.
+    /// Parses a search in `set`, validating the arguments in the same order as Redis. `form` says which of `GEORADIUS`,
+    /// `GEORADIUSBYMEMBER`, `GEOSEARCH` and `GEOSEARCHSTORE` it is, and thus which arguments precede the options.
     pub(super) fn parse(args: Args<'r>, form: Form, set: &Source) -> Result<Request<'r>, ErrorReply> {
         let mut request = Request { unit: 1.0, ..Request::default() };
 
@@ -135,10 +136,12 @@ impl<'r> Request<'r> {
 
         let mut index = first_option;
         while index < args.len() {
-            index = match request.take_option(args, index)? {
+            // A word that is not an option of all searches may be one of this form. Each parser returns the index of
+            // the next option.
+            index = match request.take_common_option(args, index)? {
                 Some(next) => next,
-                None if form.is_search() => request.take_search(args, index, form, set)?,
-                None if form.may_store() => request.take_store(args, index)?,
+                None if form.is_geosearch() => request.take_geosearch_option(args, index, form, set)?,
+                None if form.may_store() => request.take_store_option(args, index)?,
                 None => return Err(ErrorReply::syntax()),
             };
         }
@@ -149,7 +152,7 @@ impl<'r> Request<'r> {
 
     /// Parses an option common to all searches and returns the index after it, or `None` if the word is not
     /// such an option.
-    fn take_option(&mut self, args: Args<'r>, index: usize) -> Result<Option<usize>, ErrorReply> {
+    fn take_common_option(&mut self, args: Args<'r>, index: usize) -> Result<Option<usize>, ErrorReply> {
         let is = |name: &[u8]| args.at(index).eq_ignore_ascii_case(name);
         if is(b"WITHDIST") {
             self.has_distances = true;
@@ -178,7 +181,7 @@ impl<'r> Request<'r> {
 
     /// Parses the option `STORE` or `STOREDIST` of `GEORADIUS` and `GEORADIUSBYMEMBER`, and returns the index
     /// of the word after its destination key.
-    fn take_store(&mut self, args: Args<'r>, index: usize) -> Result<usize, ErrorReply> {
+    fn take_store_option(&mut self, args: Args<'r>, index: usize) -> Result<usize, ErrorReply> {
         let has_distances = args.at(index).eq_ignore_ascii_case(b"STOREDIST");
         if !has_distances && !args.at(index).eq_ignore_ascii_case(b"STORE") {
             return Err(ErrorReply::syntax());
@@ -190,16 +193,17 @@ impl<'r> Request<'r> {
     }
 
     /// Parses an option specific to `GEOSEARCH` and `GEOSEARCHSTORE`, and returns the index of the word after
-    /// it.
-    fn take_search(
+    /// it. `FROMMEMBER` and `FROMLONLAT` exclude each other, as do `BYRADIUS` and `BYBOX`, but each may be repeated.
+    fn take_geosearch_option(
         &mut self,
         args: Args<'r>,
         index: usize,
         form: Form,
         set: &Source,
     ) -> Result<usize, ErrorReply> {
-        let is = |name: &[u8], values: usize| {
-            args.at(index).eq_ignore_ascii_case(name) && index + values < args.len()
+        // An option matches only if enough words for its values follow it.
+        let is = |name: &[u8], value_count: usize| {
+            args.at(index).eq_ignore_ascii_case(name) && index + value_count < args.len()
         };
 
         if form == Form::SearchStore && is(b"STOREDIST", 0) {
@@ -231,6 +235,7 @@ impl<'r> Request<'r> {
         Err(ErrorReply::syntax())
     }
 
+    /// Parses the radius at `index` and the unit after it, and makes the search area a circle.
     fn take_radius(&mut self, args: Args<'r>, index: usize) -> Result<(), ErrorReply> {
         let radius = length(args.at(index), "ERR need numeric radius")?;
         if radius < 0.0 {
@@ -248,9 +253,9 @@ impl<'r> Request<'r> {
         let text = if self.store.is_some() && (self.has_distances || self.has_hashes || self.has_positions) {
             let what = if form == Form::SearchStore { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
             format!("ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
-        } else if form.is_search() && self.from.is_none() {
+        } else if form.is_geosearch() && self.from.is_none() {
             format!("ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {}", name())
-        } else if form.is_search() && self.shape.is_none() {
+        } else if form.is_geosearch() && self.shape.is_none() {
             format!("ERR exactly one of BYRADIUS and BYBOX can be specified for {}", name())
         } else if self.takes_any && self.count.is_none() {
             "ERR the ANY argument requires COUNT argument".to_owned()

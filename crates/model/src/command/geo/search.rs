@@ -166,21 +166,27 @@ fn run<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, form: Form) -> Result<
     // Of an expanded set (one entry per member), this reads only the possible centres. A packed set is read whole.
     let named = context.part(source, ValueType::SortedSet, &Part::Named(&centres(args, form)))?;
     let is_expanded = context.is_part(source);
+    // An expanded set is never empty, even if none of the possible centres is in it.
     let known = Source { is_empty: named.is_empty() && !is_expanded, named };
     let request = Request::parse(args, form, &known)?;
-    let set = match request.area().filter(|_| is_expanded) {
-        Some(area) => {
+
+    let set = match request.area() {
+        Some(area) if is_expanded => {
+            // Each range includes its start and excludes its end.
             let range =
                 |scores: Range<u64>| ScoreRange::new((scores.start as f64, true), (scores.end as f64, false));
             let ranges: Vec<_> = cover::scores(&area).into_iter().map(range).collect();
             context.part(source, ValueType::SortedSet, &Part::AllScores(&ranges))?
         }
-        None => known.named,
+        _ => known.named,
     };
+
     let found = search(&set, &request);
     let Some(destination) = request.store else {
         return Ok(Reply::Array(found.iter().map(|found| reply(&set, found, &request)).collect()));
     };
+
+    // `STOREDIST` stores the distances as scores instead of the encoded positions.
     let score = |found: &Found<'_>| {
         if destination.has_distances { found.distance / request.unit } else { found.entry.score }
     };
@@ -193,7 +199,11 @@ fn run<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, form: Form) -> Result<
 /// Returns the members of `set` that are inside the requested area, sorted and limited as the request says. Without an
 /// order, they come cell by cell, as in Redis.
 fn search<'v>(set: &'v Packed, request: &Request<'_>) -> Vec<Found<'v>> {
-    let Some(area) = request.area().filter(|_| !set.is_empty()) else { return Vec::new() };
+    let Some(area) = request.area() else { return Vec::new() };
+    if set.is_empty() {
+        return Vec::new();
+    }
+
     let inside = |entry: Entry<'v>| {
         // A set written by other commands may contain scores that do not encode positions.
         if !grid::is_position(entry.score) {
@@ -203,15 +213,19 @@ fn search<'v>(set: &'v Packed, request: &Request<'_>) -> Vec<Found<'v>> {
         Some(Found { entry, position, distance: area.distance_inside(position)? })
     };
     let mut found: Vec<_> = entries(set).filter_map(inside).collect();
+
+    // `COUNT` with `ANY` keeps the members that Redis would find first, before any sorting by distance.
     let cells = CoveringCells::around(&area);
     found.sort_by_cached_key(|found| cells.place(found.entry.score));
     let count = request.count.unwrap_or(usize::MAX);
     if request.takes_any {
         found.truncate(count);
     }
-    // `COUNT` without `ANY` selects the nearest members.
-    let by_distance = request.count.filter(|_| !request.takes_any).map(|_| Order::NearestFirst);
-    match request.order.or(by_distance) {
+
+    // `COUNT` without `ANY` selects the nearest members, unless the request has its own order.
+    let selects_nearest = request.count.is_some() && !request.takes_any;
+    let default_order = selects_nearest.then_some(Order::NearestFirst);
+    match request.order.or(default_order) {
         Some(Order::NearestFirst) => found.sort_by(|one, other| one.distance.total_cmp(&other.distance)),
         Some(Order::FarthestFirst) => found.sort_by(|one, other| other.distance.total_cmp(&one.distance)),
         None => {}
@@ -220,6 +234,7 @@ fn search<'v>(set: &'v Packed, request: &Request<'_>) -> Vec<Found<'v>> {
     found
 }
 
+/// Returns the reply item for a member that was found: its name, or an array that adds the requested details.
 fn reply(set: &Packed, found: &Found<'_>, request: &Request<'_>) -> Reply {
     let member = Reply::Bulk(set.share(found.entry.member));
     let distance = request.has_distances.then(|| distance_reply(found.distance / request.unit));

@@ -33,6 +33,7 @@ pub(super) fn set<'r>(
         let mut packer = Packer::new(hash.bytes().saturating_add(value.len() + LENGTH_BYTES));
         packer.run(hash.iter().until(&rest));
         packer.push(value);
+        // `rest` begins with the old value, which is skipped.
         rest.next();
         packer.run(rest.rest());
         context.put_hash(key, packer, hash.expires_at(), due)?;
@@ -42,7 +43,9 @@ pub(super) fn set<'r>(
     let mut fields = Distinct::default();
     let mut values = SmallVec::<&[u8], 4>::new();
     for [field, value] in pairs.as_chunks().0 {
-        match values.get_mut(fields.insert(field)) {
+        // `values` has the same indexes as `fields`, in which a repeated field keeps its first index.
+        let place = fields.insert(field);
+        match values.get_mut(place) {
             Some(former) => *former = *value,
             None => values.push(*value),
         }
@@ -53,6 +56,8 @@ pub(super) fn set<'r>(
         pairs.iter().map(|word| word.len().saturating_add(LENGTH_BYTES)).fold(0, usize::saturating_add);
     let mut packer = Packer::new(hash.bytes().saturating_add(bytes));
 
+    // Replace the values of existing fields. The elements between them are copied in whole stretches, of which the next
+    // begins at `uncopied`.
     let mut uncopied = hash.iter();
     let mut cursor = hash.iter();
     while fields.left() > 0
@@ -60,7 +65,7 @@ pub(super) fn set<'r>(
     {
         let before_value = cursor.clone();
         cursor.next();
-        if let Some(place) = fields.find(field) {
+        if let Some(place) = fields.mark_found(field) {
             packer.run(uncopied.until(&before_value));
             packer.push(value_at(place));
             uncopied = cursor.clone();
@@ -68,6 +73,8 @@ pub(super) fn set<'r>(
     }
 
     packer.run(uncopied.rest());
+
+    // The fields that were not found are new, and are appended.
     for (place, field) in fields.missing() {
         packer.push(field);
         packer.push(value_at(place));
@@ -115,6 +122,7 @@ pub(super) fn hsetnx<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     set(context, args.at(1), &hash, args.from(2), &Due::Never).map(Reply::count)
 }
 
+/// Implements `HINCRBY`. A missing field counts as 0, and an existing one keeps its expiry time.
 pub(super) fn hincrby<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let increment = number::integer(args.at(3))?;
     let hash = context.part(args.at(1), ValueType::Hash, &Part::Named(&[args.at(2)]))?;
@@ -133,6 +141,7 @@ pub(super) fn hincrby<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resu
     Ok(Reply::Integer(sum))
 }
 
+/// Implements `HINCRBYFLOAT`. A missing field counts as 0, and an existing one keeps its expiry time.
 pub(super) fn hincrbyfloat<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let increment = LongDouble::parse(args.at(3)).ok_or_else(float::not_a_float)?;
     if !increment.is_finite() {

@@ -2,7 +2,7 @@
 
 use super::super::distinct::without;
 use super::super::expiry::Unit;
-use super::fields::{due_time, fields_among, only_fields};
+use super::fields::{only_fields, parse_field_expiry, parse_fields_and_options};
 use super::read::value;
 use crate::args::Args;
 use crate::context::Context;
@@ -59,22 +59,28 @@ fn expire_at<'r>(
     since_ms: Option<u64>,
     name: &str,
 ) -> Result<Reply, Stop> {
-    let wanted = due_time(args.at(2), unit, since_ms, name)?;
+    let wanted = parse_field_expiry(args.at(2), unit, since_ms, name)?;
     let mut condition = None;
-    let fields =
-        fields_among(args.from(3), 1, "ERR Parameter `numFields` should be greater than 0", |word, _| {
+    let fields = parse_fields_and_options(
+        args.from(3),
+        1,
+        "ERR Parameter `numFields` should be greater than 0",
+        |word, _| {
             let Some(found) = Condition::read(word) else { return Ok(false) };
             if condition.replace(found).is_some_and(|before| before != found) {
                 return Err(ErrorReply::new("ERR Multiple condition flags specified"));
             }
             Ok(true)
-        })?;
+        },
+    )?;
 
     let key = args.at(1);
     let hash = context.part(key, ValueType::Hash, &Part::Named(fields))?;
     let times = context.due_times(key, fields)?;
     let is_past = context.is_past(Some(wanted));
 
+    // `remaining` has the expiry time of each existing field. It is updated, so that a field that is named twice sees
+    // the effect of its first mention.
     let mut remaining: BTreeMap<&[u8], Option<u64>> =
         hash.pairs().map(|(field, _)| (field, times.get(field).copied())).collect();
     let mut changed = BTreeSet::new();
@@ -132,12 +138,14 @@ pub(super) fn hpexpireat<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
     expire_at(context, args, Unit::Milliseconds, None, "hpexpireat")
 }
 
+/// Implements `HPERSIST`: removes the expiry times of the named fields, and replies with a status for each.
 pub(super) fn hpersist<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let fields = only_fields(args.from(2))?;
     let hash = context.part(key, ValueType::Hash, &Part::Named(fields))?;
     let mut times = context.due_times(key, fields)?;
 
+    // Removing the time from `times` makes a repeated field report that it has none.
     let reply = |field: &&[u8]| match value(&hash, field) {
         None => NO_FIELD,
         Some(_) if times.remove(*field).is_none() => NO_TIME,
@@ -147,6 +155,7 @@ pub(super) fn hpersist<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Res
 
     if replies.contains(&DONE) {
         context.record_event(key, "hpersist");
+        // Of a hash with expiry times, `hash` holds only the named fields, so the other fields keep their times.
         context.put_hash(key, Packer::copy(&hash), hash.expires_at(), &Due::Never)?;
     }
     Ok(Reply::Array(replies.into_iter().map(Reply::Integer).collect()))

@@ -31,7 +31,7 @@ fn counted<'r>(
     wanted.and_then(|wanted| words.split_at_checked(wanted)).ok_or_else(wrong_number)
 }
 
-/// Parses the fields of a command that has no options.
+/// Parses `FIELDS numfields field …` for a command that has no options, and returns the fields.
 pub(super) fn only_fields<'r>(words: &'r [&'r [u8]]) -> Result<&'r [&'r [u8]], ErrorReply> {
     let (keyword, words) = words.split_first().ok_or_else(missing)?;
     if !keyword.eq_ignore_ascii_case(b"FIELDS") {
@@ -44,9 +44,11 @@ pub(super) fn only_fields<'r>(words: &'r [&'r [u8]]) -> Result<&'r [&'r [u8]], E
     }
 }
 
-/// Parses the fields of a command whose options may precede or follow them. `option` parses one option,
-/// taking its argument from the following words, and returns `false` if the word is not an option.
-pub(super) fn fields_among<'r>(
+/// Parses `FIELDS numfields field …` for a command whose options may precede or follow it, and returns the words of the
+/// fields. Each field has `width` words: 1, or 2 with its value. `bad_count` is the error for a count that is not
+/// positive. `option` parses one option, taking its argument from the following words, and returns `false` if the word
+/// is not an option.
+pub(super) fn parse_fields_and_options<'r>(
     mut words: &'r [&'r [u8]],
     width: usize,
     bad_count: &'static str,
@@ -63,6 +65,8 @@ pub(super) fn fields_among<'r>(
 
         let mut rest = rest.iter();
         if !option(word, &mut rest)? {
+            // After the fields, an unknown word is taken for a surplus field. Before them, it is where `FIELDS`
+            // belongs.
             return Err(if fields.is_some() { wrong_number() } else { missing() });
         }
         words = rest.as_slice();
@@ -72,7 +76,7 @@ pub(super) fn fields_among<'r>(
 
 /// Parses the expiry of a field and returns it as absolute Unix milliseconds. The time is in `unit` and
 /// relative to `since_ms`, or absolute if that is `None`. `name` is the command name for error messages.
-pub(super) fn due_time(
+pub(super) fn parse_field_expiry(
     time: &[u8],
     unit: Unit,
     since_ms: Option<u64>,

@@ -8,6 +8,9 @@ use crate::error::Stop;
 use crate::reply::Reply;
 use crate::value_type::ValueType;
 
+/// Implements `HRANDFIELD`. Without a count, it replies with one field or nil. A positive count selects distinct
+/// fields, and a negative one allows repetitions. Of a large hash, only a random sample is read, and the choice is made
+/// from that.
 pub(super) fn hrandfield<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     if args.len() == 2 {
         let hash = context.sample(args.at(1), ValueType::Hash, 1)?.elements;

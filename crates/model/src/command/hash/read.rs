@@ -19,7 +19,8 @@ pub(super) fn value<'h>(hash: &'h Packed, field: &[u8]) -> Option<&'h [u8]> {
     hash.after_field(field)?.next()
 }
 
-/// The values of fields, nil for absent ones; a field may be named several times.
+/// Returns the values of fields, with nil for absent ones. A field may be named several times. Fails if the values
+/// exceed the size limit of a reply.
 pub(super) fn values(
     context: &Context<'_, '_>,
     hash: &Packed,
@@ -35,11 +36,13 @@ pub(super) fn values(
         return fields.iter().map(|field| reply(value(hash, field))).collect();
     }
 
+    // Many fields are found in a single pass over the hash. `places` maps each named field to its slot in `found`,
+    // which repeated fields share.
     let mut names = Distinct::default();
     let places: Vec<usize> = fields.iter().map(|field| names.insert(field)).collect();
     let mut found = vec![None; names.len()];
     for (field, value) in hash.pairs() {
-        if let Some(slot) = names.find(field).and_then(|place| found.get_mut(place)) {
+        if let Some(slot) = names.mark_found(field).and_then(|place| found.get_mut(place)) {
             *slot = Some(value);
             if names.left() == 0 {
                 break;
@@ -63,6 +66,8 @@ pub(super) fn hget<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     Ok(named_value(context, args)?.map_or(Reply::Nil, Reply::Bulk))
 }
 
+/// Implements `HMGET`. In a large (expanded) hash, each field is looked up in its own storage entry, and its value is
+/// counted against the size limit of the reply.
 pub(super) fn hmget<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let fields = args.from(2);
     let hash = match context.by_name(args.at(1), ValueType::Hash, fields.iter().copied())? {

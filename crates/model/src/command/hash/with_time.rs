@@ -3,7 +3,7 @@
 use super::super::distinct::Distinct;
 use super::super::expiry::Unit;
 use super::add::{fields_of, set};
-use super::fields::{due_time, fields_among};
+use super::fields::{parse_field_expiry, parse_fields_and_options};
 use super::read::{value, values};
 use super::write::{delete, last_values};
 use crate::args::Args;
@@ -39,14 +39,13 @@ fn take_lifetime<'r>(
     name: &str,
 ) -> Result<bool, ErrorReply> {
     let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
-    let (unit, since_ms) = match () {
-        () if is(b"EX") => (Unit::Seconds, Some(now_ms)),
-        () if is(b"PX") => (Unit::Milliseconds, Some(now_ms)),
-        () if is(b"EXAT") => (Unit::Seconds, None),
-        () if is(b"PXAT") => (Unit::Milliseconds, None),
-        () if !is(other.as_bytes()) => return Ok(false),
-        // The option `other` has no time, so this pair is not used.
-        () => (Unit::Seconds, None),
+    let unit_and_origin = match () {
+        () if is(b"EX") => Some((Unit::Seconds, Some(now_ms))),
+        () if is(b"PX") => Some((Unit::Milliseconds, Some(now_ms))),
+        () if is(b"EXAT") => Some((Unit::Seconds, None)),
+        () if is(b"PXAT") => Some((Unit::Milliseconds, None)),
+        () if is(other.as_bytes()) => None,
+        () => return Ok(false),
     };
 
     if lifetime.is_some() {
@@ -54,25 +53,29 @@ fn take_lifetime<'r>(
         return Err(ErrorReply::new(text));
     }
 
-    *lifetime = Some(if is(other.as_bytes()) {
-        other_lifetime
-    } else {
-        let time = rest.next().ok_or_else(ErrorReply::syntax)?;
-        Lifetime::Until(due_time(time, unit, since_ms, name)?)
+    *lifetime = Some(match unit_and_origin {
+        Some((unit, since_ms)) => {
+            let time = rest.next().ok_or_else(ErrorReply::syntax)?;
+            Lifetime::Until(parse_field_expiry(time, unit, since_ms, name)?)
+        }
+        None => other_lifetime,
     });
     Ok(true)
 }
 
+/// Implements `HGETEX`: replies with the values of the named fields, and optionally sets or removes their expiry times.
+/// A time in the past deletes the fields. Nothing is written unless the option affects at least one field.
 pub(super) fn hgetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let mut lifetime = None;
     let now_ms = context.now_ms();
-    let fields = fields_among(args.from(2), 1, BAD_COUNT, |word, rest| {
+    let fields = parse_fields_and_options(args.from(2), 1, BAD_COUNT, |word, rest| {
         take_lifetime(&mut lifetime, word, rest, "PERSIST", Lifetime::Endless, now_ms, "hgetex")
     })?;
 
     let hash = context.part(key, ValueType::Hash, &Part::Named(fields))?;
     let is_past = matches!(lifetime, Some(Lifetime::Until(expires_at)) if context.is_past(Some(expires_at)));
+    // If the fields are deleted, one that is named again yields nil.
     let replies =
         if is_past { last_values(context, &hash, fields)? } else { values(context, &hash, fields)? };
 
@@ -93,6 +96,7 @@ pub(super) fn hgetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
             let times = context.due_times(key, fields)?;
             if hash.pairs().any(|(field, _)| times.contains_key(field)) {
                 context.record_event(key, "hpersist");
+                // Of a hash with expiry times, `hash` holds only the named fields, so the others keep their times.
                 context.put_hash(key, Packer::copy(&hash), hash.expires_at(), &Due::Never)?;
             }
         }
@@ -101,13 +105,15 @@ pub(super) fn hgetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     Ok(Reply::Array(replies))
 }
 
-/// Sets all given fields, or none if the condition `FNX` or `FXX` is not satisfied.
+/// Implements `HSETEX`: sets fields with their expiry times and replies with 1. Replies with 0 and sets none if `FNX`
+/// (none of the fields exists) or `FXX` (all exist) is not satisfied. A time in the past deletes the fields instead,
+/// and without an expiry option they lose their times.
 pub(super) fn hsetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let mut lifetime = None;
     let now_ms = context.now_ms();
     let mut must_exist = None;
-    let pairs = fields_among(args.from(2), 2, BAD_COUNT, |word, rest| {
+    let pairs = parse_fields_and_options(args.from(2), 2, BAD_COUNT, |word, rest| {
         let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
         if is(b"FNX") || is(b"FXX") {
             if must_exist.replace(is(b"FXX")).is_some() {
@@ -121,7 +127,7 @@ pub(super) fn hsetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     let names = fields_of(pairs);
     let hash = context.part(key, ValueType::Hash, &Part::Named(&names))?;
     let mut fields = Distinct::of(names.iter().copied());
-    let found = hash.pairs().filter(|(field, _)| fields.find(field).is_some()).count();
+    let found = hash.pairs().filter(|(field, _)| fields.mark_found(field).is_some()).count();
     let is_satisfied = match must_exist {
         None => true,
         Some(true) => fields.left() == 0,

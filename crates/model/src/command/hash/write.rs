@@ -19,7 +19,7 @@ pub(super) fn delete<'r>(
     fields: &[&[u8]],
 ) -> Result<usize, Stop> {
     let mut fields = Distinct::of(fields.iter().copied());
-    if let Some(rest) = without(hash, 2, |field| fields.find(field).is_some()) {
+    if let Some(rest) = without(hash, 2, |field| fields.mark_found(field).is_some()) {
         context.put_hash(key, rest, hash.expires_at(), &Due::Kept)?;
     }
     Ok(fields.len() - fields.left())

@@ -21,6 +21,8 @@ struct GetOptions<'r> {
 }
 
 impl<'r> GetOptions<'r> {
+    /// Parses the arguments of `JSON.GET` after the key. Every word that is not an option is a path, and the default
+    /// path is the root. `NOESCAPE` is accepted and has no effect.
     fn parse(args: Args<'r>, budget: &Budget) -> Result<GetOptions<'r>, Stop> {
         let mut options = GetOptions { paths: Vec::new(), layout: Layout::default(), format: Format::Text };
         let mut words = args.from(2).iter().copied();
@@ -71,8 +73,8 @@ pub(super) fn get<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<R
         return replies::array(&paths, values_at);
     }
 
-    let mut texts = HashSet::default();
-    paths.retain(|path| texts.insert(path.text));
+    let mut seen_paths = HashSet::default();
+    paths.retain(|path| seen_paths.insert(path.text));
     // Only if all paths are legacy ones (without `$`) does each yield its first value instead of an array.
     let are_legacy = paths.iter().all(|path| path.is_legacy);
     let write = |writer: &mut Writer<'_>, path: &Path<'_>| {
@@ -81,6 +83,8 @@ pub(super) fn get<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<R
     replies::text(layout, budget, |writer| writer.object(paths.iter().map(|path| (path.text, path)), write))
 }
 
+/// Implements `JSON.MGET key … path`: replies with the text of what the path selects in each document, or with nil for
+/// a key that is absent or of another type.
 pub(super) fn mget<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let budget = &context.json_budget();
     let Some((path, keys)) = args.from(1).split_last() else { return Err(ErrorReply::syntax().into()) };
@@ -90,6 +94,7 @@ pub(super) fn mget<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
         let record = context.record(key)?.filter(|record| record.value_type == ValueType::Json);
         let Some(record) = record else { return Ok(Reply::Nil) };
 
+        // The memory of each parsed document counts only while it is in use, whereas that of the replies adds up.
         let reply =
             budget.scoped(|| text_at(key, &record, &path, Layout::default(), budget))?.unwrap_or(Reply::Nil);
         budget.allocate(reply.value_bytes() as usize)?;

@@ -43,10 +43,12 @@ fn inspect(
         return Ok(property(first)?.map_or(Found::OtherType, Found::Reply));
     }
 
+    // Charge the memory and the time for one reply for each value.
     budget.copy(size_of::<Reply>(), values.len())?;
     replies::array(values, |value| Ok(property(value)?.unwrap_or(Reply::Nil))).map(Found::Reply)
 }
 
+/// Implements `JSON.TYPE`. In RESP3, the reply is wrapped in one more array.
 pub(super) fn type_of<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let name = |value: &Json<'_>| Ok(Some(Reply::text(value.type_name())));
     let reply = match inspect(context, args, 1, &context.json_budget(), name)? {
@@ -56,6 +58,8 @@ pub(super) fn type_of<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resu
     Ok(Reply::by_protocol(reply.clone(), Reply::Array(vec![reply])))
 }
 
+/// Implements `JSON.STRLEN`: reports the length in bytes of each string that the path selects. The replies for a
+/// missing key or value are those of Redis, and depend on whether the path is a legacy one (without `$`).
 pub(super) fn strlen<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let length = |value: &Json<'_>| match value {
         Json::String(text) => Ok(Some(Reply::count(text.len()))),
@@ -70,6 +74,8 @@ pub(super) fn strlen<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     }
 }
 
+/// Implements `JSON.ARRLEN`: reports the length of each array that the path selects. The replies for a missing key or
+/// value are those of Redis, and depend on whether the path is a legacy one (without `$`).
 pub(super) fn arrlen<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let length = |value: &Json<'_>| match value {
         Json::Array(elements) => Ok(Some(Reply::count(elements.len()))),
@@ -84,6 +90,8 @@ pub(super) fn arrlen<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     }
 }
 
+/// Implements `JSON.OBJLEN`: reports the number of members of each object that the path selects. The replies for a
+/// missing key or value are those of Redis, and depend on whether the path is a legacy one (without `$`).
 pub(super) fn objlen<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let length = |value: &Json<'_>| match value {
         Json::Object(members) => Ok(Some(Reply::count(members.len()))),
@@ -97,6 +105,8 @@ pub(super) fn objlen<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     }
 }
 
+/// Implements `JSON.OBJKEYS`: reports the member names of each object that the path selects. The replies for a missing
+/// key or value are those of Redis, and depend on whether the path is a legacy one (without `$`).
 pub(super) fn objkeys<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let budget = &context.json_budget();
     let names = |value: &Json<'_>| match value {
@@ -132,6 +142,8 @@ pub(super) fn memory<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     }
 }
 
+/// Implements `JSON.ARRINDEX key path value [start [stop]]`: reports for each selected array the index of the first
+/// element that equals the value, or -1. `stop` is excluded, and 0 stands for the end.
 pub(super) fn arrindex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     if args.len() > 6 {
         return Err(ErrorReply::wrong_arity("json.arrindex").into());
@@ -140,19 +152,20 @@ pub(super) fn arrindex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Res
     let start = args.get(4).map_or(Ok(0), integer)?;
     let stop = args.get(5).map_or(Ok(0), integer)?;
     let wanted = parse(args.at(3), budget)?;
+    // Each comparison is charged to the budget by the size of the wanted value.
     let steps_per_element = wanted.memory_bytes() / size_of::<Json<'_>>();
 
-    let index = |value: &Json<'_>| {
+    let find_index = |value: &Json<'_>| {
         let Json::Array(elements) = value else { return Ok(None) };
         for index in searched_range(start, stop, elements.len()) {
             budget.step(steps_per_element)?;
-            if elements[index].equals(&wanted, |one, other| one == other) {
+            if elements[index].equals(&wanted, |number, other_number| number == other_number) {
                 return Ok(Some(Reply::count(index)));
             }
         }
         Ok(Some(Reply::Integer(-1)))
     };
-    match inspect(context, args, 1, budget, index)? {
+    match inspect(context, args, 1, budget, find_index)? {
         Found::Reply(reply) => Ok(reply),
         Found::NoKey { .. } | Found::NoValue => Err(no_path()),
         Found::OtherType => Err(wrong_value_type("array")),

@@ -26,7 +26,9 @@ impl Format {
         }
     }
 
-    /// Converts a JSON value to a reply in this format: as JSON text, or with the types of the protocol.
+    /// Converts a JSON value to a reply in this format: as JSON text (`Text`), with the types of the protocol
+    /// (`Expanded`), or with those types only for null, booleans and numbers (`Scalars`). The reply's memory is charged
+    /// to `budget`.
     pub(super) fn reply(self, value: &Json<'_>, layout: Layout<'_>, budget: &Budget) -> Result<Reply, Stop> {
         budget.copy(size_of::<Reply>(), 1)?;
         let is_scalar = matches!(value, Json::Null | Json::Boolean(_) | Json::Number(_));
@@ -81,7 +83,8 @@ pub(super) fn array<T>(
     items.into_iter().map(reply).collect::<Result<_, _>>().map(Reply::Array)
 }
 
-/// Returns a value in the form of `JSON.RESP`, in which the first item of an array says what it represents.
+/// Returns a value in the form of `JSON.RESP`, in which the first item of an array says what it represents: `[` for a
+/// JSON array, or `{` for an object with alternating names and values. The reply's memory is charged to `budget`.
 pub(super) fn tagged(value: &Json<'_>, budget: &Budget) -> Result<Reply, Stop> {
     budget.copy(2 * size_of::<Reply>(), 1)?;
     Ok(match value {

@@ -55,6 +55,9 @@ fn set_options(args: Args<'_>) -> Result<(Condition, Option<FloatFormat>), Error
     Ok((condition, floats))
 }
 
+/// Implements `JSON.SET key path json [option …]`: replaces the values that the path selects, or adds a member or a
+/// whole document. Replies with nil if nothing was set, for example because of `NX` (`Absent`) or `XX` (`Present`). An
+/// existing key keeps its time to live.
 pub(super) fn set<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let budget = &context.json_budget();
@@ -71,6 +74,8 @@ pub(super) fn set<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<R
     }
 
     let path = Path::parse(args.at(2), budget)?;
+    // These are the cases that the existence of the key decides. For a path into the document, `assign` checks the
+    // condition.
     let is_skipped = match condition {
         Condition::None => false,
         Condition::Absent => meta.is_some() && path.is_root(),
@@ -104,8 +109,10 @@ fn assign<'t>(
     budget: &Budget,
 ) -> Result<bool, Stop> {
     let places = outermost(path.places(root, budget)?);
-    if condition == Condition::Absent || places.is_empty() && condition == Condition::None {
-        return add_member(root, path, value, !places.is_empty(), budget);
+    let exists = !places.is_empty();
+    // With `NX`, `add_member` is called even for an existing value, so that it rejects a path that cannot add one.
+    if condition == Condition::Absent || !exists && condition == Condition::None {
+        return add_member(root, path, value, exists, budget);
     }
 
     // The last place takes the value itself, which saves one copy.
@@ -116,10 +123,14 @@ fn assign<'t>(
             old.clone_from(&value);
         }
     }
-    Ok(root.at_mut(last).map(|old| *old = value).is_some())
+    let Some(old) = root.at_mut(last) else { return Ok(false) };
+    *old = value;
+    Ok(true)
 }
 
-/// Adds the member that a path names to its object, unless it `exists`. Returns whether it was added.
+/// Adds the member that a path names to its object, and returns whether it did. It does not if the member `exists`, or
+/// if its parent is missing or not an object. Fails if the path could select several values, or names a missing element
+/// of an array.
 fn add_member<'t>(
     root: &mut Json<'t>,
     path: &Path<'t>,
@@ -153,6 +164,7 @@ fn outermost(mut places: Vec<Place>) -> Vec<Place> {
     places
 }
 
+/// Implements `JSON.MSET key path json …`, which applies each triple like a `JSON.SET` without options.
 pub(super) fn mset<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let (triples, []) = args.from(1).as_chunks::<3>() else {
         return Err(ErrorReply::wrong_arity("json.mset").into());
@@ -171,6 +183,7 @@ pub(super) fn mset<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     }
 
     for changes in changes_by_key {
+        // The memory of each parsed document counts only while it is in use, whereas the written texts add up.
         let written_bytes = budget.scoped(|| set_all(context, &changes, budget))?;
         budget.allocate(written_bytes)?;
     }
@@ -187,6 +200,7 @@ fn set_all<'r>(
     let [key, _, first_text] = *changes[0];
     let record = context.document(key)?;
 
+    // The stored document is parsed only if a change needs it before another has replaced the root.
     let mut document = None;
     let mut is_changed = false;
     for [_, path, text] in changes {
@@ -205,11 +219,18 @@ fn set_all<'r>(
         is_changed |= assign(root, &path, value, Condition::None, budget)?;
     }
 
-    let Some(root) = document.filter(|_| is_changed) else { return Ok(0) };
+    let root = match document {
+        Some(root) if is_changed => root,
+        _ => return Ok(0),
+    };
     let expires_at = record.as_ref().and_then(|record| record.expires_at);
-    context.put_document(key, &root, first_text.len(), expires_at, budget)
+    let estimated_bytes = first_text.len();
+    context.put_document(key, &root, estimated_bytes, expires_at, budget)
 }
 
+/// Implements `JSON.MERGE key path json`: applies a merge patch (RFC 7396) to each value that the path selects. If it
+/// selects none, the patch itself is added as a new member or a new document. Replies with nil if it cannot be added
+/// because there is no object to hold it.
 pub(super) fn merge<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     match args.from(4) {
         [] => {}
@@ -232,9 +253,10 @@ pub(super) fn merge<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result
 
     let mut root = parsed(key, &record, budget)?;
     let places = path.places(&root, budget)?;
-    if !places.is_empty() {
+    let exists = !places.is_empty();
+    if exists {
         merge_at(&mut root, &places, &patch, budget)?;
-    } else if !add_member(&mut root, &path, patch, false, budget)? {
+    } else if !add_member(&mut root, &path, patch, exists, budget)? {
         return Ok(Reply::Nil);
     }
     context.replace_document(key, &record, &root, budget)?;
@@ -254,6 +276,7 @@ fn merge_at<'t>(
 ) -> Result<(), Stop> {
     budget.copy(patch.memory_bytes(), places.len())?;
 
+    // The names along each place are recorded before the first merge changes any indexes.
     let mut routes = Vec::with_capacity(places.len());
     for place in places {
         let mut route: Vec<NamedStep<'t>> = Vec::with_capacity(place.len());
@@ -285,6 +308,7 @@ fn follow<'d, 't>(
     let mut value = root;
     for (old_index, name) in route {
         let index = match name {
+            // This also covers an element of an array, for which both names are `None`.
             name if value.name_at(*old_index) == name.as_ref() => Some(*old_index),
             Some(name) => {
                 budget.step(value.child_count().unwrap_or(0))?;
@@ -298,6 +322,8 @@ fn follow<'d, 't>(
     Ok(Some(value))
 }
 
+/// Implements `JSON.DEL`: removes the values that a path selects, and replies with their number, not counting those
+/// within another removed value. A place is the list of child indexes that lead from the root to a value.
 pub(super) fn del<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let budget = &context.json_budget();
@@ -322,7 +348,7 @@ pub(super) fn del<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<R
         }
     }
 
-    // As in Redis, a document ends with the last child of its root.
+    // As in Redis, the key is deleted if its root array or object has become empty.
     if root.child_count() == Some(0) {
         context.delete(key);
     } else {
@@ -335,9 +361,11 @@ fn parent_of(place: &Place) -> &[usize] {
     &place[..place.len() - 1]
 }
 
-/// Removes the children at `places`, which are in ascending order.
+/// Removes the children at `places`, which are in ascending order, in a single pass. The last index of each place is
+/// that of a child of `parent`.
 fn remove_children(parent: &mut Json<'_>, places: &[Place]) {
     let mut removed = places.iter().map(|place| place[place.len() - 1]).peekable();
+    // `retain` visits the children in order, so `indexes` yields the index of each.
     let mut indexes = 0..;
     let mut is_kept = || {
         let index = indexes.next();
@@ -351,6 +379,8 @@ fn remove_children(parent: &mut Json<'_>, places: &[Place]) {
     }
 }
 
+/// Implements `JSON.CLEAR`: empties the selected arrays and objects, and sets the selected numbers to 0. Replies with
+/// the number of values that changed, not counting those within another selected value.
 pub(super) fn clear<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     if args.len() > 3 {
         return Err(ErrorReply::wrong_arity("json.clear").into());

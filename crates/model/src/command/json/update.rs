@@ -51,8 +51,9 @@ struct Update<'u, 'r> {
 
 impl<'u, 'r> Update<'u, 'r> {
     /// Applies `change` to each value that the path selects. `change` returns `None` for a value of the wrong type, and
-    /// the document is stored unless it does so for all. `reported` chooses the one result that a legacy path replies
-    /// with. A legacy path is one without `$`.
+    /// the document is stored unless it does so for all. `reported` chooses the one result that a legacy path (one
+    /// without `$`) replies with: the last in the order of selection (`LastSelected`), or in the order in which Redis
+    /// changes arrays whose elements move (`LastMoved`).
     fn apply<T>(
         &self,
         context: &mut Context<'_, 'r>,
@@ -61,11 +62,13 @@ impl<'u, 'r> Update<'u, 'r> {
     ) -> Result<Results<T>, Stop> {
         let mut root = parsed(self.key, self.record, self.budget)?;
         let places = self.path.places(&root, self.budget)?;
+        // Charge the memory and the time for the results.
         self.budget.copy(2 * size_of::<Reply>(), places.len())?;
 
         // A change can move the values within its own, so the deeper places come first.
         let mut order = Vec::from_iter(0..places.len());
         order.sort_by_key(|index| Reverse(places[*index].len()));
+        // The order of Redis depends on the names of members, so it is computed before the document changes.
         let indexes_by_moves = match reported {
             Reported::LastMoved if self.path.is_legacy => Some(indexes_in_order_of_moves(&root, &places)),
             _ => None,
@@ -78,14 +81,14 @@ impl<'u, 'r> Update<'u, 'r> {
             }
         }
 
-        let reported = match indexes_by_moves {
+        let reported_index = match indexes_by_moves {
             Some(indexes) => indexes.into_iter().rfind(|index| all[*index].is_some()),
             None => all.iter().rposition(Option::is_some),
         };
-        if reported.is_some() {
+        if reported_index.is_some() {
             context.replace_document(self.key, self.record, &root, self.budget)?;
         }
-        Ok(Results { all, reported })
+        Ok(Results { all, reported: reported_index })
     }
 }
 
@@ -96,7 +99,8 @@ fn indexes_in_order_of_moves(root: &Json<'_>, places: &[Place]) -> Vec<usize> {
     indexes
 }
 
-/// Orders inner values before outer ones, elements from the last to the first, and members by their names.
+/// Compares two places (lists of child indexes) by the order in which Redis changes arrays whose elements move: inner
+/// values before outer ones, elements from the last to the first, and members by their names.
 fn order_of_moves(root: &Json<'_>, one: &[usize], other: &[usize]) -> Ordering {
     let common = one.iter().zip(other).take_while(|(one, other)| one == other).count();
     let (Some(one_index), Some(other_index)) = (one.get(common), other.get(common)) else {
@@ -140,16 +144,20 @@ fn calculate<'r>(
     })?;
 
     let as_json = |result: &Option<Number>| result.map_or(Json::Null, Json::Number);
-    let value = match results.reported {
-        _ if !path.is_legacy => Json::Array(results.all.iter().map(as_json).collect()),
-        Some(index) => as_json(&results.all[index]),
-        None => return Err(no_path_or("does not contains a number")),
+    // For a legacy path (one without `$`), the text is the last changed number instead of an array.
+    let value = if path.is_legacy {
+        let index = results.reported.ok_or_else(|| no_path_or("does not contains a number"))?;
+        as_json(&results.all[index])
+    } else {
+        Json::Array(results.all.iter().map(as_json).collect())
     };
     let text = replies::text(Layout::default(), budget, |writer| writer.value(&value))?;
     let numbers = results.all.iter().map(|result| result.map_or(Reply::Nil, replies::number));
     Ok(Reply::by_protocol(text, Reply::Array(numbers.collect())))
 }
 
+/// Implements `JSON.TOGGLE`: negates each selected boolean, and replies with the new values as 0 or 1. For a legacy
+/// path (one without `$`), the reply is only the last of them, as the text `true` or `false`.
 pub(super) fn toggle<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let budget = &context.json_budget();
@@ -168,6 +176,8 @@ pub(super) fn toggle<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     results.into_reply(path, "not a bool")
 }
 
+/// Implements `JSON.STRAPPEND key [path] json-string`: appends to each selected string, and replies with the new
+/// lengths. For a legacy path (one without `$`), the reply is only the last of them.
 pub(super) fn strappend<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let budget = &context.json_budget();
@@ -196,7 +206,7 @@ pub(super) fn arrinsert<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Re
 }
 
 /// Implements `JSON.ARRINSERT` and `JSON.ARRAPPEND`: inserts the values in `texts` into each selected array, before the
-/// element at `index`, or after the last one if that is `None`.
+/// element at `index`, or after the last one if that is `None`. Replies with the new lengths.
 fn insert<'r>(
     context: &mut Context<'_, 'r>,
     args: Args<'r>,
@@ -210,6 +220,8 @@ fn insert<'r>(
     let bytes = values.iter().map(Json::memory_bytes).sum();
     let record = &context.document(key)?.ok_or_else(no_key)?;
 
+    // A legacy path (one without `$`) replies with the length of the array that Redis changes last. Redis visits the
+    // arrays in another order if elements move, as they do for an insertion but not for an append.
     let reported = if index.is_some() { Reported::LastMoved } else { Reported::LastSelected };
     let results = Update { key, record, path, budget }.apply(context, reported, |value| {
         let Json::Array(elements) = value else { return Ok(None) };
@@ -229,6 +241,9 @@ fn insertion_point(index: i64, length: usize) -> Result<usize, ErrorReply> {
     Ok(if index < 0 { length - distance } else { distance })
 }
 
+/// Implements `JSON.ARRPOP key [FORMAT format] [path [index]]`: removes one element from each selected array, by
+/// default the last, and replies with the elements. An index out of range stands for the nearest element. For a legacy
+/// path (one without `$`), the reply is only the element from the array that Redis would change last.
 pub(super) fn arrpop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let (format, words) = match args.from(2) {
         [option, name, rest @ ..] if option.eq_ignore_ascii_case(b"FORMAT") => {
@@ -258,6 +273,9 @@ pub(super) fn arrpop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     results.into_reply(path, "not an array")
 }
 
+/// Implements `JSON.ARRTRIM key path start stop`: keeps only the elements from `start` to `stop`, inclusive, of each
+/// selected array, and replies with the new lengths. Negative indexes count from the end. For a legacy path (one
+/// without `$`), the reply is only the length of the array that Redis would change last.
 pub(super) fn arrtrim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let budget = &context.json_budget();
@@ -271,6 +289,7 @@ pub(super) fn arrtrim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resu
         let length = elements.len();
         budget.step(length / MOVES_PER_STEP)?;
 
+        // `nearest_index` clamps an index to the array, but a start beyond the end must leave it empty.
         let is_beyond_end = usize::try_from(start).is_ok_and(|start| start >= length);
         let first = if is_beyond_end { length } else { nearest_index(start, length) };
         elements.truncate(nearest_index(stop, length) + 1);

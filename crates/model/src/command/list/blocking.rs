@@ -1,8 +1,8 @@
 //! Blocking list commands, such as `BLPOP` and `BLMOVE`. They take effect once an element is available.
 
 use super::ends::{
-    first_of, lmove_events, move_between, parse_ends, parse_several, pop_events, pop_several_events,
-    rpoplpush_events,
+    lmove_events, move_between, parse_ends, parse_several, pop_events, pop_from_first_list,
+    pop_several_events, rpoplpush_events,
 };
 use super::{BOTH_KEYS, COUNT, ENDS, FROM_ONE_TO_ANOTHER, PER_KEY, PER_KEY_AND_POPPED, spec};
 use crate::args::Args;
@@ -140,15 +140,18 @@ fn brpop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
 /// waiting.
 fn pop_one<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, end: End) -> Result<Reply, Stop> {
     let keys = parse_pop(args)?.keys;
-    let Some((key, taken)) = first_of(context, keys, end, 1)? else { return Ok(Reply::NilArray) };
+    let Some((key, taken)) = pop_from_first_list(context, keys, end, 1)? else { return Ok(Reply::NilArray) };
     Ok(Reply::Array(std::iter::once(Reply::bulk(key)).chain(taken).collect()))
 }
 
 fn blmpop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let (keys, end, count) = parse_several(args.from(2))?;
+    // The timeout is only validated here, because the server does the waiting.
     timeout(args.at(1))?;
 
-    let Some((key, taken)) = first_of(context, keys, end, count)? else { return Ok(Reply::NilArray) };
+    let Some((key, taken)) = pop_from_first_list(context, keys, end, count)? else {
+        return Ok(Reply::NilArray);
+    };
     Ok(Reply::Array(vec![Reply::bulk(key), Reply::Array(taken)]))
 }
 
@@ -160,6 +163,7 @@ fn blmove<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
 }
 
 fn brpoplpush<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
+    // The timeout is only validated here, because the server does the waiting.
     timeout(args.at(3))?;
     move_between(context, args, (End::Right, End::Left))
 }

@@ -1,7 +1,7 @@
 //! Lists: changes at arbitrary indexes. When a list that is stored as a single value is rewritten,
 //! consecutive unchanged elements are copied together.
 
-use super::position::{from, place};
+use super::position::{elements_from, resolve_index};
 use crate::args::Args;
 use crate::context::Context;
 use crate::effects::Value;
@@ -12,6 +12,8 @@ use crate::packed::Packer;
 use crate::reply::Reply;
 use crate::value_type::ValueType;
 
+/// Implements `LSET`. Nothing is written if the element already has the given value. A packed list is a single value
+/// and is rewritten, whereas a long one has an entry for each element.
 pub(super) fn lset<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let element = args.at(3);
@@ -20,7 +22,7 @@ pub(super) fn lset<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
         return Err(ErrorReply::new("ERR no such key").into());
     }
 
-    let place = place(number::integer(args.at(2))?, list.len())
+    let place = resolve_index(number::integer(args.at(2))?, list.len())
         .ok_or_else(|| ErrorReply::new("ERR index out of range"))?;
 
     let list = match list {
@@ -33,20 +35,22 @@ pub(super) fn lset<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
         }
     };
 
-    let old = from(&list, place);
-    let mut rest = old.clone();
-    if rest.next() == Some(element) {
+    let at_old = elements_from(&list, place);
+    let mut after_old = at_old.clone();
+    if after_old.next() == Some(element) {
         return Ok(Reply::Ok);
     }
 
     let mut changed = Packer::new(list.bytes().saturating_add(element.len()));
-    changed.run(list.iter().until(&old));
+    changed.run(list.iter().until(&at_old));
     changed.push(element);
-    changed.run(rest.rest());
+    changed.run(after_old.rest());
     context.put_collection(key, ValueType::List, changed, list.expires_at())?;
     Ok(Reply::Ok)
 }
 
+/// Implements `LINSERT`: inserts an element before or after the first one that equals the pivot. Replies with the new
+/// length, with -1 if there is no such element, or with 0 if the key is absent.
 pub(super) fn linsert<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let side = args.at(2);
@@ -60,7 +64,9 @@ pub(super) fn linsert<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resu
     let list = match context.list(key)? {
         List::Packed(list) => list,
         List::Long(list) => {
-            let found = list.search(context, pivot, false, usize::MAX, 1)?;
+            let is_backward = false;
+            let matches_max = 1;
+            let found = list.search(context, pivot, is_backward, usize::MAX, matches_max)?;
             let Some(found) = found.first() else { return Ok(Reply::Integer(-1)) };
             let rank = found + usize::from(is_after);
             return Ok(Reply::count(list.insert(context, rank, Value::Borrowed(element))?));
@@ -73,7 +79,7 @@ pub(super) fn linsert<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resu
     let Some(found) = list.iter().position(|candidate| candidate == pivot) else {
         return Ok(Reply::Integer(-1));
     };
-    let gap = from(&list, found + usize::from(is_after));
+    let gap = elements_from(&list, found + usize::from(is_after));
 
     let mut longer = Packer::new(list.bytes().saturating_add(element.len() + 1));
     longer.run(list.iter().until(&gap));
@@ -85,6 +91,8 @@ pub(super) fn linsert<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resu
     Ok(Reply::count(length))
 }
 
+/// Implements `LREM key count element`: removes the first `count` matching elements, the last ones if `count` is
+/// negative, or all if it is 0. Replies with their number.
 pub(super) fn lrem<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let wanted = args.at(3);
@@ -95,7 +103,9 @@ pub(super) fn lrem<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
         List::Long(list) => {
             let matches_max = usize::try_from(count.unsigned_abs()).ok().filter(|most| *most > 0);
             let matches_max = matches_max.unwrap_or(usize::MAX);
-            let mut found = list.search(context, wanted, count < 0, usize::MAX, matches_max)?;
+            let is_backward = count < 0;
+            let mut found = list.search(context, wanted, is_backward, usize::MAX, matches_max)?;
+            // `remove` needs the indexes in ascending order.
             found.sort_unstable();
             list.remove(context, &found)?;
             return Ok(Reply::count(found.len()));
@@ -136,6 +146,8 @@ pub(super) fn lrem<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     Ok(Reply::count(removed))
 }
 
+/// Implements `LTRIM`: keeps only the elements from `start` to `stop`, inclusive. Nothing is written if that is the
+/// whole list, and the key is deleted if no element remains.
 pub(super) fn ltrim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let start = number::integer(args.at(2))?;
@@ -150,7 +162,7 @@ pub(super) fn ltrim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result
     match list {
         List::Packed(list) => {
             let mut remaining = Packer::new(list.bytes());
-            remaining.run(from(&list, retained.start).until(&from(&list, retained.end)));
+            remaining.run(elements_from(&list, retained.start).until(&elements_from(&list, retained.end)));
             context.put_collection(key, ValueType::List, remaining, list.expires_at())?;
         }
         List::Long(list) => {

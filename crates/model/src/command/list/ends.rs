@@ -1,6 +1,6 @@
 //! Lists: pushing, popping and moving elements at the ends.
 
-use super::position::from;
+use super::position::elements_from;
 use crate::args::Args;
 use crate::context::Context;
 use crate::effects::Value;
@@ -50,6 +50,7 @@ fn push<'r>(
         }
     };
 
+    // An absent key is read as an empty packed list, so only this path needs the check.
     if only_present && list.is_empty() {
         return Ok(Reply::Integer(0));
     }
@@ -59,6 +60,7 @@ fn push<'r>(
     let mut packer = Packer::new(bytes);
     match end {
         End::Left => {
+            // Each element is prepended in turn, so the last argument becomes the head.
             for element in elements.iter().rev() {
                 packer.push(element);
             }
@@ -97,9 +99,9 @@ pub(super) fn rpushx<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
 fn split(list: &Packed, end: End, count: usize) -> (Take<Elements<'_>>, Run<'_>) {
     let count = count.min(list.len());
     match end {
-        End::Left => (list.iter().take(count), from(list, count).rest()),
+        End::Left => (list.iter().take(count), elements_from(list, count).rest()),
         End::Right => {
-            let tail = from(list, list.len() - count);
+            let tail = elements_from(list, list.len() - count);
             (tail.clone().take(count), list.iter().until(&tail))
         }
     }
@@ -128,6 +130,7 @@ fn take<'r>(
         }
     };
 
+    // So far, the elements are in the order of the list.
     if end == End::Right {
         replies.reverse();
     }
@@ -174,7 +177,7 @@ pub(super) fn parse_several<'r>(words: &'r [&'r [u8]]) -> Result<(&'r [&'r [u8]]
 }
 
 /// Takes up to `count` elements from the first list that has any. Returns its key with them.
-pub(super) fn first_of<'r>(
+pub(super) fn pop_from_first_list<'r>(
     context: &mut Context<'_, 'r>,
     keys: &'r [&'r [u8]],
     end: End,
@@ -191,7 +194,9 @@ pub(super) fn first_of<'r>(
 
 pub(super) fn lmpop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let (keys, end, count) = parse_several(args.from(1))?;
-    let Some((key, taken)) = first_of(context, keys, end, count)? else { return Ok(Reply::NilArray) };
+    let Some((key, taken)) = pop_from_first_list(context, keys, end, count)? else {
+        return Ok(Reply::NilArray);
+    };
     Ok(Reply::Array(vec![Reply::bulk(key), Reply::Array(taken)]))
 }
 
@@ -212,6 +217,7 @@ pub(super) fn move_between<'r>(
     }
 
     if source != destination {
+        // The destination is read first, so that a key of another type fails before anything is taken.
         let target = context.list(destination)?;
         let Some(Reply::Bulk(element)) = take(context, source, list, source_end, 1)?.pop() else {
             return Ok(Reply::Nil);
@@ -219,7 +225,8 @@ pub(super) fn move_between<'r>(
 
         match target {
             List::Packed(target) => {
-                let longer = with(&element, destination_end, target.iter().rest(), target.bytes());
+                let longer =
+                    pack_with_element(&element, destination_end, target.iter().rest(), target.bytes());
                 context.put_collection(destination, ValueType::List, longer, target.expires_at())?;
             }
             List::Long(target) => {
@@ -242,7 +249,7 @@ pub(super) fn move_between<'r>(
     let Some(element) = taken.next() else { return Ok(Reply::Nil) };
     let moved = Reply::Bulk(list.share(element));
     if source_end != destination_end && list.len() > 1 {
-        let rotated = with(element, destination_end, others, list.bytes());
+        let rotated = pack_with_element(element, destination_end, others, list.bytes());
         context.put_collection(source, ValueType::List, rotated, list.expires_at())?;
     }
     Ok(moved)
@@ -250,7 +257,7 @@ pub(super) fn move_between<'r>(
 
 /// Encodes `others`, with `element` added at one end, as a single list value. `bytes` is the size of the list
 /// without the element.
-fn with(element: &[u8], end: End, others: Run<'_>, bytes: usize) -> Packer {
+fn pack_with_element(element: &[u8], end: End, others: Run<'_>, bytes: usize) -> Packer {
     let mut packer = Packer::new(bytes.saturating_add(element.len() + LENGTH_BYTES));
     match end {
         End::Left => {

@@ -3,7 +3,7 @@
 use crate::packed::{Elements, Packed};
 
 /// Returns an iterator over the elements from index `place` on.
-pub(super) fn from(list: &Packed, place: usize) -> Elements<'_> {
+pub(super) fn elements_from(list: &Packed, place: usize) -> Elements<'_> {
     let mut rest = list.iter();
     rest.by_ref().take(place).for_each(drop);
     rest
@@ -11,7 +11,7 @@ pub(super) fn from(list: &Packed, place: usize) -> Elements<'_> {
 
 /// Resolves an index in a list of `length` elements, or returns `None` if it is out of range. Negative
 /// indexes count from the end.
-pub(super) fn place(index: i64, length: usize) -> Option<usize> {
+pub(super) fn resolve_index(index: i64, length: usize) -> Option<usize> {
     let distance = usize::try_from(index.unsigned_abs()).ok()?;
     let place = if index < 0 { length.checked_sub(distance)? } else { distance };
     (place < length).then_some(place)

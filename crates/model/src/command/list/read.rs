@@ -1,6 +1,6 @@
 //! Lists: commands that only read.
 
-use super::position::{from, place};
+use super::position::{elements_from, resolve_index};
 use crate::args::Args;
 use crate::context::Context;
 use crate::element::{List, LongReply};
@@ -21,15 +21,17 @@ pub(super) fn lindex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
         return Ok(Reply::Nil);
     }
 
-    let Some(place) = place(number::integer(args.at(2))?, list.len()) else { return Ok(Reply::Nil) };
+    let Some(place) = resolve_index(number::integer(args.at(2))?, list.len()) else { return Ok(Reply::Nil) };
     Ok(match list {
         List::Long(list) => Reply::Bulk(list.get(context, place)?),
         List::Packed(list) => {
-            from(&list, place).next().map_or(Reply::Nil, |element| Reply::Bulk(list.share(element)))
+            elements_from(&list, place).next().map_or(Reply::Nil, |element| Reply::Bulk(list.share(element)))
         }
     })
 }
 
+/// Implements `LRANGE`: replies with the elements from `start` to `stop`, inclusive. Those of a packed list (a single
+/// value) are returned as one slice of it, and those of a long list are read from their separate entries.
 pub(super) fn lrange<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let start = number::integer(args.at(2))?;
     let stop = number::integer(args.at(3))?;
@@ -43,9 +45,10 @@ pub(super) fn lrange<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
             let mut room = context.room();
             let mut elements = StringArray::new(wanted.len());
             let mut fits = Ok(());
+            let is_backward = false;
             // The items are charged as they are read. A long range then exhausts the budget of work first, which lets
             // the caller send it page by page instead of refusing it.
-            list.visit(context, wanted, false, |element| {
+            list.visit(context, wanted, is_backward, |element| {
                 fits = room.take_items(1).and_then(|()| room.take(element.len()));
                 elements.push(element);
                 if fits.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -55,7 +58,7 @@ pub(super) fn lrange<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
         }
     };
 
-    let first = from(&list, wanted.start);
+    let first = elements_from(&list, wanted.start);
     let mut after_last = first.clone();
     after_last.by_ref().take(wanted.len()).for_each(drop);
     Ok(Reply::strings(Container::Array, &list, first.until(&after_last)))
@@ -80,6 +83,7 @@ struct Search {
 }
 
 impl Search {
+    /// Parses the options `RANK`, `COUNT` and `MAXLEN` of `LPOS`.
     fn read(options: &[&[u8]]) -> Result<Search, ErrorReply> {
         let mut search = Search { rank: 1, count: None, length_max: 0 };
         for option in options.chunks(2) {
@@ -97,7 +101,9 @@ impl Search {
         Ok(search)
     }
 
-    /// Returns the indexes of the requested matches, in the order in which they are found.
+    /// Returns the indexes of the elements that `LPOS` reports, in the order in which they are found. `rank` is the
+    /// first match to report, counted from 1, or from the end if it is negative. For `count` and `length_max`, 0 means
+    /// no limit.
     fn places(&self, context: &Context<'_, '_>, list: &List<'_>, wanted: &[u8]) -> Result<Vec<usize>, Stop> {
         let examined = if self.length_max == 0 { list.len() } else { self.length_max.min(list.len()) };
         let skipped = usize::try_from(self.rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
@@ -110,8 +116,9 @@ impl Search {
         match list {
             List::Packed(list) => Ok(self.packed_places(list, wanted, examined, skipped, count)),
             List::Long(list) => {
+                let is_backward = self.rank < 0;
                 let mut found =
-                    list.search(context, wanted, self.rank < 0, examined, skipped.saturating_add(count))?;
+                    list.search(context, wanted, is_backward, examined, skipped.saturating_add(count))?;
                 found.drain(..skipped.min(found.len()));
                 Ok(found)
             }
@@ -129,12 +136,13 @@ impl Search {
         count: usize,
     ) -> Vec<usize> {
         let first = if self.rank > 0 { 0 } else { list.len() - examined };
-        let elements = from(list, first).take(examined).enumerate();
+        let elements = elements_from(list, first).take(examined).enumerate();
         let matches = elements.filter(|(_, element)| *element == wanted).map(|(offset, _)| first + offset);
 
         if self.rank > 0 {
             return matches.skip(skipped).take(count).collect();
         }
+        // A packed list can only be read forwards, so all matches are collected and then reversed.
         let all: Vec<usize> = matches.collect();
         all.into_iter().rev().skip(skipped).take(count).collect()
     }
@@ -154,6 +162,8 @@ fn rank(text: &[u8]) -> Result<i64, ErrorReply> {
     }
 }
 
+/// Implements `LPOS`: replies with the index of a matching element or with nil, or with an array of indexes if `COUNT`
+/// is given.
 pub(super) fn lpos<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let search = Search::read(args.from(3))?;
     let list = context.list(args.at(1))?;

@@ -13,7 +13,8 @@ use crate::value_type::ValueType;
 /// The estimated overhead of a short packed element, in bytes.
 const LENGTH_BYTES: usize = 2;
 
-/// Adds members and returns how many are new.
+/// Adds members to the set under `key`, and returns how many are new. `set` is the whole set, or the part of it with
+/// these members. Nothing is written if none is new.
 fn add<'r>(
     context: &mut Context<'_, 'r>,
     key: &'r [u8],
@@ -25,8 +26,7 @@ fn add<'r>(
         if members.left() == 0 {
             break;
         }
-        // Marks the member as found, which excludes it from `missing`.
-        members.find(member);
+        members.mark_found(member);
     }
 
     if members.left() == 0 {
@@ -51,7 +51,7 @@ fn remove<'r>(
     members: &[&[u8]],
 ) -> Result<usize, Stop> {
     let mut members = Distinct::of(members.iter().copied());
-    if let Some(rest) = without(set, 1, |member| members.find(member).is_some()) {
+    if let Some(rest) = without(set, 1, |member| members.mark_found(member).is_some()) {
         context.put_collection(key, ValueType::Set, rest, set.expires_at())?;
     }
     Ok(members.len() - members.left())
@@ -73,10 +73,13 @@ pub(super) fn srem<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     remove(context, args.at(1), &set, args.from(2)).map(Reply::count)
 }
 
+/// Implements `SMOVE`: moves a member to another set and replies with 1, or replies with 0 if the source does not have
+/// it. Of a large set, only that member is read.
 pub(super) fn smove<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let from = args.at(1);
     let to = args.at(2);
     let member = args.from(3);
+    // As in Redis, the type of the destination is not checked if the source is absent.
     if context.meta(from)?.is_none() {
         return Ok(Reply::Integer(0));
     }

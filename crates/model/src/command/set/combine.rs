@@ -21,8 +21,9 @@ const INTERSECTION: Combine = (intersection, ResultBound::Smallest);
 const UNION: Combine = (union, ResultBound::None);
 const DIFFERENCE: Combine = (difference, ResultBound::First);
 
-/// Reads the relevant members of the sets under `keys`; absent sets are empty. All are in memory at once, so
-/// their total size is bounded by the reply limit.
+/// Reads the relevant members of the sets under `keys`; absent sets are empty. All are in memory at once, so their
+/// total size is bounded by the reply limit. `within` says which set, if any, contains the whole result; of a much
+/// larger one, only the members that it shares with that set are read.
 fn sets(context: &Context<'_, '_>, keys: &[&[u8]], within: ResultBound) -> Result<Vec<Packed>, Stop> {
     let mut bytes = 0u64;
     let bytes_max = context.reply_bytes_max();
@@ -46,16 +47,16 @@ fn intersection(sets: &[Packed]) -> Vec<Found<'_>> {
     // For each member of the smallest set, the number of consecutive input sets, from the first on, that
     // contain it.
     let mut found_in = vec![0; candidates.len()];
-    for (number, set) in sets.iter().enumerate() {
-        let mut is_empty = true;
+    for (sets_before, set) in sets.iter().enumerate() {
+        let mut is_result_empty = true;
         for member in set.iter() {
             let slot = candidates.place(member).and_then(|place| found_in.get_mut(place));
-            if let Some(times) = slot.filter(|times| **times == number) {
+            if let Some(times) = slot.filter(|times| **times == sets_before) {
                 *times += 1;
-                is_empty = false;
+                is_result_empty = false;
             }
         }
-        if is_empty {
+        if is_result_empty {
             return Vec::new();
         }
     }
@@ -87,8 +88,7 @@ fn difference(sets: &[Packed]) -> Vec<Found<'_>> {
         if members.left() == 0 {
             break;
         }
-        // Marks the member as found, which excludes it from `missing`.
-        members.find(member);
+        members.mark_found(member);
     }
     members.missing().map(|(_, member)| (first, member)).collect()
 }
@@ -96,6 +96,7 @@ fn difference(sets: &[Packed]) -> Vec<Found<'_>> {
 /// Implements `SINTER`, `SUNION` and `SDIFF`. A long command merges the sets page by page instead of reading them
 /// whole. Long means that it runs on the slow path, because it has exceeded the budget of a network thread.
 fn reply(context: &Context<'_, '_>, args: Args<'_>, (combine, within): Combine) -> Result<Reply, Stop> {
+    // On both paths, a small set of integers is returned in numerical order, as in Redis.
     if context.is_long() {
         let mut merge = SetMerge::new(context, args.from(1), &[ValueType::Set], within)?;
         let mut result = Packer::unlimited(0);
@@ -116,7 +117,8 @@ fn reply(context: &Context<'_, '_>, args: Args<'_>, (combine, within): Combine) 
 }
 
 /// Implements `SINTERSTORE`, `SUNIONSTORE` and `SDIFFSTORE`, and returns the size of the result. An empty result
-/// deletes the destination. A long command merges the sets page by page instead of reading them whole.
+/// deletes the destination. A long command (one on the slow path) merges the sets page by page instead of reading them
+/// whole. `within` says which input, if any, contains the whole result.
 fn store<'r>(
     context: &mut Context<'_, 'r>,
     args: Args<'r>,
@@ -166,6 +168,8 @@ pub(super) fn sdiffstore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
     store(context, args, DIFFERENCE)
 }
 
+/// Implements `SINTERCARD`: counts the members of the intersection, up to `LIMIT`. A long command (one on the slow
+/// path) merges the sets page by page instead of reading them whole.
 pub(super) fn sintercard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let count = at_least(1, args.at(1), "ERR numkeys should be greater than 0")?;
     let Some((keys, options)) = args.from(2).split_at_checked(count) else {
@@ -178,6 +182,7 @@ pub(super) fn sintercard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
         return merge.count(context, limit).map(Reply::count);
     }
 
+    // Looking up some members of the smallest set may reach the limit cheaply. If it does not, nothing is known yet.
     if context.finds_common_members(keys, &[ValueType::Set], limit)? {
         return Ok(Reply::count(limit));
     }
@@ -187,7 +192,8 @@ pub(super) fn sintercard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
     Ok(Reply::count(common.min(limit)))
 }
 
-/// Parses the options of `SINTERCARD` or `ZINTERCARD`, and returns the maximum number of members to count.
+/// Parses the options of `SINTERCARD` or `ZINTERCARD`, and returns the maximum number of members to count. `LIMIT 0`,
+/// like none at all, means no limit.
 pub(crate) fn intersection_limit(mut options: &[&[u8]]) -> Result<usize, ErrorReply> {
     let mut limit = 0;
     while let Some((word, rest)) = options.split_first() {

@@ -24,6 +24,9 @@ const CROSSED_FOR_MEMBER_MIN: u64 = 4;
 /// between would invalidate it.
 const CROSSED_TO_JOIN_MIN: u64 = CROSSED_MIN / 8;
 
+/// Implements `SRANDMEMBER`. Without a count, it replies with one member or nil. A positive count selects distinct
+/// members, and a negative one allows repetitions. Of a large set, only a random sample is read, and the choice is made
+/// from that.
 pub(super) fn srandmember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let wanted = match args.from(2) {
         [] => None,
@@ -61,8 +64,10 @@ fn part_to_pop(context: &Context<'_, '_>, key: &[u8], wanted: usize) -> Result<P
     let should_rewrite = match context.whole_read(key, REWRITTEN_MAX) {
         None => false,
         Some(WholeRead::None) => {
+            // The second test asks whether `CROSSED_FOR_MEMBER_MIN` deleted elements were skipped for each member.
             skipped >= CROSSED_MIN || context.whole_read(key, skipped / CROSSED_FOR_MEMBER_MIN).is_some()
         }
+        // Another command awaits such a read, which a pop of a part would invalidate, so the threshold is lower.
         Some(WholeRead::Awaited) => skipped >= CROSSED_TO_JOIN_MIN,
         Some(WholeRead::Done) => true,
     };
@@ -70,10 +75,14 @@ fn part_to_pop(context: &Context<'_, '_>, key: &[u8], wanted: usize) -> Result<P
     if !should_rewrite || matches!(part, Err(Stop::Error(_))) {
         return part;
     }
+    // The part is no longer needed, even if reading it has stopped. Forgetting it makes the caller's write replace the
+    // whole set instead of only that part.
     context.forget_part(key);
     context.collection(key, ValueType::Set)
 }
 
+/// Implements `SPOP`: removes random members, and replies with one member or nil, or with a set if a count is given. Of
+/// a large set, usually only a random part is read, and writing the rest of that part back stores only the removals.
 pub(super) fn spop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let wanted = match args.from(2) {
         [] => None,

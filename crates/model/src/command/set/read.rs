@@ -23,14 +23,18 @@ pub(super) fn sismember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Re
     Ok(Reply::Integer(i64::from(is_member)))
 }
 
+/// Implements `SMISMEMBER`: replies with 1 or 0 for each given member, after a single pass over the set. Of a large
+/// set, only the given members are read.
 pub(super) fn smismember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let set = context.part(args.at(1), ValueType::Set, &Part::Named(args.from(2)))?;
+
+    // `places` maps each argument to its slot in `is_member`, which repeated members share.
     let mut named = Distinct::default();
     let places: Vec<usize> = args.from(2).iter().map(|member| named.insert(member)).collect();
 
     let mut is_member = vec![0; named.len()];
     for member in set.iter() {
-        if let Some(slot) = named.find(member).and_then(|place| is_member.get_mut(place)) {
+        if let Some(slot) = named.mark_found(member).and_then(|place| is_member.get_mut(place)) {
             *slot = 1;
         }
     }

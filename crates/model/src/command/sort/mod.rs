@@ -93,7 +93,7 @@ fn source(context: &Context<'_, '_>, key: &[u8]) -> Result<(Packed, ValueType), 
 /// patterns, and returns or stores the values. Patterns that may reach other slots are refused unless the view has all
 /// slots.
 fn answer<'r>(context: &mut Context<'_, 'r>, key: &'r [u8], options: &Options<'r>) -> Result<Reply, Stop> {
-    if let Some(option) = options.spreading(key)
+    if let Some(option) = options.option_outside_slot_of(key)
         && !context.has_all_slots()?
     {
         let text = format!(
@@ -110,7 +110,7 @@ fn answer<'r>(context: &mut Context<'_, 'r>, key: &'r [u8], options: &Options<'r
 
     let mut budget = LookupBudget::new(context);
     let ordered = order::ordered(context, elements, value_type, options, &mut budget)?;
-    let chosen = ordered.get(options.chosen(ordered.len())).unwrap_or_default();
+    let chosen = ordered.get(options.limit_range(ordered.len())).unwrap_or_default();
 
     // Without `GET`, the elements themselves are returned.
     let patterns = if options.get.is_empty() { &[Pattern::Element][..] } else { &options.get };
@@ -123,6 +123,7 @@ fn answer<'r>(context: &mut Context<'_, 'r>, key: &'r [u8], options: &Options<'r
         columns.push(pattern.look_up(context, chosen, &mut budget)?);
     }
 
+    // Each pattern has yielded a column. The result lists the values of all patterns for one element after another.
     let values =
         chosen.iter().flat_map(|element| columns.iter().map(|column| column.of(element, &collection)));
     match options.store {
@@ -131,6 +132,7 @@ fn answer<'r>(context: &mut Context<'_, 'r>, key: &'r [u8], options: &Options<'r
     }
 }
 
+/// Returns the array reply of `SORT`, with nil for missing values. Fails if they exceed the size limit of a reply.
 fn reply(context: &Context<'_, '_>, values: impl Iterator<Item = Option<Bytes>>) -> Result<Reply, Stop> {
     let mut room = context.room();
     let mut replies = Vec::new();
@@ -159,6 +161,7 @@ fn store<'r>(
     if length == 0 {
         context.delete_present(key)?;
     } else {
+        // Reading the old value makes the write purge its separately stored elements, if it has any.
         context.prepare_overwrite(key)?;
         context.put_collection(key, ValueType::List, list, None)?;
     }

@@ -23,7 +23,8 @@ pub(super) struct Options<'r> {
 }
 
 impl<'r> Options<'r> {
-    /// Parses all words after the key.
+    /// Parses the words after the key of `SORT`, or of `SORT_RO` unless `may_store`. A `BY` pattern without `*` cannot
+    /// depend on the element, so it turns sorting off.
     pub(super) fn read(args: Args<'r>, may_store: bool) -> Result<Options<'r>, ErrorReply> {
         let mut options = Options {
             is_descending: false,
@@ -72,7 +73,7 @@ impl<'r> Options<'r> {
     }
 
     /// Returns the name of the first option whose keys may be in a different slot than the key `sorted`.
-    pub(super) fn spreading(&self, sorted: &[u8]) -> Option<&'static str> {
+    pub(super) fn option_outside_slot_of(&self, sorted: &[u8]) -> Option<&'static str> {
         let spreads = |pattern: &Pattern<'_>| !pattern.stays_in_slot_of(sorted);
         match () {
             () if self.by.iter().any(spreads) => Some("BY"),
@@ -82,7 +83,7 @@ impl<'r> Options<'r> {
     }
 
     /// Returns the indexes that `LIMIT` selects from `length` elements.
-    pub(super) fn chosen(&self, length: usize) -> Range<usize> {
+    pub(super) fn limit_range(&self, length: usize) -> Range<usize> {
         let at_most = |number: i64| usize::try_from(number).unwrap_or(usize::MAX).min(length);
         let (offset, count) = self.limit;
         let first = at_most(offset.max(0));

@@ -10,7 +10,9 @@ use crate::invariant::Invariant;
 use crate::value_type::ValueType;
 use std::cmp::Ordering;
 
-/// Sorts the elements of a collection of type `value_type` as the options specify.
+/// Sorts the elements of a collection of type `value_type` for `SORT`. They are compared by the values that the `BY`
+/// pattern looks up, or else by themselves: as bytes with `ALPHA`, and otherwise as numbers, where a missing value
+/// counts as 0. `keeps_order` means that `BY` has turned sorting off.
 pub(super) fn ordered<'l>(
     context: &Context<'_, '_>,
     mut elements: Vec<&'l [u8]>,
@@ -24,6 +26,7 @@ pub(super) fn ordered<'l>(
             // A set has no order of its own, so it is sorted where the result must be deterministic.
             sort(&mut elements, is_descending, Ord::cmp);
         } else if value_type == ValueType::Set {
+            // Redis keeps a small set of integers in numerical order.
             sort_if_intset(&mut elements, |member| member);
         } else if is_descending {
             elements.reverse();

@@ -25,7 +25,9 @@ pub(super) enum Pattern<'r> {
 }
 
 impl<'r> Pattern<'r> {
-    /// Parses the pattern of a `BY` or `GET` option of `SORT`.
+    /// Parses the pattern of a `BY` or `GET` option of `SORT`. `#` is the element itself. Otherwise the element
+    /// replaces the first `*` to form a key, and a non-empty name after a later `->` selects a field of the hash under
+    /// that key.
     pub(super) fn read(text: &'r [u8]) -> Pattern<'r> {
         if text == b"#" {
             return Pattern::Element;
@@ -70,6 +72,7 @@ impl<'r> Pattern<'r> {
         let mut values = HashMap::new();
         let mut is_complete = true;
         for element in elements {
+            // A list may contain an element several times.
             if values.contains_key(element) {
                 continue;
             }

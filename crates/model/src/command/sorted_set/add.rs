@@ -106,7 +106,7 @@ impl AddOptions {
 
     /// Returns the new score of a member whose score is `current` (`None` if it is absent). Returns `None` if
     /// the options prevent the change.
-    fn score(&self, current: Option<f64>, given: f64) -> Result<Option<f64>, ErrorReply> {
+    fn new_score(&self, current: Option<f64>, given: f64) -> Result<Option<f64>, ErrorReply> {
         let Some(current) = current else {
             return Ok((!self.only_present).then_some(given));
         };
@@ -157,7 +157,9 @@ fn add_words<'r>(
     add(context, args.at(1), options, &given)
 }
 
-/// Adds members to the set at `key`, one after the other; the reply is that of `ZADD`.
+/// Adds members to the sorted set at `key`, or updates their scores, as far as `options` allow. The reply is that of
+/// `ZADD`: the number of new members, plus with `CH` that of changed scores. With `INCR`, it is the new score, or nil
+/// if the options have prevented the change.
 pub(crate) fn add<'r>(
     context: &mut Context<'_, 'r>,
     key: &'r [u8],
@@ -165,6 +167,7 @@ pub(crate) fn add<'r>(
     given: &[Entry<'r>],
 ) -> Result<Reply, Stop> {
     let named = Named::read(context, key, given.iter().map(|entry| entry.member))?;
+    // This copy of the current scores is updated entry by entry, so that a repeated member sees its earlier change.
     let mut scores = named.scores();
 
     let mut added = 0;
@@ -175,7 +178,7 @@ pub(crate) fn add<'r>(
         let Some(current) = named.place(entry.member).and_then(|index| scores.get_mut(index)) else {
             continue;
         };
-        last_score = options.score(*current, entry.score)?;
+        last_score = options.new_score(*current, entry.score)?;
         match (*current, last_score) {
             (None, Some(_)) => added += 1,
             (Some(old), Some(new)) if old != new => changed += 1,

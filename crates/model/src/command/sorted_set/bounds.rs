@@ -60,7 +60,7 @@ impl<'r> Bounds<'r> {
     }
 
     /// Describes which members of a sorted set to read: up to `count` within these bounds, after skipping the
-    /// first `skip`.
+    /// first `skip`. For a range of ranks, `skip` and `count` are ignored.
     pub(super) fn part(&self, is_reversed: bool, (skip, count): (usize, usize)) -> Part<'r> {
         match self {
             Bounds::Ranks(start, stop) => Part::Ranks { start: *start, stop: *stop, is_reversed },
@@ -87,6 +87,7 @@ impl<'r> Bounds<'r> {
                 if is_reversed { all - ranks.end..all - ranks.start } else { ranks }
             }
             Bounds::Scores(min, max) => {
+                // The members are sorted by score: skip those below the minimum, and count those up to the maximum.
                 let from = entries(set).take_while(|entry| !min.is_below(entry.score)).count();
                 let inside = entries(set).skip(from).take_while(|entry| max.is_above(entry.score)).count();
                 from..from + inside

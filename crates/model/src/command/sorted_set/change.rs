@@ -28,6 +28,7 @@ pub(super) fn rewritten(old: &Packed, new: &[Entry<'_>], is_removed: impl Fn(&[u
             continue;
         }
 
+        // Insert the new entries that sort before this member.
         let entry = Entry::read((score, member));
         let is_before = |next: &&Entry<'_>| next.compare(&entry).is_lt();
         if new.peek().is_some_and(is_before) {
@@ -46,7 +47,8 @@ pub(super) fn rewritten(old: &Packed, new: &[Entry<'_>], is_removed: impl Fn(&[u
     packer
 }
 
-/// Returns `old` without the members at these indexes.
+/// Returns the packed sorted set `old` without the members at these indexes. Each member takes two elements: its score
+/// and its name.
 pub(super) fn without(old: &Packed, places: &Range<usize>) -> Packer {
     let mut packer = Packer::new(old.bytes());
     let begin = old.iter();

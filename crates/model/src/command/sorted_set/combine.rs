@@ -182,7 +182,8 @@ impl<'r> Request<'r> {
         let options = args.from(numkeys_index + 1 + keys.len());
         let inputs = read_inputs(context, keys, operation)?;
         let mut request = Request { inputs, aggregate: Aggregate::Sum, has_scores: false };
-        request.take_options(options, operation != Operation::Diff, outcome)?;
+        let has_weights = operation != Operation::Diff;
+        request.take_options(options, has_weights, outcome)?;
         Ok(request)
     }
 
@@ -240,7 +241,8 @@ impl<'r> Request<'r> {
         SetMerge::new(context, &keys, OPERAND_TYPES, operation.bound())
     }
 
-    /// Returns the score of a member that [`merge`](Self::merge) has found.
+    /// Returns the score of a member that [`merge`](Self::merge) has found: its scores in the inputs that contain it,
+    /// each multiplied by the input's weight, and then aggregated.
     fn score_of(&self, member: &MergedMember, operation: Operation) -> f64 {
         let weighted =
             |(index, score): &(usize, f64)| self.inputs.get(*index).map_or(1.0, |input| input.weight) * score;
@@ -253,7 +255,9 @@ impl<'r> Request<'r> {
         })
     }
 
-    /// Computes the result, sorted by score and member. Each member comes with the input whose buffer holds its name.
+    /// Computes the union, intersection or difference of the inputs, sorted by score and member. The scores of a member
+    /// are multiplied by the weights of their inputs and aggregated, and NaN (0 · ∞) becomes 0. Each member comes with
+    /// the input whose buffer holds its name.
     fn combine(&mut self, operation: Operation) -> Vec<(&Packed, Entry<'_>)> {
         self.order_inputs(operation);
         let Some((first, others)) = self.inputs.split_first() else { return Vec::new() };
@@ -277,6 +281,8 @@ impl<'r> Request<'r> {
                             .or_insert(Found { score, from: &input.elements, also_in: 0 });
                     }
                     Operation::Inter => {
+                        // The member remains a candidate only if every earlier input had it too. Unlike in a union, a
+                        // NaN is passed to `join` as it is.
                         if let Some(known) = found.get_mut(entry.member)
                             && known.also_in == sets_before
                         {
@@ -333,6 +339,7 @@ fn read_inputs<'r>(
     let mut bytes = 0u64;
     let bytes_max = context.reply_bytes_max();
     let all = context.operands(keys, OPERAND_TYPES, operation.bound(), &mut |set| {
+        // In a sorted set, each member takes two elements: its score and its name.
         let members = set.elements.len() / if set.value_type == Some(ValueType::Set) { 1 } else { 2 };
         bytes = bytes.saturating_add(set.elements.bytes() as u64 + ITEM_BYTES * members as u64);
         if bytes > bytes_max {
@@ -344,8 +351,8 @@ fn read_inputs<'r>(
     Ok(keys.iter().zip(all).map(|(key, operand)| Input::of(key, operand)).collect())
 }
 
-/// Implements `ZUNION`, `ZINTER` and `ZDIFF`. A long command merges the sets page by page instead of reading them
-/// whole.
+/// Implements `ZUNION`, `ZINTER` and `ZDIFF`. A long command (one on the slow path) merges the sets page by page
+/// instead of reading them whole.
 fn answer<'r>(context: &Context<'_, 'r>, args: Args<'r>, operation: Operation) -> Result<Reply, Stop> {
     let mut request = Request::read(context, args, 1, operation, Outcome::Members)?;
     let has_scores = request.has_scores;
@@ -362,14 +369,15 @@ fn answer<'r>(context: &Context<'_, 'r>, args: Args<'r>, operation: Operation) -
         Entry { score: request.score_of(&member, operation), member: &member.name }.pack(&mut result);
     }
 
+    // The merge yields the members in the order of their hashes, so they still have to be sorted by score.
     let result = result.into_packed(None)?;
     let mut sorted: Vec<_> = entries(&result).collect();
     sorted.sort_unstable_by(Entry::compare);
     Ok(reply(sorted.into_iter().map(|entry| (&result, entry)), has_scores))
 }
 
-/// Implements `ZUNIONSTORE`, `ZINTERSTORE` and `ZDIFFSTORE`, and returns the size of the result. A long command merges
-/// the sets page by page instead of reading them whole.
+/// Implements `ZUNIONSTORE`, `ZINTERSTORE` and `ZDIFFSTORE`, and returns the size of the result. A long command (one on
+/// the slow path) merges the sets page by page instead of reading them whole.
 fn store_result<'r>(
     context: &mut Context<'_, 'r>,
     args: Args<'r>,
@@ -403,9 +411,11 @@ fn zdiff<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
     answer(context, args, Operation::Diff)
 }
 
+/// Implements `ZINTERCARD`: counts the members of the intersection, up to `LIMIT`. A long command (one on the slow
+/// path) merges the sets page by page instead of reading them whole.
 fn zintercard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let keys = input_keys(args, 1)?;
-    // As in Redis, a key of the wrong type is reported before an invalid option.
+    // As in Redis, a key of the wrong type is reported before an invalid option, so this error is returned only later.
     let limit = intersection_limit(args.from(2 + keys.len()));
 
     if context.is_long() {
@@ -413,6 +423,7 @@ fn zintercard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply
         return merge.count(context, limit?).map(Reply::count);
     }
 
+    // Looking up some members of the smallest set may reach the limit cheaply. If it does not, nothing is known yet.
     if let Ok(limit) = limit
         && context.finds_common_members(keys, OPERAND_TYPES, limit)?
     {

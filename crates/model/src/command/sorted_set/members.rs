@@ -55,6 +55,7 @@ fn zrem<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
     let scores = named.scores();
     let removed = scores.iter().flatten().count();
 
+    // A member whose new score is `None` is removed.
     named.store(context, smallvec::from_elem(None, scores.len()))?;
     Ok(Reply::count(removed))
 }
@@ -107,7 +108,9 @@ fn rank_of<'r>(
     })
 }
 
-/// Returns the number of members below a member, its score, and the total number of members.
+/// Returns the number of members below a member of a sorted set, its score, and the total number of members, or `None`
+/// if it is absent. A small set is searched directly. In a large one, the score is looked up first, and then the
+/// members before it are counted.
 fn locate(context: &Context<'_, '_>, key: &[u8], member: &[u8]) -> Result<Option<(usize, f64, usize)>, Stop> {
     let score = match context.by_name(key, ValueType::SortedSet, [member])? {
         ByName::Expanded(set) => set.score(context, member)?,

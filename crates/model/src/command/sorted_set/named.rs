@@ -19,7 +19,8 @@ pub(crate) struct Named<'r> {
 }
 
 impl<'r> Named<'r> {
-    /// Looks for `members` in the sorted set under `key`.
+    /// Reads the scores of `members` in the sorted set under `key`: in a single pass if it is packed into one value,
+    /// and otherwise with one lookup for each distinct member.
     pub(crate) fn read(
         context: &Context<'_, '_>,
         key: &'r [u8],
@@ -28,7 +29,7 @@ impl<'r> Named<'r> {
         let mut members = Distinct::of(members);
         let set = context.by_name(key, ValueType::SortedSet, members.words())?;
         let scores = match &set {
-            ByName::Packed(set) => find(set, &mut members),
+            ByName::Packed(set) => find_scores(set, &mut members),
             ByName::Expanded(set) => read_each(members.words(), |member| set.score(context, member))?,
         };
         Ok(Named { key, set, members, scores })
@@ -60,6 +61,7 @@ impl<'r> Named<'r> {
             }
         };
 
+        // A packed set is ordered by score, so a member whose score changes is removed and inserted again.
         let mut new: Vec<_> =
             changes.filter_map(|((member, _), new)| Some(Entry { score: new?, member })).collect();
         new.sort_unstable_by(Entry::compare);
@@ -84,13 +86,13 @@ impl<'r> Named<'r> {
 }
 
 /// Returns the scores of `members`, in a single pass over a packed sorted set.
-fn find(set: &Packed, members: &mut Distinct<'_>) -> PerName<f64> {
+fn find_scores(set: &Packed, members: &mut Distinct<'_>) -> PerName<f64> {
     let mut scores = smallvec::from_elem(None, members.len());
     for entry in entries(set) {
         if members.left() == 0 {
             break;
         }
-        if let Some(score) = members.find(entry.member).and_then(|place| scores.get_mut(place)) {
+        if let Some(score) = members.mark_found(entry.member).and_then(|place| scores.get_mut(place)) {
             *score = Some(entry.score);
         }
     }

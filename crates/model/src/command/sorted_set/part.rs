@@ -64,7 +64,7 @@ fn places(context: &Context<'_, '_>, key: &[u8], set: &Packed, bounds: Bounds<'_
     if context.is_part(key) { 0..entry::count(set) } else { bounds.places(set, false) }
 }
 
-/// Implements `ZCOUNT` and `ZLEXCOUNT`.
+/// Implements `ZCOUNT` and `ZLEXCOUNT`. In a large set, the members are counted without reading them where possible.
 fn count<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, bounds: Bounds<'r>) -> Result<Reply, Stop> {
     let part = bounds.part(false, ALL);
     if let Some(count) = context.counted(args.at(1), &part)? {
@@ -87,16 +87,20 @@ fn zremrangebylex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<R
     remove(context, args, Bounds::names(args.at(2), args.at(3))?)
 }
 
-/// Implements `ZREMRANGEBYRANK`, `ZREMRANGEBYSCORE` and `ZREMRANGEBYLEX`. A long command that removes many members
-/// builds the set anew without them.
+/// Implements `ZREMRANGEBYRANK`, `ZREMRANGEBYSCORE` and `ZREMRANGEBYLEX`, and replies with the number of removed
+/// members.
 fn remove<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, bounds: Bounds<'r>) -> Result<Reply, Stop> {
-    let part = bounds.part(false, ALL);
+    let is_reversed = false;
+    let part = bounds.part(is_reversed, ALL);
+    // Only a long command (one on the slow path) gets a span. If that has many members, `Span::remove` builds the set
+    // anew without them.
     if let Some(span) = context.span(args.at(1), &part)?
         && let Some(removed) = span.remove(context)?
     {
         return Ok(Reply::count(removed));
     }
 
+    // Of a large set, only the range is read, and the write replaces only that part.
     let set = context.part(args.at(1), ValueType::SortedSet, &part)?;
     let places = places(context, args.at(1), &set, bounds);
     if !places.is_empty() {

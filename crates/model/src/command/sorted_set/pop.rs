@@ -137,8 +137,9 @@ fn pop_one_key<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, end: End) -> R
     })
 }
 
-/// Removes up to `wanted` members from `set`, which is stored at `key`, and returns them starting with the
-/// outermost one.
+/// Removes up to `wanted` members from one end of the sorted set under `key`, and returns them starting with the
+/// outermost one. `set` is the whole set, or the part of it that the command has read; the write then replaces only
+/// that part.
 fn take<'v, 'r>(
     context: &mut Context<'_, 'r>,
     key: &'r [u8],
@@ -199,6 +200,7 @@ fn zmpop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
 
 fn bzmpop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let several = parse_several(args.from(2))?;
+    // The timeout is only validated here, because the server does the waiting.
     timeout(args.at(1))?;
     pop_several(context, several)
 }

@@ -112,18 +112,19 @@ struct Query<'r> {
 }
 
 impl<'r> Query<'r> {
-    /// Parses the words after the key at index `key`. `by` and `is_reversed` are set if the command's name
-    /// implies them. If `stores` is set, `WITHSCORES` is not allowed.
+    /// Parses the bounds and options of `ZRANGE` or a variant, which follow the source key at `key_index`. `by` and
+    /// `is_reversed` are set if the command's name implies them. If `stores` is set, `WITHSCORES` is not allowed.
     fn parse(
         args: Args<'r>,
-        key: usize,
+        key_index: usize,
         mut by: Option<By>,
         mut is_reversed: Option<bool>,
         stores: bool,
     ) -> Result<Query<'r>, ErrorReply> {
+        // The offset and count of `LIMIT`. The count -1 selects all members.
         let mut limit = (0, -1);
         let mut has_scores = false;
-        let mut words = args.from(key + 3);
+        let mut words = args.from(key_index + 3);
 
         while let [word, rest @ ..] = words {
             words = rest;
@@ -155,8 +156,8 @@ impl<'r> Query<'r> {
             ));
         }
 
-        let first = args.at(key + 1);
-        let second = args.at(key + 2);
+        let first = args.at(key_index + 1);
+        let second = args.at(key_index + 2);
         // A reversed range of scores or names has its upper bound first. Ranks keep their order.
         let (min, max) = if is_reversed { (second, first) } else { (first, second) };
 
@@ -183,6 +184,7 @@ impl<'r> Query<'r> {
         }
 
         let in_bounds = self.bounds.places(set, self.is_reversed);
+        // `LIMIT` does not apply to a range of ranks.
         let places =
             if matches!(self.bounds, Bounds::Ranks(..)) { in_bounds } else { self.limited(&in_bounds) };
         entries(set).skip(places.start).take(places.len()).collect()
@@ -210,11 +212,16 @@ fn answer<'r>(
     by: Option<By>,
     is_reversed: Option<bool>,
 ) -> Result<Reply, Stop> {
-    let query = Query::parse(args, 1, by, is_reversed, false)?;
+    let stores = false;
+    let query = Query::parse(args, 1, by, is_reversed, stores)?;
+
+    // Depending on how the set is stored, this yields a finished reply, the whole set to select from, or the selected
+    // members. The last two are in ascending order.
     match context.sorted_part(args.at(1), &query.part(), query.has_scores)? {
         SortedPart::Reply(reply) => Ok(reply),
         SortedPart::Whole(set) => {
-            let mut found = query.select(&set, false);
+            let is_part = false;
+            let mut found = query.select(&set, is_part);
             if query.is_reversed {
                 found.reverse();
             }
@@ -235,6 +242,8 @@ fn answer<'r>(
     }
 }
 
+/// Prepares the reply of `ZRANGE` or a variant for being sent page by page. Returns `None` if the command must be
+/// evaluated normally. `by` and `is_reversed` are set if the command's name implies them.
 fn paged_reply<'r>(
     context: &Context<'_, 'r>,
     args: Args<'r>,
@@ -269,8 +278,11 @@ fn zrevrangebylex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<R
     answer(context, args, Some(By::Name), Some(true))
 }
 
+/// Implements `ZRANGESTORE destination source …`, and replies with the number of stored members.
 fn zrangestore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let query = Query::parse(args, 2, None, None, true)?;
+    let stores = true;
+    let query = Query::parse(args, 2, None, None, stores)?;
+    // Only a long command (one on the slow path) gets a span, which it copies without holding the members in memory.
     if let Some(span) = context.span(args.at(2), &query.part())? {
         return span.store(context, args.at(1)).map(Reply::count);
     }

@@ -40,6 +40,9 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("2.8.0", "Iterates over the members and scores of a sorted set."),
 ];
 
+/// Implements `ZRANDMEMBER`. Without a count, it replies with one member or nil. A positive count selects distinct
+/// members, and a negative one allows repetitions. Of a large set, only a random sample is read, and the choice is made
+/// from that.
 fn zrandmember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     if args.len() == 2 {
         let set = context.sample(args.at(1), ValueType::SortedSet, 1)?.elements;

@@ -9,9 +9,12 @@ use crate::error::{ErrorReply, Stop};
 use crate::number::integer;
 use crate::reply::Reply;
 
+/// Implements `XADD`: appends an entry, trims the stream if the options say so, and replies with the entry's id. A
+/// missing stream is created, except that with `NOMKSTREAM` the reply is nil.
 pub(super) fn xadd<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
-    let (options, fields) = trim::options(args.from(2), true)?;
+    let is_add = true;
+    let (options, fields) = trim::options(args.from(2), is_add)?;
     let has_pairs = !fields.is_empty() && fields.len().is_multiple_of(2);
     let new_id = match options.id {
         Some(new_id) if has_pairs => new_id,
@@ -47,15 +50,18 @@ pub(super) fn xadd<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     Ok(id.reply())
 }
 
+/// Implements `XTRIM`: removes the oldest entries of a stream, and replies with their number.
 pub(super) fn xtrim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
-    let (options, _) = trim::options(args.from(2), false)?;
+    let is_add = false;
+    let (options, _) = trim::options(args.from(2), is_add)?;
     let (Some(mut stream), Some(trim)) = (Stream::open(context, key)?, options.trim) else {
         return Ok(Reply::Integer(0));
     };
 
     let removed = trim.apply(context, &mut stream)?;
-    if stream.save(context) {
+    let has_changed = stream.save(context);
+    if has_changed {
         context.record_event(key, "xtrim");
     }
     Ok(Reply::Integer(removed.cast_signed()))
@@ -66,6 +72,7 @@ pub(super) fn ids(words: &[&[u8]]) -> Result<Vec<StreamId>, ErrorReply> {
     words.iter().map(|word| StreamId::parse(word, 0)).collect()
 }
 
+/// Implements `XDEL`: deletes the stream entries with the given ids, and replies with the number that existed.
 pub(super) fn xdel<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let Some(mut stream) = Stream::open(context, key)? else { return Ok(Reply::Integer(0)) };
@@ -81,9 +88,10 @@ pub(super) fn xdel<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     }
 
     if has_lost_first {
-        stream.find_first(context)?;
+        stream.update_first_id(context)?;
     }
-    if stream.save(context) {
+    let has_changed = stream.save(context);
+    if has_changed {
         context.record_event(key, "xdel");
     }
     Ok(Reply::Integer(deleted))
@@ -97,7 +105,7 @@ struct Given {
 }
 
 /// Parses the options `ENTRIESADDED` and `MAXDELETEDID` of `XSETID`. The latter must not exceed the new `last_id`.
-fn given(last_id: StreamId, mut words: &[&[u8]]) -> Result<Given, ErrorReply> {
+fn parse_xsetid_options(last_id: StreamId, mut words: &[&[u8]]) -> Result<Given, ErrorReply> {
     let mut given = Given::default();
     while let [option, value, rest @ ..] = words {
         words = rest;
@@ -118,10 +126,12 @@ fn given(last_id: StreamId, mut words: &[&[u8]]) -> Result<Given, ErrorReply> {
     if words.is_empty() { Ok(given) } else { Err(ErrorReply::syntax()) }
 }
 
+/// Implements `XSETID`: sets the last id of a stream, and optionally its count of added entries and its highest deleted
+/// id, unless they contradict the stream's entries. A highest deleted id of 0-0 counts as not given.
 pub(super) fn xsetid<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let last_id = StreamId::parse(args.at(2), 0)?;
-    let given = given(last_id, args.from(3))?;
+    let given = parse_xsetid_options(last_id, args.from(3))?;
     let Some(mut stream) = Stream::open(context, key)? else {
         return Err(ErrorReply::new("ERR no such key").into());
     };
@@ -142,7 +152,7 @@ pub(super) fn xsetid<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
         }
     } else if last_id < state.last_id {
         // Trimmed entries may still be stored, and would reappear among new entries with lower ids.
-        stream.delete_remains_after(context, last_id)?;
+        stream.delete_trimmed_after(context, last_id)?;
     }
 
     let state = stream.state_mut();

@@ -79,11 +79,11 @@ impl<'r> Claim<'r> {
     /// Gives the stream entry `id` to the claiming consumer if it has been pending and idle for long enough, or if it
     /// is not pending and `FORCE` was given. If the entry has been deleted from the stream, it stops being pending
     /// instead.
-    fn take(&mut self, context: &mut Context<'_, 'r>, id: StreamId) -> Result<Claimed, Stop> {
+    fn claim_entry(&mut self, context: &mut Context<'_, 'r>, id: StreamId) -> Result<Claimed, Stop> {
         let former = self.stream.pending(context, &self.group, id)?;
         let Some(fields) = self.stream.entry(context, id)? else {
             let Some(former) = former else { return Ok(Claimed::No) };
-            self.stream.release(context, &mut self.group, id, &former);
+            self.stream.remove_pending(context, &mut self.group, id, &former);
             return Ok(Claimed::Deleted);
         };
 
@@ -101,8 +101,9 @@ impl<'r> Claim<'r> {
             self.deliveries.unwrap_or(former_deliveries.saturating_add(u64::from(!self.only_ids)));
         let updated =
             Pending { consumer: self.consumer.to_vec(), delivered_at: self.delivered_at, deliveries };
-        self.stream.assign(context, &mut self.group, id, former.as_ref(), &updated);
-        self.group.activate(self.consumer, true);
+        self.stream.set_pending(context, &mut self.group, id, former.as_ref(), &updated);
+        let became_pending = true;
+        self.group.mark_served(self.consumer, became_pending);
 
         if self.only_ids {
             self.room.take_items(1)?;
@@ -112,9 +113,10 @@ impl<'r> Claim<'r> {
     }
 
     /// Finishes a claim: saves the group and the stream, and creates the claiming consumer if it is new.
-    fn end(mut self, context: &mut Context<'_, 'r>) -> Result<(), Stop> {
-        self.group.see(self.consumer);
-        if self.stream.save_group(context, self.group)? > 0 {
+    fn finish(mut self, context: &mut Context<'_, 'r>) -> Result<(), Stop> {
+        self.group.mark_seen(self.consumer);
+        let new_consumers = self.stream.save_group(context, self.group)?;
+        if new_consumers > 0 {
             context.record_event(self.stream.key, "xgroup-createconsumer");
         }
         self.stream.save(context);
@@ -122,10 +124,13 @@ impl<'r> Claim<'r> {
     }
 }
 
+/// Implements `XCLAIM key group consumer min-idle-time id … [option …]`: gives the listed pending entries that have
+/// been idle for long enough to the consumer, and replies with them.
 pub(super) fn xclaim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let mut claim = Claim::open(context, args)?;
     claim.idle_ms_min = idle_ms_min(args, "XCLAIM")?;
 
+    // The options begin with the first word that is not an id.
     let mut ids = Vec::new();
     let mut words = args.from(5);
     while let Some((word, rest)) = words.split_first() {
@@ -137,17 +142,18 @@ pub(super) fn xclaim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     claim.read_options(context.now_ms(), words)?;
     let mut replies = Vec::new();
     for id in ids {
-        if let Claimed::Yes(reply) = claim.take(context, id)? {
+        if let Claimed::Yes(reply) = claim.claim_entry(context, id)? {
             replies.push(reply);
         }
     }
 
-    claim.end(context)?;
+    claim.finish(context)?;
     Ok(Reply::Array(replies))
 }
 
 impl Claim<'_> {
-    /// Parses the options of `XCLAIM`, which follow the ids.
+    /// Parses the options of `XCLAIM`, which follow the ids. `IDLE` and `TIME` set the delivery time of the claimed
+    /// entries, and `RETRYCOUNT` their delivery count, unless it is negative. `LASTID` raises the group's last id.
     fn read_options(&mut self, now_ms: u64, mut words: &[&[u8]]) -> Result<(), ErrorReply> {
         // Replace an invalid or future time with the current one, because clients may compute it from their
         // own clocks.
@@ -209,6 +215,10 @@ fn auto_options(mut words: &[&[u8]]) -> Result<(usize, bool), ErrorReply> {
     Ok((count, only_ids))
 }
 
+/// Implements `XAUTOCLAIM key group consumer min-idle-time start …`: scans the group's pending entries from `start` on,
+/// and gives those that have been idle for long enough to the consumer. Replies with a cursor, the claimed entries, and
+/// the ids of those that have been deleted from the stream and thus stop being pending. Both kinds count towards
+/// `COUNT`, and at most `ATTEMPTS` times as many entries are examined.
 pub(super) fn xautoclaim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let idle_ms_min = idle_ms_min(args, "XAUTOCLAIM")?;
     let mut next = Some(StreamId::parse_start(args.at(5))?);
@@ -227,10 +237,11 @@ pub(super) fn xautoclaim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
     {
         let limit = attempts.min(READ_TOGETHER);
         let found = claim.stream.all_pending(context, &claim.group, None, first, StreamId::MAX, limit)?;
+        // The scan ends unless this page has an entry to continue after.
         next = None;
         for (id, _) in found {
             attempts -= 1;
-            match claim.take(context, id)? {
+            match claim.claim_entry(context, id)? {
                 Claimed::Yes(reply) => claimed.push(reply),
                 Claimed::No => {}
                 Claimed::Deleted => deleted.push(id.reply()),
@@ -249,6 +260,6 @@ pub(super) fn xautoclaim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
     };
     let cursor = rest.first().map_or(StreamId::ZERO, |(id, _)| *id);
 
-    claim.end(context)?;
+    claim.finish(context)?;
     Ok(Reply::Array(vec![cursor.reply(), Reply::Array(claimed), Reply::Array(deleted)]))
 }

@@ -5,7 +5,8 @@ use super::group::SPACES;
 use crate::context::Context;
 use crate::error::Stop;
 
-/// Copies the stream under `from` to `to`, if it exists.
+/// Copies the stream under `from` to `to`, if it exists, with its consumer groups and its time to live. `SPACES` are
+/// the key ranges that hold the groups, their consumers and their pending entries.
 pub(crate) fn copy<'r>(context: &mut Context<'_, 'r>, from: &'r [u8], to: &'r [u8]) -> Result<(), Stop> {
     let Some(stream) = Stream::open(context, from)? else { return Ok(()) };
     context.expect_work(usize::try_from(stream.state.length).unwrap_or(usize::MAX))?;

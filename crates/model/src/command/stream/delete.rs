@@ -43,6 +43,9 @@ fn options<'r>(mut words: &'r [&'r [u8]]) -> Result<(Policy, &'r [&'r [u8]]), Er
     Ok((policy.unwrap_or(Policy::KeepRef), ids.ok_or_else(ErrorReply::syntax)?))
 }
 
+/// Implements `XDELEX`: deletes stream entries, with a policy for those that consumer groups still refer to. Replies
+/// for each id with 1 if the entry was deleted, -1 if it was not found, or 2 if it stays because it is still
+/// referenced.
 pub(super) fn xdelex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let stream = Stream::open(context, args.at(1))?;
     let (policy, words) = options(args.from(2))?;
@@ -58,6 +61,9 @@ pub(super) fn xdelex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     Ok(Reply::Array(replies))
 }
 
+/// Implements `XACKDEL`: acknowledges entries in one consumer group, and then deletes them like `XDELEX`. Replies for
+/// each id with 1 if the entry is gone, -1 if it was not pending in the group, or 2 if it stays because it is still
+/// referenced.
 pub(super) fn xackdel<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let stream = Stream::open(context, args.at(1))?;
     let (policy, words) = options(args.from(3))?;
@@ -116,6 +122,7 @@ impl<'r> Deletion<'r> {
             return Ok(Outcome::StillReferenced);
         }
 
+        // With `KEEPREF`, `groups` is empty, so the second branch only concerns `ACKED`.
         for group in &mut self.groups {
             if self.policy == Policy::DelRef {
                 self.stream.acknowledge(context, group, id)?;
@@ -140,7 +147,7 @@ impl<'r> Deletion<'r> {
 
         if let Some(lowest) = self.lowest_deleted {
             if lowest == self.stream.state.first_id {
-                self.stream.find_first(context)?;
+                self.stream.update_first_id(context)?;
             }
             context.record_event(self.stream.key, "xdel");
         }

@@ -16,6 +16,7 @@ pub(crate) fn dumped<'r>(context: &Context<'_, 'r>, key: &'r [u8]) -> Result<Opt
     let mut entries = Vec::new();
     let mut room = context.room();
     stream.entries(context, EntrySelection::from(StreamId::ZERO), |id, fields| {
+        // The whole stream is held in memory, so it must fit into the size limit of a reply.
         room.take(fields.len())?;
         let mut reader = Reader::new(fields);
         let mut words = Vec::new();
@@ -53,7 +54,7 @@ fn dumped_group<'r>(
 
     let mut pending = Vec::with_capacity(all.len());
     for (id, Pending { consumer, delivered_at, deliveries }) in all {
-        // The consumers are sorted by name.
+        // The dump refers to a consumer by its index in `consumers`, which are sorted by name.
         let consumer = consumers.binary_search_by(|known| known.name.cmp(&consumer));
         let consumer = consumer.map_err(|_| stream.damaged())?;
         pending.push(DumpedPending { id: id.number(), consumer, delivered_at, deliveries });
@@ -88,6 +89,7 @@ pub(crate) fn restore<'r>(
         stream.append(context, StreamId::from_number(*id), &words);
     }
 
+    // `append` has derived these from the remaining entries only, whereas the dump also accounts for deleted ones.
     let state = stream.state_mut();
     state.last_id = StreamId::from_number(dumped.last_id);
     state.max_deleted_id = StreamId::from_number(dumped.max_deleted_id);
@@ -105,6 +107,7 @@ pub(crate) fn restore<'r>(
             })
             .collect();
 
+        // A dumped pending entry refers to its consumer by index.
         let mut pending = Vec::with_capacity(group.pending.len());
         for DumpedPending { id, consumer, delivered_at, deliveries } in &group.pending {
             let Some(consumer) = consumers.get_mut(*consumer) else { continue };
@@ -118,6 +121,7 @@ pub(crate) fn restore<'r>(
         }
 
         let last_id = StreamId::from_number(group.last_id);
+        // A payload from before Redis 7.0 has no count of read entries, so it is derived from the last id if possible.
         let entries_read = match dumped.lacks_read_counts {
             true => stream.state_mut().added_up_to(last_id),
             false => group.entries_read,

@@ -137,6 +137,7 @@ impl<'r> Stream<'r> {
         range: &ElementRange<'_>,
         mut each: impl FnMut(&[u8], &ElementValue<'_>) -> Result<ControlFlow<()>, Stop>,
     ) -> Result<(), Stop> {
+        // The visitor of `merge_changes` cannot fail, so an error of `each` ends the visit and is kept in `outcome`.
         let mut outcome = Ok(());
         let mut checked = |rest: &[u8], value: &ElementValue<'_>| {
             each(rest, value).unwrap_or_else(|stop| {
@@ -154,6 +155,8 @@ impl<'r> Stream<'r> {
         outcome
     }
 
+    /// Writes one part of the stream, such as an entry, group or consumer, and marks the stream as changed so that it
+    /// is saved. `space` is the kind of the part, and `rest` the suffix of its storage key.
     pub(super) fn set(
         &mut self,
         context: &mut Context<'_, 'r>,
@@ -187,6 +190,7 @@ impl<'r> Stream<'r> {
 
     /// The fields of an entry, if there is one with this id.
     pub(super) fn entry(&self, context: &Context<'_, 'r>, id: StreamId) -> Result<Option<Bytes>, Stop> {
+        // Trimmed entries may still be stored, and must not be found.
         if self.state.length == 0 || id < self.state.first_id {
             return Ok(None);
         }
@@ -195,6 +199,7 @@ impl<'r> Stream<'r> {
 
     /// Returns the key range of the selected entries, or `None` if there can be none.
     fn range(&self, wanted: EntrySelection) -> Option<ElementRange<'r>> {
+        // Trimmed entries may still be stored below the first id.
         let first = wanted.first.max(self.state.first_id);
         if self.state.length == 0 || first > wanted.last {
             return None;
@@ -212,6 +217,7 @@ impl<'r> Stream<'r> {
         wanted: EntrySelection,
     ) -> Result<Option<LongReply>, Stop> {
         let Some(range) = self.range(wanted) else { return Ok(None) };
+        // The number of entries must be known before the first page. For the whole stream, they need not be counted.
         let is_whole = wanted.first <= self.state.first_id && wanted.last >= self.state.last_id;
         let count = if is_whole { self.state.length } else { context.view().count(&range)? };
         let count = usize::try_from(count).unwrap_or(usize::MAX).min(wanted.limit);
@@ -272,7 +278,7 @@ impl<'r> Stream<'r> {
         Ok(replies)
     }
 
-    /// Formats an entry for a reply: its id, then its fields and values.
+    /// Formats an entry for a reply: its id, then its fields and values. Charges its size to the reply's budget `room`.
     pub(super) fn reply(
         &self,
         room: &mut ReplyBudget,
@@ -303,8 +309,8 @@ impl<'r> Stream<'r> {
         state.entries_added = state.entries_added.saturating_add(1);
     }
 
-    /// Deletes the stream entry with this id, and returns whether it existed. The caller must call
-    /// [`find_first`](Stream::find_first) afterwards.
+    /// Deletes the stream entry with this id, and returns whether it existed. If it was the first entry, the caller
+    /// must call [`update_first_id`](Stream::update_first_id) afterwards.
     pub(super) fn delete(&mut self, context: &mut Context<'_, 'r>, id: StreamId) -> Result<bool, Stop> {
         if self.entry(context, id)?.is_none() {
             return Ok(false);
@@ -318,7 +324,7 @@ impl<'r> Stream<'r> {
     }
 
     /// Updates the id of the stream's first entry after entries were deleted. It is 0-0 if none remain.
-    pub(super) fn find_first(&mut self, context: &Context<'_, 'r>) -> Result<(), Stop> {
+    pub(super) fn update_first_id(&mut self, context: &Context<'_, 'r>) -> Result<(), Stop> {
         let first = self.ids(context, EntrySelection::from(StreamId::ZERO).limit(1))?;
         self.state_mut().first_id = first.first().copied().unwrap_or(StreamId::ZERO);
         Ok(())
@@ -330,24 +336,26 @@ impl<'r> Stream<'r> {
         let remaining = self.state.length.saturating_sub(count);
         let number = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
         let all = EntrySelection::from(StreamId::ZERO);
+        let uses_range_deletion = count >= PURGED_MIN;
 
-        let new_first_id = if remaining == 0 && count >= PURGED_MIN {
+        let new_first_id = if remaining == 0 && uses_range_deletion {
             None
-        } else if remaining < count && count >= PURGED_MIN {
+        } else if remaining < count && uses_range_deletion {
             // Fewer entries remain than are removed, so find the new first entry by scanning from the end.
             let retained = EntrySelection { is_backward: true, ..all.limit(number(remaining)) };
             self.ids(context, retained)?.last().copied()
         } else {
-            let removed = self.ids(context, all.limit(number(count.saturating_add(1))))?;
-            if count < PURGED_MIN {
-                for id in removed.iter().take(number(count)) {
+            // These are the ids to remove, followed by that of the new first entry if one remains.
+            let leading_ids = self.ids(context, all.limit(number(count.saturating_add(1))))?;
+            if !uses_range_deletion {
+                for id in leading_ids.iter().take(number(count)) {
                     self.remove(context, ENTRIES, &[&id.to_bytes()]);
                 }
             }
-            removed.get(number(count)).copied()
+            leading_ids.get(number(count)).copied()
         };
 
-        if count >= PURGED_MIN {
+        if uses_range_deletion {
             let end = new_first_id.map(StreamId::to_bytes);
             let end = end.as_ref().map(<[u8; ID_BYTES]>::as_slice);
             context.purge_range(self.key, self.incarnation, ENTRIES, &[], end, count);
@@ -362,7 +370,7 @@ impl<'r> Stream<'r> {
     /// Deletes the trimmed entries after `id` that compaction has not dropped yet, in a stream that is empty.
     /// This is needed when `XSETID` lowers the last id, because future entries may then have lower ids than
     /// the trimmed ones.
-    pub(super) fn delete_remains_after(
+    pub(super) fn delete_trimmed_after(
         &mut self,
         context: &mut Context<'_, 'r>,
         id: StreamId,

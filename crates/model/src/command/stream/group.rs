@@ -36,7 +36,7 @@ const SEEN_EVERY_MS: u64 = 10_000;
 
 /// Encodes the name of a group or consumer for a key, prefixed with its length. A name longer than `NAME_BYTES_MAX` is
 /// cut there, and followed by a digest of the whole name.
-fn in_key(name: &[u8]) -> Vec<u8> {
+fn encode_name(name: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(2 + name.len().min(NAME_BYTES_MAX + DIGEST_BYTES));
     let mut put = |parts: [&[u8]; 2]| {
         let length = u16::try_from(parts.iter().map(|part| part.len()).sum::<usize>()).unwrap_or(u16::MAX);
@@ -114,7 +114,7 @@ impl Group {
             pending: 0,
             consumers: 0,
             highest_ever_pending: StreamId::ZERO,
-            key: in_key(name),
+            key: encode_name(name),
             stored: Bytes::new(),
             changes: BTreeMap::new(),
         }
@@ -152,16 +152,16 @@ impl Group {
     }
 
     /// Records that a consumer has tried to read entries. A missing consumer is created.
-    pub(super) fn see(&mut self, consumer: &[u8]) {
+    pub(super) fn mark_seen(&mut self, consumer: &[u8]) {
         self.change(consumer).is_seen = true;
     }
 
-    /// Records that a consumer has received entries. `are_own` is set if they became its pending entries as a
+    /// Records that a consumer has received entries. `became_pending` is set if they became its pending entries as a
     /// result.
-    pub(super) fn activate(&mut self, consumer: &[u8], are_own: bool) {
+    pub(super) fn mark_served(&mut self, consumer: &[u8], became_pending: bool) {
         let change = self.change(consumer);
         change.is_served = true;
-        change.is_active |= are_own;
+        change.is_active |= became_pending;
     }
 }
 
@@ -223,7 +223,7 @@ impl<'r> Stream<'r> {
         if self.state.groups == 0 {
             return Ok(None);
         }
-        let value = self.element(context, GROUPS, &[&in_key(name)])?;
+        let value = self.element(context, GROUPS, &[&encode_name(name)])?;
         value.map(|value| Group::read(&value).ok_or_else(|| self.damaged())).transpose()
     }
 
@@ -248,7 +248,7 @@ impl<'r> Stream<'r> {
         let now_ms = context.now_ms();
         let former_consumers = group.consumers;
         for (name, change) in std::mem::take(&mut group.changes) {
-            let key = in_key(&name);
+            let key = encode_name(&name);
             let stored = self.element(context, CONSUMERS, &[&group.key, &key])?;
             let mut consumer = match &stored {
                 Some(value) => Consumer::read(value).ok_or_else(|| self.damaged())?,
@@ -292,12 +292,13 @@ impl<'r> Stream<'r> {
         pending: &[(StreamId, Pending)],
     ) {
         for consumer in consumers {
-            self.set(context, CONSUMERS, &[&group.key, &in_key(&consumer.name)], consumer.to_bytes());
+            self.set(context, CONSUMERS, &[&group.key, &encode_name(&consumer.name)], consumer.to_bytes());
         }
 
+        // Each pending entry is stored under its id, and has an empty entry in the index by consumer.
         for (id, pending) in pending {
             let id = id.to_bytes();
-            let consumer = in_key(&pending.consumer);
+            let consumer = encode_name(&pending.consumer);
             self.set(context, PENDING_BY_CONSUMER, &[&group.key, &consumer, &id], Vec::new());
             self.set(context, PENDING, &[&group.key, &id], pending.to_bytes());
         }
@@ -308,13 +309,14 @@ impl<'r> Stream<'r> {
         self.set(context, GROUPS, &[&group.key], group.to_bytes());
     }
 
+    /// Returns the stored state of the consumer `name` of a group, or `None` if it does not exist.
     pub(super) fn consumer(
         &self,
         context: &Context<'_, 'r>,
         group: &Group,
         name: &[u8],
     ) -> Result<Option<Consumer>, Stop> {
-        let value = self.element(context, CONSUMERS, &[&group.key, &in_key(name)])?;
+        let value = self.element(context, CONSUMERS, &[&group.key, &encode_name(name)])?;
         value.map(|value| Consumer::read(&value).ok_or_else(|| self.damaged())).transpose()
     }
 
@@ -330,6 +332,7 @@ impl<'r> Stream<'r> {
             consumers.push(Consumer::read(value).ok_or_else(|| self.damaged())?);
             Ok(ControlFlow::Continue(()))
         })?;
+        // The keys begin with the length of the name, so their order is not that of the names.
         consumers.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(consumers)
     }
@@ -360,7 +363,7 @@ impl<'r> Stream<'r> {
     ) -> Result<Vec<(StreamId, Pending)>, Stop> {
         let (space, prefix) = match consumer {
             None => (PENDING, group.key.clone()),
-            Some(name) => (PENDING_BY_CONSUMER, [&group.key[..], &in_key(name)].concat()),
+            Some(name) => (PENDING_BY_CONSUMER, [&group.key[..], &encode_name(name)].concat()),
         };
         if group.pending == 0 || first > last {
             return Ok(Vec::new());
@@ -414,6 +417,7 @@ impl<'r> Stream<'r> {
         context: &Context<'_, 'r>,
         group: &Group,
     ) -> Result<Option<StreamId>, Stop> {
+        // The key of a pending entry is that of its group followed by its id.
         let end = [&group.key[..], &[u8::MAX; ID_BYTES]].concat();
         let range = self.all(PENDING).from(&group.key).up_to(&end).backward().limit(1);
 
@@ -426,7 +430,7 @@ impl<'r> Stream<'r> {
     }
 
     /// Makes an entry pending, or updates a pending entry. `former` is its previous state.
-    pub(super) fn assign(
+    pub(super) fn set_pending(
         &mut self,
         context: &mut Context<'_, 'r>,
         group: &mut Group,
@@ -435,13 +439,14 @@ impl<'r> Stream<'r> {
         updated: &Pending,
     ) {
         let id_bytes = id.to_bytes();
+        // The counts and the index by consumer change only if the entry is newly pending or changes its consumer.
         if former.is_none_or(|former| former.consumer != updated.consumer) {
             match former {
-                Some(former) => self.take_from(context, group, id, &former.consumer),
+                Some(former) => self.remove_from_consumer(context, group, id, &former.consumer),
                 None => group.pending += 1,
             }
             group.change(&updated.consumer).pending += 1;
-            let key: [&[u8]; 3] = [&group.key, &in_key(&updated.consumer), &id_bytes];
+            let key: [&[u8]; 3] = [&group.key, &encode_name(&updated.consumer), &id_bytes];
             self.set(context, PENDING_BY_CONSUMER, &key, Vec::new());
         }
 
@@ -450,21 +455,27 @@ impl<'r> Stream<'r> {
     }
 
     /// Removes `id` from the pending entries of one consumer, but not from those of its group.
-    fn take_from(&mut self, context: &mut Context<'_, 'r>, group: &mut Group, id: StreamId, consumer: &[u8]) {
+    fn remove_from_consumer(
+        &mut self,
+        context: &mut Context<'_, 'r>,
+        group: &mut Group,
+        id: StreamId,
+        consumer: &[u8],
+    ) {
         group.change(consumer).pending -= 1;
-        let key: [&[u8]; 3] = [&group.key, &in_key(consumer), &id.to_bytes()];
+        let key: [&[u8]; 3] = [&group.key, &encode_name(consumer), &id.to_bytes()];
         self.remove(context, PENDING_BY_CONSUMER, &key);
     }
 
-    /// Removes an entry from the pending entries.
-    pub(super) fn release(
+    /// Removes an entry from the pending entries of a group and of its consumer. `former` is its state.
+    pub(super) fn remove_pending(
         &mut self,
         context: &mut Context<'_, 'r>,
         group: &mut Group,
         id: StreamId,
         former: &Pending,
     ) {
-        self.take_from(context, group, id, &former.consumer);
+        self.remove_from_consumer(context, group, id, &former.consumer);
         group.pending = group.pending.saturating_sub(1);
         self.remove(context, PENDING, &[&group.key, &id.to_bytes()]);
     }
@@ -477,7 +488,7 @@ impl<'r> Stream<'r> {
         id: StreamId,
     ) -> Result<bool, Stop> {
         let Some(pending) = self.pending(context, group, id)? else { return Ok(false) };
-        self.release(context, group, id, &pending);
+        self.remove_pending(context, group, id, &pending);
         Ok(true)
     }
 
@@ -497,12 +508,13 @@ impl<'r> Stream<'r> {
             usize::MAX,
         )?;
         for (id, pending) in &pending {
-            self.release(context, group, *id, pending);
+            self.remove_pending(context, group, *id, pending);
         }
 
+        // Removing the entries has recorded a change of the consumer, from which `save_group` would create it again.
         group.changes.remove(&consumer.name);
         group.consumers = group.consumers.saturating_sub(1);
-        self.remove(context, CONSUMERS, &[&group.key, &in_key(&consumer.name)]);
+        self.remove(context, CONSUMERS, &[&group.key, &encode_name(&consumer.name)]);
         Ok(pending.len() as u64)
     }
 
@@ -529,13 +541,13 @@ mod tests {
 
     #[test]
     fn names_are_preceded_by_their_length() {
-        assert_eq!(in_key(b"ab"), b"\0\x02ab");
-        assert_eq!(in_key(b""), b"\0\0");
+        assert_eq!(encode_name(b"ab"), b"\0\x02ab");
+        assert_eq!(encode_name(b""), b"\0\0");
         let (short, long) = ([b'x'; 256], [b'x'; 257]);
-        assert_eq!(in_key(&short), [&b"\x01\0"[..], &short].concat());
-        let key = in_key(&long);
+        assert_eq!(encode_name(&short), [&b"\x01\0"[..], &short].concat());
+        let key = encode_name(&long);
         assert_eq!((key.len(), &key[..258]), (2 + 256 + 16, &[&b"\x01\x10"[..], &short].concat()[..]));
-        assert_ne!(key, in_key(&[b'x'; 258]));
+        assert_ne!(key, encode_name(&[b'x'; 258]));
     }
 
     #[test]

@@ -31,14 +31,14 @@ struct Options {
     entries_read: Option<u64>,
 }
 
-/// Parses the options of `XGROUP CREATE` or `XGROUP SETID`. `MKSTREAM` is accepted only if `may_make` is set.
+/// Parses the options of `XGROUP CREATE` or `XGROUP SETID`. `MKSTREAM` is accepted only if `allows_mkstream` is set.
 /// `ENTRIESREAD -1` stands for an unknown count.
-fn options(args: Args<'_>, may_make: bool) -> Result<Options, ErrorReply> {
+fn options(args: Args<'_>, allows_mkstream: bool) -> Result<Options, ErrorReply> {
     let mut options = Options::default();
     let mut words = args.from(5);
     while let Some((option, rest)) = words.split_first() {
         words = rest;
-        if may_make && option.eq_ignore_ascii_case(b"MKSTREAM") {
+        if allows_mkstream && option.eq_ignore_ascii_case(b"MKSTREAM") {
             options.makes_stream = true;
         } else if option.eq_ignore_ascii_case(b"ENTRIESREAD")
             && let Some((number, rest)) = rest.split_first()
@@ -73,11 +73,14 @@ fn opened<'r>(context: &Context<'_, 'r>, args: Args<'r>) -> Result<(Stream<'r>, 
     Ok((stream, group))
 }
 
+/// Implements `XGROUP CREATE key group id [option …]`: creates a consumer group that reads the entries after `id`,
+/// where `$` stands for the stream's last id. With `MKSTREAM`, a missing stream is created.
 pub(super) fn create<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(2);
     let name = args.at(3);
     let id = args.at(4);
-    let options = options(args, true)?;
+    let allows_mkstream = true;
+    let options = options(args, allows_mkstream)?;
 
     let found = Stream::open(context, key)?;
     if found.is_none() && !options.makes_stream {
@@ -107,9 +110,13 @@ pub(super) fn create<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     Ok(Reply::Ok)
 }
 
+/// Implements `XGROUP SETID key group id [ENTRIESREAD count]`: sets the id after which a consumer group reads, where
+/// `$` stands for the stream's last id. Without the option, the group's count of read entries becomes unknown.
 pub(super) fn set_id<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let options = options(args, false)?;
+    let allows_mkstream = false;
+    let options = options(args, allows_mkstream)?;
     let (mut stream, mut group) = opened(context, args)?;
+    // Redis limits the number of words, so that the option cannot be repeated.
     if args.len() > 7 {
         return Err(wrong_words("XGROUP", args).into());
     }
@@ -136,19 +143,22 @@ pub(super) fn destroy<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resu
     Ok(Reply::Integer(1))
 }
 
+/// Implements `XGROUP CREATECONSUMER`. Replies with 1, or with 0 if the consumer already exists.
 pub(super) fn create_consumer<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let (mut stream, mut group) = opened(context, args)?;
     if stream.consumer(context, &group, args.at(4))?.is_some() {
         return Ok(Reply::Integer(0));
     }
 
-    group.see(args.at(4));
+    // Saving the group creates a consumer that has been seen but is not stored yet.
+    group.mark_seen(args.at(4));
     stream.save_group(context, group)?;
     stream.save(context);
     context.record_event(stream.key, "xgroup-createconsumer");
     Ok(Reply::Integer(1))
 }
 
+/// Implements `XGROUP DELCONSUMER`: deletes a consumer with its pending entries, and replies with their number.
 pub(super) fn delete_consumer<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let (mut stream, mut group) = opened(context, args)?;
     let Some(consumer) = stream.consumer(context, &group, args.at(4))? else { return Ok(Reply::Integer(0)) };

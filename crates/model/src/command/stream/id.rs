@@ -154,10 +154,12 @@ impl NewId {
         }
     }
 
-    /// Returns the id for an entry appended after `last`, or `None` if it would not be greater than `last`.
+    /// Returns the id for an entry appended after `last`, or `None` if it would not be greater than `last`. `Now` is
+    /// the argument `*` of `XADD`, and `At` is `ms-*`, which takes the next sequence number within that millisecond.
     pub(super) fn after(self, last: StreamId, now_ms: u64) -> Option<StreamId> {
         let id = match self {
             NewId::Now if now_ms > last.ms() => StreamId::new(now_ms, 0),
+            // The clock has not advanced beyond the last id, so the sequence number is incremented.
             NewId::Now => last.next()?,
             NewId::At(ms) if ms == last.ms() => last.next().filter(|next| next.ms() == ms)?,
             NewId::At(ms) => StreamId::new(ms, 0),

@@ -17,8 +17,9 @@ const SPARE_ENTRIES: usize = 64;
 /// The delivery time and id of a pending entry, which give the order in which entries are claimed.
 type Delivery = (u64, StreamId);
 
-/// Gives the entries that have been idle longest to `consumer`, and returns their replies. As in Redis, they
-/// stay pending in spite of `NOACK`, and entries that were deleted from the stream are left as they are.
+/// Implements the option `CLAIM` of `XREADGROUP`, and does nothing without it. Gives the pending entries that have been
+/// idle longest to `consumer`, and returns their replies. As in Redis, they stay pending in spite of `NOACK`, and
+/// entries that were deleted from the stream are left as they are.
 pub(super) fn claim_idle<'r>(
     context: &mut Context<'_, 'r>,
     room: &mut ReplyBudget,
@@ -35,19 +36,20 @@ pub(super) fn claim_idle<'r>(
         let found = stream.pending(context, group, id)?.zip(stream.entry(context, id)?);
         let (former, fields) = found.ok_or_else(|| stream.damaged())?;
         let mut reply = stream.reply(room, id, &ElementValue::from(&fields))?;
-        add_delivery(room, &mut reply, former.idle_ms(now_ms), former.deliveries)?;
+        append_delivery_state(room, &mut reply, former.idle_ms(now_ms), former.deliveries)?;
         replies.push(reply);
 
         let deliveries = former.deliveries.saturating_add(1);
         let updated = Pending { consumer: consumer.to_vec(), delivered_at: now_ms, deliveries };
-        stream.assign(context, group, id, Some(&former), &updated);
-        group.activate(consumer, true);
+        stream.set_pending(context, group, id, Some(&former), &updated);
+        let became_pending = true;
+        group.mark_served(consumer, became_pending);
     }
     Ok(replies)
 }
 
 /// Appends an entry's idle time and its number of earlier deliveries to its reply.
-pub(super) fn add_delivery(
+pub(super) fn append_delivery_state(
     room: &mut ReplyBudget,
     entry: &mut Reply,
     idle_ms: u64,
@@ -78,7 +80,9 @@ fn claimable<'r>(
         for &(_, id) in &oldest {
             // Continue after a cache miss, so that everything that a claim reads is fetched together.
             match stream.pending(context, group, id).and(stream.entry(context, id)) {
-                Ok(fields) => ids.extend(fields.map(|_| id)),
+                Ok(Some(_)) => ids.push(id),
+                // The entry has been deleted from the stream.
+                Ok(None) => {}
                 Err(Stop::WouldRead) => cache_misses += 1,
                 Err(stop) => return Err(stop),
             }
@@ -106,6 +110,7 @@ fn longest_idle<'r>(
     idle_ms_min: u64,
     limit: usize,
 ) -> Result<Vec<Delivery>, Stop> {
+    // This is a max-heap, so `pop` discards the most recent delivery.
     let mut oldest = BinaryHeap::new();
     stream.visit_pending(context, group, stream.state.first_id, |id, pending| {
         if pending.idle_ms(context.now_ms()) >= idle_ms_min {

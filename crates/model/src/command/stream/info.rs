@@ -37,12 +37,14 @@ fn opened<'r>(context: &Context<'_, 'r>, key: &'r [u8]) -> Result<Stream<'r>, St
 /// Implements `XINFO STREAM key [FULL [COUNT count]]`.
 pub(super) fn stream<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let stream = opened(context, args.at(2))?;
+    // `limit` is `None` without `FULL`, and otherwise the maximum length of each list in the reply.
     let limit = match args.from(3) {
         [] => None,
         [full] if full.eq_ignore_ascii_case(b"FULL") => Some(SHOWN),
         [full, option, number]
             if full.eq_ignore_ascii_case(b"FULL") && option.eq_ignore_ascii_case(b"COUNT") =>
         {
+            // A negative count stands for the default, but `count` would turn it into 0, which means no limit.
             let is_negative = number.first() == Some(&b'-');
             let count = count(number)?;
             Some(if is_negative { SHOWN } else { count })
@@ -133,6 +135,7 @@ fn whole_consumer<'r>(
 ) -> Result<Reply, Stop> {
     let pending =
         stream.all_pending(context, group, Some(&consumer.name), StreamId::ZERO, StreamId::MAX, limit)?;
+    // Each pending entry counts as an array and its three parts, and the map as five names and their values.
     room.take_items(4 * pending.len() + 10)?;
 
     let entry = |(id, pending): (StreamId, Pending)| {
@@ -164,7 +167,8 @@ pub(super) fn groups<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     Ok(Reply::Array(groups.collect()))
 }
 
-/// Implements `XINFO CONSUMERS`.
+/// Implements `XINFO CONSUMERS`. `idle` is the time since a consumer last tried to read. `inactive` is the time since
+/// entries last became pending for it, or -1 if none ever did.
 pub(super) fn consumers<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(2);
     let name = args.at(3);

@@ -11,6 +11,7 @@ use crate::error::{ErrorReply, Stop};
 use crate::number::integer;
 use crate::reply::Reply;
 
+/// Implements `XACK`: removes ids from the pending entries of a consumer group, and replies with how many were pending.
 pub(super) fn xack<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let Some(mut stream) = Stream::open(context, args.at(1))? else { return Ok(Reply::Integer(0)) };
     let Some(mut group) = stream.group(context, args.at(2))? else { return Ok(Reply::Integer(0)) };
@@ -23,6 +24,7 @@ pub(super) fn xack<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     if acknowledged > 0 {
         stream.save_group(context, group)?;
     }
+    // This writes nothing unless the stream has changed.
     stream.save(context);
     Ok(Reply::Integer(acknowledged))
 }
@@ -52,6 +54,8 @@ impl<'r> PendingFilter<'r> {
     }
 }
 
+/// Implements `XPENDING key group [[IDLE ms] start end count [consumer]]`: summarizes the pending entries of a consumer
+/// group, or lists them if a range is given.
 pub(super) fn xpending<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let key = args.at(1);
     let name = args.at(2);
@@ -118,6 +122,7 @@ fn list<'r>(
     while replies.len() < filter.count
         && let Some(first) = next
     {
+        // With `IDLE`, an unknown number of entries is filtered out, so they are read in pages of a fixed size.
         let limit = if filter.idle_ms_min == 0 { filter.count } else { READ_TOGETHER };
         let found = stream.all_pending(context, group, filter.consumer, first, last, limit)?;
         let is_full_page = found.len() == limit;

@@ -47,7 +47,7 @@ fn paged_reply<'r>(
     stream.paged_reply(context, wanted)
 }
 
-/// Parses the bounds and `COUNT` of a range command.
+/// Parses the bounds and `COUNT` of `XRANGE` or `XREVRANGE`. If `COUNT` is repeated, the last one wins.
 fn wanted(
     args: Args<'_>,
     (start, end): (&[u8], &[u8]),
@@ -80,6 +80,7 @@ fn range<'r>(
 ) -> Result<Reply, Stop> {
     let wanted = wanted(args, ends, is_backward)?;
     let Some(stream) = Stream::open(context, args.at(1))? else { return Ok(Reply::Array(Vec::new())) };
+    // As in Redis, `COUNT 0` on an existing stream yields nil instead of an empty array.
     if wanted.limit == 0 {
         return Ok(Reply::NilArray);
     }

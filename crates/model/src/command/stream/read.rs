@@ -3,7 +3,7 @@
 use super::entries::{EntrySelection, Stream};
 use super::group::{Group, Pending, no_group};
 use super::id::StreamId;
-use super::idle::{add_delivery, claim_idle};
+use super::idle::{append_delivery_state, claim_idle};
 use super::read_options::ReadCall;
 use crate::args::Args;
 use crate::context::Context;
@@ -14,12 +14,17 @@ use crate::room::ReplyBudget;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+/// Makes one attempt of `XREAD`: replies with the entries after the given id for each stream that has any, or with nil.
+/// It never waits; with `BLOCK`, the server evaluates it again when a stream is written.
 pub(super) fn xread<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let call = ReadCall::parse(args, false)?;
+    let is_group = false;
+    let call = ReadCall::parse(args, is_group)?;
+
+    // All keys and ids are validated before the entries of the reply are read.
     let mut streams = Vec::with_capacity(call.keys.len());
     for (key, id) in call.keys.iter().zip(call.ids) {
         let stream = Stream::open(context, key)?;
-        let after = last_seen(context, stream.as_ref(), id)?;
+        let after = resolve_start_id(context, stream.as_ref(), id)?;
         streams.push((stream, after));
     }
 
@@ -38,8 +43,9 @@ pub(super) fn xread<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result
     Ok(if replies.is_empty() { Reply::NilArray } else { Reply::ByKey(replies) })
 }
 
-/// Returns the id after which `XREAD` reads a stream.
-fn last_seen<'r>(
+/// Returns the id after which `XREAD` reads a stream. The argument `id` is an explicit id, `$` for only the entries
+/// that are added from now on, or `+` for the last entry.
+fn resolve_start_id<'r>(
     context: &Context<'_, 'r>,
     stream: Option<&Stream<'r>>,
     id: &[u8],
@@ -90,8 +96,12 @@ struct Opened<'r> {
     group: Group,
 }
 
+/// Makes one attempt of `XREADGROUP`. For the id `>`, it delivers a stream's new entries to the consumer, after idle
+/// pending ones if `CLAIM` is given. For an explicit id, it delivers the consumer's own pending entries again. It never
+/// waits; with `BLOCK`, the server evaluates it again later.
 pub(super) fn xreadgroup<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let call = ReadCall::parse(args, true)?;
+    let is_group = true;
+    let call = ReadCall::parse(args, is_group)?;
     let Some([group_name, consumer]) = call.reader else { return Err(ErrorReply::syntax().into()) };
 
     // The command may name the same key twice, so keep one open stream per key.
@@ -114,16 +124,17 @@ pub(super) fn xreadgroup<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
     let mut replies = Vec::new();
     for (key, part) in parts {
         let Some(Opened { stream, group }) = opened.get_mut(key) else { continue };
-        group.see(consumer);
+        group.mark_seen(consumer);
+        // A stream without new entries is left out of the reply, whereas an empty history is included.
         let entries = match part {
             GroupReadStart::New => {
                 let mut entries = claim_idle(context, &mut room, stream, group, &call, consumer)?;
                 let rest = ReadCall { limit: call.limit - entries.len(), ..call };
-                entries.extend(new_entries(context, &mut room, stream, group, &rest, consumer)?);
+                entries.extend(deliver_new_entries(context, &mut room, stream, group, &rest, consumer)?);
                 (!entries.is_empty()).then_some(entries)
             }
             GroupReadStart::History(after) => {
-                Some(history(context, &mut room, stream, group, &call, consumer, after)?)
+                Some(redeliver_pending(context, &mut room, stream, group, &call, consumer, after)?)
             }
         };
         if let Some(entries) = entries {
@@ -138,7 +149,8 @@ pub(super) fn xreadgroup<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
     }
 
     for (key, Opened { mut stream, group }) in opened {
-        if stream.save_group(context, group)? > 0 {
+        let new_consumers = stream.save_group(context, group)?;
+        if new_consumers > 0 {
             context.record_event(key, "xgroup-createconsumer");
         }
         stream.save(context);
@@ -148,7 +160,7 @@ pub(super) fn xreadgroup<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
 
 /// Delivers to a consumer the stream entries that its group has not read yet, and advances the group's last id. They
 /// become pending unless `NOACK` was given.
-fn new_entries<'r>(
+fn deliver_new_entries<'r>(
     context: &mut Context<'_, 'r>,
     room: &mut ReplyBudget,
     stream: &mut Stream<'r>,
@@ -166,8 +178,9 @@ fn new_entries<'r>(
     stream.entries(context, EntrySelection::from(first).limit(call.limit), |id, fields| {
         ids.push(id);
         let mut reply = stream.reply(room, id, fields)?;
+        // With `CLAIM`, each entry reports its idle time and its earlier deliveries, which are 0 for a new one.
         if call.claim_idle_ms.is_some() {
-            add_delivery(room, &mut reply, 0, 0)?;
+            append_delivery_state(room, &mut reply, 0, 0)?;
         }
         replies.push(reply);
         Ok(ControlFlow::Continue(()))
@@ -175,25 +188,26 @@ fn new_entries<'r>(
 
     let delivery = Pending { consumer: consumer.to_vec(), delivered_at: context.now_ms(), deliveries: 1 };
     for id in &ids {
-        group.entries_read = stream.state.read_up_to(group.last_id, group.entries_read, *id);
+        group.entries_read = stream.state.entries_read_after(group.last_id, group.entries_read, *id);
         group.last_id = *id;
         if !call.no_ack {
             // After `XGROUP SETID`, the entry may already be pending.
             let former = stream.pending(context, group, *id)?;
-            stream.assign(context, group, *id, former.as_ref(), &delivery);
+            stream.set_pending(context, group, *id, former.as_ref(), &delivery);
         }
     }
 
     if ids.is_empty() {
         return Ok(Vec::new());
     }
-    group.activate(consumer, !call.no_ack);
+    let became_pending = !call.no_ack;
+    group.mark_served(consumer, became_pending);
     Ok(replies)
 }
 
-/// Redelivers a consumer's own pending entries with ids above `after`. One that has been deleted from the stream is
-/// returned with nil for its fields.
-fn history<'r>(
+/// Redelivers a consumer's own pending entries with ids above `after`, which updates their delivery times and counts.
+/// One that has been deleted from the stream is returned with nil for its fields, and is not updated.
+fn redeliver_pending<'r>(
     context: &mut Context<'_, 'r>,
     room: &mut ReplyBudget,
     stream: &mut Stream<'r>,
@@ -222,9 +236,11 @@ fn history<'r>(
 
         let deliveries = former.deliveries.saturating_add(1);
         let updated = Pending { delivered_at: context.now_ms(), deliveries, ..former.clone() };
-        stream.assign(context, group, id, Some(&former), &updated);
+        stream.set_pending(context, group, id, Some(&former), &updated);
     }
 
-    group.activate(consumer, false);
+    // The entries were pending for this consumer already.
+    let became_pending = false;
+    group.mark_served(consumer, became_pending);
     Ok(replies)
 }

@@ -41,14 +41,15 @@ fn idle_ms(word: &[u8]) -> Result<u64, ErrorReply> {
     u64::try_from(ms).map_err(|_| ErrorReply::new("ERR min-idle-time must be a positive integer"))
 }
 
-fn only_group(option: &str) -> ErrorReply {
+fn only_for_xreadgroup(option: &str) -> ErrorReply {
     ErrorReply::new(format!(
         "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
     ))
 }
 
 impl<'r> ReadCall<'r> {
-    /// Parses the whole command. `is_group` is set for `XREADGROUP`.
+    /// Parses a whole `XREAD`, or `XREADGROUP` if `is_group` is set. `STREAMS` ends the options: the first half of the
+    /// remaining words are the keys, and the second half their ids.
     pub(super) fn parse(args: Args<'r>, is_group: bool) -> Result<ReadCall<'r>, ErrorReply> {
         let mut call = ReadCall {
             reader: None,
@@ -71,25 +72,25 @@ impl<'r> ReadCall<'r> {
                 }
                 [number, rest @ ..] if is(b"COUNT") => {
                     // `COUNT 0` means no limit, as in Redis.
-                    let limit = Some(count(number)?).filter(|count| *count > 0);
-                    call.limit = limit.unwrap_or(usize::MAX);
+                    let limit = count(number)?;
+                    call.limit = if limit == 0 { usize::MAX } else { limit };
                     words = rest;
                 }
                 [_, ..] if is(b"STREAMS") => {
                     (call.keys, call.ids) = streams(rest, is_group)?;
                     break;
                 }
-                [_, _, ..] if is(b"GROUP") && !is_group => return Err(only_group("GROUP")),
+                [_, _, ..] if is(b"GROUP") && !is_group => return Err(only_for_xreadgroup("GROUP")),
                 [group, consumer, rest @ ..] if is(b"GROUP") => {
                     call.reader = Some([*group, *consumer]);
                     words = rest;
                 }
-                [_, ..] if is(b"CLAIM") && !is_group => return Err(only_group("CLAIM")),
+                [_, ..] if is(b"CLAIM") && !is_group => return Err(only_for_xreadgroup("CLAIM")),
                 [time, rest @ ..] if is(b"CLAIM") => {
                     call.claim_idle_ms = Some(idle_ms(time)?);
                     words = rest;
                 }
-                _ if is(b"NOACK") && !is_group => return Err(only_group("NOACK")),
+                _ if is(b"NOACK") && !is_group => return Err(only_for_xreadgroup("NOACK")),
                 _ if is(b"NOACK") => call.no_ack = true,
                 _ => return Err(ErrorReply::syntax()),
             }

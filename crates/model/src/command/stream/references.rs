@@ -62,8 +62,8 @@ impl<'r> Stream<'r> {
         self.remove_first(context, count)
     }
 
-    /// Removes the first `count` entries up to `last` that every group has read and acknowledged. Returns how many there
-    /// were.
+    /// Removes up to `count` of the oldest stream entries that every group has read and acknowledged, with ids up to
+    /// `last`. Entries that are still pending in a group are skipped. Returns the number removed.
     pub(super) fn remove_acknowledged(
         &mut self,
         context: &mut Context<'_, 'r>,
@@ -83,6 +83,7 @@ impl<'r> Stream<'r> {
             if remaining == 0 {
                 break;
             }
+            // Allow for as many pending entries as have been met so far, so that the pages grow while they are skipped.
             let page = remaining.saturating_add(still_pending).min(READ_TOGETHER);
             let ids =
                 self.ids(context, EntrySelection { last, ..EntrySelection::from(first).limit(page) })?;

@@ -72,14 +72,20 @@ impl State {
             return None;
         }
 
-        let before = self.entries_added.saturating_sub(self.length);
-        Some(before.saturating_add(u64::from(id == self.first_id)))
+        let added_before_first = self.entries_added.saturating_sub(self.length);
+        Some(added_before_first.saturating_add(u64::from(id == self.first_id)))
     }
 
     /// Returns a group's count of read entries after it reads the entry `id`, given its previous last
     /// delivered id `last_id` and its previous count `read`.
-    pub(super) fn read_up_to(&self, last_id: StreamId, read: Option<u64>, id: StreamId) -> Option<u64> {
+    pub(super) fn entries_read_after(
+        &self,
+        last_id: StreamId,
+        read: Option<u64>,
+        id: StreamId,
+    ) -> Option<u64> {
         match read {
+            // Counting on is valid only if no entry after `last_id` can have been trimmed or deleted.
             Some(read) if last_id >= self.first_id && !self.has_gap_from(last_id) => {
                 Some(read.saturating_add(1))
             }
@@ -95,6 +101,7 @@ impl State {
             _ if self.entries_added == 0 || self.length == 0 => return Some(0),
             // Entries that were trimmed before the group read them are no longer to be delivered.
             _ if last_id.max(self.max_deleted_id) < self.first_id => return Some(self.length.cast_signed()),
+            // The group's own count is valid only if no entry from `last_id` on may have been deleted.
             Some(read) if !self.has_gap_from(last_id) => read,
             _ => self.added_up_to(last_id)?,
         };
@@ -153,7 +160,7 @@ mod tests {
         assert_eq!(state.lag(id(0), None), Some(4));
         // The undelivered entry 2 was trimmed, so it does not count, neither before nor after the next read.
         assert_eq!(state.lag(id(1), Some(1)), Some(4));
-        assert_eq!(state.read_up_to(id(1), Some(1), id(3)), Some(3));
+        assert_eq!(state.entries_read_after(id(1), Some(1), id(3)), Some(3));
         // An undelivered entry was deleted, so the lag cannot be derived from the count.
         let gap = State { max_deleted_id: id(5), length: 3, ..state };
         assert_eq!([gap.lag(id(4), Some(4)), gap.lag(id(6), Some(6))], [None, Some(0)]);

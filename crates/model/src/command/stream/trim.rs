@@ -47,7 +47,8 @@ pub(super) struct Options {
     pub(super) id: Option<NewId>,
 }
 
-/// Parses options and returns them with the remaining words. The options of `XADD` end with the id.
+/// Parses the options of `XTRIM`, or of `XADD` if `is_add` is set, and returns them with the remaining words. The
+/// options of `XADD` end with the id, which is the first word that is not an option.
 pub(super) fn options<'w>(
     mut words: &'w [&'w [u8]],
     is_add: bool,
@@ -86,14 +87,16 @@ pub(super) fn options<'w>(
         }
     }
 
-    check_limit(&mut options, limit, is_add)?;
+    check_and_set_limit(&mut options, limit, is_add)?;
     if let (Some(trim), Some(policy)) = (&mut options.trim, policy) {
         trim.policy = policy;
     }
     Ok((options, words))
 }
 
-/// Parses `[= | ~] threshold`.
+/// Parses the `[= | ~] threshold` after `MAXLEN` (if `is_length`) or `MINID`, and returns the trim with the remaining
+/// words. Approximate trimming (`~`) gets the default limit on removed entries, and exact trimming none, which is
+/// written as 0.
 fn threshold<'w>(words: &'w [&'w [u8]], is_length: bool) -> Result<(Trim, &'w [&'w [u8]]), ErrorReply> {
     let (is_approximate, words) = match words {
         [b"~", rest @ ..] if !rest.is_empty() => (true, rest),
@@ -118,7 +121,7 @@ fn at_least_zero(word: &[u8], error: &'static str) -> Result<u64, ErrorReply> {
 
 /// Checks that `XTRIM` has a trimming strategy and that `LIMIT` comes only with `~`, and stores the limit in `options`.
 /// `is_add` is set for `XADD`.
-fn check_limit(options: &mut Options, limit: Option<u64>, is_add: bool) -> Result<(), ErrorReply> {
+fn check_and_set_limit(options: &mut Options, limit: Option<u64>, is_add: bool) -> Result<(), ErrorReply> {
     let error = match (&mut options.trim, limit) {
         (None, Some(1..)) => "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
         (None, _) if !is_add => "ERR syntax error, XTRIM must be called with a trimming strategy",
@@ -157,6 +160,7 @@ impl Trim {
             _ if removed == 0 => {}
             Policy::KeepRef => stream.remove_first(context, removed)?,
             Policy::DelRef => stream.remove_first_with_references(context, removed)?,
+            // `removed` is only an upper bound here, so the actual number is returned.
             Policy::Acked => {
                 let last = match self.kept {
                     TrimStrategy::Last(_) => StreamId::MAX,
