@@ -145,7 +145,7 @@ impl LiveSettings {
     }
 
     /// Applies `change` atomically: if it fails, nothing changes. Addresses and threads keep their initial
-    /// values.
+    /// values. A new log level takes effect at once, and sessions notice the change by the higher `generation`.
     pub fn change<E>(&self, change: impl FnOnce(&mut ServerSettings) -> Result<(), E>) -> Result<(), E> {
         let mut settings = self.current.write();
         let mut changed = ServerSettings::clone(&settings);
@@ -206,12 +206,14 @@ pub(crate) struct Shared {
 
 impl Shared {
     /// Creates the state that all connections share. `settings` must contain the addresses to which the
-    /// listeners are actually bound.
+    /// listeners are actually bound. The size limits in `settings` are lowered to what the node supports.
     pub(crate) fn new(node: Node, settings: LiveSettings, shutdown: ShutdownHandle, audit: Audit) -> Shared {
         let counters = Arc::<Counters>::default();
         let memory = {
             let bytes_max = node.settings().memory_bytes / 16 * MEMORY_SIXTEENTHS;
             let node = node.clone();
+            // The node's caches shrink by what the server uses: the metrics history, the log lines, and later the
+            // memory for clients. Each report replaces the previous one.
             node.lend_memory(HISTORY_BYTES_MAX + LOG_BYTES_MAX);
             Memory::new(bytes_max, Arc::clone(&counters), move |bytes| {
                 node.lend_memory(bytes + HISTORY_BYTES_MAX + LOG_BYTES_MAX);
@@ -335,13 +337,18 @@ impl Shared {
     /// If `publication` reports a written key, executes the commands of this node's clients that are blocked
     /// on that key, or wakes those clients to retry.
     pub(crate) fn wake_waiting(&self, publication: &Publication) {
-        if publication.audience != Audience::Caches || self.wait_queues.is_empty() {
+        // Written keys are reported by the invalidations for client-side caches.
+        let reports_write = publication.audience == Audience::Caches;
+        if !reports_write || self.wait_queues.is_empty() {
             return;
         }
+
         if publication.is_any_written() {
+            // The message names no key, so the blocked clients are woken to retry by themselves.
             self.wait_queues.written(publication);
         } else {
-            self.serve(&publication.channel);
+            let key = &publication.channel;
+            self.serve(key);
         }
     }
 
@@ -369,7 +376,8 @@ impl Shared {
         self.settings.changed.lock()
     }
 
-    /// `CONFIG REWRITE`.
+    /// Executes `CONFIG REWRITE`: calls the program's callback, which writes the configuration file, on a thread that
+    /// may block. Fails if there is no such file.
     pub(crate) async fn rewrite_settings(&self, changed: ChangedConfiguration) -> Result<Reply, ErrorReply> {
         let live = self.settings.clone();
         let durability = self.node.durability();
@@ -417,6 +425,7 @@ impl Shared {
         if settings.advertise.is_some() {
             format!("{host}:{port}")
         } else {
+            // `SocketAddr` puts an IPv6 address in brackets.
             SocketAddr::new(address.ip(), port).to_string()
         }
     }
@@ -440,18 +449,20 @@ impl Host for Shared {
     /// nothing or has to retry by itself. Each kind of wait has its own queue.
     fn serve(&self, key: &Bytes) {
         // During `CLIENT PAUSE`, blocked clients are only woken, and each retries by itself once it may
-        // continue.
+        // continue. Without a generation of the settings, `claim` does just that.
         let is_paused = self.pause.is_on() || self.node.may_delay_writes();
         let generation = if is_paused { None } else { Some(self.generation()) };
 
         for kind in self.wait_queues.kinds(key) {
             while let Some((ticket, claim)) = self.wait_queues.claim(key, &kind, generation) {
                 match claim.execute(|| self.wait_queues.served(&kind, key, ticket)) {
+                    // The client was served, or must try again because one of its keys was written meanwhile.
                     ClaimOutcome::Yes | ClaimOutcome::Again => {}
                     ClaimOutcome::Empty => {
                         self.wait_queues.note_empty(&kind, key);
                         break;
                     }
+                    // The client retries by itself, and those behind it must not overtake it.
                     ClaimOutcome::No => break,
                 }
             }

@@ -60,13 +60,16 @@ pub(crate) fn bytes_of(changes: &[MemberChange]) -> usize {
 
 /// Returns the changes after the last flush (a change without a key) that no later one overwrites, and whether there was
 /// a flush. An update of a collection overwrites nothing, because it builds on the earlier changes of its key.
-fn remaining<'c>(changes: &[&'c Change]) -> (Vec<(&'c Bytes, &'c Change)>, bool) {
+fn effective_changes<'c>(changes: &[&'c Change]) -> (Vec<(&'c Bytes, &'c Change)>, bool) {
     let mut kept = Vec::with_capacity(changes.len());
     let mut overwritten = HashSet::with_capacity(changes.len());
     for change in changes.iter().rev() {
         let Some(key) = &change.key else { break };
+        // Any change other than an update overwrites the earlier changes of its key, which come later in this loop.
         let is_needed = if is_update(change) { !overwritten.contains(key) } else { overwritten.insert(key) };
-        kept.extend(is_needed.then_some((key, *change)));
+        if is_needed {
+            kept.push((key, *change));
+        }
     }
     kept.reverse();
     (kept, changes.iter().any(|change| change.key.is_none()))
@@ -77,13 +80,17 @@ impl<'c> Step<'c> {
     /// within one are not in the order of time. Returns `None` if the step has fewer than two transactions.
     fn halves(self) -> Option<[Step<'c>; 2]> {
         let stamp = |at: usize| self.changes[at].change.stamp;
+        // The changes of one transaction have the same stamp.
         let boundaries = (1..self.changes.len()).filter(|at| stamp(at - 1) != stamp(*at));
         let middle = boundaries.min_by_key(|at| {
-            (stamp(at - 1).time_ms() == stamp(*at).time_ms(), at.abs_diff(self.changes.len() / 2))
+            let splits_millisecond = stamp(at - 1).time_ms() == stamp(*at).time_ms();
+            (splits_millisecond, at.abs_diff(self.changes.len() / 2))
         })?;
 
         let (earlier, later) = self.changes.split_at(middle);
         let end = stamp(middle - 1);
+        // `current_ms` is the time at which the state after the step was the source's newest. The state after the
+        // earlier half is older by the time between the two ends. Only the later half reaches the step's barrier.
         let current_ms = self.current_ms.saturating_sub(self.end.time_ms() - end.time_ms());
         Some([
             Step { changes: earlier, end, current_ms, barrier: None, retired: &[] },
@@ -103,13 +110,15 @@ impl<'c> Step<'c> {
         for (index, member) in members.list.iter().enumerate() {
             let before = member.record.source;
             let own = all_changes.remove(&index).unwrap_or_default();
+            // A member advances no further than its changes have been read, and never goes back.
             let stamp = before.stamp.max(self.end.min(member.read).0);
             if own.is_empty() && stamp == before.stamp || self.retires(index) {
                 continue;
             }
 
             let last_change = own.last().map(|last| last.stamp.0).or(before.last_change);
-            let (changes, is_flushed) = remaining(&own);
+            let (changes, is_flushed) = effective_changes(&own);
+            // A change without a patch only names its key, whose whole value must be read from the source.
             let without_patch = changes.iter().filter(|(_, change)| change.patch.is_none());
             let whole = without_patch.map(|(key, _)| Bytes::clone(key)).collect();
             let at = Point { stamp, last_change, ..before };
@@ -141,9 +150,13 @@ impl Target<'_> {
                 Some(halves) if is_long => halves,
                 halves => {
                     let Err(error) = self.apply_at_once(source, members, step).await else { continue };
-                    halves.filter(|_| error.cause() == Cause::TooLarge).ok_or(error)?
+                    match halves {
+                        Some(halves) if error.cause() == Cause::TooLarge => halves,
+                        _ => return Err(error),
+                    }
                 }
             };
+            // `steps` is a stack, so the earlier half is applied first.
             steps.extend([later, earlier]);
         }
         Ok(())
@@ -174,6 +187,7 @@ impl Target<'_> {
             }
 
             let Err(error) = self.commit_step(members, step, &parts, writes).await else { return Ok(()) };
+            // `NoBase` means that a patch has found no collection to update.
             if error.code() != Code::NoBase || !self.add_missing_collections(&mut parts).await? {
                 return Err(error);
             }
@@ -184,9 +198,10 @@ impl Target<'_> {
     /// whole from the source, then the patches of the other keys.
     async fn writes_of(&mut self, source: &mut Peer<'_>, part: &MemberStep<'_>) -> Result<Vec<Write>> {
         let mut writes = Vec::from_iter(part.is_flushed.then_some(Write::Flush));
-        // A flush would delete the staged values too.
-        writes
-            .extend(self.fetch_whole(source, part.namespace, part.at, &part.whole, !part.is_flushed).await?);
+
+        // Large values are staged under internal keys before this transaction, and its flush would delete them too.
+        let may_stage = !part.is_flushed;
+        writes.extend(self.fetch_whole(source, part.namespace, part.at, &part.whole, may_stage).await?);
 
         for (key, change) in part.changes.iter().filter(|(key, _)| !part.whole.contains(*key)) {
             writes.extend(change.patch.clone().map(|patch| Write::Patch { key: Bytes::clone(key), patch }));
@@ -208,7 +223,7 @@ impl Target<'_> {
         let before = self.position.clone();
         self.position.current_ms = step.current_ms;
 
-        let mut roster = None;
+        let mut new_roster = None;
         match &members.roster {
             None => {
                 // Only the stamps advance. The other fields may be newer in the position than in the member.
@@ -218,12 +233,16 @@ impl Target<'_> {
                 }
             }
             Some(known) => {
+                // For a whole cluster, the position has the newest barrier of the source that has been reached, and
+                // each member's state has a record of its own.
                 self.position.source.stamp = before.source.stamp.max(step.barrier.unwrap_or_default().0);
                 for part in parts {
                     let record = MemberRecord { source: part.at, ..members.list[part.index].record.clone() };
                     writes.push((self.namespace, record.write()));
                 }
-                roster = (!step.retired.is_empty()).then(|| self.retire(members, known, step, &mut writes));
+                if !step.retired.is_empty() {
+                    new_roster = Some(self.retire(members, known, step, &mut writes));
+                }
             }
         }
 
@@ -231,11 +250,12 @@ impl Target<'_> {
             self.position = before;
             return Err(error);
         }
+
         for part in parts {
             members.list[part.index].record.source = part.at;
         }
-        if roster.is_some() {
-            members.roster = roster;
+        if new_roster.is_some() {
+            members.roster = new_roster;
         }
         Ok(())
     }
@@ -278,14 +298,17 @@ impl Target<'_> {
             let commands = updated.iter().map(|key| vec![&b"EXISTS"[..], key]).collect();
             let replies = self.site.transact(part.namespace, commands).await?;
             for (key, exists) in updated.into_iter().zip(replies) {
-                has_added |= exists != Reply::Integer(1) && part.whole.insert(key.clone());
+                let is_missing = exists != Reply::Integer(1);
+                if is_missing {
+                    has_added |= part.whole.insert(key.clone());
+                }
             }
         }
         Ok(has_added)
     }
 
     /// Returns the writes that give `keys` their values at a state of the source. Large values are first staged under
-    /// internal keys, in transactions of their own.
+    /// internal keys, in transactions of their own. Their writes then only move the staged value to its key.
     ///
     /// Fails as too large if a value needs staging and `may_stage` is false.
     pub(crate) async fn fetch_whole(
@@ -300,6 +323,7 @@ impl Target<'_> {
         let mut writes = Vec::with_capacity(keys.len());
         // The element at which the first unfinished key continues, if only a part of it has arrived.
         let mut entry = None::<Vec<u8>>;
+        // The bytes that the returned writes may still carry themselves.
         let mut room = PAGE_BYTES as usize;
 
         while writes.len() < keys.len() {
@@ -311,8 +335,10 @@ impl Target<'_> {
             };
             for (key, mut page) in rest.iter().zip(source.ask::<Vec<StoredPage>>(request).await?) {
                 let key = Bytes::clone(key);
+                // A key without a patch does not exist at the source.
                 let patch = page.patches.pop().map_or(Bytes::from_static(Patch::DELETE), |(_, patch)| patch);
-                if entry.is_none() && page.next.is_none() && (patch.len() <= room || patch == Patch::DELETE) {
+                let is_whole_value = entry.is_none() && page.next.is_none();
+                if is_whole_value && (patch.len() <= room || patch == Patch::DELETE) {
                     room = room.saturating_sub(patch.len());
                     writes.push(Write::Patch { key, patch });
                     continue;
@@ -320,8 +346,12 @@ impl Target<'_> {
 
                 reach!("standby/staging");
                 let staged = self.staging_key(namespace, &key, writes.len());
-                let head = Patch::read(&patch).filter(|_| may_stage).ok_or_else(too_large)?;
-                let patch = head.expiring_at(self.site.node.now_ms() + STAGED_MS).to_bytes();
+                let original = match Patch::read(&patch) {
+                    Some(original) if may_stage => original,
+                    _ => return Err(too_large()),
+                };
+                // The staged value expires in case no task returns to it. `Write::Publish` restores the real expiry.
+                let patch = original.expiring_at(self.site.node.now_ms() + STAGED_MS).to_bytes();
                 self.commit_in(namespace, vec![Write::Patch { key: staged.clone(), patch }]).await?;
 
                 entry = page.next.and_then(|next| next.entry).map(Vec::from);
@@ -329,7 +359,7 @@ impl Target<'_> {
                     writes.push(Write::Publish {
                         staged,
                         key,
-                        expires_at: head.expires_at.unwrap_or(0).to_string(),
+                        expires_at: original.expires_at.unwrap_or(0).to_string(),
                     });
                 }
             }

@@ -55,6 +55,7 @@ impl Backlog {
             // The time of a drop is unknown, so a member stays until the standby has certainly passed it.
             let is_dropped =
                 goal.as_ref().is_some_and(|goal| goal.dropped.contains(&member.record.source.origin));
+            // A new member with the same name replaces this one, once the standby has reached the new one's start.
             let namesake = cut.joined.iter().position(|newcomer| newcomer.name == member.record.name);
             if is_dropped || namesake.is_some_and(|at| cut.joined[at].limit() <= end) {
                 retired.push(index);
@@ -75,6 +76,7 @@ impl Backlog {
         let end = cut.end.completed();
         // The end of the last millisecond that `end` covers completely.
         let whole_ms = Stamp::first_of(end.next().time_ms()).previous();
+        // A cut that reaches the source's present has all changes that exist so far.
         let is_cut_short = end < cut.present;
         if is_cut_short && bytes_of(&self.changes[self.count_until(whole_ms)..]) < PAGE_BYTES as usize {
             whole_ms
@@ -95,6 +97,7 @@ impl Backlog {
             return Some(offered);
         }
 
+        // A standby that lags may never reach the goal of the newest cut, so it keeps an older one to aim for.
         let reached = self.goal.take_if(|goal| goal.stamp <= end);
         self.goal.get_or_insert(offered);
         reached

@@ -10,6 +10,8 @@ use kvorum_node::{NamespaceId, NamespaceInfo};
 impl Site {
     /// Executes `STANDBY CHECK`: returns what would be missing or different after a switch at a primary, or after a
     /// promotion anywhere else.
+    ///
+    /// `holder` is the namespace that stores the link. At a primary, `standby` chooses the standby that would take over.
     pub fn check<'f>(
         &'f self,
         holder: NamespaceId,
@@ -23,16 +25,16 @@ impl Site {
             let mut findings = Vec::new();
             let other = if is_primary {
                 let standby = chosen_standby(&holder, standby)?;
-                let obstacle = self.check_successor(&holder, standby).await?.err();
-                findings.extend(
-                    obstacle.map(|obstacle| format!("a switch would be refused, because {obstacle}")),
-                );
+                if let Err(obstacle) = self.check_successor(&holder, standby).await? {
+                    findings.push(format!("a switch would be refused, because {obstacle}"));
+                }
                 Some(standby.as_str())
             } else {
                 findings.push(self.loss_of_promotion(&holder).await?);
                 link.role.source()
             };
 
+            // Within one cluster, both sides have the same users and libraries.
             let Some(other) = other.filter(|other| is_remote(other)) else { return Ok(findings) };
             if !link.covers_cluster {
                 findings.push(format!(

@@ -38,11 +38,12 @@ pub(crate) fn chosen_standby<'i>(info: &'i NamespaceInfo, named: Option<&str>) -
 /// local standby, because that one would not learn of a promotion between the other two.
 fn make_room(link: &mut Link, address: &str, lineage: u64) -> Result<()> {
     link.standbys.retain(|known, its_lineage| known != address && *its_lineage != lineage);
-    link.standbys.keys().find(|known| is_remote(known) == is_remote(address)).map_or(Ok(()), |known| {
-        Err(failure(format!(
+    if let Some(known) = link.standbys.keys().find(|known| is_remote(known) == is_remote(address)) {
+        return Err(failure(format!(
             "there can be one standby in another cluster, and one in the same: first remove {known}"
-        )))
-    })
+        )));
+    }
+    Ok(())
 }
 
 /// Returns the user whom a standby cluster never deletes. A copied user must not become that one by repeating a command.
@@ -52,6 +53,8 @@ fn administrator_of(link: &Link, caller: &[u8]) -> Option<Text> {
 }
 
 impl Site {
+    /// Asks the namespace or cluster at `address` for its description. Fails if it has the same origin (identity) as
+    /// `info`, which a copied data directory has too.
     async fn describe_other(&self, info: &NamespaceInfo, address: &str) -> Result<Description> {
         let other = Peer::new(self, info, address)?.describe().await?;
         if other.history.origin == self.point(info, 0).origin {
@@ -80,6 +83,8 @@ impl Site {
                 "the URL names no namespace: add one, or link the whole cluster with STANDBY CLUSTER",
             ));
         }
+
+        // While the whole cluster is linked, a namespace can only be linked within it, and only at the primary.
         let Some(holder) =
             self.namespaces().cluster_link().filter(|holder| holder.settings.link().is_active())
         else {
@@ -115,6 +120,7 @@ impl Site {
             let lineage = other.history.lineage;
             let mut link = known.next(match known.role {
                 Role::Primary => Role::Primary,
+                // A superseded primary may only give its successor a new address.
                 Role::Superseded { fork, .. } if fork.other.lineage == lineage => {
                     Role::Superseded { by: standby.to_owned(), fork }
                 }
@@ -133,6 +139,7 @@ impl Site {
                 }
             }
 
+            // Replace any earlier entry of this standby.
             make_room(&mut link, standby, lineage)?;
             link.standbys.insert(standby.to_owned(), lineage);
             link.administrator = administrator_of(info.settings.link(), caller);
@@ -145,7 +152,8 @@ impl Site {
         })
     }
 
-    /// Executes `STANDBY REMOVE`.
+    /// Executes `STANDBY REMOVE`: removes a standby from the link of `namespace`. It need not be named if it is the only
+    /// one. Fails during a switch.
     pub fn remove<'f>(&'f self, namespace: NamespaceId, standby: Option<&'f str>) -> Boxed<'f, Result<()>> {
         Box::pin(async move {
             let info = self.latest(namespace).await?;
@@ -200,11 +208,15 @@ impl Site {
                 _ if position.is_some_and(|position| position.source.has_history_of(other.history)) => {
                     Role::Standby { source: source.to_owned() }
                 }
-                _ => self.check_is_empty(&info, source).await.map(|()| copying)?,
+                _ => {
+                    self.check_is_empty(&info, source).await?;
+                    copying
+                }
             };
 
             let mut link = info.settings.link().next(role);
             link.administrator = administrator_of(info.settings.link(), caller);
+            // The new source must no longer be registered as a standby of this namespace.
             make_room(&mut link, source, other.history.lineage)?;
             self.set_link(&info, link).await
         })
@@ -258,6 +270,7 @@ impl Site {
                 .await?
                 .map_err(|obstacle| failure(format!("nothing was switched, because {obstacle}")))?;
 
+            // This role only begins the switch. The tasks of the two sides take the further steps.
             self.set_role(&info, Role::Pausing { to: to.clone(), successor }).await?;
             let after = self
                 .wait_for_role(&info, |role| matches!(role, Role::Primary | Role::Standby { .. }))
@@ -277,7 +290,9 @@ impl Site {
         })
     }
 
-    /// Returns the origin of a standby that is ready to take over, or else why it is not.
+    /// Checks whether the standby at `address` is ready to take over from the primary `info` in a switch. The inner result
+    /// is the standby's origin (identity), or a sentence that says why it is not ready. The outer error means that the
+    /// standby could not be asked, or is this namespace itself.
     pub(crate) async fn check_successor(
         &self,
         info: &NamespaceInfo,
@@ -286,7 +301,7 @@ impl Site {
         let other = self.describe_other(info, address).await?;
         let is_local = !is_remote(address);
         let members = self.members_of(info);
-        let held = members.iter().find(|member| member.settings.expiry_held_since.is_some());
+        let with_held_expiry = members.iter().find(|member| member.settings.expiry_held_since.is_some());
 
         let obstacle = match (&other.link.role, other.follows) {
             (Role::Standby { .. }, Some((point, _))) if !point.has_history_of(self.point(info, 0)) => {
@@ -304,8 +319,8 @@ impl Site {
             _ if self.node.namespace(address.as_bytes()).is_some_and(|id| id.id() < info.id.id()) => {
                 "is older than this namespace: let it copy again, with STANDBY FOLLOW and REPLACE".to_owned()
             }
-            _ if held.is_some() => {
-                let name = held.map_or("", |member| &member.name);
+            _ if with_held_expiry.is_some() => {
+                let name = with_held_expiry.map_or("", |member| &member.name);
                 format!("may lack the keys whose expiry is held in namespace {name}")
             }
             _ if is_local && !self.node.namespaces().is_map_known_to_replicas(&info.settings) => {
@@ -328,10 +343,14 @@ impl Site {
             .namespaces()
             .create(name, NamespaceSettings { link, history_ms: 0, ..old.settings.clone() })
             .await?;
+
+        // The old id leads to the namespace that has replaced it. Only the link of a cluster records its caller.
         self.add(old.id, name, b"").await
     }
 
-    /// Executes `STANDBY PROMOTE`. `is_forced` allows it although the data is known to be outdated or incomplete.
+    /// Executes `STANDBY PROMOTE`: makes `namespace` a primary without asking the other side, and waits until it is one.
+    /// A primary that has begun a switch gives it up. `is_forced` allows the promotion although the data is known to be
+    /// outdated or incomplete.
     pub fn promote(&self, namespace: NamespaceId, is_forced: bool) -> Boxed<'_, Result<()>> {
         Box::pin(async move {
             let mut info = self.latest(namespace).await?;
@@ -346,9 +365,10 @@ impl Site {
             let link = info.settings.link();
             match (&link.role, self.position_of_standby(&info).await?) {
                 (Role::Primary, _) => return Ok(()),
+                // The promotion has begun already, so only wait for it.
                 (Role::Promoting | Role::Replacing, _) => {}
                 (Role::Standby { source } | Role::Copying { source, .. }, Some(position)) => {
-                    self.refuse_beside_source(&info, source)?;
+                    self.refuse_if_local_source_remains(&info, source)?;
                     self.begin_promotion(&info, source, &position).await?;
                 }
                 (Role::Superseded { by, .. }, _) if !is_forced => {
@@ -357,13 +377,13 @@ impl Site {
                     );
                     return Err(wrong_role(&info, &advice));
                 }
-                // The standby may have taken the next term already.
+                // The higher term wins, and the standby may have taken the next one already, so skip that.
                 (Role::Pausing { .. } | Role::HandingOver { .. } | Role::Superseded { .. }, _) => {
                     let term = self.new_term(link.term + 2);
                     self.set_link(&info, Link { term, ..link.next(Role::Primary) }).await?;
                 }
                 (Role::Copying { source, seen, .. }, _) if is_forced => {
-                    self.refuse_beside_source(&info, source)?;
+                    self.refuse_if_local_source_remains(&info, source)?;
                     self.begin_forced_promotion(&info, source, seen.lineage).await?;
                 }
                 (Role::Rewinding { source, fork }, _) if is_forced => {
@@ -386,7 +406,7 @@ impl Site {
 
     /// Fails if `source` is a namespace of this cluster that still has `standby`. Such a source has not been lost, so a
     /// promotion would leave two primaries.
-    fn refuse_beside_source(&self, standby: &NamespaceInfo, source: &str) -> Result<()> {
+    fn refuse_if_local_source_remains(&self, standby: &NamespaceInfo, source: &str) -> Result<()> {
         let Some(source) = self.node.namespaces().get(source.as_bytes()) else { return Ok(()) };
         if source.settings.link().standbys.contains_key(&standby.name) {
             return Err(wrong_role(standby, "at its source, use STANDBY SWITCH, or first STANDBY REMOVE"));
@@ -394,7 +414,8 @@ impl Site {
         Ok(())
     }
 
-    /// Executes `STANDBY REJOIN`.
+    /// Executes `STANDBY REJOIN`: gives a superseded primary the role `Rewinding`, whose task discards the writes that
+    /// the promoted standby (the successor) lacks, and then follows it.
     pub fn rejoin(&self, namespace: NamespaceId) -> Boxed<'_, Result<()>> {
         Box::pin(async move {
             let info = self.latest(namespace).await?;

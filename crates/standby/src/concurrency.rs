@@ -14,6 +14,8 @@ pub(crate) fn for_each<'f, I, T: Send + 'f>(
     Box::pin(run_all(items.into_iter().map(step).collect()))
 }
 
+/// Runs the futures in batches of `CONCURRENT_MAX`, and returns their results in order. After an error, its batch still
+/// completes, but no further one starts.
 async fn run_all<T>(mut waiting: Vec<Boxed<'_, Result<T>>>) -> Result<Vec<T>> {
     let mut results = Vec::with_capacity(waiting.len());
     while !waiting.is_empty() {

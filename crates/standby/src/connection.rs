@@ -63,6 +63,7 @@ impl Connection {
         namespace: &str,
         credentials: Credentials,
     ) -> io::Result<Connection> {
+        // The callback reads the current login, and may block.
         let login =
             tokio::task::spawn_blocking(move || credentials.0(uses_tls)).await?.map_err(io::Error::other)?;
         timeout(CONNECT_TIMEOUT, Connection::log_in(host, *port, uses_tls, namespace, login)).await?

@@ -23,22 +23,25 @@ impl Task<'_> {
     /// standby. Continues an interrupted copy if its state is still valid. `seen` is the last known state of the source.
     pub(crate) async fn copy(&self, address: &str, seen: Point) -> Result<()> {
         let mut peer = self.peer(address)?;
+        // Each new connection checks that the source has not been rolled back since this state.
         peer.seen = seen;
         let source = peer.describe().await?;
         let copy = self.namespace_for_copy(self.info, self.info.id.shards()).await?;
         self.check_source(address, &source, seen)?;
 
         let mut target = Target::claim(self.site, copy.id, self.link().revision).await?;
-        self.site.stay_above(vec![copy.id], source.epoch).await?;
-        if !target.position.source.has_history_of(source.history)
-            || target.position.recoveries != self.link().recoveries
-        {
+        self.site.raise_epochs_above(vec![copy.id], source.epoch).await?;
+        // An interrupted copy is void if the source has another history, or this cluster has been recovered since.
+        let can_continue = target.position.source.has_history_of(source.history)
+            && target.position.recoveries == self.link().recoveries;
+        if !can_continue {
             self.begin_copy(&mut target, &mut peer, &source).await?;
         }
 
         let at = target.position.source;
         if let Err(error) = self.copy_keys(&mut target, &mut peer, copy.id, at, &source).await {
             if self.must_begin_again(&error).await {
+                // The next attempt continues from this newer state.
                 self.begin_copy(&mut target, &mut peer, &source).await?;
             }
             return Err(error);
@@ -69,9 +72,8 @@ impl Task<'_> {
         shards: u16,
     ) -> Result<NamespaceInfo> {
         let namespaces = self.site.namespaces();
-        let of = replaced.id.id();
         let name = name_of_copy(replaced);
-        let role = Role::Copy { of };
+        let role = Role::Copy { of: replaced.id.id() };
         if let Some(copy) = namespaces.get(name.as_bytes()).filter(|copy| copy.settings.link().role == role) {
             return Ok(copy);
         }
@@ -121,11 +123,13 @@ impl Task<'_> {
             reach!("standby/page-copied");
 
             target.position.copy = pages.next(first_shard);
-            // The source has dropped the namespace, so no part of it may remain.
-            writes = Vec::from_iter((pages.shards == 0).then_some(Write::Flush));
+            // If the source has dropped the namespace, no part of it may remain.
+            let is_dropped = pages.shards == 0;
+            writes = Vec::from_iter(is_dropped.then_some(Write::Flush));
             let patches = pages.pages.into_iter().flat_map(|page| page.patches);
             writes.extend(patches.map(|(key, patch)| Write::Patch { key, patch }));
             if is_progress {
+                // Clear the error that this task may have reported.
                 self.report(None).await;
             }
         }
@@ -139,6 +143,7 @@ impl Task<'_> {
             matches!(info.settings.link().role, Role::Copying { .. } | Role::Installing { .. })
         };
         // A cluster has such a task for each member, and each change wakes all, so they must not list the namespaces.
+        // The lookup uses only the number of this id.
         let replaced = NamespaceId::new(of, Mode::Strong, 1);
         let is_wanted =
             || namespaces.by_id(replaced).into_iter().chain(namespaces.cluster_link()).any(waits_for_copy);
@@ -146,7 +151,9 @@ impl Task<'_> {
         let mut changes = namespaces.changes();
         while is_wanted() && changes.changed().await.is_ok() {}
 
-        if self.site.latest(self.info.id).await?.name == self.info.name && !is_wanted() {
+        // A finished copy has taken the name of the namespace that it replaces, and must stay.
+        let is_still_copy = self.site.latest(self.info.id).await?.name == self.info.name;
+        if is_still_copy && !is_wanted() {
             namespaces.drop(&self.info.name).await?;
         }
         Ok(())
@@ -164,7 +171,8 @@ async fn read_for_copy(
     if source.link.covers_cluster {
         return peer.ask(Request::Shards { at, from, digests_at_ms: None }).await;
     }
-    // The source of a namespace may run release 0.4.0.
+
+    // The source of a single namespace may run release 0.4.0, which does not know `Request::Shards`.
     let page: StoredPage = peer.ask(Request::Copy { at, from }).await?;
     Ok(ShardPages { shards: source.shards, pages: vec![page] })
 }

@@ -56,6 +56,7 @@ impl Task<'_> {
     async fn follow_history(&self, address: &str) -> Result<()> {
         let mut target = self.claim().await?;
         if self.link().covers_cluster {
+            // Caches are not replicated, so the primary would never invalidate the entries that they have here.
             Box::pin(target.empty_caches()).await?;
         }
 
@@ -95,6 +96,7 @@ impl Task<'_> {
         backlog: &mut Backlog,
     ) -> Result<Outcome> {
         let mut members = self.site.load_members(self.info, &target.position).await?;
+        // Each new connection checks that the source still has these states, in order to detect a rollback.
         for peer in [&mut peers.reader, &mut peers.fetcher] {
             peer.seen = members.newest();
             peer.seen_definitions = members.roster.is_some().then_some(target.position.source);
@@ -113,11 +115,12 @@ impl Task<'_> {
         target.position.history_ms = source.history_ms;
         target.position.source.revision = source.link.revision;
         self.drop_retired(target, &mut members.roster).await?;
-        self.site.stay_above(members.namespaces(), source.epoch).await?;
+        self.site.raise_epochs_above(members.namespaces(), source.epoch).await?;
 
         if !has_last_write_of_switch(target, &source) {
             self.stream(target, &mut members, peers, backlog, &source).await?;
         }
+        // Streaming ends at the last write of a switch, or else because something has changed at the source.
         if !has_last_write_of_switch(target, &source) {
             return Ok(Outcome::Changed);
         }
@@ -128,6 +131,7 @@ impl Task<'_> {
     }
 
     /// Applies changes until the source's link, epoch or members change, or until the last write before a switch is applied.
+    /// `reader` reads the next page while the previous one is applied, for which `fetcher` gets whatever else is needed.
     async fn stream(
         &self,
         target: &mut Target<'_>,
@@ -141,10 +145,12 @@ impl Task<'_> {
         let read = self.read_pages(reader, source, points, sender);
 
         let write = async move {
+            // Reading starts at the applied states, so the changes that were held back arrive again.
             backlog.changes.clear();
             while let Some(arrival) = arrivals.recv().await {
                 let has_same_members =
                     self.apply_page(target, members, fetcher, backlog, arrival, source).await?;
+                // Progress clears the error that this task may have reported.
                 self.report(None).await;
                 if !has_same_members {
                     break;
@@ -177,15 +183,17 @@ impl Task<'_> {
     ) -> Result<bool> {
         if let Some(stamp) = cut.definitions_changed_at {
             Box::pin(self.copy_definitions(target, members, fetcher)).await?;
+            // New connections check that the source still has this change, in order to detect a rollback.
             target.position.source.last_change = Some(stamp.0);
             fetcher.seen_definitions = Some(target.position.source);
         }
+
         for index in &cut.read {
             let member = members.list.get_mut(usize::from(*index)).ok_or_else(unreadable)?;
             member.read = member.read.max(cut.end.completed());
         }
 
-        note_outdated(target, members, &cut.dropped).await?;
+        store_dropped_members(target, members, &cut.dropped).await?;
         let Advance { mut changes, end, barrier, retired } = backlog.add(&mut cut, members);
         let has_same_members = retired.is_empty() && cut.joined.is_empty();
         // Even without changes, the position is stored if a switch or a client may wait for it, or to keep the lag
@@ -246,15 +254,19 @@ impl Task<'_> {
             bytes = page_size::next(bytes, end < cut.present, sent.elapsed(), node.settings().memory_bytes);
             if cut.changes.iter().any(|entry| usize::from(entry.member) >= points.len()) {
                 return Err(unreadable());
-            } else if let Some(MemberChange { member, change }) = cut.changes.last() {
-                reader.seen = Point { last_change: Some(change.stamp.0), ..points[usize::from(*member)] };
             }
 
+            // A new connection checks that the source still has the newest changes, in order to detect a rollback.
+            if let Some(MemberChange { member, change }) = cut.changes.last() {
+                reader.seen = Point { last_change: Some(change.stamp.0), ..points[usize::from(*member)] };
+            }
             if let Some(stamp) = cut.definitions_changed_at {
                 reader.seen_definitions = Some(Point { last_change: Some(stamp.0), ..source.history });
             }
 
             let is_last = is_last_page(&cut, source);
+            // `current_ms` is the local time up to which the page is complete. It is computed from durations, so that the
+            // clocks of the two clusters need not agree.
             let behind_ms = cut.present.time_ms().saturating_sub(end.time_ms());
             slot.send(Arrival { current_ms: (sent_ms + cut.waited_ms).saturating_sub(behind_ms), cut });
             if is_last {
@@ -274,7 +286,11 @@ enum Outcome {
 }
 
 /// Stores which members the source has `dropped`, before the others advance without them.
-async fn note_outdated(target: &mut Target<'_>, members: &mut Members, dropped: &[u16]) -> Result<()> {
+async fn store_dropped_members(
+    target: &mut Target<'_>,
+    members: &mut Members,
+    dropped: &[u16],
+) -> Result<()> {
     let Some(roster) = &mut members.roster else { return Ok(()) };
     let dropped = dropped.iter().filter_map(|index| members.list.get(usize::from(*index)));
     let names: BTreeSet<_> = dropped.map(|member| member.record.name.clone()).collect();

@@ -216,6 +216,7 @@ impl Newcomer {
 fields!(struct Cut { changes, read, end, present, waited_ms, revision, epoch, barrier, definitions_changed_at, dropped, joined });
 
 impl From<Changes> for Cut {
+    /// Represents the changes of a single namespace as a cut whose only member has the index 0.
     fn from(Changes { changes, end, present, waited_ms, revision, epoch }: Changes) -> Cut {
         Cut {
             changes: changes.into_iter().map(|change| MemberChange { member: 0, change }).collect(),

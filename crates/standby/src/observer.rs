@@ -55,7 +55,7 @@ impl Site {
         let is_source = remote_primary(holder.settings.link()) == Some(&address);
         let side = (holder.id.id(), address);
         let is_awaited = self.observations.signal(&side);
-        // A node cannot return from a snapshot of its disk without a restart, so one successful check is enough.
+        // This side loses changes if its disks are rolled back. That needs a restart, so one successful check is enough.
         let mut is_position_checked = false;
 
         loop {
@@ -63,6 +63,7 @@ impl Site {
             let awaited = self.observations.take_awaited(&side);
             let answer = peer.ask_json(Request::Describe { asker: 0, awaited }).await;
 
+            // Until one position has proved valid, check whether it includes changes that this side has lost.
             let mut observed = answer.map(|other| self.observed(&holder, &peer, other, asked_at));
             if !is_position_checked && let Ok(unchecked) = observed {
                 observed = self.check_position(&holder, unchecked).await;
@@ -75,6 +76,7 @@ impl Site {
                 is_source && observed.as_ref().is_ok_and(|observed| observed.primary.is_none());
             if let Ok(observed) = observed {
                 self.observations.record(&side, observed);
+                // The node keeps the history from this time on, because a standby still needs it.
                 self.node.set_standby_time(holder.id, self.oldest_standby_time(&holder));
             }
             self.observations.asked.notify_waiters();
@@ -109,6 +111,7 @@ impl Site {
         let forked_at =
             other.link.fork.map(|fork| fork.other).filter(|point| is_primary && point.lineage == own.lineage);
 
+        // A primary that names no valid address for clients is reached at the address that this side uses.
         let address =
             other.address.filter(|address| is_node_address(address)).or_else(|| peer.address.first_node());
         Observed {
@@ -116,7 +119,7 @@ impl Site {
             position: follows.map(|(point, _)| point).or(forked_at),
             has_lost_changes: false,
             lag_ms: follows.map(|(_, lag_ms)| lag_ms),
-            primary: address.filter(|_| is_primary),
+            primary: if is_primary { address } else { None },
             term: other.link.term,
             users_error: other.users_error,
         }
@@ -135,6 +138,7 @@ impl Site {
             .observed_standbys(holder)
             .into_iter()
             .map(|observed| Some(observed?.valid_position()?.stamp));
+        // `None` sorts before every stamp.
         stamps.min().flatten().map_or(0, |stamp| Stamp(stamp).time_ms())
     }
 
@@ -161,7 +165,8 @@ impl Site {
         self.remote_primary_of(namespace).is_some()
     }
 
-    /// Returns where the clients of a namespace should write.
+    /// Returns where the clients of a namespace should write. That is unknown while this node has yet to ask whether its
+    /// standby was promoted, or if it has no recent answer from a primary in another cluster.
     pub fn primary_place(&self, namespace: NamespaceId) -> PrimaryPlace {
         let Some(side) = self.remote_primary_of(namespace) else {
             return if self.node.is_role_unconfirmed(namespace) {
@@ -200,6 +205,7 @@ impl Site {
 
             let own = self.point(&holder, 0);
             loop {
+                // A background task asks the standby for its position. Register before the check, to miss no answer.
                 let asked = self.observations.asked.notified();
                 let position = self.observations.last(&side).and_then(|observed| observed.valid_position());
 
@@ -217,6 +223,8 @@ impl Site {
                 if !current.settings.link().standbys.contains_key(address) {
                     return Ok(false);
                 }
+
+                // Have that task ask for this stamp at once.
                 self.observations.await_stamp(&side, stamp.0);
                 _ = timeout(ASK_EVERY, asked).await;
             }
@@ -234,6 +242,7 @@ impl Site {
                 Some((holder, side))
             })
         };
+        // This node may not know of a new link yet.
         if find().is_none() {
             self.namespaces().refresh().await?;
         }

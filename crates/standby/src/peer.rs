@@ -34,8 +34,8 @@ enum Command<'r> {
 }
 
 impl Command<'_> {
-    /// Returns whether every other node would give the same error.
-    fn is_answered_by(self, error: &ErrorReply) -> bool {
+    /// Returns whether every other node would give the same error to this command, so that trying them is pointless.
+    fn is_final_error(self, error: &ErrorReply) -> bool {
         match self {
             Command::Read(_) => {
                 is_gone(error) || error.code() == Code::RolledBack || error.text() == NAMESPACES_CHANGED
@@ -97,29 +97,32 @@ impl<'s> Peer<'s> {
     /// Returns the other side's encoded reply to a request. A namespace of this cluster answers directly, without a
     /// connection.
     async fn read(&mut self, request: Request) -> Result<Bytes> {
-        let Some(name) = self.address.namespace.as_ref().filter(|_| self.address.nodes.is_empty()) else {
+        let local_name = if self.address.nodes.is_empty() { self.address.namespace.as_ref() } else { None };
+        let Some(name) = local_name else {
             return self.send(Command::Read(&request)).await;
         };
 
         let id = self.site.node.namespace(name.as_bytes());
         let id = id.ok_or_else(|| failure(format!("there is no namespace {name}")))?;
-        Box::pin(self.site.answer(id, request, id == self.own, &mut ())).await
+        let reads_own_past = id == self.own;
+        Box::pin(self.site.answer(id, request, reads_own_past, &mut ())).await
     }
 
     /// Sends a command to the other cluster, trying its nodes in turn until one succeeds or gives an error that every
     /// node would give. If none does, returns the last failure.
     async fn send(&mut self, command: Command<'_>) -> Result<Bytes> {
         let observations = &self.site.observations;
+        // Requests go to the first node of the list. One that has recently timed out is tried last.
         if self.address.nodes.len() > 1 && observations.is_silent(&self.address.nodes[0]) {
             self.connection = None;
             self.address.nodes.rotate_left(1);
         }
 
-        let mut last = String::new();
+        let mut last_failure = String::new();
         // An idle connection may have been closed, so its node gets a second attempt.
         for _ in 0..self.address.nodes.len() + usize::from(self.connection.is_some()) {
             let why = match self.call(command).await {
-                Ok(Err(error)) if !command.is_answered_by(&error) => text_of(&error).to_owned(),
+                Ok(Err(error)) if !command.is_final_error(&error) => text_of(&error).to_owned(),
                 Ok(reply) => return reply,
                 Err(error) => {
                     if error.kind() == io::ErrorKind::TimedOut {
@@ -129,11 +132,12 @@ impl<'s> Peer<'s> {
                 }
             };
 
-            last = format!("cannot read from {}: {why}", self.address.first_node().unwrap_or_default());
+            last_failure =
+                format!("cannot read from {}: {why}", self.address.first_node().unwrap_or_default());
             self.connection = None;
             self.address.nodes.rotate_left(1);
         }
-        Err(failure(last))
+        Err(failure(last_failure))
     }
 
     /// Sends a command to the first node of the address, connecting if necessary. A new connection first checks that the
@@ -150,6 +154,7 @@ impl<'s> Peer<'s> {
         let seen = [self.seen].into_iter().chain(self.seen_definitions);
         for state in seen.filter(|state| is_new && state.last_change.is_some()) {
             match self.read_from(&mut connection, &Request::Lacks { state }).await? {
+                // The reply is a JSON boolean.
                 Ok(lacks) if lacks == "false" => {}
                 Ok(_) => return Ok(Err(ErrorReply::new("ROLLEDBACK the source has lost changes"))),
                 Err(error) => return Ok(Err(error)),
@@ -174,6 +179,7 @@ impl<'s> Peer<'s> {
     /// connection if the other node does not know compression.
     async fn read_from(&self, connection: &mut Connection, request: &Request) -> io::Result<Result<Bytes>> {
         let mut request = request.clone();
+        // An address without a namespace stands for the whole cluster.
         if self.address.namespace.is_none() {
             request = Request::Cluster(Box::new(request));
         }

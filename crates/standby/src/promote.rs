@@ -29,10 +29,14 @@ impl Site {
         let mut link = info.settings.link().next(Role::Promoting);
         link.term = link.term.max(position.term);
         register_former_source(&mut link, source, position.source.lineage);
-        Ok(self.node.namespaces().set_link(info, link, position.history_ms.max(1)).await?)
+
+        // A namespace without a history gets one as long as the source's. A length of 0 would start none.
+        let history_ms = position.history_ms.max(1);
+        Ok(self.node.namespaces().set_link(info, link, history_ms).await?)
     }
 
-    /// Begins a promotion with data that is not a state of `source`. The source has the lineage `lineage`.
+    /// Begins a promotion with data that is not a state of `source`, so no fork (last common state) is recorded.
+    /// `lineage` identifies the source, which is registered as a standby if it is in another cluster.
     pub(crate) async fn begin_forced_promotion(
         &self,
         info: &NamespaceInfo,
@@ -41,10 +45,12 @@ impl Site {
     ) -> Result<()> {
         // This role stops the running task before it accepts writes.
         let mut link = info.settings.link().next(Role::Replacing);
+        // The higher term wins, and the other side may have taken the next one already.
         link.term = self.new_term(link.term + 2);
         link.fork = None;
         register_former_source(&mut link, source, lineage);
 
+        // A history is needed only if there is a standby to read it.
         let history_ms = if link.standbys.is_empty() { 0 } else { HISTORY_MS_DEFAULT };
         Ok(self.node.namespaces().set_link(info, link, history_ms).await?)
     }
@@ -68,6 +74,7 @@ impl Task<'_> {
         let is_unchanged = |old: &NamespaceInfo| *old.settings.link() == source.link;
         let Some(old) = namespaces.get(address.as_bytes()).filter(is_unchanged) else { return Ok(()) };
 
+        // This namespace inherits the source's name and link, in which it is no longer a standby.
         let mut link = source.link.next(Role::Replacing);
         link.standbys.remove(&self.info.name);
         Ok(namespaces.replace(&old, self.info, link).await?)

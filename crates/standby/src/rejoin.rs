@@ -54,6 +54,7 @@ impl Task<'_> {
         }
 
         if self.link().covers_cluster {
+            // The namespace that holds the link is no member, so nothing else checks it for a rollback.
             if self.site.lacks(self.info, fork.own).await? {
                 return Err(cannot_rewind());
             }
@@ -83,6 +84,7 @@ impl Task<'_> {
         let options = ChangeOptions { count: CHANGES_PER_PAGE, fields, transactions: false };
         let request =
             FeedRequest { namespace: info.id, prefixes: &[Bytes::new()], is_visible: None, options };
+        // No write of a client can be committed after this stamp.
         let last = self.fence(info).await?;
 
         let mut after = Position::end_of(Stamp(own.stamp));
@@ -136,6 +138,7 @@ impl Task<'_> {
                 self.site.set_role(self.info, Role::Rewinding { source: successor.to_owned(), fork }).await
             }
             Divergence::Writes | Divergence::Irreversible => {
+                // This is not an error. The task ends when the operator changes the role.
                 self.report(None).await;
                 std::future::pending().await
             }
@@ -173,25 +176,30 @@ impl Task<'_> {
     ) -> Result<()> {
         // The old values are fetched like those of a source, from a peer that is this namespace itself.
         let mut own_past = self.peer(&self.info.name)?;
+        // No write of a client can be committed after this stamp.
         let last = self.fence(info).await?;
 
         let mut after = Position::end_of(Stamp(own.stamp));
         while after.completed() < last {
             let (page, _) = self.site.node.patches(info.id, after, PAGE_BYTES / 16).await?;
             after = page.end;
+            // A change without a key is a flush.
             let keys: Option<BTreeSet<Bytes>> = page.changes.into_iter().map(|change| change.key).collect();
             let keys = keys.ok_or_else(cannot_rewind)?;
             if keys.is_empty() {
                 continue;
             }
 
-            let writes = target.fetch_whole(&mut own_past, info.id, *own, &keys, true).await?;
+            let may_stage = true;
+            let writes = target.fetch_whole(&mut own_past, info.id, *own, &keys, may_stage).await?;
             target.commit_in(info.id, writes).await?;
             reach!("standby/keys-rewound");
         }
         Ok(())
     }
 
+    /// Makes this former primary a standby that follows `successor` from the fork, their last common state, which it must
+    /// have. A cluster first drops the replicated namespaces that it has created since.
     async fn follow_from(&self, mut target: Target<'_>, successor: &str, fork: Fork) -> Result<()> {
         if self.link().covers_cluster {
             Box::pin(self.drop_members_after_fork()).await?;

@@ -35,7 +35,9 @@ impl Site {
         let mut start = (from.shard, Bytes::from(from.key));
 
         for at in states {
-            let (namespace, stamp) = self.closed_state(holder, at, false).await?;
+            let reads_own_past = false;
+            let (namespace, stamp) = self.closed_state(holder, at, reads_own_past).await?;
+            // Taking `start` leaves its default, so the later namespaces are read from their beginning.
             let mut collected = RequestPage { records: Vec::new(), next: Some(std::mem::take(&mut start)) };
             while room > 0
                 && let Some(place) = collected.next.take().filter(|(shard, _)| *shard < namespace.shards())
@@ -57,7 +59,8 @@ impl Site {
         Ok(pages)
     }
 
-    /// Copies the records of a source that has stopped its writes, if both clusters are new enough.
+    /// Copies the request id records of all `members` (replicated namespaces) from a source that has stopped its writes
+    /// for a switch, so that a client's retry is not executed again here. Does nothing unless both clusters support that.
     pub(crate) async fn copy_request_ids(
         &self,
         peer: &mut Peer<'_>,
@@ -78,6 +81,7 @@ impl Site {
                 return Err(unreadable());
             }
 
+            // The pages belong to the first members of `rest`, in order. Only the last one can be incomplete.
             from = CopyPlace::default();
             for (shards, page) in pages {
                 let member = rest.first().ok_or_else(unreadable)?;

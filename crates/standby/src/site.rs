@@ -113,7 +113,9 @@ impl Site {
         least.max(self.node.now_ms())
     }
 
-    /// Returns the state of a namespace of this cluster at a stamp.
+    /// Returns the state of a namespace of this cluster at a stamp, in the form that both sides of a link compare. The
+    /// origin identifies the namespace, or the cluster if the namespace holds its link. The lineage is the origin of the
+    /// first namespace in a chain of replacements by copies. Callers that need only this identity pass the stamp 0.
     pub(crate) fn point(&self, info: &NamespaceInfo, stamp: u64) -> Point {
         let link = info.settings.link();
         let origin =

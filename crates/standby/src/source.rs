@@ -38,7 +38,7 @@ pub struct ReadState {
 }
 
 impl ReadRequest {
-    /// Parses a request.
+    /// Parses the JSON argument of `STANDBY READ`. The wrappers `Compressed` and, inside it, `Cluster` become flags.
     pub fn parse(text: &[u8]) -> Result<ReadRequest> {
         let request = serde_json::from_slice(text).map_err(|_| failure(UNKNOWN_REQUEST))?;
         let mut parsed = ReadRequest { request, is_compressed: false, is_for_cluster: false };
@@ -57,7 +57,9 @@ fn replaced() -> ErrorReply {
 }
 
 impl Site {
-    /// Executes `STANDBY READ`.
+    /// Executes `STANDBY READ`, with which the other side of a link reads `namespace` or the whole cluster. Returns the
+    /// encoded reply, compressed if the request asks for that. `state` is the connection's position in the changes of a
+    /// cluster.
     pub async fn read(
         &self,
         namespace: NamespaceId,
@@ -70,7 +72,8 @@ impl Site {
         } else if self.namespaces().cluster_link().is_some_and(|holder| holder.id == namespace) {
             return Err(failure("a URL without a namespace names a whole cluster"));
         } else {
-            Box::pin(self.answer(namespace, request, false, memory)).await?
+            let reads_own_past = false;
+            Box::pin(self.answer(namespace, request, reads_own_past, memory)).await?
         };
 
         if !is_compressed {
@@ -79,15 +82,16 @@ impl Site {
         compress(reply).await.ok_or_else(|| ErrorReply::new("TRYAGAIN the node is stopping"))
     }
 
-    /// Answers a request to the link of `holder`. `is_own` is set if that link reads its own past, which is complete even
-    /// while its present is not.
+    /// Answers a request to the link of `holder`. `reads_own_past` is set if that link reads its own past, which is
+    /// complete even while its present is not.
     pub(crate) async fn answer(
         &self,
         holder: NamespaceId,
         request: Request,
-        is_own: bool,
+        reads_own_past: bool,
         memory: &mut impl ReplyMemory,
     ) -> Result<Bytes> {
+        // The first two have small replies, and a request for changes reserves its memory after its wait.
         if !matches!(request, Request::Describe { .. } | Request::Lacks { .. } | Request::Changes { .. }) {
             memory.reserve(PAGE_BYTES as usize).await;
         }
@@ -96,7 +100,7 @@ impl Site {
             Request::Describe { asker, awaited } => to_json(&self.describe(holder, asker, awaited).await?),
             Request::Lacks { state } => to_json(&self.lacks(&self.latest(holder).await?, state).await?),
             Request::Present { history } => {
-                let member = self.member_with(holder, history, is_own).await?.ok_or_else(replaced)?;
+                let member = self.member_with(holder, history, reads_own_past).await?.ok_or_else(replaced)?;
                 encode(&self.node.past_moment(member.id, HistoryPoint::Now).await?.stamp)
             }
             Request::Changes { after, shard, index, revision, bytes } => {
@@ -104,7 +108,7 @@ impl Site {
                 encode(&self.read_changes(holder, after, position, revision, bytes, memory).await?)
             }
             Request::Copy { at, from } => {
-                let (namespace, stamp) = self.closed_state(holder, at, is_own).await?;
+                let (namespace, stamp) = self.closed_state(holder, at, reads_own_past).await?;
                 let shard = Some(from.shard).filter(|shard| *shard < namespace.shards());
                 let shard = shard.ok_or_else(ErrorReply::syntax)?;
                 encode(
@@ -112,19 +116,21 @@ impl Site {
                 )
             }
             Request::Keys { at, keys, entry } => {
-                let (namespace, stamp) = self.closed_state(holder, at, is_own).await?;
+                let (namespace, stamp) = self.closed_state(holder, at, reads_own_past).await?;
                 encode(&self.whole_keys(namespace, stamp, keys, entry).await?)
             }
-            Request::Shards { at, .. } if self.member_with(holder, at, is_own).await?.is_none() => {
+            // A reply without shards says that the namespace has been dropped.
+            Request::Shards { at, .. } if self.member_with(holder, at, reads_own_past).await?.is_none() => {
                 encode(&ShardPages::default())
             }
             Request::Shards { at, from, digests_at_ms } => {
-                let (namespace, stamp) = self.closed_state(holder, at, is_own).await?;
+                let (namespace, stamp) = self.closed_state(holder, at, reads_own_past).await?;
                 encode(&self.read_shards(namespace, stamp, from, digests_at_ms).await?)
             }
             Request::IdempotencyRecords { at, from } if self.node.has_feature(Feature::CopiedRequestIds) => {
                 encode(&self.read_request_ids(holder, at, from).await?)
             }
+            // These are wrappers, need a newer cluster version, or are answered only for a whole cluster.
             Request::Compressed(_)
             | Request::Cluster(_)
             | Request::IdempotencyRecords { .. }
@@ -147,16 +153,19 @@ impl Site {
         memory: &mut impl ReplyMemory,
     ) -> Result<Changes> {
         let begun = Instant::now();
-        let mut namespaces = self.node.namespaces().changes();
-        let revision = async || {
-            let info = self.member_with(namespace, history, false).await?.filter(|info| info.id == namespace);
+        let mut namespace_changes = self.node.namespaces().changes();
+        let current_revision = async || {
+            let reads_own_past = false;
+            let member = self.member_with(namespace, history, reads_own_past).await?;
+            let info = member.filter(|info| info.id == namespace);
             Result::Ok(info.ok_or_else(replaced)?.settings.link().revision)
         };
-        if revision().await? <= known_revision {
+
+        if current_revision().await? <= known_revision {
             tokio::select! {
                 biased;
                 _ = tokio::time::timeout(WAIT, self.node.await_changes(namespace, after)) => {}
-                _ = namespaces.changed() => {}
+                _ = namespace_changes.changed() => {}
             }
         }
 
@@ -170,7 +179,7 @@ impl Site {
             end: page.end,
             present,
             waited_ms,
-            revision: revision().await?,
+            revision: current_revision().await?,
             epoch: self.node.namespaces().highest_epoch(namespace),
         })
     }
@@ -178,15 +187,16 @@ impl Site {
     /// Returns whether a state of this namespace is known to be lost, because its disks have been rolled back. It looks
     /// for the state's last change in the history, and returns false if the history does not reach back that far.
     pub(crate) async fn lacks(&self, info: &NamespaceInfo, state: Point) -> Result<bool> {
-        let Some(stamp) = state.last_change.map(Stamp).filter(|_| self.point(info, 0).has_history_of(state))
-        else {
+        let Some(stamp) = state.last_change.map(Stamp) else { return Ok(false) };
+        if !self.point(info, 0).has_history_of(state) {
             return Ok(false);
-        };
+        }
 
         if self.node.past_moment(info.id, HistoryPoint::Now).await?.stamp < stamp {
             return Ok(true);
         }
 
+        // If the change still exists, it is the first one from its stamp on.
         let mut after = Position::end_of(stamp.previous());
         while after.completed() < stamp {
             let (page, _) = match self.node.patches(info.id, after, 1).await {
@@ -202,13 +212,13 @@ impl Site {
     }
 
     /// Returns the member (replicated namespace) of `holder`'s link that has the history of `point`, or `None` if a
-    /// cluster has dropped it. Fails while the link has no complete data, unless `is_own` says that the link reads its
-    /// own past.
+    /// cluster has dropped it. Fails while the link has no complete data, unless `reads_own_past` says that the link
+    /// reads its own past.
     async fn member_with(
         &self,
         holder: NamespaceId,
         point: Point,
-        is_own: bool,
+        reads_own_past: bool,
     ) -> Result<Option<NamespaceInfo>> {
         let info = self
             .namespaces()
@@ -216,7 +226,7 @@ impl Site {
             .filter(|info| info.settings.link.is_some())
             .ok_or_else(replaced)?;
         let link = info.settings.link();
-        if !is_own && link.role.access() == Access::Loading {
+        if !reads_own_past && link.role.access() == Access::Loading {
             return Err(failure("the source has no complete data itself"));
         }
 
@@ -226,14 +236,15 @@ impl Site {
         if self.point(&info, 0).has_history_of(point) { Ok(Some(info)) } else { Err(replaced()) }
     }
 
-    /// Returns the namespace and the stamp of a state that can be read.
+    /// Returns the namespace and the stamp for reading the past state `at`, to which no later commit can be added. Fails
+    /// if the link of `holder` no longer has that namespace. `reads_own_past` is set if the link reads its own past.
     pub(crate) async fn closed_state(
         &self,
         holder: NamespaceId,
         at: Point,
-        is_own: bool,
+        reads_own_past: bool,
     ) -> Result<(NamespaceId, Stamp)> {
-        let member = self.member_with(holder, at, is_own).await?.ok_or_else(replaced)?;
+        let member = self.member_with(holder, at, reads_own_past).await?.ok_or_else(replaced)?;
         // Reading at a future stamp would advance the clocks of the groups, so the standby's stamp is validated first.
         let position = HistoryPoint::Position(Position::end_of(Stamp(at.stamp)));
         Ok((member.id, self.node.past_moment(member.id, position).await?.stamp))
@@ -286,7 +297,8 @@ impl Site {
         self.node.fence(holder.id, holder.id, link.revision).await
     }
 
-    /// Waits until a standby has reached a stamp, but only for a short time.
+    /// Polls the position of the standby `holder` until it has reached the source's `stamp`, for at most `WAIT`. The
+    /// result does not say whether it has.
     async fn await_position(&self, holder: NamespaceId, stamp: u64) -> Result<()> {
         let begun = Instant::now();
         while let Some(info) = self.namespaces().by_id(holder)
@@ -307,6 +319,7 @@ impl Site {
             return None;
         }
 
+        // Database 0 stands for a whole cluster.
         let name = if link.covers_cluster { "0" } else { &holder.name };
         let state = self.node.primaries();
         let primary = state.primaries.iter().find(|primary| primary.namespace == name)?;

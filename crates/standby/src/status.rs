@@ -50,7 +50,9 @@ impl Site {
         })
     }
 
-    /// Returns the cursor after which a member of a superseded cluster has changes that the successor lacks.
+    /// Returns the `CHANGES` cursor after which a member (replicated namespace) of a superseded cluster has changes that
+    /// the promoted cluster lacks. Returns `None` if the link of `holder` has another role, if the members' states at the
+    /// promotion (the fork) have not been fetched yet, or if the namespace is not replicated.
     async fn unreplicated_in_member(
         &self,
         holder: &NamespaceInfo,
@@ -82,6 +84,8 @@ impl Site {
     /// the last answers of its standbys.
     fn status_of_role(&self, info: &NamespaceInfo) -> LinkStatus {
         let link = info.settings.link();
+        // The fork is the last state that both sides had before a promotion. A promoted primary has its former source's
+        // writes up to there, and a superseded one has unreplicated writes after it.
         let (complete_until, unreplicated_after) = match link.role {
             Role::Primary => (link.fork.map(|fork| fork.other), None),
             Role::Superseded { fork, .. } => (Some(fork.own), Some(Position::end_of(Stamp(fork.own.stamp)))),
@@ -96,6 +100,7 @@ impl Site {
             source: link.role.source().map(str::to_owned),
             standbys: link.standbys.keys().cloned().collect(),
             complete_until: complete_until.filter(|point| point.stamp > 0).map(time_of),
+            // In a cluster, each replicated namespace has a cursor of its own.
             unreplicated_after: unreplicated_after
                 .filter(|_| !link.covers_cluster)
                 .map(self.node.cursors_of(info.id)),
@@ -107,6 +112,7 @@ impl Site {
         }
         if link.role.is_primary_or_switching() {
             for observed in self.observed_standbys(info).into_iter().flatten() {
+                // Report the largest lag.
                 status.lag_seconds = status.lag_seconds.into_iter().chain(lag_of(&observed)).reduce(f64::max);
                 status.notes.extend(observed.users_error.map(|error| users_note(&error)));
                 if observed.has_lost_changes {
@@ -125,6 +131,7 @@ impl Site {
         if link.is_active() && status.error.is_none() {
             let error = String::from_utf8_lossy(&self.read_internal(info.id, ERROR).await?)
                 .replace(char::is_control, " ");
+            // The prefix is the link's revision, so the error of an earlier task is ignored.
             status.error = error.strip_prefix(&error_prefix(link)).map(str::to_owned);
         }
 
@@ -147,7 +154,9 @@ impl Site {
         status.notes.iter().find_map(|note| note.strip_prefix(USERS_NOTE)).map(str::to_owned)
     }
 
-    /// Updates the states that the node's problems and metrics show. The previous update began `elapsed` earlier.
+    /// Reads the status of the link of each namespace, except for unfinished copies, and stores them for the node's
+    /// problems and metrics. If a read fails, the status has that error, and its last known lag grows by `elapsed`, the
+    /// time since the previous update began.
     pub(crate) async fn update_statuses(&self, namespaces: &[NamespaceInfo], elapsed: Duration) {
         let earlier = &self.node.links();
         let mut reads = Vec::<Boxed<'_, _>>::new();

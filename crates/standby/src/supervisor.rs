@@ -21,7 +21,7 @@ const RETRY_MAX: Duration = Duration::from_secs(1);
 /// How long a switch waits for writes that are in flight.
 const DRAIN: Duration = Duration::from_millis(150);
 
-fn key_of(info: &NamespaceInfo) -> (NamespaceId, u64) {
+fn id_and_revision(info: &NamespaceInfo) -> (NamespaceId, u64) {
     (info.id, info.settings.link().revision)
 }
 
@@ -64,7 +64,7 @@ impl Site {
     /// that this node reports. Never returns.
     async fn observe(&self) {
         let mut changes = self.node.namespaces().changes();
-        let mut last = Instant::now();
+        let mut last_update = Instant::now();
         // Dropping a set aborts its task.
         let mut observers = BTreeMap::<_, JoinSet<()>>::new();
         loop {
@@ -73,7 +73,8 @@ impl Site {
             let mut running = BTreeMap::new();
             for info in &linked {
                 for address in observed_addresses(info.settings.link()).map(str::to_owned) {
-                    let key = (key_of(info), address.clone());
+                    // A task is reused while its link has the same revision. The others are dropped with the old map.
+                    let key = (id_and_revision(info), address.clone());
                     let start =
                         || JoinSet::from_iter([self.clone().observe_side(info.clone(), address.clone())]);
                     running.insert(key.clone(), observers.remove(&key).unwrap_or_else(start));
@@ -83,7 +84,8 @@ impl Site {
             observers = running;
             self.observations.retain(|side| sides.contains(side));
 
-            self.update_statuses(&linked, std::mem::replace(&mut last, Instant::now()).elapsed()).await;
+            let previous_update = std::mem::replace(&mut last_update, Instant::now());
+            self.update_statuses(&linked, previous_update.elapsed()).await;
             pause(&mut changes, &linked, STATUS_EVERY).await;
         }
     }
@@ -97,19 +99,20 @@ impl Site {
         let mut known = Vec::new();
         loop {
             let linked = self.linked();
-            let keys: Vec<_> = linked.iter().map(key_of).collect();
+            let keys: Vec<_> = linked.iter().map(id_and_revision).collect();
             if keys != known && self.node.pubsub().publishes_writes() {
                 // Blocked clients must learn of a new role, and caches of a new copy.
                 self.server.notify(Publication::any_written());
             }
 
             let is_responsible = !linked.is_empty() && self.node.runs_cluster_tasks();
+            // A task ends only by a panic, and is then started again.
             tasks.retain(|key, task| is_responsible && keys.contains(key) && task.try_join_next().is_none());
             if is_responsible {
                 for info in &linked {
                     tasks
-                        .entry(key_of(info))
-                        .or_insert_with(|| JoinSet::from_iter([self.clone().repeat(info.clone())]));
+                        .entry(id_and_revision(info))
+                        .or_insert_with(|| JoinSet::from_iter([self.clone().run_role(info.clone())]));
                 }
             }
             known = keys;
@@ -119,7 +122,7 @@ impl Site {
 
     /// Runs the work of a namespace's role again and again until it is aborted, and reports its errors. The pause grows
     /// while attempts end quickly.
-    async fn repeat(self, info: NamespaceInfo) {
+    async fn run_role(self, info: NamespaceInfo) {
         let task = Task::new(&self, &info);
         let mut delay = RETRY_MIN;
         let namespace = &info.name;
@@ -144,7 +147,7 @@ impl Task<'_> {
     /// created.
     async fn attempt(&self) -> Result<()> {
         // A node that has just started may still have an earlier role in its store.
-        if key_of(&self.site.latest(self.info.id).await?) != key_of(self.info) {
+        if id_and_revision(&self.site.latest(self.info.id).await?) != id_and_revision(self.info) {
             return Ok(());
         }
 
@@ -154,6 +157,7 @@ impl Task<'_> {
                 result = self.watch() => result,
                 result = self.site.keep_histories_of_members() => result,
             },
+            // A primary polls its standbys, and steps down if one has been promoted. That also ends a switch.
             Role::Primary | Role::HandingOver { .. } => self.watch().await,
             Role::Standby { source } => self.follow(source).await,
             Role::Copying { source, seen, has_state } if self.link().covers_cluster => {
@@ -163,6 +167,7 @@ impl Task<'_> {
             Role::Installing { source, seen } => Box::pin(self.install_cluster_copy(source, *seen)).await,
             Role::Copy { of } => self.drop_when_abandoned(*of).await,
             Role::Pausing { to, successor } => {
+                // New writes wait in this role. Give those in flight time to finish.
                 sleep(DRAIN).await;
                 self.site
                     .set_role(self.info, Role::HandingOver { to: to.clone(), successor: *successor })

@@ -147,7 +147,8 @@ impl Site {
         }
     }
 
-    /// Returns the strings under internal keys. That of a missing key is empty.
+    /// Reads the strings under the internal keys with these `names` in one transaction. That of a missing key is empty.
+    /// Despite its name, the command `READ_POSITION` reads any internal key.
     pub(crate) async fn read_internals(
         &self,
         namespace: NamespaceId,
@@ -182,7 +183,7 @@ impl Site {
     }
 
     /// Makes the versions of further writes exceed all that a source in this epoch has given out.
-    pub(crate) async fn stay_above(&self, namespaces: Vec<NamespaceId>, epoch: u64) -> Result<()> {
+    pub(crate) async fn raise_epochs_above(&self, namespaces: Vec<NamespaceId>, epoch: u64) -> Result<()> {
         let least = epoch.saturating_add(EPOCH_GAP);
         let raised = for_each(namespaces, |id| {
             Box::pin(async move { Ok(self.namespaces().raise_epochs(id, least, EPOCH_GAP).await?) })
@@ -200,7 +201,8 @@ pub(crate) fn string_of(reply: Reply) -> Result<Bytes> {
     }
 }
 
-/// Returns an internal key in each shard of a namespace, whose hash tag also places longer keys there.
+/// Returns an internal key for each shard of a namespace, in the order of the shards. It tries the hash tags `{0}`, `{1}`
+/// and so on until each shard has one. Because of the tag, a longer key that begins with it is in the same shard.
 fn marks_of(namespace: NamespaceId) -> Vec<Bytes> {
     let mut marks = BTreeMap::new();
     let mut keys = (0_u32..).map(|tag| internal_key(&format!("{{{tag}}}")));
@@ -235,6 +237,7 @@ impl<'s> Target<'s> {
 
         let position = StoredPosition { revision, ..position };
         let mut target = Target { site, namespace, position, stored, marks: BTreeMap::new() };
+        // Every commit checks and replaces the stored position, so this one shuts out the earlier tasks.
         target.commit(Vec::new()).await.map(|()| target)
     }
 
@@ -260,7 +263,8 @@ impl<'s> Target<'s> {
     /// Executes writes in several namespaces and stores the position, atomically. Fails if another transaction has
     /// changed the stored position since this task last stored it.
     pub(crate) async fn commit_across(&mut self, mut writes: Vec<(NamespaceId, Write)>) -> Result<()> {
-        // A leader recognises the writes of its standby by an internal key in each shard.
+        // A standby refuses the writes of clients. Its shards recognise this transaction by an internal key, so one
+        // is deleted in each shard that it writes to.
         let mut shards = BTreeSet::new();
         for (namespace, write) in &writes {
             match write {
@@ -274,6 +278,7 @@ impl<'s> Target<'s> {
             writes.push((namespace, Write::delete(self.mark(namespace, shard).clone())));
         }
 
+        // The sequence number makes each stored position unique, so that the check detects any other transaction.
         self.position.sequence += 1;
         let position = to_json(&self.position);
         writes.push((self.namespace, Write::internal(POSITION, &position)));

@@ -52,6 +52,7 @@ impl<'t> Task<'t> {
 
     /// Fails unless this namespace may take data from `source`. `seen` is the last known state of that source.
     pub(crate) fn check_source(&self, address: &str, source: &Description, seen: Point) -> Result<()> {
+        // The lineage identifies a namespace, even after a copy has replaced it.
         let Point { lineage, recoveries, revision, .. } = source.history;
         // If the source has come back empty or older, the standby may be the only copy of what it had.
         if (lineage, recoveries) != (seen.lineage, seen.recoveries) || revision < seen.revision {
@@ -81,9 +82,9 @@ impl<'t> Task<'t> {
         let mut reported = self.reported.lock().await;
         reported.failing_since = error.map(|_| reported.failing_since.unwrap_or_else(Instant::now));
         let text = error.map(|error| error_prefix(self.link()) + text_of(error)).unwrap_or_default();
-        if reported.failing_since.is_none_or(|since| since.elapsed() >= REPORT_AFTER)
-            && reported.stored.as_ref() != Some(&text)
-        {
+
+        let is_due = reported.failing_since.is_none_or(|since| since.elapsed() >= REPORT_AFTER);
+        if is_due && reported.stored.as_ref() != Some(&text) {
             // If the namespace cannot be written, the cluster lists that problem by itself.
             let written =
                 self.site.write_internal(self.info.id, &[Write::internal(ERROR, text.as_bytes())]).await;

@@ -106,6 +106,7 @@ impl Site {
                         name,
                         &self.read_past_internal(moment, &record_name(name)).await?,
                     )?;
+                    // Later commits of this namespace must exceed the stamp, so that its state there is final.
                     self.node.advance_history(self.namespace_of(&record)?.id, moment.stamp).await?;
                     Ok(record)
                 })
@@ -145,6 +146,7 @@ impl Site {
         let own_point = HistoryPoint::Position(Position::end_of(Stamp(cursor.stamp)));
         let own_stamp = self.node.past_moment(namespace, own_point).await?.stamp;
         let at = cursor.member.source;
+        // Both sides judge expiry at the later of the two times, because either may have discarded such a key.
         let time_ms = own_stamp.time_ms().max(Stamp(at.stamp).time_ms());
 
         let request = Request::Shards { at, from: cursor.from.clone(), digests_at_ms: Some(time_ms) };
@@ -175,6 +177,8 @@ impl Site {
                     result.different.push(key.clone());
                 }
             }
+
+            // The remaining keys exist only on this side.
             result.different.extend(own.into_iter().filter(|(_, digest)| *digest != 0).map(|(key, _)| key));
         }
 
@@ -182,7 +186,9 @@ impl Site {
         Ok(result)
     }
 
-    /// Returns the digests of this side's keys within a span. Its shards may differ from those of the source.
+    /// Returns the digests of this side's keys at `stamp` within `span`, the part of one of the source's shards that a
+    /// page covers. This side may have another number of shards, so it reads all that overlap, and skips the keys that
+    /// belong to another shard at the source. A key that has expired at `time_ms` gets the digest 0.
     async fn own_digests(
         &self,
         namespace: NamespaceId,
@@ -206,6 +212,8 @@ impl Site {
                     if source_layout.index_of(&start.key) != span.shard || !span.is_before(&start) {
                         continue;
                     }
+
+                    // If the span ends within this collection, only the elements before that end count.
                     let end =
                         span.end.filter(|end| end.key == start.key).and_then(|end| end.entry.as_deref());
                     // A large collection arrives in several parts, whose digests add up.

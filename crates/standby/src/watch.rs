@@ -58,6 +58,7 @@ impl Task<'_> {
                 _ => Ok(()),
             });
 
+            // The task reports one error for all standbys, so a healthy one must not clear that of another.
             errors.lock().insert(address, checked.err());
             let error = errors.lock().values().find_map(Clone::clone);
             self.report(error.as_ref()).await;
@@ -73,6 +74,7 @@ impl Task<'_> {
             tokio::time::timeout(CONFIRM_WITHIN, self.peer(address).ok()?.describe()).await.ok()?.ok()?;
         let fork = self.fork_if_superseded(&other)?;
         let step_down = async {
+            // Try again until this node's own view of the link has changed.
             while self.site.node.namespaces().by_id(self.info.id)?.settings.link() == self.link() {
                 _ = self.step_down(address, &other, fork).await;
                 tokio::time::sleep(ASK_IN_SWITCH_EVERY).await;
@@ -98,10 +100,12 @@ impl Task<'_> {
         // The higher term wins, and the lineage breaks a tie.
         let takes_precedence =
             other.link.role == Role::Primary && (term, other.history.lineage) > (link.term, own.lineage);
-        // A restored backup has no state in common with the standby of its original.
+        // Without a recorded promotion, a registered standby with a higher term still wins, with an unknown common state.
+        // That happens to a restored backup, which has no state in common with the standby of its original.
         let unknown = Fork { own: Point::default(), other: other.history, term };
+        let is_standby_with_higher_term = term > link.term && link.has_standby(other.history.lineage);
         last_fork(own, link, other)
-            .or((term > link.term && link.has_standby(other.history.lineage)).then_some(unknown))
+            .or(is_standby_with_higher_term.then_some(unknown))
             .filter(|_| takes_precedence && !is_mutated!("old-primary-continues"))
     }
 }

@@ -24,9 +24,9 @@ pub(crate) struct AdoptionProgress {
     confirmed: BTreeSet<OpId>,
     /// Whether the transfer listed every committed item up to the epoch's starting applied index (S). If so,
     /// an item that it did not list was cancelled.
-    named_all: bool,
+    lists_all_committed: bool,
     /// Whether all committed data up to the epoch's starting applied index (S) is stored locally.
-    final_done: bool,
+    has_committed_data: bool,
     /// The kind of transfer that brought the committed data, if one was needed.
     transfer_kind: Option<TransferKind>,
     staged: BTreeSet<OpId>,
@@ -40,8 +40,8 @@ impl AdoptionProgress {
         let target = adopt.applied.op;
         let mut adopting = AdoptionProgress {
             confirmed: BTreeSet::new(),
-            named_all: true,
-            final_done: true,
+            lists_all_committed: true,
+            has_committed_data: true,
             transfer_kind: None,
             staged: BTreeSet::new(),
             incoming: Vec::new(),
@@ -52,7 +52,8 @@ impl AdoptionProgress {
         // Unapplied local items need not be fetched again only if they are known to be committed.
         let local_end = if is_prefix_committed { core.log.prefix_end() } else { core.log.applied.op };
         if local_end < target {
-            adopting.final_done = false;
+            adopting.has_committed_data = false;
+            // Fetch the committed ("final") data. The source also confirms which of these local items are committed.
             let doubtful = core.log.tail().iter().map(|item| item.op).filter(|op| *op <= target).collect();
             let want = Want::Final { since: local_end, upto: target, doubtful };
             let sources = adopting.adopt.sources.as_slice().to_vec();
@@ -119,7 +120,8 @@ impl AdoptionProgress {
         let Some(position) = self.incoming.iter().position(|incoming| incoming.id == transfer) else {
             return;
         };
-        if !self.incoming[position].ingested(core, now, number, out) {
+        let is_last_piece = self.incoming[position].ingested(core, now, number, out);
+        if !is_last_piece {
             return;
         }
 
@@ -127,17 +129,17 @@ impl AdoptionProgress {
         match done.want {
             Want::Items(_) => self.staged.extend(done.items),
             Want::Final { upto, .. } => {
-                self.final_done = true;
+                self.has_committed_data = true;
                 self.transfer_kind = Some(done.transfer_kind);
                 if done.transfer_kind == TransferKind::Files {
                     // The transferred table files have replaced this replica's data and its history, so raise
                     // the GC watermarks now instead of when the replica enters the new epoch.
-                    core.shipped(done.transfer_kind, upto);
+                    core.raise_watermarks_after_transfer(done.transfer_kind, upto);
                 }
 
                 // A delta or files carry keys instead of items, so an item that they do not confirm may still be
                 // committed.
-                self.named_all = done.transfer_kind == TransferKind::Items;
+                self.lists_all_committed = done.transfer_kind == TransferKind::Items;
                 self.confirmed.extend(done.confirmed);
                 self.confirmed.extend(done.items);
             }
@@ -174,7 +176,7 @@ impl AdoptionProgress {
 
     pub(crate) fn is_ready(&self, core: &Core) -> bool {
         let is_stored = |op: OpId| core.log.has(op) || self.staged.contains(&op);
-        self.final_done && self.adopt.basis.iter().all(|basis| is_stored(basis.item.op))
+        self.has_committed_data && self.adopt.basis.iter().all(|basis| is_stored(basis.item.op))
     }
 
     /// Returns the op id above which committed data is being fetched, or `None` if no such transfer is
@@ -209,6 +211,7 @@ impl AdoptionProgress {
             }
         };
         let tail: Vec<OpId> = core.log.tail().iter().map(|item| item.op).collect();
+        // Every rule holds unless a test disables it, so this normally equals `is_in_new_log`.
         let keeps = |op: OpId| {
             let kept_as_final = op <= target.op && core.config.holds(Rule::KeepConfirmed);
             (kept_as_final || op > target.op) && is_in_new_log(op)
@@ -216,6 +219,8 @@ impl AdoptionProgress {
         };
         let retract: Vec<OpId> = tail.iter().copied().filter(|op| !keeps(*op)).collect();
 
+        // The applied index never goes back. Above it, the new log consists of the items that the epoch inherits (its
+        // basis). The record must store (`put`) only those that this replica lacks.
         let local_applied = core.log.applied;
         let applied = if local_applied.op > target.op { local_applied } else { target };
         let above_applied: Vec<_> =
@@ -236,6 +241,7 @@ impl AdoptionProgress {
             !decided
         });
 
+        // A rebuilding replica counts in majorities again only once it has reached the leader's newest item.
         let replica_state = match core.replica_state {
             ReplicaState::Rebuilding { .. } if applied.op < self.adopt.head => {
                 ReplicaState::Rebuilding { until: self.adopt.head }
@@ -251,14 +257,15 @@ impl AdoptionProgress {
 
     /// Returns the outcome of an item that was pending when this replica was deposed, assuming that the new epoch
     /// gets a leader. The item is kept if the epoch starts with it (`in_basis`) or it is known to be committed, and
-    /// cancelled if it is known to be absent from the epoch's log.
+    /// cancelled if it is known to be absent from the epoch's log. That is so above the epoch's starting applied index,
+    /// and below it if a transfer has listed all committed items without this one. Otherwise the outcome is unknown.
     fn outcome(&self, core: &Core, op: OpId, in_basis: bool) -> Outcome {
         let target = self.adopt.applied.op;
         let is_kept_in_prefix = self.is_prefix_committed(core) && core.log.has_in_tail(op);
         if in_basis || (op <= target && (is_kept_in_prefix || self.confirmed.contains(&op))) {
             Outcome::Kept
         } else if op > target
-            || (self.named_all && !self.is_prefix_committed(core))
+            || (self.lists_all_committed && !self.is_prefix_committed(core))
             || !core.config.holds(Rule::UnknownIsNoRefusal)
         {
             Outcome::Cancelled
@@ -282,7 +289,7 @@ impl AdoptionProgress {
         core.stored_applied = applied.op;
 
         if let Some(transfer_kind) = self.transfer_kind {
-            core.shipped(transfer_kind, self.adopt.applied.op);
+            core.raise_watermarks_after_transfer(transfer_kind, self.adopt.applied.op);
         }
         out.push(Effect::Visible { applied });
     }

@@ -27,6 +27,8 @@ impl Basis {
     /// Computes a new epoch's initial log from the log tails in `answers`, which must come from a majority. It
     /// starts at their highest applied index, and continues with every later item that a replica in the highest
     /// epoch has, unless the item depends on a missing one.
+    ///
+    /// `config.holds` is always true, except in tests that disable a rule of the protocol.
     pub(crate) fn of(answers: &BTreeMap<StoreId, Promised>, config: &Config) -> Basis {
         let epoch = answers.values().map(|answer| answer.epoch).max().unwrap_or_default();
         let contributes = |answer: &&Promised| answer.epoch == epoch || !config.holds(Rule::HighestEpochOnly);
@@ -47,7 +49,7 @@ impl Basis {
             }
         }
         if config.holds(Rule::SkipTransitively) {
-            skip(&mut union, applied.op);
+            remove_items_with_missing_dependencies(&mut union, applied.op);
         }
 
         let quorum = answers.len();
@@ -76,7 +78,7 @@ impl Basis {
 
 /// Removes every item that depends, directly or transitively, on an item that none of the reporting replicas
 /// has. Items depend only on lower op ids, so one ascending pass finds them all.
-fn skip(union: &mut BTreeMap<OpId, (Item, Vec<StoreId>)>, applied: OpId) {
+fn remove_items_with_missing_dependencies(union: &mut BTreeMap<OpId, (Item, Vec<StoreId>)>, applied: OpId) {
     let mut retained: BTreeSet<OpId> = BTreeSet::new();
     union.retain(|op, (item, _)| {
         let has_dependencies =

@@ -49,6 +49,8 @@ pub(crate) struct Core {
 }
 
 impl Core {
+    /// Creates the state of a replica at startup from its durable state. `nonce` distinguishes this run of the store
+    /// from earlier ones. The record id 0 stands for a record that is already durable.
     pub(crate) fn recover(id: StoreId, nonce: u64, config: Config, durable: &Durable) -> Core {
         let log = Log::recover(durable);
         Core {
@@ -86,6 +88,8 @@ impl Core {
         self.promise.epoch == epoch && self.log.epoch == epoch
     }
 
+    /// Asks the driver to store `record`, and returns the record's id. `pending` is remembered until the driver reports
+    /// the record as durable, and determines what happens then.
     pub(crate) fn persist(
         &mut self,
         record: Record,
@@ -130,7 +134,8 @@ impl Core {
     }
 
     /// Records a commit index of the adopted epoch. If it came with a digest, the digests are compared when
-    /// the applied index reaches exactly that index.
+    /// the applied index reaches exactly that index: until then it waits in `compared_at`, and afterwards the local
+    /// digest waits in `reached` to be reported to the leader.
     pub(crate) fn receive_commit_index(&mut self, commit_index: OpId, digest: Option<Digest>) {
         self.announced = self.announced.max(commit_index);
 
@@ -234,8 +239,8 @@ impl Core {
 
     /// Raises the GC watermarks after a complete transfer, to reflect the history that it did not bring. A
     /// delta contains only the source's newest version of each key, and files may also lack tombstones that
-    /// the source had purged.
-    pub(crate) fn shipped(&mut self, transfer_kind: TransferKind, upto: OpId) {
+    /// the source had purged. Also resets the transfer timeouts that were lengthened for silent sources.
+    pub(crate) fn raise_watermarks_after_transfer(&mut self, transfer_kind: TransferKind, upto: OpId) {
         self.transfer_backoff = 0;
         if transfer_kind != TransferKind::Items {
             self.floor = self.floor.max(upto);

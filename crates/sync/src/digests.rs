@@ -79,6 +79,7 @@ impl Digests {
         };
 
         if count(most_common) >= majority || !needs_majority {
+            // Remove the reported member's vote, so that later votes do not report it again.
             vote.votes.retain(|(position, _)| *position != divergent);
             Verdict::Divergent(divergent)
         } else if of_voters().count() >= voters && !vote.alarmed {

@@ -31,6 +31,7 @@ impl Replica {
             return;
         }
 
+        // Even its own earlier epoch is stale after a restart. Only tests disable that rule.
         if epoch <= self.core.promise.epoch
             && (self.core.promise.manager != self.core.id || self.holds(Rule::FreshEpochAfterRestart))
         {
@@ -38,6 +39,7 @@ impl Replica {
             return;
         }
 
+        // A replica does not count in majorities while it is rebuilding.
         if !self.core.counts() && membership.everyone() == [self.core.id] {
             self.give_up_rebuilding(out);
         }
@@ -68,6 +70,8 @@ impl Replica {
         }
         self.abandon(out);
         self.core.make_promise(promise, out);
+
+        // The last serial and the gap that are known belong to the former leader's epoch.
         self.head = 0;
         self.missing = None;
     }
@@ -102,7 +106,8 @@ impl Replica {
     }
 
     /// Handles a refusal from a replica that has promised a higher epoch than the one that this replica
-    /// manages or leads.
+    /// manages or leads, by asking the control plane for an epoch above `promised`. A refusal that concerns another
+    /// `epoch` is outdated, and is ignored.
     pub(crate) fn refused(&mut self, now: Moment, epoch: Epoch, promised: Epoch, out: &mut Effects) {
         let is_acting = match &self.role {
             Role::Manager(manager) => manager.promise.epoch == epoch,
@@ -160,7 +165,8 @@ impl Replica {
         self.try_adopt(out);
     }
 
-    /// Enters the new epoch if all the data fetched for it has arrived.
+    /// Enters the new epoch if all the data fetched for it has arrived, and reports that to the epoch's leader or
+    /// leader-elect (manager) once it is durable.
     fn try_adopt(&mut self, out: &mut Effects) {
         let Some(adopting) = self.adopting.take_if(|adopting| adopting.is_ready(&self.core)) else { return };
 
@@ -223,6 +229,7 @@ impl Replica {
         self.core.receive_commit_index(commit_index, None);
         self.core.advance_applied(out);
 
+        // The members that have adopted the epoch get the commit index. The others are asked to report their state.
         for position in 0..leader.peers.len() {
             if position != leader.me {
                 if leader.peers[position].state == crate::role::progress::ProgressState::Streaming {
@@ -237,6 +244,7 @@ impl Replica {
         self.role = Role::Leader(Box::new(leader));
         let epoch = self.core.promise.epoch;
         out.push(Effect::Lead { epoch });
+        // The epoch has a leader now, so the items that were pending when this replica last led have final outcomes.
         self.settle_held_items(epoch, out);
     }
 
@@ -250,6 +258,7 @@ impl Replica {
         sources: &[StoreId],
         out: &mut Effects,
     ) {
+        // Only a leader sends this message, so the items that were pending when this replica led have final outcomes.
         self.settle_held_items(epoch, out);
 
         // If the source replicas have garbage-collected the history that the running catch-up transfer needs,
@@ -259,6 +268,7 @@ impl Replica {
             self.abandon(out);
         }
 
+        // Ignore a request of another epoch, and one that arrives while data is already being fetched.
         if !self.core.in_epoch(epoch) || self.adopting.is_some() || self.catch_up.is_some() {
             return;
         }
@@ -286,7 +296,7 @@ impl Replica {
             return;
         }
 
-        self.end_outrun(out);
+        self.end_obsolete_catch_up(out);
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.incoming.piece(&self.core, now, piece, out);
         }
@@ -297,7 +307,7 @@ impl Replica {
     /// Committed data may have been garbage-collected locally since then, so data for the older target could
     /// resurrect a value whose tombstone is gone. Also, if no source can serve that target any more, nothing
     /// else would end the transfer.
-    pub(crate) fn end_outrun(&mut self, out: &mut Effects) {
+    pub(crate) fn end_obsolete_catch_up(&mut self, out: &mut Effects) {
         let applied = self.core.log.applied.op;
         if let Some(outrun) = self.catch_up.take_if(|catch_up| catch_up.target.op <= applied) {
             out.push(Effect::DropTransfer { transfer: outrun.incoming.id });
@@ -356,7 +366,7 @@ impl Replica {
         let transfer_kind = catch_up.incoming.transfer_kind;
         let upto = catch_up.target;
         self.catch_up = None;
-        self.core.shipped(transfer_kind, upto.op);
+        self.core.raise_watermarks_after_transfer(transfer_kind, upto.op);
         self.core.install(upto, out);
         self.core.advance_applied(out);
         self.core.say_hello(self.core.promise.manager, out);

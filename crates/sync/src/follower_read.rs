@@ -92,11 +92,11 @@ impl FollowerReads {
         if self.confirmed.is_none_or(|(last, _)| last < sent) {
             self.confirmed = Some((sent, committed));
         }
-        self.freshen(core);
+        self.update_freshness(core);
     }
 
     /// Advances the time at which the data was current, if the applied index has reached the confirmed commit index.
-    pub(crate) fn freshen(&mut self, core: &Core) {
+    pub(crate) fn update_freshness(&mut self, core: &Core) {
         if let Some((sent, commit_index)) = self.confirmed
             && commit_index <= core.log.applied.op
         {
@@ -107,7 +107,8 @@ impl FollowerReads {
     /// Releases the waiting follower reads that can now be served locally: the leader has reported the last
     /// committed writes of their keys, and this replica stores those.
     pub(crate) fn release_ready(&mut self, core: &Core, out: &mut Effects) {
-        self.freshen(core);
+        self.update_freshness(core);
+        // After a transfer, the store may lack the old versions that a read at the applied index needs.
         if !core.has_history() {
             return;
         }
@@ -115,10 +116,12 @@ impl FollowerReads {
         let applied = core.log.applied.op;
         self.waiting.retain(|read| {
             let Some(keys) = &read.answer else { return true };
+            // A read from another epoch stays until `tick` forwards it to the leader.
             if read.epoch != core.promise.epoch && core.config.holds(Rule::ReadSameEpoch) {
                 return true;
             }
 
+            // `wait` is the applied index that the leader requires for this read.
             let is_ready = |state: &KeyState| {
                 state.wait <= applied && (core.log.has(state.committed) || state.committed == OpId::ZERO)
             };

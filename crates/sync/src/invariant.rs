@@ -62,6 +62,7 @@ fn commit_index_is_committed(replica: &Replica) -> bool {
     })
 }
 
+/// Returns whether a leader has at most `window_items` items beyond the prefix that it has stored durably itself.
 fn window_bounds_flight(replica: &Replica) -> bool {
     replica.leading().is_none_or(|leader| {
         leader.next - 1 - replica.core.log.durable_serial().min(leader.next - 1)

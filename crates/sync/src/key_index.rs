@@ -54,7 +54,7 @@ pub(crate) struct KeyIndex {
     /// The number of keys in the indexed items, counting a key once for each item that writes it.
     writes: usize,
     /// The number of further writes for which `keys` is maintained. While this is zero, `keys` is empty.
-    kept_for: usize,
+    writes_until_drop: usize,
 }
 
 impl Hash for KeyIndex {
@@ -83,8 +83,8 @@ impl KeyIndex {
             Keys::All => self.all.pending = op,
             Keys::Of(keys) => {
                 self.writes += keys.as_slice().len();
-                self.kept_for = self.kept_for.saturating_sub(keys.as_slice().len());
-                match self.kept_for {
+                self.writes_until_drop = self.writes_until_drop.saturating_sub(keys.as_slice().len());
+                match self.writes_until_drop {
                     0 => self.keys = HashMap::default(),
                     _ => self.add_pending(keys.as_slice(), op),
                 }
@@ -98,15 +98,17 @@ impl KeyIndex {
         }
     }
 
-    /// Makes the index complete for the items of `log`. Call this before [`KeyIndex::state`].
+    /// Makes the index complete for the items of `log`, by rebuilding it if it was dropped for lack of follower reads,
+    /// and keeps it for another `UNUSED_WRITES_MAX` written keys. Call this before [`KeyIndex::state`].
     pub(crate) fn prepare(&mut self, log: &Log) {
-        let is_maintained = self.kept_for > 0;
-        self.kept_for = UNUSED_WRITES_MAX;
+        let is_maintained = self.writes_until_drop > 0;
+        self.writes_until_drop = UNUSED_WRITES_MAX;
         if is_maintained {
             return;
         }
 
         for slot in (log.base() + 1..).map_while(|serial| log.slot(serial)) {
+            // The items that write all keys are tracked separately, and never dropped.
             let Keys::Of(keys) = &slot.item.keys else { continue };
             self.add_pending(keys.as_slice(), slot.item.op);
             if slot.is(COMMITTED) {

@@ -66,7 +66,7 @@ impl Log {
             base: 0,
             durable: 0,
         };
-        log.rebase();
+        log.start_ring_at_applied();
 
         for item in durable.tail.values().filter(|item| item.op > durable.applied.op) {
             if item.op.epoch() == durable.epoch {
@@ -80,7 +80,7 @@ impl Log {
     }
 
     /// Creates the log after an adoption. Everything up to `applied` is committed, and `items` holds the
-    /// items of earlier epochs above it, if any.
+    /// items of earlier epochs above it, if any. The log is not `settled` until the record of the adoption is durable.
     pub(crate) fn adopted(applied: Applied, epoch: Epoch, basis_end: OpId, items: Vec<Item>) -> Log {
         let mut log = Log {
             applied,
@@ -92,12 +92,12 @@ impl Log {
             base: 0,
             durable: 0,
         };
-        log.rebase();
+        log.start_ring_at_applied();
         log
     }
 
     /// Starts the empty ring at the applied index, if that index belongs to the adopted epoch.
-    fn rebase(&mut self) {
+    fn start_ring_at_applied(&mut self) {
         if self.applied.op.epoch() == self.epoch {
             self.base = self.applied.op.serial();
             self.durable = self.base;
@@ -143,6 +143,7 @@ impl Log {
             return;
         }
 
+        // The item has arrived out of order: it fills a gap, or leaves one of empty slots.
         while self.head() < serial {
             self.ring.push_back(Slot::default());
         }
@@ -157,6 +158,7 @@ impl Log {
         self.older.push_back(item);
     }
 
+    /// Marks the item with this serial as durable, and extends the gap-free durable prefix as far as possible.
     pub(crate) fn mark_durable(&mut self, serial: u64) {
         if let Some(slot) = self.slot_mut(serial) {
             slot.flags |= DURABLE;
@@ -167,7 +169,8 @@ impl Log {
         }
     }
 
-    /// Returns the last op id of the gap-free durable prefix.
+    /// Returns the last op id of the gap-free durable prefix. Until the switch to the epoch is durable (`settled`), that
+    /// is the applied index. Without a durable item of this epoch, it is the end of the log that the epoch inherited.
     pub(crate) fn prefix_end(&self) -> OpId {
         if !self.settled {
             self.applied.op
@@ -240,11 +243,13 @@ impl Log {
     /// guarantees that all these items are committed. Returns whether the applied index has moved.
     pub(crate) fn advance(&mut self, target: OpId, mut passed: impl FnMut(Applied)) -> bool {
         let before = self.applied.op;
+
+        // The items inherited from earlier epochs come first, and then those of this epoch, by serial.
         while let Some(item) = self.older.front() {
             if item.op > target {
                 return self.applied.op != before;
             }
-            self.applied = after(self.applied, item);
+            self.applied = applied_after(self.applied, item);
             passed(self.applied);
             self.older.pop_front();
         }
@@ -254,7 +259,7 @@ impl Log {
             while serial < target.serial() {
                 serial += 1;
                 let Some(slot) = self.slot(serial) else { break };
-                let next = after(self.applied, &slot.item);
+                let next = applied_after(self.applied, &slot.item);
                 // The applied index also advances over a gap, which can happen only when a protocol rule is
                 // disabled.
                 self.applied = Applied { op: OpId::new(self.epoch, serial), ..next };
@@ -277,6 +282,7 @@ impl Log {
         self.older.retain(|item| item.op > applied.op);
 
         if applied.op.epoch() == self.epoch {
+            // Drop the slots that the transfer covers. Durable items that were behind a gap may now extend the prefix.
             let serial = applied.op.serial();
             self.trim(serial);
             self.base = self.base.max(serial);
@@ -301,7 +307,7 @@ impl Log {
 }
 
 /// Returns the applied index that results from applying `item`.
-fn after(applied: Applied, item: &Item) -> Applied {
+fn applied_after(applied: Applied, item: &Item) -> Applied {
     Applied { op: item.op, digest: applied.digest.with(item.digest), time: item.time }
 }
 

@@ -139,7 +139,8 @@ impl Replica {
         self.assert_invariants();
     }
 
-    /// Handles the records up to `upto`, which have become durable.
+    /// Handles the records up to `upto`, which have become durable: acknowledges their log items, continues an epoch
+    /// change that has waited for a promise or an adoption, and then advances the applied index.
     fn persisted(&mut self, now: Moment, upto: RecordId, out: &mut Effects) {
         // Consecutive items are acknowledged together. This is their epoch, first serial and last serial.
         let mut run: Option<(Epoch, u64, u64)> = None;
@@ -191,6 +192,7 @@ impl Replica {
             return;
         }
 
+        // Every rule holds unless a test disables it, so normally only the first condition matters.
         let adopted = self.core.in_epoch(epoch)
             || (self.core.promise.epoch == epoch && !self.core.config.holds(Rule::StoreNeedsAdoption));
         if adopted {
@@ -211,7 +213,8 @@ impl Replica {
         }
 
         let answer = self.core.promised(manager.promise);
-        if manager.promised(&self.core, now, self.core.id, answer) {
+        let has_fixed_initial_log = manager.promised(&self.core, now, self.core.id, answer);
+        if has_fixed_initial_log {
             self.request_adoption(now, out);
         }
     }
@@ -238,6 +241,7 @@ impl Replica {
         match message {
             Message::Write { epoch, item, commit_index } => {
                 self.core.write(from, epoch, item, commit_index, out);
+                // The epoch has a leader, so the items that were pending when this replica led have final outcomes.
                 self.settle_held_items(epoch, out);
                 self.after_applied(out);
             }
@@ -248,6 +252,7 @@ impl Replica {
                 {
                     let peer = &mut leader.peers[position];
                     peer.applied = peer.applied.max(applied);
+                    // A member that is rebuilding sends no acknowledgements.
                     peer.is_complete = true;
 
                     leader.acked(&mut self.core, now, position, (first, last), out);
@@ -279,6 +284,7 @@ impl Replica {
     fn epoch_message(&mut self, now: Moment, from: StoreId, message: Message, out: &mut Effects) {
         match message {
             Message::CommitIndex { epoch, commit_index, digest, head } => {
+                // The digest is recorded before the applied index advances, so that it can be compared on the way.
                 if self.core.in_epoch(epoch) {
                     self.core.receive_commit_index(commit_index, Some(digest));
                     self.head = self.head.max(head);
@@ -299,6 +305,7 @@ impl Replica {
                 if self.core.promise.epoch > promise.epoch {
                     self.core.refuse(from, promise.epoch, out);
                 } else if promise.manager != self.core.id {
+                    // Tell the new leader what this replica stores.
                     self.core.say_hello(from, out);
                 }
             }
@@ -325,7 +332,8 @@ impl Replica {
         }
     }
 
-    /// Handles the messages that only a leader accepts.
+    /// Handles the messages that only a leader accepts. It ignores those from unknown replicas and, except for `Hello`,
+    /// those of another epoch.
     fn leader_message(&mut self, now: Moment, from: StoreId, message: Message, out: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(position) = leader.position(from) else { return };
@@ -344,6 +352,7 @@ impl Replica {
                 leader.read_for_follower(core, now, from, ask, out);
             }
             Message::AskCommitIndex { epoch, sent } if epoch == led_epoch => {
+                // Like a read, the reply must wait until a majority has confirmed the leadership.
                 let origin = ReadOrigin::CommitIndex(from, sent);
                 leader.read(core, now, origin, crate::short_list::ShortList::empty(), out);
             }
@@ -387,7 +396,7 @@ impl Replica {
             if upto.epoch() == self.core.log.epoch {
                 self.core.log.trim(upto.serial());
             }
-            self.reads.freshen(&self.core);
+            self.reads.update_freshness(&self.core);
             if !self.reads.is_empty() {
                 self.reads.release_ready(&self.core, out);
             }
@@ -437,7 +446,7 @@ impl Replica {
             self.adopting = Some(adopting);
         }
 
-        self.end_outrun(out);
+        self.end_obsolete_catch_up(out);
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.incoming.tick(&mut self.core, now, out);
         }
@@ -445,7 +454,8 @@ impl Replica {
         match &mut self.role {
             Role::Leader(leader) => leader.tick(&mut self.core, now, out),
             Role::Manager(manager) => {
-                if manager.tick(&mut self.core, now, out) {
+                let has_fixed_initial_log = manager.tick(&mut self.core, now, out);
+                if has_fixed_initial_log {
                     self.request_adoption(now, out);
                 }
             }
@@ -466,6 +476,7 @@ impl Replica {
         self.reads.tick(&self.core, now, leader, out);
 
         let epoch = self.core.log.epoch;
+        // `target` is the serial of the announced commit index, up to which this replica should have all items.
         let target = if self.core.announced.epoch() == epoch { self.core.announced.serial() } else { 0 };
         let has_nothing_to_request = self.catch_up.is_some() || self.core.holes(target).next().is_none();
         self.missing = match self.missing {
@@ -507,7 +518,8 @@ impl Replica {
     }
 
     /// Gives up the role of leader or leader-elect. Uncommitted items are kept in `held` until the log of a
-    /// later epoch, which may or may not contain them, decides their outcome.
+    /// later epoch, which may or may not contain them, decides their outcome. Waiting reads of clients must be evaluated
+    /// again.
     pub(crate) fn depose(&mut self, out: &mut Effects) {
         let role = std::mem::replace(&mut self.role, Role::Follower);
         let Role::Leader(mut leader) = role else { return };

@@ -9,7 +9,8 @@ use crate::types::{Digest, Moment, OpId};
 
 impl Replica {
     /// Compares a member's digest at an announced commit index with the other members' digests. A member that
-    /// differs from the majority is told to rebuild; if no majority agrees, an alarm is raised.
+    /// differs from the majority is told to rebuild; if no majority agrees, an alarm is raised. If the leader itself
+    /// differs, it steps down and rebuilds. `position` is the member's index among the leader's peers.
     pub(crate) fn compare(
         &mut self,
         now: Moment,
@@ -25,6 +26,7 @@ impl Replica {
 
         let mut verdict =
             leader.digests.vote(commit_index, position, digest, voters, majority, needs_majority);
+        // The leader sends itself no report, so its own digest is added here. A repeated vote is ignored.
         if verdict == Verdict::Fine
             && let Some(leader_digest) = leader.digests.own(commit_index)
         {
@@ -55,6 +57,7 @@ impl Replica {
         self.abandon(out);
         self.core.rebuild(out);
 
+        // Tell the leader that this member now stores nothing, so that it sends the data.
         if self.core.promise.manager != self.core.id {
             self.core.say_hello(self.core.promise.manager, out);
         }

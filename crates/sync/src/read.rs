@@ -95,6 +95,7 @@ impl Reads {
             return u32::try_from(self.slab.len()).unwrap_or(u32::MAX);
         }
 
+        // Reuse the first slot of the free list.
         let position = self.free;
         if let Some(slot) = self.slab.get_mut(position as usize - 1) {
             self.free = slot.next;
@@ -103,6 +104,7 @@ impl Reads {
         position
     }
 
+    /// Removes and returns the read at `position`, which is its index in the slab + 1, and puts its slot on the free list.
     fn take(&mut self, position: u32) -> Waiting {
         let Some(slot) = self.slab.get_mut((position as usize).wrapping_sub(1)) else {
             return Waiting::default();
@@ -137,7 +139,8 @@ impl Leader {
     }
 
     /// Registers a read that was or will be computed from the newest state. Its reply waits for a confirmed
-    /// round and for the items in `depends_on` to commit.
+    /// round and for the items in `depends_on` to commit. A round is an exchange of pings by which a majority confirms
+    /// the leadership. If too many reads are waiting, that of a client is refused, and any other is dropped.
     pub(crate) fn read(
         &mut self,
         core: &mut Core,
@@ -194,6 +197,7 @@ impl Leader {
     /// Returns whether a reply that was just computed may be sent immediately: the confirming follower and
     /// this replica form a majority, and every item in `depends_on` is committed.
     pub(crate) fn is_confirmed(&self, core: &Core, confirmation: Confirmation, depends_on: &[OpId]) -> bool {
+        // These masks have one bit for each member. A rebuilding leader would count in no majority.
         let leader = if core.counts() { 1 << self.me } else { 0 };
         let follower = self.position(confirmation.by).map_or(0, |position| 1 << position);
         let is_of_epoch =
@@ -223,17 +227,18 @@ impl Leader {
         let missing = self.need.saturating_sub(self.reads.answered.count_ones());
         let to_ping = candidates.take(missing as usize).fold(0_u32, |mask, position| mask | 1 << position);
         if to_ping.count_ones() < missing {
-            self.ask_all(now, out);
+            self.ping_all_voters(now, out);
         } else {
             self.send_pings(now, to_ping, out);
         }
     }
 
-    fn ask_all(&mut self, now: Moment, out: &mut Effects) {
+    fn ping_all_voters(&mut self, now: Moment, out: &mut Effects) {
         self.reads.asked_all = true;
         self.send_pings(now, self.voters, out);
     }
 
+    /// Sends the ping of the running round to the other members in the bit mask `to` that have not replied in it yet.
     fn send_pings(&mut self, now: Moment, to: u32, out: &mut Effects) {
         self.reads.asked = now;
         let message = Message::Ping { epoch: self.promise.epoch, round: self.reads.started };
@@ -296,6 +301,7 @@ impl Leader {
         };
 
         if let Some(slot) = unmet.and_then(|unmet| core.log.slot_mut(unmet.serial())) {
+            // Put the read at the head of the linked list of reads that wait for this item.
             let next = std::mem::replace(&mut slot.reads, position);
             if let Some(waiting) = self.reads.slab.get_mut(position as usize - 1) {
                 waiting.next = next;
@@ -309,6 +315,7 @@ impl Leader {
             ReadOrigin::Follower(to, ask) => self.answer(core, to, &ask, out),
             ReadOrigin::CommitIndex(to, sent) => {
                 let committed = self.highest_committed(&core.log);
+                // The leader has asked itself, in order to learn how current its own data is.
                 if to == core.id {
                     if committed <= core.log.applied.op {
                         self.reads.own_fresh = self.reads.own_fresh.max(Some(sent));
@@ -325,6 +332,7 @@ impl Leader {
     pub(crate) fn wake_reads(&mut self, core: &mut Core, first: u32, out: &mut Effects) {
         let mut position = first;
         while position != 0 {
+            // Unlink the read first, because it may be freed or join the list of another item.
             let next = self
                 .reads
                 .slab
@@ -364,12 +372,14 @@ impl Leader {
         out.send(to, Message::ReadAnswer(Box::new(answer)));
     }
 
+    /// Pings all voters that have not replied if the running round, which confirms the leadership, is overdue. A round
+    /// that has pinged only some members so far gets the shorter timeout `SECOND_ASK_MICROS`.
     pub(crate) fn tick_reads(&mut self, core: &Core, now: Moment, out: &mut Effects) {
         let timeout = if self.reads.asked_all { u64::MAX } else { SECOND_ASK_MICROS };
         if self.reads.started > self.reads.confirmed
             && now.micros_since(self.reads.asked) >= core.config.resend_micros.min(timeout)
         {
-            self.ask_all(now, out);
+            self.ping_all_voters(now, out);
         }
     }
 }

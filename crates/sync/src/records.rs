@@ -34,6 +34,7 @@ impl Records {
         RecordId(self.last)
     }
 
+    /// Removes the oldest submitted record if its id is at most `upto`, notes that it is durable, and returns its kind.
     pub(crate) fn take(&mut self, upto: RecordId) -> Option<Pending> {
         match self.queue.front() {
             Some((id, pending)) if *id <= upto.0 => {

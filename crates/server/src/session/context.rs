@@ -105,7 +105,7 @@ impl Session {
     }
 
     /// Forgets the failures at the end of a pipeline. The client knows of them from then on, if it gets replies.
-    pub(super) fn accept_context(&mut self) {
+    pub(super) fn forget_failed_changes(&mut self) {
         if self.replies == Replies::On {
             self.failed_changes.clear();
         }
@@ -114,7 +114,7 @@ impl Session {
     /// Refuses a command if an earlier one of its pipeline has failed to change the connection's context, as a failed
     /// `SELECT` has. Commands that do not depend on the context pass. Inside `MULTI`, the `EXEC` is refused instead.
     pub(super) fn check_context(&mut self, spec: &CommandSpec) -> Result<(), ErrorReply> {
-        // A missing condition concerns only `EXEC`.
+        // A failed `WATCH` (`Context::Condition`) concerns only `EXEC`.
         let failed = self.failed_changes.iter().find(|failed| failed.context != Context::Condition);
         let Some(failed) = failed else { return Ok(()) };
         if is_independent(spec.run) {
@@ -133,7 +133,8 @@ impl Session {
         Err(failed.refusal())
     }
 
-    /// Records the reply to a command that is not a data command.
+    /// Records from its reply whether a command that is not a data command has failed to change the connection's
+    /// context, or has corrected such a failure. A command that was only queued has corrected nothing yet.
     pub(crate) fn note_context(&mut self, args: Args<'_>, reply: &Reply) {
         if reply.is_error() {
             self.note_change(args, Err(reply));
@@ -164,9 +165,11 @@ impl Session {
     fn note_change(&mut self, args: Args<'_>, outcome: Result<(), &Reply>) {
         let Some(command) = named_command(args) else { return };
         if matches!(command, SessionCommand::Exec | SessionCommand::Discard) {
+            // The transaction has ended, so its failed `MULTI` or `WATCH` is forgotten.
             self.take_failed_beginning();
         }
 
+        // A failure is harmless if the connection already has what the command asks for.
         let Some((context, is_in_effect)) = self.requested_context(command, args) else { return };
         if let Err(reply) = outcome
             && !is_in_effect
@@ -198,6 +201,7 @@ impl Session {
             C::AsOf if args.len() > 1 => (Context::Past, is(1, "NOW") && self.node.as_of.is_none()),
             C::Auth => (Context::User, is_user(if args.len() > 2 { args.at(1) } else { DEFAULT })),
             C::Hello => {
+                // After `SETNAME`, the word `AUTH` is the client's name and not an option.
                 let auth_index =
                     (1..args.len()).find(|index| is(*index, "AUTH") && !is(index - 1, "SETNAME"))?;
                 (Context::User, is_user(args.at(auth_index + 1)))

@@ -16,6 +16,7 @@ impl Session {
     ) -> Result<Option<Reply>, ErrorReply> {
         self.client.facts.lock().last_command = spec.name;
         match spec.run {
+            // A RESP2 subscriber gets its `PING` reply in the form of a message. `answer` only checks the arguments.
             Run::Answer(answer) if spec.name == "ping" && self.is_resp2_subscriber() => {
                 answer(args).map(|_| Some(pubsub::ping(args)))
             }
@@ -92,8 +93,7 @@ impl Session {
             C::ScriptLoad => self.load_script(args),
             C::ScriptExists => Ok(self.known_scripts(args)),
             C::ScriptFlush => self.forget_scripts(args),
-            C::ScriptKill => self.kill_script(false),
-            C::FunctionKill => self.kill_script(true),
+            C::ScriptKill | C::FunctionKill => self.kill_script(command == C::FunctionKill),
             C::FunctionList => function::list(&self.shared.node, args),
             C::FunctionDump => Ok(Reply::Bulk(self.shared.node.dump_libraries())),
             C::FunctionStats => Ok(function::stats(&self.shared.node)),

@@ -83,6 +83,7 @@ impl Queue {
     /// by an `EVALSHA` with no `SCRIPT FLUSH` in between.
     pub(super) fn scripts_loaded_before_calls(&self) -> Vec<&Bytes> {
         let mut scripts = Vec::new();
+        // The queue is read backwards, so that it is known at each `SCRIPT LOAD` whether an `EVALSHA` follows.
         let mut is_called_later = false;
         for queued in self.commands.iter().rev().filter(|queued| queued.denied.is_none()) {
             match queued.spec.run {
@@ -90,7 +91,10 @@ impl Queue {
                     scripts.extend(queued.words.get(2));
                 }
                 Run::Session(SessionCommand::ScriptFlush) => is_called_later = false,
-                _ => is_called_later |= script_command_by_text(queued.spec.name.as_bytes()).is_some(),
+                _ => {
+                    let calls_by_digest = script_command_by_text(queued.spec.name.as_bytes()).is_some();
+                    is_called_later |= calls_by_digest;
+                }
             }
         }
         scripts

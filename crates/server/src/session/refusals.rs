@@ -19,7 +19,9 @@ impl Session {
         }
 
         match spec.run {
+            // The client regards its transaction as ended, so later commands must not be queued.
             Run::Session(SessionCommand::Exec) => _ = self.discard(),
+            // The transaction must fail too, instead of running without its condition.
             Run::Session(SessionCommand::Watch) => self.watched.refusal = Some(error.clone()),
             // Close the connection, so that no later write uses the previous namespace or durability. Client
             // libraries repeat `SELECT` when they reconnect.
@@ -37,7 +39,7 @@ impl Session {
     /// Lifts the refusals that hold until the end of a pipeline.
     pub(crate) fn end_pipeline(&mut self) {
         self.is_throttled = false;
-        self.accept_context();
+        self.forget_failed_changes();
     }
 
     /// Sets `interruption` if `error` interrupts the pipeline and no earlier error has.
@@ -49,8 +51,11 @@ impl Session {
 
     /// Returns the error for a command that is not a data command, if it must not be executed. `interruption` is set
     /// while the pipeline is interrupted. Commands that change only the connection are always executed, so that its
-    /// state is what the client expects. For a write that was already refused, it returns `None` but may set
-    /// `interruption`. A write that cannot honour a pending request id is refused as well.
+    /// state is what the client expects. A refused `EXEC` ends its transaction. A write that cannot honour a pending
+    /// request id is refused as well.
+    ///
+    /// A command that admission has already refused keeps that error, so the result is `None`. If it is a write or
+    /// part of a transaction, its error may set `interruption`.
     pub(crate) fn refusal_of(
         &mut self,
         admitted: &Admitted<'_>,
@@ -65,6 +70,7 @@ impl Session {
                     self.queue.is_some() || matches!(spec.run, Run::Session(SessionCommand::Watch));
                 if spec.is_write() || is_in_transaction {
                     self.interrupt(error, interruption);
+                    // After a refusal by the user's limit, the rest of the pipeline must not use up the user's rate.
                     self.is_throttled |= interruption.is_some() && error.code() == Code::Limit;
                 }
 
@@ -94,7 +100,7 @@ impl Session {
                     self.node.request_id = None;
                     return refusal;
                 }
-                if writes_keys(spec.run) {
+                if supports_request_id(spec.run) {
                     return None;
                 }
 
@@ -110,7 +116,7 @@ impl Session {
 }
 
 /// Returns whether a command of the session writes keys, which it does under the request id.
-fn writes_keys(run: Run) -> bool {
+fn supports_request_id(run: Run) -> bool {
     matches!(
         run,
         Run::Session(

@@ -75,8 +75,10 @@ fn is_health_check(spec: &CommandSpec) -> bool {
 
 impl Session {
     /// Logs a new connection in as the user of the client's certificate. Otherwise the connection starts as
-    /// `default`, and is authenticated if that user currently needs no password.
+    /// `default`, and is authenticated if that user currently needs no password. The outcome for a certificate is
+    /// recorded in the audit log.
     pub(super) fn begin_login(&mut self) {
+        // If the node's copy of the users may be out of date, `wait_for_users` repeats this login later.
         self.login.is_early = !self.shared.acl.trust.holds();
         self.log_in_without_password();
 
@@ -117,6 +119,7 @@ impl Session {
     /// Logs the connection in if its TLS client certificate names a user, or if its user is `default` and
     /// needs no password.
     fn log_in_without_password(&mut self) {
+        // The first reload tries the certificate and updates `is_open`. The second applies `is_logged_in`.
         self.reload_rights();
         self.login.is_logged_in |= self.login.is_open && self.login.rights.user() == DEFAULT;
         self.reload_rights();
@@ -134,6 +137,8 @@ impl Session {
 
         // A client that presents a certificate is either the user that it names or must authenticate.
         login.is_open = table.is_open(&self.settings) && certificate.is_none();
+
+        // A certificate that was refused at first may name a user by now. The audit log must then get the login too.
         let mut is_late_login = false;
         if !login.is_logged_in
             && let Some(rights) = certificate.and_then(|names| table.rights_by_certificate(names))
@@ -153,11 +158,11 @@ impl Session {
             }
         }
 
-        let is_ready = !login.is_early
+        let are_users_current = !login.is_early
             && !self.shared.acl.is_awaited()
             && !self.shared.acl.is_stale(login.rights.user());
-        let is_open = login.is_open && login.rights.user() == DEFAULT;
-        login.is_admitted = is_ready && (login.is_logged_in || is_open);
+        let needs_no_password = login.is_open && login.rights.user() == DEFAULT;
+        login.is_admitted = are_users_current && (login.is_logged_in || needs_no_password);
         login.is_unrestricted = login.is_admitted && login.rights.is_all();
 
         self.node.rules = self.login.rights.script_rules().cloned();
@@ -195,13 +200,14 @@ impl Session {
     /// Returns a predicate for the namespaces whose entries the output of `command` may include.
     pub(super) fn observable(&self, command: &str) -> impl Fn(NamespaceId) -> bool + use<> {
         let rights = &self.login.rights;
-        let allowed: Option<Vec<NamespaceId>> = (!rights.may_observe_all(command)).then(|| {
+        let allowed: Option<Vec<NamespaceId>> = if rights.may_observe_all(command) {
+            None
+        } else {
             let namespaces = self.shared.node.namespaces().list().into_iter();
-            namespaces
-                .filter(|namespace| rights.may_observe(command, namespace.name.as_bytes()))
-                .map(|namespace| namespace.id)
-                .collect()
-        });
+            let visible =
+                namespaces.filter(|namespace| rights.may_observe(command, namespace.name.as_bytes()));
+            Some(visible.map(|namespace| namespace.id).collect())
+        };
         move |namespace| allowed.as_ref().is_none_or(|allowed| allowed.contains(&namespace))
     }
 
@@ -259,7 +265,8 @@ impl Session {
         self.shared.logins.fail(self.client.address().ip(), crate::base::time::now());
         // Passwords are sometimes typed in place of the user name, so unknown names are not recorded.
         let name = table.rights(user).map(|rights| rights.user().clone()).unwrap_or_default();
-        self.log_refusal("auth", Bytes::from_static(b"AUTH"), name.clone(), false);
+        let is_exec = false;
+        self.log_refusal("auth", Bytes::from_static(b"AUTH"), name.clone(), is_exec);
 
         let event = audit::Event::new("login_failed");
         let event = if name.is_empty() { event } else { event.with("user", name) };
@@ -293,7 +300,8 @@ impl Session {
             return Ok(());
         }
 
-        // The connection may have needed no `AUTH`, or be older than the limit.
+        // A seat is a place under the user's `max-connections`. The connection has none yet if it needed no `AUTH`, or
+        // is older than the limit.
         if self.login.seat.is_none() {
             self.login.seat = self.seat_for(&self.login.rights)?;
         }
@@ -322,8 +330,8 @@ impl Session {
             && self.login.rights.allows_by_fast_path(spec, args, namespace)
     }
 
-    /// Returns whether the user may run a data command, `MULTI`, `EXEC` or `PUBLISH`. A denial is not logged. The
-    /// commands of a user with limits must be admitted one by one.
+    /// Returns whether the user may run a data command, `MULTI`, `EXEC` or `PUBLISH`. A denial is not logged. Always
+    /// returns `false` for a user with limits, whose commands must be admitted and counted one by one.
     pub(crate) fn is_allowed(&self, spec: &'static CommandSpec, args: Args<'_>) -> bool {
         if self.login.rights.limits.is_set() || check_debug(&self.settings, spec).is_err() {
             return false;
@@ -349,6 +357,8 @@ impl Session {
         // Either the node's credentials are still to be applied, or the connection was opened before the node had
         // caught up with the cluster's users.
         let lacks_users = self.shared.acl.is_awaited() || self.login.is_early && !is_health_check(spec);
+        // Commands that frame writes, such as `MULTI` and `CLIENT REQUESTID`, are exempt. The writes behind them may
+        // have been sent already, and could otherwise run outside their transaction or without their request id.
         if lacks_users && !(frames_writes(spec.run) && self.is_authenticated()) {
             return Err(ErrorReply::new(NO_USERS));
         }
@@ -356,13 +366,15 @@ impl Session {
             return Err(ErrorReply::new("NOAUTH Authentication required."));
         }
 
+        // A node that is cut off from its cluster may have missed a change to the user.
         let uses_no_data = is_health_check(spec) || frames_writes(spec.run) || routes_writes(spec.run);
         if self.shared.acl.is_stale(self.login.rights.user()) && !uses_no_data {
             return Err(ErrorReply::new(crate::acl::STALE_USERS));
         }
 
         let namespace = self.namespace_of_next_command();
-        self.check_rights(spec, args, namespace, false).map_err(|error| {
+        let is_exec = false;
+        self.check_rights(spec, args, namespace, is_exec).map_err(|error| {
             ErrorReply::new(if error.starts_with("ERR ") { error } else { format!("NOPERM {error}") })
         })
     }
@@ -407,10 +419,12 @@ impl Session {
 
     /// Logs that a command was denied because of keys that it does not name.
     pub(super) fn deny_keys(&self, spec: &CommandSpec, pattern: Bytes) {
-        self.deny(spec, &Denied::Key(0, pattern), &self.shared.name_of(self.namespace), false);
+        let is_exec = false;
+        self.deny(spec, &Denied::Key(0, pattern), &self.shared.name_of(self.namespace), is_exec);
     }
 
-    /// Records a denied command in the ACL log and in the audit log.
+    /// Records a denied command in the ACL log and in the audit log. `is_exec` means that `EXEC` has checked a queued
+    /// command again.
     fn deny(&self, spec: &CommandSpec, denied: &Denied, namespace: &str, is_exec: bool) {
         // The log entry describes the connection, including its current command.
         self.client.facts.lock().last_command = if is_exec { "exec" } else { spec.name };

@@ -67,6 +67,7 @@ pub(super) struct Options {
 }
 
 impl Options {
+    /// Parses the words that follow `CLIENT TRACKING ON` or `OFF`. Their combination is checked separately.
     pub(super) fn parse(words: &[&[u8]]) -> Result<Options, ErrorReply> {
         let mut options = Options::default();
         let mut words = words.iter();
@@ -167,6 +168,7 @@ pub(crate) fn invalidations(
             reply.error().is_some_and(|error| matches!(error.code(), Code::Unknown | Code::Unavailable));
         let is_flush = request.spec.flags.has(Flags::FLUSHES) && !reply.is_error();
         if is_unknown || is_flush {
+            // This message invalidates all keys, so no other is needed.
             return vec![Publication::any_written()];
         }
 

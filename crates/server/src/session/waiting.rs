@@ -24,7 +24,10 @@ impl Session {
         if matches!(spec.run, Run::Session(SessionCommand::Shutdown)) {
             Box::pin(self.prepare_shutdown(args)).await?;
         }
+
+        // Count the keys if the command reports their number, as `INFO` may.
         info::prepare(&self.shared, spec, args).await;
+        // Repeat `SCRIPT LOAD` and `SCRIPT FLUSH` on the other nodes.
         scripts_of_nodes::repeat(&self.shared, spec, args).await;
         Ok(())
     }
@@ -58,7 +61,8 @@ impl Session {
     /// works on keys, as `COPY` does. The others take long by design.
     pub(crate) fn begin_waiting(&self, spec: &CommandSpec, command: SessionCommand) {
         let blocks = super::waits_for_replicas(command) || matches!(command, SessionCommand::Changes);
-        if spec.group == Group::Generic && !blocks {
+        let expects_progress = spec.group == Group::Generic && !blocks;
+        if expects_progress {
             self.client.progress.begin(spec);
         } else {
             self.client.progress.activity.rest();
@@ -73,6 +77,8 @@ impl Session {
         reply
     }
 
+    /// Executes `SCAN` for a user who may access only some of the keys. It reads through a node session of its own,
+    /// with the connection's read options.
     async fn scan_permitted(&self, args: Args<'_>) -> Reply {
         let mut session = kvorum_node::Session::new();
         session.consistency = self.node.consistency;
@@ -84,7 +90,7 @@ impl Session {
     }
 
     /// Calls the handler of a command that may wait for the disk or for other nodes. Those without an arm of their own
-    /// are `NAMESPACE CREATE`, `SET` and `DROP`.
+    /// are `NAMESPACE CREATE`, `SET` and `DROP`. The larger handlers are boxed to keep this future small.
     async fn execute_waiting(&mut self, command: SessionCommand, args: Args<'_>) -> Reply {
         match command {
             SessionCommand::ConfigSet => self.config_set_blocking(args).await.unwrap_or_else(Reply::Error),

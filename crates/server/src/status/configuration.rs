@@ -255,7 +255,8 @@ fn script_time_ms(shared: &Shared) -> String {
     shared.node.settings().max_script_time_ms.unwrap_or(kvorum_node::SCRIPT_TIME_DEFAULT_MS).to_string()
 }
 
-/// Like [`set_bytes`], but accepts only values from 1 MiB up to the node's limit `highest`.
+/// Like [`set_bytes`], but accepts only values from 1 MiB up to the node's limit `highest`. `allowed_by` names the
+/// origin of that limit, for the error. Never returns a durability class: the result type is that of all setters.
 fn set_bytes_upto(
     target: &mut u64,
     text: &str,
@@ -271,8 +272,9 @@ fn set_bytes_upto(
     Ok(None)
 }
 
-/// `normal HARD 0 0` or `pubsub HARD SOFT SECONDS`. The class of replicas is accepted; no client
-/// belongs to it.
+/// Sets `client-output-buffer-limit` from a list of classes, each `normal HARD 0 0` or `pubsub HARD SOFT SECONDS`. The
+/// class of replicas is accepted and ignored, because no client belongs to it. Never returns a durability class: the
+/// result type is that of all setters.
 fn set_client_limit(settings: &mut ServerSettings, text: &str) -> Result<Option<Durability>, String> {
     let words: Vec<&str> = text.split_whitespace().collect();
     let (classes, rest) = words.as_chunks::<4>();
@@ -304,7 +306,8 @@ fn set_client_limit(settings: &mut ServerSettings, text: &str) -> Result<Option<
     Ok(None)
 }
 
-/// Redis' memory notation: a number, with `k m g` (powers of 1000) or `kb mb gb` (powers of 1024).
+/// Sets `target` to a size of at least `bytes_min` in Redis' memory notation: a number, with `k m g` (powers of 1000)
+/// or `kb mb gb` (powers of 1024). Never returns a durability class: the result type is that of all setters.
 pub(super) fn set_bytes(target: &mut u64, text: &str, bytes_min: u64) -> Result<Option<Durability>, String> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);

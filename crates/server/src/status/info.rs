@@ -97,7 +97,8 @@ pub(crate) async fn prepare(shared: &Shared, spec: &CommandSpec, args: Args<'_>)
     }
 }
 
-/// Counts the keys of all namespaces, for `/metrics` too.
+/// Updates the node's stored key counts of all namespaces, which `INFO` and `/metrics` report. Unless that can be done
+/// quickly, it runs on a thread that may block.
 pub(crate) async fn count_keys(shared: &Shared) {
     if shared.node.count_keys_quickly() {
         return;
@@ -110,7 +111,8 @@ pub(crate) async fn count_keys(shared: &Shared) {
     }
 }
 
-/// `INFO [section …]`.
+/// Returns the text of `INFO [section …]` for a client of `endpoint` that has selected `namespace`. The node's
+/// statistics are gathered only if a requested section needs them.
 pub(crate) fn text(shared: &Shared, endpoint: Endpoint, namespace: NamespaceId, args: Args<'_>) -> String {
     let gather = || shared.node.stats();
     let input = SectionInput { shared, figures: LazyCell::new(&gather), endpoint, namespace };
@@ -127,6 +129,7 @@ pub(crate) fn text(shared: &Shared, endpoint: Endpoint, namespace: NamespaceId, 
     text
 }
 
+/// Writes the `Server` section of `INFO`.
 fn server(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     let shared = input.shared;
     let uptime = crate::base::time::now().duration_since(shared.started);
@@ -151,12 +154,14 @@ fn server(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     write!(out, "uptime_in_seconds:{}\r\nuptime_in_days:{}\r\n", uptime.as_secs(), uptime.as_secs() / 86_400)
 }
 
+/// Writes the `Clients` section of `INFO`.
 fn clients(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     let shared = input.shared;
     let clients = shared.clients.list();
     let watched = || clients.iter().map(|client| client.watched.load(Relaxed));
     let paused = clients.iter().filter(|client| client.blocked.is_paused()).count();
 
+    // `list` has only the connections of the Redis protocol, whereas `count` includes those of HTTP.
     for (name, value) in [
         ("connected_clients", clients.len()),
         ("http_connections", shared.clients.count().saturating_sub(clients.len())),
@@ -173,6 +178,7 @@ fn clients(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     Ok(())
 }
 
+/// Writes the `Memory` section of `INFO`. The `maxmemory` fields describe the client's selected namespace.
 fn memory(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     let shared = input.shared;
     let resident = process::resident_bytes();
@@ -198,6 +204,8 @@ fn memory(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     write!(out, "maxmemory_policy:{}\r\nmaxmemory_used:{used}\r\n", policy.name())
 }
 
+/// Writes the `Persistence` section of `INFO`. Redis' `rdb` fields describe the node's saves, and its `aof` fields the
+/// write-ahead log. A duration is -1 if there is none.
 fn persistence(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     let shared = input.shared;
     let figures = &input.figures;
@@ -223,6 +231,7 @@ fn persistence(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     Ok(())
 }
 
+/// Writes the `Stats` section of `INFO`.
 fn stats(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     let shared = input.shared;
     let counters = &shared.counters;
@@ -263,6 +272,9 @@ fn stats(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     write!(out, "expired_keys:{}\r\nevicted_keys:{}\r\n", figures.expired_keys, figures.evicted_keys)
 }
 
+/// Writes the `Replication` section of `INFO`. The node presents itself as a master without replicas, except on the
+/// replica listener, where it poses as a replica of its own main listener. The store's id and visible sequence number
+/// stand in for Redis' replication id and offset.
 fn replication(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     let offset = input.figures.engine.iter().find(|(name, _)| *name == "visible_sequence");
     if input.endpoint == Endpoint::RespReplica {
@@ -289,6 +301,8 @@ fn cpu(_: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     write!(out, "used_cpu_sys:{system:.2}\r\nused_cpu_user:{user:.2}\r\n")
 }
 
+/// Writes the `Cluster` section of `INFO`. `cluster_enabled` says whether the client uses the listener for Redis
+/// Cluster clients, not whether the node belongs to a cluster.
 fn cluster(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     let figures = &input.figures;
     let enabled = u8::from(input.endpoint == Endpoint::RespCluster);

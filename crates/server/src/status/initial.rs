@@ -16,7 +16,9 @@ pub struct InitialConfiguration {
 }
 
 impl InitialConfiguration {
-    /// Sets a value. The error says why it is invalid.
+    /// Sets the setting `name` as `CONFIG SET` would, except that some values beyond this server's limits are lowered
+    /// instead of refused. Settings of databases are stored for `apply_to_databases`. The error says why the value is
+    /// invalid.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         match name {
             LIMIT => self.maxmemory = parse_limit(value)?,

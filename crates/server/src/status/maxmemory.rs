@@ -56,6 +56,7 @@ fn settings(shared: &Shared, namespace: NamespaceId) -> Option<NamespaceSettings
     shared.node.namespaces().by_id(shared.node.current(namespace)).map(|info| info.settings)
 }
 
+/// Parses a value of `maxmemory`. Returns `None` for 0, which means no limit.
 pub(super) fn parse_limit(text: &str) -> Result<Option<u64>, String> {
     let mut bytes = 0;
     set_bytes(&mut bytes, text, 0)?;

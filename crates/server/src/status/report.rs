@@ -30,7 +30,7 @@ pub(crate) fn memory_stats(shared: &Shared) -> Reply {
     Reply::Map(fields)
 }
 
-/// `MEMORY DOCTOR`.
+/// Returns the text of `MEMORY DOCTOR`: a line for each memory limit that is exceeded or reached, or else a summary.
 pub(crate) fn memory_doctor(shared: &Shared) -> String {
     let resident = resident_bytes();
     let budget = shared.node.settings().memory_bytes;

@@ -45,7 +45,8 @@ impl Site {
         Ok(pages.iter().any(|page| !page.patches.is_empty()))
     }
 
-    /// Returns the catalog as this node knows it, with the members at `stamp`.
+    /// Returns the cluster's namespaces, libraries and settings as this node knows them. Each member (a namespace whose
+    /// keys are replicated) is listed with its state at `stamp`. The barrier is left at 0.
     pub(super) fn catalog(&self, stamp: Stamp) -> Catalog {
         // The link itself, its copies and the standbys within the cluster belong to this cluster alone.
         let is_copied = |info: &NamespaceInfo| {
@@ -73,6 +74,7 @@ impl Site {
     /// link.
     pub(super) async fn closed_catalog(&self, holder: &NamespaceInfo) -> Result<Catalog> {
         let member_ids = || Vec::from_iter(self.namespaces().members().into_iter().map(|member| member.id));
+        // The holder's clock is read first, so the members' stamp covers every write that was acknowledged before it.
         let barrier = self.node.history_activity(holder.id).await?.extent.clock;
         let members = member_ids();
 

@@ -51,7 +51,8 @@ impl Task<'_> {
 
         if let Err(error) = self.copy_members(&mut target, &mut peer, &plan, &source).await {
             if self.must_begin_again(&error).await {
-                // Erase the plan, so that the next attempt copies a newer state.
+                // Erase the plan, so that the next attempt copies a newer state. The namespace is claimed again, because
+                // the failed copy may have left `target` with a position that was not stored.
                 self.claim().await?.commit(vec![Write::internal(PLAN, b"")]).await?;
             }
             return Err(error);
@@ -67,7 +68,7 @@ impl Task<'_> {
 
     /// Chooses the state of the source cluster to copy, and stores it as the plan. Also copies the libraries and users,
     /// and creates the namespace in which each member is built: a separate one if this cluster has a state to keep or the
-    /// number of shards differs.
+    /// number of shards differs. Members are the namespaces whose keys the link replicates.
     async fn make_plan(
         &self,
         target: &mut Target<'_>,
@@ -76,10 +77,12 @@ impl Task<'_> {
         has_state: bool,
     ) -> Result<Plan> {
         let current_ms = self.site.node.now_ms();
+        // With `closes`, the source lists all members at one stamp, which no later commit can get.
         let catalog: Catalog = peer.ask_json(Request::Catalog { closes: true }).await?;
         let mut roster = self.site.roster(self.info.id).await?;
         if target.position.source.lineage != source.history.lineage {
-            // The namespaces of an earlier source may hold the only copy of their keys, and this one has not dropped them.
+            // `others` lists the unreplicated namespaces, which are dropped once the source lacks them. Those of an
+            // earlier source must stay: they may hold the only copy of their keys, and this source has not dropped them.
             roster.others.clear();
         }
         self.copy_code_and_users(target, &mut roster, peer, &catalog).await?;
@@ -113,7 +116,8 @@ impl Task<'_> {
         target.commit(vec![Write::internal(PLAN, &to_json(&plan)), roster.write()]).await.map(|()| plan)
     }
 
-    /// Returns the namespace in which a member is built.
+    /// Returns the namespace in which a member (replicated namespace) is built: the member itself or its temporary copy,
+    /// whichever has the id in `record`. Fails with `HISTORYGONE` if neither has.
     fn destination(&self, record: &MemberRecord) -> Result<NamespaceInfo> {
         let namespaces = self.site.namespaces();
         let member = namespaces.get(record.name.as_bytes());
@@ -140,14 +144,17 @@ impl Task<'_> {
             // A crash after the last page of a member and before the next commit repeats that member.
             let namespace = self.destination(record)?.id;
             if target.position.copy.is_none() {
+                // This member has not been begun yet, so start with an empty namespace.
                 target.position.copy = Some(CopyPlace::default());
                 target.commit_in(namespace, vec![Write::Flush]).await?;
             }
 
-            self.site.stay_above(vec![namespace], source.epoch).await?;
+            self.site.raise_epochs_above(vec![namespace], source.epoch).await?;
             self.copy_keys(target, peer, namespace, record.source, source).await?;
             target.position.copied_members = Some(index + 1);
         }
+
+        // A commit without writes stores only the position.
         target.commit(Vec::new()).await
     }
 
@@ -172,6 +179,7 @@ impl Task<'_> {
 
         let namespaces = self.site.namespaces();
         for record in &plan.members {
+            // A member that has the record's id was built in place, or has been replaced already.
             let old = namespaces.get(record.name.as_bytes()).filter(|old| old.id.id() != record.id);
             if let Some(old) = old {
                 namespaces.replace(&old, &self.destination(record)?, Link::default()).await?;
@@ -181,7 +189,8 @@ impl Task<'_> {
 
         namespaces.refresh().await?;
 
-        // A copy is built without a history, and a verification needs one from the first state on.
+        // A copy is built without a history, and a verification needs one from the first state on. Asking for the state
+        // of a history starts it.
         let members =
             plan.members.iter().map(|record| self.site.namespace_of(record)).collect::<Result<Vec<_>>>()?;
         for_each(members, |member| self.site.node.history_activity(member.id)).await?;

@@ -115,6 +115,7 @@ impl Collected {
 }
 
 impl CutReader {
+    /// Creates a reader that continues after the state which a standby has of each member (replicated namespace).
     pub(super) fn new(site: &Site, members: &[Point]) -> Result<CutReader> {
         if members.len() > NAMESPACES_MAX {
             return Err(ErrorReply::syntax());
@@ -144,10 +145,13 @@ impl CutReader {
     ) -> Result<Cut> {
         let begun = Instant::now();
         let bytes = page_size::allowed(bytes, site.node.settings().memory_bytes);
-        let mut may_wait = holder.settings.link().revision <= known_revision && self.definitions.is_some();
+        let is_first_request = self.definitions.is_none();
+        let mut may_wait = holder.settings.link().revision <= known_revision && !is_first_request;
 
         loop {
             let waited_ms = begun.elapsed().as_millis() as u64;
+            // The barrier is the holder's clock. It is read first, so the clocks of the members then cover every write
+            // that was acknowledged before it.
             let barrier = site.node.history_activity(holder.id).await?.extent.clock;
             let found = site.find_members(&self.points).await?;
             let members: Vec<Located> = found
@@ -173,6 +177,7 @@ impl CutReader {
             let mut present = Stamp::last_of(highest.time_ms());
             let mut collected = Collected::default();
             if !active.is_empty() {
+                // Members may be read beyond the end of the cut, up to about twice the size of the reply.
                 memory.reserve(2 * bytes as usize).await;
                 present = end_of_millisecond(highest).await;
                 self.collect(site, &mut collected, active, idle, present, bytes).await?;
@@ -256,7 +261,10 @@ impl CutReader {
         while !active.is_empty() {
             for_each(&active, |member| site.node.advance_history(member.namespace, until)).await?;
             collected.reached.extend(active.iter().map(|member| (*member, self.after[member.index])));
-            collected.read(site, &active, until, bytes / collected.reached.len() as u32).await?;
+
+            // Each member first gets an equal share of the page. The one that is furthest behind may then fill the rest.
+            let bytes_each = bytes / collected.reached.len() as u32;
+            collected.read(site, &active, until, bytes_each).await?;
             collected.refill(site, until, bytes).await?;
 
             let activities = self.activities(site, &idle).await?;
@@ -267,6 +275,9 @@ impl CutReader {
 
     /// Builds the reply from the collected changes, and advances the reader past them. The cut ends at the lowest
     /// position that a member was read to, and before the first change of any namespace that the standby does not know.
+    ///
+    /// A cut is a page of the changes of all members (replicated namespaces). `present` is the stamp up to which they
+    /// were requested, and `waited_ms` how long the request had waited before that stamp was taken.
     async fn finish(
         &mut self,
         site: &Site,
@@ -279,10 +290,12 @@ impl CutReader {
             holder.ok_or_else(|| ErrorReply::new("TRYAGAIN the link of the source has been dropped"))?;
         let has_new_definitions = self.take_new_definitions(site);
         let found = site.find_known_members(&self.points)?;
-        let (newcomers, newest) = self.newcomers(site).await?;
+        let (newcomers, newest_of_newcomers) = self.newcomers(site).await?;
 
         let limit = newcomers.iter().map(|(_, newcomer)| newcomer.limit()).fold(present, Stamp::min);
         let end = collected.reached.values().copied().fold(Position::end_of(limit), Position::min);
+        // Changes of users, libraries and namespaces get a stamp in the holder's history, by which the standby can later
+        // notice that this cluster has lost them.
         let definitions_changed_at =
             if has_new_definitions { Some(site.new_barrier(holder.id).await?) } else { None };
         let mut cut = Cut {
@@ -293,7 +306,8 @@ impl CutReader {
             waited_ms,
             revision: holder.settings.link().revision,
             epoch: site.highest_epoch(&holder),
-            barrier: Some((self.barrier, present.max(newest))),
+            // To reach the barrier, the standby also needs the changes of the new members.
+            barrier: Some((self.barrier, present.max(newest_of_newcomers))),
             definitions_changed_at,
             dropped: (0..).zip(&found).filter(|(_, info)| info.is_none()).map(|(index, _)| index).collect(),
             joined: Vec::new(),
@@ -308,6 +322,8 @@ impl CutReader {
         for member in collected.reached.keys() {
             self.after[member.index] = self.after[member.index].max(end);
         }
+
+        // The changes beyond `end` are read again by the next request.
         let mut changes = collected.changes;
         changes.retain(|(_, change)| change.position <= end);
         changes.sort_by_key(|(_, change)| change.position);
@@ -326,7 +342,8 @@ impl CutReader {
         std::mem::replace(&mut self.definitions, versions) != versions || has_new_namespaces
     }
 
-    /// Returns the members that the standby does not know, and the highest of their stamps.
+    /// Returns the members (replicated namespaces) that the standby does not know, each with the stamp at which its
+    /// history begins, and the highest of their present clocks.
     async fn newcomers(&self, site: &Site) -> Result<(Vec<(NamespaceId, Newcomer)>, Stamp)> {
         let known: BTreeSet<u64> = self.points.iter().map(|point| point.origin).collect();
         let mut members = site.namespaces().members();

@@ -59,7 +59,9 @@ impl Site {
         Ok(())
     }
 
-    /// Creates, changes and drops the namespaces whose keys are not replicated.
+    /// Creates, changes and drops the namespaces whose keys are not replicated (caches and available namespaces), to
+    /// match the source's `entries`. It drops only those in `roster.others`, which came from the source, and updates
+    /// that list. The caller stores the roster.
     pub(super) async fn copy_other_namespaces(
         &self,
         entries: &[CatalogEntry],
@@ -83,7 +85,8 @@ impl Site {
 }
 
 impl Task<'_> {
-    /// Copies the libraries and the users.
+    /// Copies the source's function libraries from `catalog` if they differ, and then its users. Notes both in `roster`,
+    /// which the caller stores.
     pub(super) async fn copy_code_and_users(
         &self,
         target: &mut Target<'_>,
@@ -112,6 +115,7 @@ impl Task<'_> {
         let catalog: Catalog = peer.ask_json(Request::Catalog { closes: false }).await?;
         self.copy_code_and_users(target, roster, peer, &catalog).await?;
 
+        // Update the settings of the existing members (replicated namespaces), which their origins identify.
         let origins: BTreeSet<u64> = members.list.iter().map(|member| member.record.source.origin).collect();
         let is_member =
             |entry: &&CatalogEntry| entry.member.is_some_and(|point| origins.contains(&point.origin));
@@ -127,7 +131,8 @@ impl Task<'_> {
         Ok(())
     }
 
-    /// Drops the former members, which are already empty.
+    /// Drops the former members (replicated namespaces) that `roster` lists as retired, which are already empty, and
+    /// stores the roster without them. The link of a single namespace has no roster, and nothing happens.
     pub(crate) async fn drop_retired(
         &self,
         target: &mut Target<'_>,
@@ -167,15 +172,16 @@ impl Task<'_> {
             let own = self.site.provide_namespace(entry, OwnKeys::Discard).await?;
             admitted.push(own.id);
 
-            let source = Point { stamp: newcomer.first.0, ..point };
-            let record = MemberRecord { name: entry.name.clone(), id: own.id.id(), source, fork: None };
+            let start = Point { stamp: newcomer.first.0, ..point };
+            let record =
+                MemberRecord { name: entry.name.clone(), id: own.id.id(), source: start, fork: None };
             writes.extend([(own.id, Write::Flush), (target.namespace, record.write())]);
             roster.others.remove(&entry.name);
             roster.members.push(entry.name.clone());
         }
 
         reach!("standby/members-created");
-        self.site.stay_above(admitted, source.epoch).await?;
+        self.site.raise_epochs_above(admitted, source.epoch).await?;
         writes.push((target.namespace, roster.write()));
         target.commit_across(writes).await
     }

@@ -10,7 +10,8 @@ use kvorum_history::Stamp;
 use kvorum_node::{Mode, NamespaceInfo, Text};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Adds a sentence for each definition that the two sides do not have alike.
+/// Adds to `findings` a sentence for each named definition that differs between the two sides, or that only one has.
+/// `kind` says what the definitions are, such as "user".
 fn compare<T: PartialEq>(
     kind: &str,
     primary: &BTreeMap<String, T>,
@@ -85,7 +86,9 @@ fn by_name(users: impl IntoIterator<Item = (Text, Text)>) -> BTreeMap<String, Te
 }
 
 impl Site {
-    /// Returns the differences between this cluster and the `other` side of its link.
+    /// Returns a sentence for each difference between this cluster and the side of its link at the address `other`: in
+    /// namespaces, libraries, settings and users. `holder` stores the link. `is_primary` says whether this cluster is the
+    /// primary, which decides how the sentences name the two sides.
     pub(crate) async fn compare_clusters(
         &self,
         holder: &NamespaceInfo,
@@ -98,6 +101,7 @@ impl Site {
         let mut found =
             if is_primary { compare_catalogs(&own, &theirs) } else { compare_catalogs(&theirs, &own) };
 
+        // Whichever side is the standby lists its unreplicated namespaces that have keys.
         let with_keys = if is_primary {
             peer.ask_json(Request::UnreplicatedWithKeys).await?
         } else {
@@ -110,6 +114,7 @@ impl Site {
         let status = self.read_status(holder).await?;
         found.extend(status.notes.into_iter().filter(|note| note.starts_with(USERS_NOTE)));
         let Some(their_users) = peer.users::<UserList>().await? else {
+            // This cluster's login may not read the other side's users. It will need to once it is the standby.
             if is_primary {
                 found.push(format!("after the switch, users would not be copied back: {NOT_PERMITTED}"));
             }

@@ -25,6 +25,8 @@ pub(super) struct Forks {
 }
 
 impl Site {
+    /// Answers `Request::Forks`: returns what this cluster has recorded at its last promotion, which the former primary
+    /// needs to rejoin. `holder` is the namespace that stores the cluster's link.
     pub(super) async fn forks(&self, holder: NamespaceId) -> Result<Forks> {
         let roster = self.roster(holder).await?;
         Ok(Forks {
@@ -71,7 +73,9 @@ impl Task<'_> {
         target.commit(writes).await
     }
 
-    /// Asks the successor which state each member had when it was promoted, and stores that as the position to continue from.
+    /// Asks the successor which state each member (replicated namespace) had when it was promoted, and stores that as the
+    /// position to continue from. Fails with `HISTORYGONE` if the successor's records are not those of the promotion to
+    /// `term`.
     async fn fetch_forks(
         &self,
         target: &mut Target<'_>,
@@ -87,7 +91,7 @@ impl Task<'_> {
         let mut writes = Vec::new();
         roster.members.clear();
         for theirs in forks.members {
-            // A namespace that has been dropped here keeps an id that none has.
+            // A namespace that has been dropped here gets an id that none has, so that looking it up fails later.
             let id = self.site.namespaces().get(theirs.name.as_bytes()).map_or(u16::MAX, |info| info.id.id());
             let source = theirs.fork.ok_or_else(cannot_rewind)?;
             // The two states swap places: the successor's own state at the fork is now the source's state, and the
@@ -101,6 +105,7 @@ impl Task<'_> {
         roster.others = forks.others;
         roster.retired.clear();
         roster.fork_term = term;
+        // The versions of the libraries swap places too.
         roster.fork_libraries = forks.source_libraries;
         roster.source_libraries = forks.own_libraries;
         writes.push(roster.write());
@@ -131,12 +136,17 @@ impl Task<'_> {
         let mut members = Vec::new();
         for record in self.site.member_records(self.info.id, &roster).await? {
             let info = self.site.namespace_of(&record)?;
-            let own = record.fork.filter(|_| info.settings.is_replicated_with_cluster());
-            members.push(ForkedMember { info, own: own.ok_or_else(cannot_rewind)? });
+            let Some(own) = record.fork else { return Err(cannot_rewind()) };
+            // The namespace may have become a cache since the fork.
+            if !info.settings.is_replicated_with_cluster() {
+                return Err(cannot_rewind());
+            }
+            members.push(ForkedMember { info, own });
         }
 
         let mut has_diverged = self.site.node.libraries(|all| all.version) != roster.fork_libraries;
         for member in self.members_after_fork(&roster) {
+            // After the fence, no write of a client can still add a key.
             self.fence(&member).await?;
             // A cluster that is being rewound serves no reads, and discards these keys in any case.
             has_diverged |=

@@ -25,14 +25,13 @@ impl Site {
         reader: &mut Option<Box<CutReader>>,
         memory: &mut impl ReplyMemory,
     ) -> Result<Bytes> {
-        // A cut asks for the latest namespaces after it has read the changes, and a description does so by itself.
+        // Find the namespace that holds the cluster's link. This node's list may be outdated, but a cut refreshes it
+        // after it has read the changes, and a description does so by itself.
         let namespaces = self.namespaces();
-        let known = namespaces
-            .cluster_link()
-            .filter(|_| matches!(request, Request::Cut { .. } | Request::Describe { .. }));
-        let holder = match known {
-            Some(holder) => Some(holder),
-            None => namespaces.latest_cluster_link().await?,
+        let refreshes_later = matches!(request, Request::Cut { .. } | Request::Describe { .. });
+        let holder = match namespaces.cluster_link() {
+            Some(holder) if refreshes_later => Some(holder),
+            _ => namespaces.latest_cluster_link().await?,
         };
 
         let Some(holder) = holder else { return self.answer_without_link(&request) };
@@ -46,6 +45,7 @@ impl Site {
             Request::Cut { members, revision, bytes } => {
                 // The reader is taken out, so that nothing continues after a failed request.
                 let continued = reader.take();
+                // A request that lists the members starts a new reader.
                 let begun = members.map(|members| CutReader::new(self, &members)).transpose()?.map(Box::new);
                 let mut current =
                     begun.or(continued).ok_or_else(|| failure("the connection has been replaced"))?;
@@ -69,7 +69,10 @@ impl Site {
             Request::Forks => to_json(&self.forks(holder.id).await?),
             Request::UnreplicatedWithKeys => to_json(&self.unreplicated_with_keys(&holder).await?),
             Request::Lacks { state } => to_json(&self.cluster_lacks(&holder, state).await?),
-            other => self.answer(holder.id, other, false, memory).await?,
+            other => {
+                let reads_own_past = false;
+                self.answer(holder.id, other, reads_own_past, memory).await?
+            }
         })
     }
 
@@ -106,7 +109,8 @@ impl Site {
         if found.as_ref().is_ok_and(|found| found.iter().all(Option::is_some)) {
             return found;
         }
-        // The standby deletes what is missing here, so this node's map must not be outdated.
+
+        // The standby deletes what is missing here, so refresh this node's map of the namespaces, and look again.
         self.namespaces().latest_cluster_link().await?;
         self.find_known_members(points)
     }
@@ -116,6 +120,7 @@ impl Site {
     /// which means that it was rolled back.
     pub(super) fn find_known_members(&self, points: &[Point]) -> Result<Vec<Option<NamespaceInfo>>> {
         let members = self.namespaces().members().into_iter();
+        // Unlike its origin, the lineage of a namespace stays the same when a copy replaces it.
         let by_lineage: BTreeMap<_, _> = members.map(|info| (self.point(&info, 0).lineage, info)).collect();
 
         let find = |point: &Point| match by_lineage.get(&point.lineage) {
@@ -135,7 +140,8 @@ impl Site {
     }
 
     /// Returns the stamp of a new change in the holder. A standby that reaches it has everything that was acknowledged
-    /// before this call.
+    /// before this call. The holder is the namespace that stores the cluster's link. The change deletes a key that need
+    /// not exist, and its stamp is then read from the holder's history.
     pub(crate) async fn new_barrier(&self, holder: NamespaceId) -> Result<Stamp> {
         let mut after = Position::end_of(self.node.history_activity(holder).await?.extent.clock);
 

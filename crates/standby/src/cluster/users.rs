@@ -49,7 +49,8 @@ fn changes_of_users(
 }
 
 impl Site {
-    /// Executes `STANDBY USERS`.
+    /// Executes `STANDBY USERS`: returns as JSON the rules of all users, with their password hashes, and the names of
+    /// those that this cluster has copied from a source. Fails unless the cluster has an active link.
     pub fn users(&self) -> Boxed<'_, Result<Bytes>> {
         Box::pin(async move {
             // Until an administrator has linked the cluster, a rule such as `+@all -acl` must still hide the hashes.
@@ -67,9 +68,10 @@ impl Site {
 impl Task<'_> {
     /// Returns the users that stay as they are: `default`, the one who has linked this cluster, and the one with the name
     /// of this cluster's login, which the other cluster probably uses too.
-    async fn kept_users(&self, peer: &Peer<'_>) -> Result<Vec<Text>> {
+    async fn protected_users(&self, peer: &Peer<'_>) -> Result<Vec<Text>> {
         let credentials = self.site.credentials.clone();
         let uses_tls = peer.address.uses_tls;
+        // The callback reads the current login, and may block.
         let login = tokio::task::spawn_blocking(move || credentials.0(uses_tls)).await.map_err(failure)?;
         let login_user = login.map_err(failure)?.user.map(|user| Text::of(user.as_bytes()));
 
@@ -91,14 +93,18 @@ impl Task<'_> {
             roster.users_error = Some(NOT_PERMITTED.to_owned());
             return Ok(());
         };
+        // `roster.users` lists the users that follow the source. A former primary adds those that its successor had
+        // copied from it.
         if std::mem::take(&mut roster.inherits_users) {
             roster.users.extend(source.copied);
         }
 
         let own = self.site.server.users();
-        let mut rows = changes_of_users(&own, &source.rules, &roster.users, &self.kept_users(peer).await?);
+        let mut rows =
+            changes_of_users(&own, &source.rules, &roster.users, &self.protected_users(peer).await?);
 
-        // After a crash, a copied administrator that the roster does not list would pass for one of this cluster.
+        // Store the new names before the users change. After a crash, a copied administrator that the roster does not
+        // list would pass for one of this cluster.
         let known = roster.users.len();
         roster.users.extend(rows.keys().cloned());
         if roster.users.len() > known {
@@ -106,6 +112,7 @@ impl Task<'_> {
             reach!("standby/users-listed");
         }
 
+        // Only the users that differ are changed.
         rows.retain(|name, rules| own.get(name).map(|user| &user.rules) != rules.as_ref());
         let changed = if rows.is_empty() { Ok(()) } else { self.site.server.change_users(rows).await };
         match changed {

@@ -19,11 +19,12 @@ const COUNT_PART: u32 = 4000;
 const COUNT_EVERY: Duration = Duration::from_secs(10);
 const COUNT_AT_LEAST_EVERY: Duration = Duration::from_secs(3600);
 
-/// Samples the node's metrics into the in-memory history at the configured interval, until the server stops.
+/// Samples the node's metrics into the in-memory history at the configured interval, until the server stops. While
+/// the status is being requested, it also recounts the keys from time to time.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let mut steps = tokio::time::interval(shared.settings().history_step);
     steps.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let mut count_at = crate::base::time::now();
+    let mut next_count_at = crate::base::time::now();
 
     loop {
         steps.tick().await;
@@ -31,9 +32,9 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         // Sampling reads system files, so it may block.
         let sampling = tokio::task::spawn_blocking(move || {
             record_sample(&shared);
-            count_keys(&shared, count_at)
+            count_keys(&shared, next_count_at)
         });
-        count_at = sampling.await.unwrap_or(count_at);
+        next_count_at = sampling.await.unwrap_or(next_count_at);
     }
 }
 
@@ -49,15 +50,17 @@ fn record_sample(shared: &Shared) {
 
 /// Counts the node's keys if a count is due and `/v1/status` has been requested since the last one. Returns
 /// when the next count is due.
-fn count_keys(shared: &Shared, count_at: Instant) -> Instant {
+fn count_keys(shared: &Shared, next_count_at: Instant) -> Instant {
     let begun = crate::base::time::now();
-    if begun < count_at || !shared.history.was_requested() {
-        return count_at;
+    if begun < next_count_at || !shared.history.take_was_requested() {
+        return next_count_at;
     }
 
     if let Err(error) = shared.node.count_keys() {
         tracing::debug!(%error, "cannot count the keys");
     }
+
+    // A slow count is repeated less often, so that counting takes only a small part of the time.
     let took = begun.elapsed();
     begun + (took * COUNT_PART).clamp(COUNT_EVERY, COUNT_AT_LEAST_EVERY)
 }

@@ -124,7 +124,7 @@ impl History {
     }
 
     /// Returns whether the newest sample in the metrics history has been requested since the previous call.
-    pub(super) fn was_requested(&self) -> bool {
+    pub(super) fn take_was_requested(&self) -> bool {
         self.was_requested.swap(false, Relaxed)
     }
 
@@ -160,6 +160,7 @@ impl Reading {
                 (if now < before { *now } else { now - before }) / seconds
             }
             (Reading::Times(now, permille), Reading::Times(before, _)) => {
+                // The histograms are cumulative, so their difference holds the durations of this interval.
                 let mut since: Durations = **now;
                 for (count, before) in since.counts.iter_mut().zip(before.counts) {
                     *count = if *count < before { *count } else { *count - before };

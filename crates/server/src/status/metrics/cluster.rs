@@ -229,8 +229,10 @@ fn groups(from: &Sources<'_>, to: &mut Samples) {
 fn shards(from: &Sources<'_>, to: &mut Samples) {
     let mut counts: BTreeMap<&str, [u64; 4]> = BTreeMap::new();
     for group in from.cluster.iter().flat_map(|cluster| &cluster.groups) {
-        let ShardStatus { led, replicas, wanted, learners, here, .. } = &group.first_shard;
-        let is_rebuilding = !learners.is_empty() || here.as_ref().is_some_and(|here| !here.readable);
+        // The shards of a group share their replicas, so the first one stands for all.
+        let ShardStatus { led, replicas, wanted, learners, here: local_replica, .. } = &group.first_shard;
+        let is_rebuilding =
+            !learners.is_empty() || local_replica.as_ref().is_some_and(|local| !local.readable);
         let states = [*led, !led, replicas < wanted, is_rebuilding].map(u64::from);
         let counts = counts.entry(&group.namespace).or_default();
         for (count, state) in counts.iter_mut().zip(states) {

@@ -260,7 +260,10 @@ const ROWS: &[(&str, &[Panel])] = &[
 /// Generates `ops/grafana.json`, the Grafana dashboard.
 pub(super) fn json() -> String {
     let source = json!({ "type": "prometheus", "uid": "${datasource}" });
-    let (mut panels, mut y) = (Vec::new(), 0);
+
+    // Grafana's grid is 24 units wide. Below the heading of each row, its panels are laid out in two columns.
+    let mut panels = Vec::new();
+    let mut y = 0;
     for (title, row) in ROWS {
         let id = panels.len() + 1;
         panels.push(json!({ "id": id, "type": "row", "title": title, "collapsed": false, "gridPos": { "x": 0, "y": y, "w": 24, "h": 1 }, "panels": [] }));
@@ -280,6 +283,7 @@ pub(super) fn json() -> String {
         }
         y += row.len().div_ceil(2) * 8;
     }
+
     let dashboard = json!({
         "title": "Kvorum",
         "uid": "kvorum",

@@ -39,6 +39,7 @@ so divide the sum by the number of replicas, or use the maximum if every node st
 deleted as it expires, as with expiry events, is usually counted only by its leader.
 ";
 
+/// Generates `docs/reference/metrics.md`: tables of the metrics, the alerts and the deprecated metric names.
 fn page() -> String {
     let mut page = HEAD.to_owned();
     for (title, metrics) in GROUPS {
@@ -60,8 +61,8 @@ fn page() -> String {
         page += &format!("| `{}` | {} | {} | {} |\n", alert.name, alert.severity, alert.when, alert.remedy);
     }
     page += "\n## Former names\n\nThese deprecated names are also exported until version 1.0. `GET /metrics?former=no` omits them. The first three and the two for CPU time have the suffix `_total`.\n\n| former name | replacement |\n| --- | --- |\n";
-    for (former, now) in FORMER {
-        let now = match *now {
+    for (former, replacement) in FORMER {
+        let now = match *replacement {
             "" => "none: an internal metric for developers of the storage engine".to_owned(),
             now if now.starts_with("process_") => format!("`{now}`"),
             now => format!("`kvorum_{now}`"),

@@ -117,8 +117,10 @@ pub(super) fn write(from: &Sources<'_>, text: &mut Text) {
 
 /// Returns the deprecated names and the values of the gauges about clients, the process and the cluster.
 fn gauges(from: &Sources<'_>) -> Vec<(&'static str, u64)> {
-    let keys = from.node.namespaces.iter();
-    let keys = keys.map(|namespace| namespace.census.map_or(namespace.keys_estimate, |census| census.keys));
+    let namespaces = from.node.namespaces.iter();
+    // A namespace whose keys have not been counted (it has no census) contributes its estimate.
+    let keys =
+        namespaces.map(|namespace| namespace.census.map_or(namespace.keys_estimate, |census| census.keys));
     let mut all = vec![
         ("pubsub_lost_messages", from.pubsub.lost),
         ("failed_logins", from.shared.logins.failed()),
@@ -131,10 +133,10 @@ fn gauges(from: &Sources<'_>) -> Vec<(&'static str, u64)> {
 
     if let Some(cluster) = &from.cluster {
         let this_node = cluster.nodes.iter().find(|node| node.id == cluster.me);
-        let differs_ms = this_node.and_then(|node| node.clock_ahead_ms).map_or(0, i64::unsigned_abs);
+        let clock_difference_ms = this_node.and_then(|node| node.clock_ahead_ms).map_or(0, i64::unsigned_abs);
         let led = cluster.count_shards(|group| group.led);
         all.extend([
-            ("clock_difference_milliseconds", differs_ms),
+            ("clock_difference_milliseconds", clock_difference_ms),
             ("cluster_shards", cluster.count_shards(|_| true) as u64),
             ("cluster_shards_led", led as u64),
         ]);

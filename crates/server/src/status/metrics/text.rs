@@ -74,6 +74,7 @@ impl Text {
         let _ = write!(self.out, "# HELP {name}{suffix} {help}.\n# TYPE {name}{suffix} {kind_word}\n");
     }
 
+    /// Writes one sample of the metric `name`: a single line for a number, or several for a histogram.
     pub(super) fn sample(&mut self, name: &str, kind: Kind, labels: &[(&str, &str)], value: &Value) {
         let suffix = if kind == Kind::Counter { "_total" } else { "" };
         match value {
@@ -86,20 +87,21 @@ impl Text {
     /// Writes the cumulative buckets, the sum and the count of a histogram, in seconds. Bucket `n` of `times` ends at
     /// 2^n microseconds; only those within `BOUNDS` get a line.
     fn histogram(&mut self, name: &str, labels: &[(&str, &str)], times: &Durations) {
-        let mut sum = 0;
+        let mut cumulative = 0;
         for (bucket, count) in times.counts.iter().enumerate() {
-            sum += count;
+            cumulative += count;
             if BOUNDS.contains(&bucket) {
                 let bound = ((1_u64 << bucket) as f64 / 1e6).to_string();
-                self.line(name, "_bucket", &[labels, &[("le", bound.as_str())]].concat(), &sum);
+                self.line(name, "_bucket", &[labels, &[("le", bound.as_str())]].concat(), &cumulative);
             }
         }
 
-        self.line(name, "_bucket", &[labels, &[("le", "+Inf")]].concat(), &sum);
+        self.line(name, "_bucket", &[labels, &[("le", "+Inf")]].concat(), &cumulative);
         self.line(name, "_sum", labels, &times.total.as_secs_f64());
-        self.line(name, "_count", labels, &sum);
+        self.line(name, "_count", labels, &cumulative);
     }
 
+    /// Writes a line such as `name_total{label="text"} 3`, where `_total` is `suffix`. Without labels, it has no braces.
     fn line(&mut self, name: &str, suffix: &str, labels: &[(&str, &str)], value: &dyn std::fmt::Display) {
         self.out.push_str(name);
         self.out.push_str(suffix);
