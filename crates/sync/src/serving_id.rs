@@ -28,7 +28,7 @@ pub(crate) struct ServingId {
 impl ServingId {
     /// Returns `cursor`, the I/O driver's encoded read position, prefixed with this id. The result is sent
     /// with each chunk of the transfer.
-    pub(crate) fn before(self, cursor: &[u8]) -> Arc<[u8]> {
+    pub(crate) fn prepend_to(self, cursor: &[u8]) -> Arc<[u8]> {
         [&[MARK], &self.nonce.to_le_bytes()[..], &self.number.to_le_bytes(), cursor].concat().into()
     }
 
@@ -53,7 +53,7 @@ mod tests {
     fn a_cursor_splits_into_the_serving_id_and_the_driver_cursor() {
         let id = ServingId { nonce: u64::MAX, number: 7 };
         for cursor in [&b""[..], b"\x01some key of twenty bytes"] {
-            assert_eq!(ServingId::split(&id.before(cursor)), (Some(id), cursor));
+            assert_eq!(ServingId::split(&id.prepend_to(cursor)), (Some(id), cursor));
             assert_eq!(ServingId::split(cursor), (None, cursor), "of an earlier build");
         }
         assert_eq!(ServingId::split(b"\xffshort"), (None, &b"\xffshort"[..]));

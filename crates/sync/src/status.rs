@@ -167,14 +167,15 @@ impl Replica {
             return durable;
         }
 
-        let catch_up = self.catch_up.as_ref().and_then(|catch_up| catch_up.incoming.since());
-        let adopting = self.adopting.as_ref().and_then(|adopting| adopting.since());
-        // A leader reads the values of resent items from the tree. It keeps at most a window of such items.
-        let resent = match &self.role {
+        let catch_up_since = self.catch_up.as_ref().and_then(|catch_up| catch_up.incoming.since());
+        let adoption_since = self.adopting.as_ref().and_then(|adopting| adopting.since());
+        // When a member's transfer is complete, the leader resends the items after its target, and reads their values
+        // from the tree. It keeps at most a window of such items.
+        let resend_after = match &self.role {
             Role::Leader(leader) => leader.lowest_target(&self.core),
             _ => None,
         };
-        catch_up.into_iter().chain(adopting).chain(resent).fold(durable, OpId::min)
+        catch_up_since.into_iter().chain(adoption_since).chain(resend_after).fold(durable, OpId::min)
     }
 
     /// Returns the applied index for a stale read, and how many microseconds it may lag behind the committed
@@ -193,6 +194,7 @@ impl Replica {
     /// for its commit index, and a leader asks its members whether they still follow it.
     pub fn refresh_age(&mut self, now: Moment, out: &mut crate::Effects) {
         if let Role::Leader(leader) = &mut self.role {
+            // The leader submits a read on its own behalf, because a read makes the members confirm its leadership.
             let origin = ReadOrigin::CommitIndex(self.core.id, now);
             leader.read(&mut self.core, now, origin, crate::short_list::ShortList::empty(), out);
         } else if let Some(leader) = self.leader()
@@ -286,7 +288,7 @@ impl Replica {
             && self.adopting.is_none()
             && self.catch_up.is_none()
             && self.servings.is_empty()
-            && self.core.quiet()
+            && self.core.is_durable_and_complete()
             && self.core.stored_applied == self.core.log.applied.op
     }
 }

@@ -135,14 +135,14 @@ impl Display for Message {
             Message::Ack { epoch, first, last, applied } => {
                 write!(f, "ack {epoch} {first}-{last} applied {applied}")
             }
-            message => in_epoch(message, f),
+            message => fmt_other_message(message, f),
         }
     }
 }
 
 /// Formats the messages that `Display for Message` does not format itself: all but epoch changes, writes and
 /// acknowledgements.
-fn in_epoch(message: &Message, f: &mut Formatter<'_>) -> fmt::Result {
+fn fmt_other_message(message: &Message, f: &mut Formatter<'_>) -> fmt::Result {
     match message {
         Message::CommitIndex { epoch, commit_index, digest, head } => {
             write!(f, "commit {epoch} {commit_index} digest {} head {head}", digest.0)

@@ -95,7 +95,7 @@ struct SourceLink {
 
 impl SourceLink {
     /// Counts a pause that has ended with a busy link, and returns whether the receiver should keep waiting.
-    fn may_hold_piece(&mut self) -> bool {
+    fn count_pause_and_keep_waiting(&mut self) -> bool {
         self.pauses += 1;
         let is_overdue = self.pauses > QUEUED_PAUSES << self.backoff;
         if is_overdue {
@@ -106,7 +106,8 @@ impl SourceLink {
 }
 
 impl Incoming {
-    /// Starts a transfer. `sources` must not be empty.
+    /// Starts a transfer by asking the first of `sources` for `want`. This replica is left out of the sources, and if
+    /// none remains, the leader or leader-elect is asked.
     pub(crate) fn begin(
         core: &mut Core,
         now: Moment,
@@ -172,6 +173,7 @@ impl Incoming {
         self.ingested + core.config.piece_credit
     }
 
+    /// Asks the current source for the pieces from number `next` up to the receiver's credit.
     fn fetch_from(&self, next: u64, core: &Core, out: &mut Effects) {
         let fetch = Fetch {
             transfer: self.id,
@@ -192,14 +194,15 @@ impl Incoming {
     pub(crate) fn piece(&mut self, core: &Core, now: Moment, piece: &Piece, out: &mut Effects) {
         let is_this_transfer = piece.transfer == self.id && piece.epoch == core.promise.epoch;
         let (serving, cursor) = ServingId::split(&piece.cursor);
-        let continues = self.next == 0 || serving == self.serving;
+        // A source that has started over reads another snapshot, whose pieces do not continue the earlier ones.
+        let is_same_serving = self.next == 0 || serving == self.serving;
         if is_this_transfer && piece.number < self.next && piece.transfer_kind == TransferKind::Files {
             self.tries = 0;
             self.slowness = (self.slowness + 1).min(SLOWNESS_MAX);
         }
 
         if (!is_this_transfer && core.config.holds(Rule::PieceOfThisTransfer))
-            || (!continues && core.config.holds(Rule::PieceOfThisServing))
+            || (!is_same_serving && core.config.holds(Rule::PieceOfThisServing))
             || piece.number != self.next
             || self.last.is_some()
         {
@@ -236,6 +239,7 @@ impl Incoming {
     /// Records that a piece of this transfer is stored locally, and lets the source send a further one. Returns
     /// true if it was the last piece.
     pub(crate) fn ingested(&mut self, core: &Core, now: Moment, number: u64, out: &mut Effects) -> bool {
+        // Pieces are counted only in order.
         if number != self.ingested {
             return false;
         }
@@ -245,6 +249,7 @@ impl Incoming {
         if self.last == Some(number) {
             return true;
         }
+        // Once the last piece has arrived, there is nothing more to ask for.
         if self.last.is_none() {
             self.fetch(core, out);
         }
@@ -270,16 +275,18 @@ impl Incoming {
 
         // Another source would send its files from the start, so a transfer of files that has made progress gets more
         // attempts, with longer pauses.
-        let earned = earned_tries(self.transfer_kind, self.next);
+        let extra_tries = earned_tries(self.transfer_kind, self.next);
         let backoff =
-            if earned > 0 { PAUSE_BACKOFF_MAX } else { core.transfer_backoff.min(PAUSE_BACKOFF_MAX) };
+            if extra_tries > 0 { PAUSE_BACKOFF_MAX } else { core.transfer_backoff.min(PAUSE_BACKOFF_MAX) };
         let pause_micros = core.config.resend_micros << (backoff + self.slowness);
-        if now.micros_since(self.last_heard) < pause_micros || self.last.is_some() {
+        let has_all_pieces = self.last.is_some();
+        if now.micros_since(self.last_heard) < pause_micros || has_all_pieces {
             return;
         }
 
         self.last_heard = now;
-        if is_link_busy && self.link.may_hold_piece() {
+        // The piece may only be queued behind other traffic, and asking again would add duplicates to that queue.
+        if is_link_busy && self.link.count_pause_and_keep_waiting() {
             self.keep_alive(core, out);
             return;
         }
@@ -288,7 +295,8 @@ impl Incoming {
         // source and does not count as an attempt.
         self.tries += u32::from(self.ingested == self.next);
 
-        let tries_max = (TRIES_MAX << core.transfer_backoff) + (earned >> self.slowness);
+        // Each step of `slowness` doubles the pause, so half as many extra attempts last equally long.
+        let tries_max = (TRIES_MAX << core.transfer_backoff) + (extra_tries >> self.slowness);
         if self.tries >= tries_max {
             core.transfer_backoff = (core.transfer_backoff + 1).min(BACKOFF_MAX);
             self.next_source(core, now, out);
@@ -297,7 +305,8 @@ impl Incoming {
         }
     }
 
-    /// Switches to the next source, resuming after the data that has already arrived.
+    /// Switches to the next source, under a new transfer id whose pieces are numbered from 0. The cursor is kept, so
+    /// that the source can resume after the data that has already arrived. After the last source, raises an alarm.
     pub(crate) fn next_source(&mut self, core: &mut Core, now: Moment, out: &mut Effects) {
         core.transfers += 1;
         self.id = TransferId { nonce: core.nonce, number: core.transfers };
@@ -343,8 +352,9 @@ struct Serving {
 
 impl Serving {
     /// Asks the driver to read as many further pieces as the receiver's credit allows.
-    fn read_on(&mut self, out: &mut Effects) {
+    fn request_reads(&mut self, out: &mut Effects) {
         while self.next < self.credit && self.last.is_none_or(|last| self.next <= last) {
+            // Only the first piece needs a position to start from. Each later one continues where the previous one ended.
             let cursor = if self.next == 0 { self.cursor.clone() } else { Arc::new([]) as Arc<[u8]> };
             out.push(Effect::ReadPiece {
                 transfer: self.id,
@@ -386,6 +396,8 @@ impl Servings {
                     return None;
                 }
 
+                // Single items need the old versions, which remain above `floor`. A delta needs only the tombstones,
+                // which remain above `gc_floor`.
                 let is_small_gap = since.epoch() == upto.epoch()
                     && upto.serial().saturating_sub(since.serial()) <= core.config.small_gap_items;
                 let can_send_delta = *since >= core.gc_floor || !core.config.holds(Rule::DeltaAboveGcFloor);
@@ -409,13 +421,14 @@ impl Servings {
                 // The receiver has made no progress, so the pieces from `next` on were lost or are still in
                 // flight. Resend them; the receiver drops duplicates.
                 serving.next = serving.next.min(fetch.next);
+                // If the piece has not even been read yet, say so, or the receiver would give up on this source.
                 if serving.read <= fetch.next {
                     out.send(from, Message::Preparing { transfer: fetch.transfer });
                 }
             }
 
             serving.credit = serving.credit.max(fetch.credit);
-            serving.read_on(out);
+            serving.request_reads(out);
             return;
         }
 
@@ -444,7 +457,7 @@ impl Servings {
             last_heard: now,
         };
 
-        serving.read_on(out);
+        serving.request_reads(out);
         self.list.push(serving);
     }
 
@@ -479,7 +492,7 @@ impl Servings {
 
                 let epoch = serving.epoch;
                 let transfer_kind = serving.transfer_kind;
-                let cursor = serving.own_id.before(&cursor);
+                let cursor = serving.own_id.prepend_to(&cursor);
                 let piece = Piece { transfer, epoch, number, transfer_kind, items, cursor, end };
                 let message = Message::Piece(Box::new(piece));
                 out.push(Effect::Send { to: serving.to, lane: Lane::Bulk, message, after: After::Now });

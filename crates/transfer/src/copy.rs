@@ -35,17 +35,20 @@ pub fn copy_namespace(
     bookmark.place(&mut loader.client, into)?;
 
     let result = copy_keys(&mut scanner, &mut loader, into, observer).and_then(|counts| {
-        if let Some(namespace) = bookmark.advance(&mut loader.client)? {
-            fail!("{}", describe_loss(&namespace));
+        if let Some(emptied_namespace) = bookmark.advance(&mut loader.client)? {
+            fail!("{}", describe_loss(&emptied_namespace));
         }
         bookmark.remove(&mut loader.client)?;
 
+        // The inner result is a reason for each index that was refused, or one reason why none could be copied.
         let refused = copy_indexes(&mut Client::connect(source)?, from, &mut loader.client, into)?;
         for why in refused.unwrap_or_else(|why| vec![why]) {
             observer.note(&format!("warning: not copied: {why}"));
         }
         Ok(counts)
     });
+
+    // A failed copy must not leave its bookmark at the target.
     result.inspect_err(|_| discard(target, into, &bookmark.key()))
 }
 
@@ -81,7 +84,8 @@ fn copy_keys(
         if !has_more {
             loader.flush()?;
         }
-        if let Some(first) = loader.outcome.drain_into(&mut counts).first() {
+        let rejections = loader.outcome.drain_into(&mut counts);
+        if let Some(first) = rejections.first() {
             return Err(Error::Refused(format!("the copy is incomplete: the target refused the {first}")));
         }
         if !has_more {

@@ -41,7 +41,7 @@ impl Error {
             Code::ReadOnly | Code::Misconf | Code::NoAuth | Code::HistoryGone => Error::Failed(text),
             Code::Oom => Error::Full(text),
             Code::Moved | Code::Ask => Error::Moved(text),
-            // The Redis protocol has no field for the cause.
+            // A full disk has no error code of its own, so it is recognised by its message.
             Code::Err if error.message().starts_with("disk full") => Error::Failed(text),
             _ if error.is_temporary() => Error::Transient(text),
             _ => Error::Refused(text),

@@ -72,7 +72,7 @@ impl Write for HashedFile<'_> {
 fn hash_file(path: &Path, length: u64, format: Format) -> Result<Xxh3> {
     let mut file = File::open(path).context(path.display())?;
     let mut hasher = Xxh3::new();
-    // The header of a snapshot changes when the file is completed.
+    // The header of a snapshot changes when the file is completed, so the original header is hashed in its place.
     let header: &[u8] = if format == Format::Rdb { rdb::HEADER } else { b"" };
     file.seek(SeekFrom::Start(header.len() as u64))?;
     hash_all(&mut hasher, BufReader::with_capacity(256 << 10, header.chain(file).take(length)))?;
@@ -107,10 +107,10 @@ pub fn export(source: &Endpoint, options: &ExportOptions, observer: &dyn Observe
         scanner.read_as_of(options.from.as_deref(), when)?;
     }
 
-    let named = scanner.position.namespaces.iter().find(|name| name.parse::<u64>().is_err());
+    let non_numeric_namespace = scanner.position.namespaces.iter().find(|name| name.parse::<u64>().is_err());
     if is_for_redis
         && options.from.is_none()
-        && let Some(name) = named
+        && let Some(name) = non_numeric_namespace
     {
         fail!(
             "this format has only numbered databases, but namespace {name} contains keys: export each with --from, or use jsonl"
@@ -122,7 +122,8 @@ pub fn export(source: &Endpoint, options: &ExportOptions, observer: &dyn Observe
     match &options.file {
         Some(path) => writer.write_file(&mut scanner, path, options)?,
         None if format == Format::Rdb => {
-            // The version in the header depends on all keys.
+            // The version in the header depends on all keys, and standard output cannot be rewritten, so the snapshot
+            // goes through a temporary file.
             let mut file = tempfile::tempfile().context("cannot create a temporary file (see TMPDIR)")?;
             writer.write_all(&mut scanner, &file, &mut |_| Ok(()))?;
             file.rewind()?;
@@ -168,6 +169,7 @@ impl Writer<'_> {
             saved.remove()?;
         }
 
+        // An export is resumed only for the same server and options.
         self.state.identity =
             format!("{} {:?}", scanner.identity, (self.format, &options.from, &options.prefix));
         if let Some(when) = &options.at {
@@ -179,6 +181,7 @@ impl Writer<'_> {
             None => Xxh3::new(),
         });
         let file = open_at(&partial, self.state.bytes)?;
+        // Redis refuses a snapshot with a repeated key, so the scanner must know the keys that the file already has.
         if self.format == Format::Rdb {
             self.recall_keys(scanner, &partial, options)?;
         }
@@ -226,13 +229,15 @@ impl Writer<'_> {
         Ok(hasher)
     }
 
-    /// Reads the keys of an interrupted run, so that none is written twice.
+    /// Adds the keys in the partial RDB file of an interrupted run to those that the scanner has seen, so that none is
+    /// written twice.
     fn recall_keys(&self, scanner: &mut Scanner, partial: &Path, options: &ExportOptions) -> Result<()> {
         let mut found = 0;
         // The file has no end yet, so only the number of its records shows whether it is intact.
         let _ = rdb::read(&mut BufReader::new(File::open(partial)?), &mut |item| {
             found += 1;
             if let Item::Record(record) = item {
+                // A named namespace is stored as database 0, so its real name comes from the options.
                 scanner.seen.insert(options.from.as_deref().unwrap_or(&record.namespace), &record.key);
             }
             Ok(())
@@ -312,7 +317,8 @@ impl Writer<'_> {
 
     /// Writes a key in the export's format. In RDB and RESP, its database is selected first if the namespace has changed.
     fn write_record(&mut self, record: &Record, to: &mut dyn Write) -> Result<()> {
-        if self.selected.replace(record.namespace.clone()).as_ref() != Some(&record.namespace) {
+        let previous_namespace = self.selected.replace(record.namespace.clone());
+        if previous_namespace.as_ref() != Some(&record.namespace) {
             // A named namespace is exported by itself, as database 0.
             let database: u64 = record.namespace.parse().unwrap_or(0);
             match self.format {

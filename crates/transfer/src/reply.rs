@@ -102,10 +102,12 @@ fn read(from: &mut impl BufRead, depth: usize) -> io::Result<Reply> {
         b'+' => Reply::Status(rest.to_vec()),
         b'-' => Reply::Error(rest.to_vec()),
         b':' => Reply::Integer(number()?),
+        // A big number is kept as text.
         b'(' => Reply::Status(rest.to_vec()),
         b',' => Reply::Double(text()),
         b'#' => Reply::Boolean(rest == b"t"),
         b'_' => Reply::Nil,
+        // RESP2 encodes nil as a string or an array of length -1.
         b'$' | b'*' if rest.first() == Some(&b'-') => Reply::Nil,
         b'$' => Reply::Bulk(bytes(from, number()?)?),
         b'!' => Reply::Error(bytes(from, number()?)?),
@@ -136,6 +138,7 @@ fn items(from: &mut impl BufRead, count: i64, depth: usize) -> io::Result<Vec<Re
     (0..count).map(|_| read(from, depth + 1)).collect()
 }
 
+/// Reads a line of at most `LINE_BYTES_MAX`, and returns it without its CRLF.
 fn line(from: &mut impl BufRead) -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
     from.take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;

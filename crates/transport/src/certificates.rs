@@ -88,6 +88,7 @@ impl<T: FromFiles> Certificates<T> {
 
     /// Switches to a configuration loaded from other files.
     pub fn replace(&self, by: ValidatedCertificates<T>) {
+        // Holding `tried` keeps a concurrent reload from installing the former files again.
         let mut tried = self.tried.lock();
         (*self.settings.write(), *self.in_use.write()) = (by.settings, by.loaded);
         *tried = by.tried;

@@ -35,6 +35,7 @@ impl DelayMeter {
     pub(super) fn begin_ping(&mut self, now: Instant) -> bool {
         let is_due = !self.is_waiting && now >= self.since + PING_EVERY;
         if is_due {
+            // Measurements from before an idle period say nothing about the connection now.
             let samples = if now > self.since + VALID_FOR { [Duration::ZERO; 2] } else { self.samples };
             *self = DelayMeter { samples, since: now, is_waiting: true };
         }

@@ -77,6 +77,7 @@ pub(super) async fn dial(
     let mut rules = rules.clone();
     loop {
         let dialled = dial_once(&rules, address, request).await;
+        // Each fallback removes its own condition from `rules`, so it is tried at most once.
         match dialled.as_ref().map_err(String::as_str) {
             Err(HAS_NO_TLS) if rules.is_tls_optional && rules.tls.is_some() => rules.tls = None,
             Err(SECRET_MISSING | SECRETS_DIFFER) if rules.previous_secret.is_some() => {
@@ -122,6 +123,7 @@ async fn dial_once(
         return Err(reason);
     }
 
+    // The proofs cover all earlier messages, with both sides' random challenges, so they cannot be replayed.
     let transcript: [&[u8]; 4] = [&greeting_bytes, &answer_bytes, &own_hello, &peer_hello];
     let proof = prove(rules.secret, Side::Dialer, &transcript);
     io.write_all(&Record::Proof(proof).encode()).await.map_err(ended)?;
@@ -197,6 +199,7 @@ pub(super) async fn accept(
 }
 
 impl SessionRules<'_> {
+    /// Builds this node's hello for one connection, with a fresh random challenge for the proof of the cluster secret.
     fn hello(&self, purpose: Purpose, session: u64) -> Result<Hello, String> {
         let mut nonce = [0; 32];
         getrandom::fill(&mut nonce)
@@ -233,7 +236,8 @@ async fn read_hello(io: &mut dyn Io) -> Result<(Hello, Bytes), String> {
     }
 }
 
-/// Reads a record, and returns it with its raw bytes. A refusal is returned as an error.
+/// Reads a handshake record, which begins with its length in four bytes. Also returns its raw bytes, for the transcript
+/// that the proofs cover. A refusal is returned as an error.
 async fn read_record(io: &mut dyn Io) -> Result<(Record, Bytes), String> {
     let mut bytes = vec![0; 4];
     io.read_exact(&mut bytes).await.map_err(ended)?;

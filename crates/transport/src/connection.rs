@@ -91,21 +91,23 @@ impl Connection {
     }
 
     /// Transfers frames in both directions until the connection ends or its link is closed. Returns the
-    /// reason.
+    /// reason. With `pings`, the connection is also pinged, and ends when it has been silent for too long.
     pub(super) async fn run(&self, io: Box<dyn Io>, pings: Option<PingSettings>) -> String {
+        // The lane's meter outlives its connections, and may still wait for a ping of the previous one.
         self.with_meter(|meter, now| *meter = DelayMeter::new(now));
         let (reader, writer) = tokio::io::split(io);
         tokio::select! {
             reason = self.read(reader) => reason,
             reason = self.write(writer) => reason,
-            reason = self.live(pings) => reason,
+            reason = self.ping_until_silent(pings) => reason,
             () = self.link.closed() => self.link.end().unwrap_or_default(),
         }
     }
 
     /// Sends pings, and returns when nothing has been received for too long. Silence is counted in ticks
     /// rather than elapsed time, so that a process that was paused first reads what arrived meanwhile.
-    async fn live(&self, pings: Option<PingSettings>) -> String {
+    /// Without `pings`, this never returns.
+    async fn ping_until_silent(&self, pings: Option<PingSettings>) -> String {
         let Some(pings) = pings else { return std::future::pending().await };
         // Align the ticks with those of the other sessions, so that the thread wakes up once for all of them.
         let every_micros = pings.ping_every.as_micros().max(1);
@@ -114,10 +116,12 @@ impl Connection {
         let mut ticks = tokio::time::interval_at(first, pings.ping_every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
+        // Starting at the limit of skipped pings sends the first one at once, to measure the round-trip time.
         let mut state = PingState { silent: Duration::ZERO, skipped: PINGS_SKIPPED_MAX };
         loop {
             let is_heard = self.last_heard.swap(false, Relaxed);
             if state.needs_ping(is_heard, pings.ping_every) {
+                // An earlier ping that is still unanswered keeps its time, because the next pong belongs to it.
                 self.pinged.lock().get_or_insert_with(Instant::now);
                 self.link.send_own(Kind::Ping, Bytes::new());
             }
@@ -235,7 +239,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Starts a task that handles a call and sends its reply.
+    /// Starts a task that handles a call and sends its reply, unless the link closes first. If too many calls are in
+    /// progress, the call is refused or dropped instead.
     fn spawn_call(&self, frame: Frame) {
         let link = Arc::clone(&self.link);
         let call = frame.call;
@@ -268,7 +273,8 @@ impl Connection {
     }
 }
 
-/// Writes frames in order, coalescing small ones into a single write.
+/// Writes and removes all `frames` in order, and flushes. Small ones are coalesced in the scratch space `buffer`, to
+/// share a single write. A large body is written directly, after the buffer with its header, to avoid copying it.
 pub(super) async fn write_frames(
     to: &mut (impl AsyncWrite + Unpin),
     frames: &mut Vec<Frame>,

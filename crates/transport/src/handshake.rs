@@ -223,6 +223,7 @@ pub(super) enum Record {
 }
 
 impl Record {
+    /// Encodes the record as the length of its body, its kind, the body, and a checksum of all that.
     pub(super) fn encode(&self) -> Bytes {
         let mut body = BytesMut::new();
         let kind = match self {
@@ -275,7 +276,8 @@ impl Record {
         }
 
         let (header, body) = summed.split_at_checked(RECORD_HEADER_BYTES).ok_or_else(truncated)?;
-        match header.last() {
+        let kind = header.last();
+        match kind {
             Some(0) => Hello::read(body).ok_or_else(truncated)?.map(Record::Hello),
             Some(1) => Ok(Record::Proof(Bytes::copy_from_slice(body))),
             Some(2) => Ok(Record::Refusal(printable(body))),
@@ -297,7 +299,7 @@ impl Hello {
         to.put_u8(u8::from(self.knows_bulk));
     }
 
-    /// Decodes a hello, or returns `None` if the body is truncated.
+    /// Decodes a hello. Returns `None` if the body is truncated, and an error if the connection's purpose is unknown.
     fn read(mut body: &[u8]) -> Option<Result<Hello, String>> {
         let mut nonce = [0; NONCE_BYTES];
         body.try_copy_to_slice(&mut nonce).ok()?;
@@ -308,6 +310,7 @@ impl Hello {
         let session = body.try_get_u64_le().ok()?;
 
         let identity = read_identity(&mut body)?;
+        // This byte is optional, because a release without bulk connections does not send it.
         let knows_bulk = body.first() == Some(&1);
 
         let to_hello = |purpose| Hello { identity, purpose, session, lanes, knows_bulk, secret, nonce };

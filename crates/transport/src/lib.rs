@@ -95,13 +95,15 @@ impl Transport {
             runtimes.data(),
         );
 
+        // Tokio registers a listener with the current runtime, which must be that of the control thread.
         let listener = {
             let _entered = control.enter();
             tokio::net::TcpListener::from_std(listener).map_err(io)?
         };
 
-        control.spawn(Arc::clone(&sessions).watch());
+        control.spawn(Arc::clone(&sessions).report_reachability());
         if let Some(certificates) = certificates {
+            // This task reloads the certificates whenever their files change.
             control.spawn(certificates.follow());
         }
         control.spawn(Arc::clone(&sessions).listen(listener));
@@ -121,9 +123,9 @@ impl Transport {
         let sessions = &self.sessions;
         let me = sessions.me();
         let others: Vec<_> = peers.iter().filter(|(store, _)| *store != me).cloned().collect();
-        sessions
-            .peers
-            .set(&others, |peer| sessions.control.spawn(Arc::clone(sessions).keep(peer)).abort_handle());
+        sessions.peers.set(&others, |peer| {
+            sessions.control.spawn(Arc::clone(sessions).maintain_session(peer)).abort_handle()
+        });
     }
 
     /// Sets the names used for peers in log messages.

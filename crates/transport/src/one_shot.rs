@@ -80,7 +80,7 @@ async fn ask_now(
     progress: Arc<Mutex<Progress>>,
 ) -> Result<(Identity, Bytes), CallError> {
     let mut rules = sessions.rules();
-    // The handshake fails only if both sides name a cluster.
+    // The handshake compares the clusters only if both sides name one, so leaving this node's out admits any.
     if audience == Audience::AnyCluster {
         rules.identity.cluster = None;
     }
@@ -98,6 +98,7 @@ async fn ask_now(
         sessions.clear_warning(&address);
     }
 
+    // The lock decides between sending and giving up, so a call that was reported as not sent is never sent.
     {
         let mut progress = progress.lock();
         if *progress == Progress::GivenUp {
@@ -117,7 +118,8 @@ async fn ask_now(
     }
 }
 
-/// Serves a single call on an incoming connection.
+/// Completes the handshake of an incoming connection, and serves a single call on it. `permit` counts the connection
+/// against the limit on those outside a session, and is held until the reply has been sent.
 pub(super) async fn serve(
     sessions: &Sessions,
     guest: IncomingConnection,

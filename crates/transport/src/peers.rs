@@ -267,7 +267,8 @@ impl Peers {
         Ok(())
     }
 
-    /// Attaches a data or bulk connection to its session with `peer`.
+    /// Attaches a data or bulk connection to the session with `peer`, and closes any earlier connection of the same lane.
+    /// Fails unless `session` is the number of the current session.
     pub(super) fn attach(&self, peer: StoreId, session: u64, link: &Arc<Link>) -> Result<(), String> {
         let current = self.session(peer).filter(|current| current.number == session);
         let current = current.ok_or("there is no such session")?;
@@ -283,6 +284,7 @@ impl Peers {
             previous.close("replaced by a newer connection");
             self.count_loss(peer, link.lane);
         }
+        // The session may have been closed since it was looked up, too early to close this link with it.
         if current.control.is_closed() {
             link.close("the session ended");
         }
@@ -291,7 +293,7 @@ impl Peers {
         Ok(())
     }
 
-    /// Closes a session whose control connection has ended.
+    /// Closes all connections of a session. Also unregisters it and counts the loss, unless a newer one has replaced it.
     pub(super) fn end(&self, session: &Arc<Session>, reason: &str) {
         let mut peers = self.peers.write();
         if let Some(peer) = peers.get_mut(&session.peer)
@@ -309,9 +311,11 @@ impl Peers {
     /// Removes a data or bulk connection that has ended from its session with `peer`.
     pub(super) fn detach(&self, peer: StoreId, link: &Arc<Link>, reason: &str) {
         link.close(reason);
+        // The rest of a partly received frame will never arrive.
         link.note_partial_frame(false);
         let Some(session) = self.session(peer) else { return };
 
+        // A newer connection may have replaced this one, and must stay.
         let mut data = session.data.lock();
         let slot = data.iter_mut().find(|slot| slot.as_ref().is_some_and(|other| Arc::ptr_eq(other, link)));
         let was_attached = slot.map(Option::take).is_some();

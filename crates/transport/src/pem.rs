@@ -38,7 +38,7 @@ pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
 /// Returns the contents of a PEM file as UTF-8. `what` describes the expected contents, for the error.
 pub fn read_pem(path: &Path, what: &str) -> Result<Vec<u8>, String> {
     let bytes = text_file::read_bytes(path).map_err(|error| unreadable(path, what, error))?;
-    // The start of a long ASN.1 sequence, which is not valid UTF-8.
+    // A DER or PKCS #12 file starts with a long ASN.1 sequence, whose first bytes are not valid UTF-8.
     if matches!(bytes[..], [0x30, 0x80..=0x84, ..]) {
         return Err(unreadable(path, what, BINARY_FILE));
     }

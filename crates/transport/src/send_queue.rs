@@ -82,25 +82,25 @@ impl Link {
     /// Queues a message.
     pub(super) fn send(&self, channel: Channel, body: Bytes) -> Result<(), NotSent> {
         let frame = Frame { kind: Kind::Message, channel, call: 0, body };
-        self.check(&frame)?;
+        self.check_size(&frame)?;
 
         let mut state = self.state.lock();
-        state.push(frame, &self.bounds).map_err(|(reason, _)| self.refused(reason))?;
+        state.push(frame, &self.bounds).map_err(|(reason, _)| self.count_if_full(reason))?;
         drop(state);
         self.wake.notify_one();
         Ok(())
     }
 
-    /// Queues a call.
+    /// Queues a call under the next call number, and returns the handle on which its reply can be awaited.
     pub(super) fn call(self: &Arc<Self>, channel: Channel, body: Bytes) -> Result<Call, NotSent> {
         let mut frame = Frame { kind: Kind::Call, channel, call: 0, body };
-        self.check(&frame)?;
+        self.check_size(&frame)?;
 
         let (sender, answer) = oneshot::channel();
         let mut state = self.state.lock();
         let number = state.calls_begun + 1;
         frame.call = number;
-        state.push(frame, &self.bounds).map_err(|(reason, _)| self.refused(reason))?;
+        state.push(frame, &self.bounds).map_err(|(reason, _)| self.count_if_full(reason))?;
         state.calls_begun = number;
         state.calls.insert(number, PendingCall { sent: false, answer: sender });
         drop(state);
@@ -129,6 +129,7 @@ impl Link {
         };
 
         loop {
+            // Subscribe before the attempt, so that capacity which is released right after it is not missed.
             let capacity = self.capacity.notified();
             match self.state.lock().push(frame, &self.bounds) {
                 Err((NotSent::Full, returned)) => frame = returned,
@@ -231,7 +232,7 @@ impl Link {
         drop(state);
 
         for waiting in calls.into_values() {
-            let _ = waiting.answer.send(Err(self.unanswered(waiting.sent, reason.to_owned())));
+            let _ = waiting.answer.send(Err(self.unanswered_error(waiting.sent, reason.to_owned())));
         }
         self.closed.send_replace(true);
         self.capacity.notify_waiters();
@@ -255,18 +256,18 @@ impl Link {
         self.state.lock().bytes
     }
 
-    fn check(&self, frame: &Frame) -> Result<(), NotSent> {
+    fn check_size(&self, frame: &Frame) -> Result<(), NotSent> {
         if frame.body.len() > self.bounds.frame_bytes_max { Err(NotSent::TooLarge) } else { Ok(()) }
     }
 
-    fn refused(&self, reason: NotSent) -> NotSent {
+    fn count_if_full(&self, reason: NotSent) -> NotSent {
         if reason == NotSent::Full {
             add(&self.counts.refused_full, 1);
         }
         reason
     }
 
-    fn unanswered(&self, sent: bool, reason: String) -> CallError {
+    fn unanswered_error(&self, sent: bool, reason: String) -> CallError {
         if sent {
             add(&self.counts.calls_lost, 1);
             CallError::Lost(reason)
@@ -313,7 +314,8 @@ impl Call {
         match tokio::time::timeout(deadline, &mut self.answer).await {
             Ok(answer) => answer.unwrap_or_else(|_| Err(lost())),
             Err(_) => match self.link.forget(self.number) {
-                Some(sent) => Err(self.link.unanswered(sent, "timed out".into())),
+                Some(sent) => Err(self.link.unanswered_error(sent, "timed out".into())),
+                // The call has completed just as the time ran out.
                 None => self.answer.try_recv().unwrap_or_else(|_| Err(lost())),
             },
         }

@@ -164,7 +164,7 @@ impl Sessions {
 
     /// Notifies the handler when peers become reachable or unreachable. A peer that has lost a connection and regained it
     /// between two checks is reported as down and then as up.
-    pub(super) async fn watch(self: Arc<Self>) {
+    pub(super) async fn report_reachability(self: Arc<Self>) {
         let mut reported: HashMap<StoreId, Reachability> = HashMap::new();
         loop {
             self.peers.changed.notified().await;
@@ -183,7 +183,7 @@ impl Sessions {
 
     /// Maintains a session with a node for as long as it is a peer. The node with the lower store id dials;
     /// the other dials only if it has waited without being called.
-    pub(super) async fn keep(self: Arc<Self>, peer: StoreId) {
+    pub(super) async fn maintain_session(self: Arc<Self>, peer: StoreId) {
         let settings = &self.settings;
         let me = self.me();
         let mut backoff = self.backoff(peer, 0);
@@ -229,7 +229,7 @@ impl Sessions {
         self.peers.begin(&session)?;
 
         for lane in session.lanes.iter() {
-            let keep = Arc::clone(self).keep_lane(Arc::clone(&session), lane, address.to_owned());
+            let keep = Arc::clone(self).maintain_lane(Arc::clone(&session), lane, address.to_owned());
             self.thread_of(lane).spawn(keep);
         }
         Ok((session, io))
@@ -246,8 +246,9 @@ impl Sessions {
     }
 
     /// Maintains a data or bulk connection of a session that this node dialled, reconnecting as needed.
-    async fn keep_lane(self: Arc<Self>, session: Arc<Session>, lane: Lane, address: String) {
+    async fn maintain_lane(self: Arc<Self>, session: Arc<Session>, lane: Lane, address: String) {
         let number = if let Lane::Data(number) = lane { number } else { session.lanes.data };
+        // The lane's number varies the seed of the jitter, so that a session's connections do not all redial at once.
         let mut backoff = self.backoff(session.peer, u64::from(number) + 1);
         let about = format!("{} at {address}, {}", self.peers.name(session.peer), lane_name(lane));
 
@@ -277,7 +278,8 @@ impl Sessions {
         }
     }
 
-    /// Runs a session's control connection until it ends.
+    /// Runs a session's control connection until it ends. A guard then closes the whole session, even if the task is
+    /// aborted.
     async fn run_session(self: &Arc<Self>, session: &Arc<Session>, io: Box<dyn Io>) {
         let on_end = |reason: &str| self.peers.end(session, reason);
         let mut end_guard = ConnectionEndGuard { on_end, reason: "closed by this node".to_owned() };
@@ -297,7 +299,8 @@ impl Sessions {
         tracing::info!(event = "peer_lost", peer = name, "session with {name} ended: {}", end_guard.reason);
     }
 
-    /// Runs a data or bulk connection of a session with `peer` until it ends.
+    /// Attaches a data or bulk connection to the session with `peer`, and runs it until it ends. A guard then detaches
+    /// it, even if the task is aborted.
     async fn run_lane(&self, peer: StoreId, session: u64, lane: Lane, io: Box<dyn Io>) {
         let link = Link::new(lane, self.bounds(), self.peers.counts(peer));
         if let Err(reason) = self.peers.attach(peer, session, &link) {
@@ -309,6 +312,7 @@ impl Sessions {
         let no_identity = Arc::new(|_: &[u8]| Err("received an identity on a data lane".to_owned()));
         let connection = Connection::new(peer, Arc::clone(&link), Arc::clone(&self.handler), no_identity);
 
+        // A bulk connection may be unused for months, so pings keep a firewall from dropping it, or reveal that one has.
         let bulk_pings = PingSettings {
             ping_every: self.settings.ping_every * BULK_PING_FACTOR,
             silence_max: self.settings.silence_max * BULK_SILENCE_FACTOR,
@@ -331,7 +335,8 @@ impl Sessions {
         Ok(())
     }
 
-    /// Accepts incoming connections.
+    /// Accepts incoming connections, and serves each in a task of its own. A connection is dropped if too many are
+    /// still in their handshake.
     pub(super) async fn listen(self: Arc<Self>, listener: TcpListener) {
         let mut backoff = self.backoff(self.me(), 0);
         loop {
@@ -375,6 +380,7 @@ impl Sessions {
         let rules = self.rules();
         let (Greeting { purpose, .. }, _) = greeting;
         if let Some(lane) = purpose.joining_lane() {
+            // A Tokio stream is bound to its runtime, so it moves to the other thread as a standard one.
             let stream = stream.into_std().map_err(|error| error.to_string())?;
             let sessions = Arc::clone(&self);
             let about = about.to_owned();

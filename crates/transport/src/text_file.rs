@@ -17,6 +17,7 @@ pub const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut text = decode(&read_bytes(path)?).filter(|text| !text.contains(&0)).ok_or_else(not_text)?;
 
+    // Every CR becomes LF, and the LF of a CRLF is dropped.
     let mut previous = 0;
     text.retain_mut(|byte| {
         let ends_crlf = previous == b'\r' && *byte == b'\n';

@@ -95,6 +95,7 @@ impl Runtimes {
 
         threads.spawn("peer-control".to_owned(), self.control, None)?;
         for (number, runtime) in self.data.into_iter().enumerate() {
+            // Only a thread that also serves clients has a lane of its own, on which it can send without waking another.
             let (name, lane) = if self.is_shared {
                 (format!("net-{number}"), Some((number % usize::from(u8::MAX)) as u8))
             } else {
@@ -110,6 +111,7 @@ impl Threads {
     /// Starts a thread that drives `runtime` until the transport stops. `lane` is what `own_lane` returns on that thread.
     fn spawn(&self, name: String, runtime: Runtime, lane: Option<u8>) -> io::Result<()> {
         let mut stop = self.stop.subscribe();
+        // The hook releases allocator caches, which often only the owning thread can do, so every thread calls it.
         if let Some(tidy) = self.sessions.settings.tidy {
             runtime.spawn(release_memory(tidy, Arc::clone(&self.sessions)));
         }
@@ -144,7 +146,8 @@ impl Drop for Threads {
     }
 }
 
-/// Calls the hook `tidy` periodically, and less often while there is little traffic.
+/// Calls the hook `tidy`, which releases the allocator's caches, periodically, and less often while there is little
+/// traffic.
 async fn release_memory(tidy: fn(), sessions: Arc<Sessions>) {
     let mut pause = TIDY_EVERY;
     let mut traffic_before = 0;

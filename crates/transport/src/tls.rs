@@ -50,6 +50,8 @@ impl FromFiles for Tls {
         let key = read_key(&settings.key_file)?;
         let (roots, authority_ends) = read_authorities(&settings.authority_file)?;
 
+        // Connections need every certificate of the chain, but only one of the CAs: `authority_ends` is their latest
+        // expiry.
         let earliest_expiry = ends(&certificates).min().into_iter().chain(authority_ends).min();
         let ends_unix_seconds = earliest_expiry.unwrap_or(i64::MAX);
 

@@ -34,6 +34,7 @@ impl Core {
             return PromiseVerdict::New;
         }
 
+        // `holds` is false only in tests that disable a rule of the protocol.
         let is_repeated = promise == self.promise
             || (promise.epoch == self.promise.epoch && !self.config.holds(Rule::PromiseTriple));
         if is_repeated { PromiseVerdict::Again } else { PromiseVerdict::Refuse }
@@ -86,6 +87,7 @@ impl Core {
         let may_store = self.in_epoch(epoch)
             || (!self.config.holds(Rule::StoreNeedsAdoption) && self.promise.epoch == epoch);
         if !may_store {
+            // Only an outdated leader is told. An item of an epoch that is not adopted yet is simply dropped.
             if self.promise.epoch > epoch {
                 self.refuse(from, epoch, out);
             }
@@ -113,6 +115,7 @@ impl Core {
             if self.log.epoch == epoch {
                 self.log.hold(item.clone());
             } else {
+                // Reachable only in tests that disable `Rule::StoreNeedsAdoption`.
                 self.log.hold_foreign(item.clone());
             }
             self.persist(Record::Item(item), Durability::Synced, Pending::Item(op), out);
@@ -124,6 +127,7 @@ impl Core {
         self.commit_index(epoch, commit_index, out);
     }
 
+    /// Acknowledges the serials `first..=last` as durable, unless this member is rebuilding and so counts in no majority.
     pub(crate) fn ack(&self, to: StoreId, epoch: Epoch, first: u64, last: u64, out: &mut Effects) {
         if self.counts() {
             out.send(to, Message::Ack { epoch, first, last, applied: self.log.applied.op });
@@ -154,7 +158,8 @@ impl Core {
         self.send_when_durable(to, self.hello(), self.records.last(), out);
     }
 
-    /// Returns the serials missing up to `target`, as inclusive ranges.
+    /// Returns the serials up to `target` whose items this member has not received, as inclusive ranges. The search
+    /// starts after the serials that are known to be durable or have been evicted from memory.
     pub(crate) fn holes(&self, target: u64) -> impl Iterator<Item = (u64, u64)> {
         let held = |serial: u64| self.log.slot(serial).is_some_and(|slot| slot.is(crate::log::HELD));
         let mut serials = (self.log.durable_serial().max(self.log.base()) + 1..=target).peekable();
@@ -185,7 +190,7 @@ impl Core {
     }
 
     /// Returns whether all records are durable and the member is not rebuilding.
-    pub(crate) fn quiet(&self) -> bool {
+    pub(crate) fn is_durable_and_complete(&self) -> bool {
         self.records.all_durable() && self.replica_state == ReplicaState::Complete
     }
 

@@ -93,12 +93,14 @@ impl Leader {
             moved: now,
             work: Vec::new(),
         };
+        // Only tests disable a rule of the protocol, to check that the resulting violation is detected.
         if !core.config.holds(Rule::Majority) {
             leader.need = leader.need.saturating_sub(1).max(1);
         }
 
         for store in membership.new.as_slice() {
-            let mut peer = Progress::new(*store, true, now);
+            let is_voter = true;
+            let mut peer = Progress::new(*store, is_voter, now);
             if adopted.contains(store) {
                 peer.state = ProgressState::Streaming;
                 peer.is_complete = true;
@@ -128,12 +130,14 @@ impl Leader {
         for store in learners.as_slice() {
             let known = self.peers.iter().any(|peer| peer.id == *store);
             if !voters.contains(*store) && !known && self.peers.len() < crate::membership::MEMBERS_MAX {
-                self.peers.push(Progress::new(*store, false, now));
+                let is_voter = false;
+                self.peers.push(Progress::new(*store, is_voter, now));
             }
         }
     }
 
-    /// Returns the commit index.
+    /// Returns the commit index. Until an item of this epoch is committed, it is the end of the log that the epoch
+    /// inherited.
     pub(crate) fn commit_index(&self, log: &Log) -> OpId {
         if self.committed == 0 {
             log.basis_end.max(log.applied.op)
@@ -148,7 +152,7 @@ impl Leader {
     }
 
     /// Returns whether no other replica, not even a learner, has been added to receive this epoch's items.
-    pub(crate) fn is_sole_voter(&self) -> bool {
+    pub(crate) fn is_only_replica(&self) -> bool {
         self.peers.len() == 1
     }
 
@@ -178,7 +182,8 @@ impl Leader {
         core.log.hold(item.clone());
         out.push(Effect::Accepted { token, op });
 
-        let durability = if self.is_sole_voter() { Durability::Class } else { Durability::Synced };
+        // Only a replica without peers may use the shard's durability class, which can be weaker than a sync.
+        let durability = if self.is_only_replica() { Durability::Class } else { Durability::Synced };
         core.persist(Record::Item(item.clone()), durability, Pending::Item(op), out);
 
         let epoch = self.promise.epoch;
@@ -192,11 +197,13 @@ impl Leader {
         }
 
         self.next += 1;
+        // The leader's own copy counts once it is durable. Only tests that disable this rule count it at once.
         if !core.config.holds(Rule::OwnDurableCounts) {
             self.acked(core, now, self.me, (op.serial(), op.serial()), out);
         }
     }
 
+    /// Returns why a proposal must be refused now, if it must. When the serials have run out, also asks for a new epoch.
     fn refusal(&mut self, core: &mut Core, now: Moment, out: &mut Effects) -> Option<Refusal> {
         let why = self.capacity(core).err()?;
         if why == Refusal::SerialsExhausted {
@@ -205,7 +212,8 @@ impl Leader {
         Some(why)
     }
 
-    /// Checks whether one more proposal would be accepted now.
+    /// Checks whether one more proposal would be accepted now. On success, followers whose window is full are no longer
+    /// streamed to. After `Refusal::Busy`, an `Effect::Capacity` follows when there is room again.
     pub(crate) fn capacity(&mut self, core: &Core) -> Result<(), Refusal> {
         if self.draining.is_some() {
             return Err(Refusal::Draining);
@@ -213,7 +221,7 @@ impl Leader {
         if self.next > core.config.serial_max {
             return Err(Refusal::SerialsExhausted);
         }
-        if !self.reserve_capacity(core) {
+        if !self.check_room_and_demote_laggards(core) {
             self.wants_capacity = true;
             return Err(Refusal::Busy);
         }
@@ -222,7 +230,7 @@ impl Leader {
 
     /// Returns whether a majority that includes this replica has room for one more item. If so, followers
     /// that have reached the limit of unacknowledged items are demoted to catch-up.
-    fn reserve_capacity(&mut self, core: &Core) -> bool {
+    fn check_room_and_demote_laggards(&mut self, core: &Core) -> bool {
         let window = core.config.window_items as u64;
         let in_flight = |acked: u64| self.next - 1 - acked.min(self.next - 1);
         if in_flight(core.log.durable_serial()) >= window {
@@ -238,6 +246,7 @@ impl Leader {
             return false;
         }
 
+        // A majority can go on without the followers whose window is full, so they must not hold it back.
         let next = self.next;
         for (position, peer) in self.peers.iter_mut().enumerate() {
             if position != self.me
@@ -288,7 +297,7 @@ impl Leader {
     }
 
     /// Records that the serials `first..=last` are durable on the member at `position`, and commits the items
-    /// that now have a majority.
+    /// that now have a majority. Then evicts the items that are no longer needed, and announces any new capacity.
     pub(crate) fn acked(
         &mut self,
         core: &mut Core,
@@ -297,14 +306,14 @@ impl Leader {
         (first, last): (u64, u64),
         out: &mut Effects,
     ) {
-        let bit = 1 << position;
+        let member_bit = 1 << position;
         let last = last.min(self.next - 1);
 
-        // Skip the serials that are both committed and within the member's acknowledged prefix.
+        // Skip the serials that have been evicted, or are both committed and within the member's acknowledged prefix.
         let counted = core.log.base().max(self.committed.min(self.peers[position].acked));
         for serial in first.max(counted + 1)..=last {
             let Some(slot) = core.log.slot_mut(serial) else { break };
-            slot.acks |= bit;
+            slot.acks |= member_bit;
             if !slot.is(COMMITTED) && (slot.acks & self.voters).count_ones() >= self.need {
                 self.settle(core, serial, out);
             }
@@ -312,7 +321,7 @@ impl Leader {
 
         let peer = &mut self.peers[position];
         let former_prefix = peer.acked;
-        while core.log.slot(peer.acked + 1).is_some_and(|slot| slot.acks & bit != 0) {
+        while core.log.slot(peer.acked + 1).is_some_and(|slot| slot.acks & member_bit != 0) {
             peer.acked += 1;
         }
 
@@ -328,7 +337,7 @@ impl Leader {
 
     /// Notifies callers that were refused as busy that there is capacity again.
     pub(crate) fn notify_capacity(&mut self, core: &Core, out: &mut Effects) {
-        if self.wants_capacity && self.draining.is_none() && self.reserve_capacity(core) {
+        if self.wants_capacity && self.draining.is_none() && self.check_room_and_demote_laggards(core) {
             self.wants_capacity = false;
             out.push(Effect::Capacity);
         }
@@ -350,6 +359,7 @@ impl Leader {
             {
                 // An item depends only on lower op ids, which stay in memory until they are committed.
                 let Some(dependency) = log.slot_mut(unmet.serial()) else { continue };
+                // Put the item at the head of the dependency's linked list of waiters.
                 let former_head = std::mem::replace(&mut dependency.first_waiter, serial);
                 if let Some(slot) = log.slot_mut(serial) {
                     slot.next_waiter = former_head;
@@ -368,12 +378,13 @@ impl Leader {
         slot.flags |= COMMITTED;
         let op = slot.item.op;
         let mut waiter = std::mem::take(&mut slot.first_waiter);
-        let reads = std::mem::take(&mut slot.reads);
+        let waiting_reads = std::mem::take(&mut slot.reads);
 
         self.highest = self.highest.max(serial);
         self.index.committed(&slot.item.keys, op);
         out.committed(op);
 
+        // The waiters form a list that is linked by serial and ends with 0. `settle` examines them again.
         while waiter != 0 {
             let Some(slot) = core.log.slot_mut(waiter) else { break };
             slot.flags &= !WAITING;
@@ -381,8 +392,8 @@ impl Leader {
             waiter = std::mem::take(&mut slot.next_waiter);
         }
 
-        if reads != 0 {
-            self.wake_reads(core, reads, out);
+        if waiting_reads != 0 {
+            self.wake_reads(core, waiting_reads, out);
         }
     }
 
@@ -421,6 +432,7 @@ impl Leader {
             }
         }
 
+        // The newest `retain_items` of the evictable items stay, unless the index of written keys is over its limit.
         let retained_above = upto.saturating_sub(core.config.retain_items as u64);
         let keys_max = core.config.retain_keys;
         loop {

@@ -63,12 +63,12 @@ impl Manager {
         }
 
         self.answers.insert(from, answer);
-        self.freeze(core, now)
+        self.try_fix_basis(core, now)
     }
 
     /// Fixes the epoch's initial log (the basis) once all members have replied, or a majority has and the
     /// grace period is over. Returns true if this call fixed it.
-    pub(crate) fn freeze(&mut self, core: &Core, now: Moment) -> bool {
+    pub(crate) fn try_fix_basis(&mut self, core: &Core, now: Moment) -> bool {
         if self.basis.is_some() && core.config.holds(Rule::FrozenBasis) {
             return false;
         }
@@ -124,14 +124,16 @@ impl Manager {
         majority && self.adopted.contains(&core.id)
     }
 
-    /// Resends unanswered requests. Returns true if this call fixed the epoch's initial log (the basis).
+    /// Fixes the epoch's initial log (the basis) if enough members have replied, or else resends unanswered requests.
+    /// If taking office lasts too long, asks the control plane for a new nomination. Returns true if this call fixed
+    /// the basis.
     pub(crate) fn tick(&mut self, core: &mut Core, now: Moment, out: &mut Effects) -> bool {
         if now.micros_since(self.started) >= core.config.manage_micros {
             core.ask(now, Ask::NotLeading, self.promise.epoch, out);
         }
 
-        let frozen = self.freeze(core, now);
-        if !frozen && now.micros_since(self.resent) >= core.config.resend_micros {
+        let has_fixed_basis = self.try_fix_basis(core, now);
+        if !has_fixed_basis && now.micros_since(self.resent) >= core.config.resend_micros {
             self.resent = now;
             if self.basis.is_none() {
                 self.send_gathers(core, out);
@@ -140,6 +142,6 @@ impl Manager {
             }
         }
 
-        frozen
+        has_fixed_basis
     }
 }

@@ -118,7 +118,7 @@ impl Leader {
 
         if matches!(peer.state, ProgressState::Unknown | ProgressState::Adopting) {
             let serial = if applied.epoch() == self.promise.epoch { applied.serial() } else { 0 };
-            self.join(core, now, position, serial, out);
+            self.catch_up_member(core, now, position, serial, out);
         }
     }
 
@@ -168,6 +168,7 @@ impl Leader {
         };
         self.peers[position].acked = applied_serial.max(prefix_end).min(self.next - 1);
 
+        // The items of a rebuilding member count in no majority.
         if self.peers[position].is_complete {
             for range in hello.held.iter().chain([(1, applied_serial)].iter()) {
                 self.acked(core, now, position, *range, out);
@@ -175,7 +176,7 @@ impl Leader {
         }
 
         let serial = self.peers[position].acked;
-        self.join(core, now, position, serial, out);
+        self.catch_up_member(core, now, position, serial, out);
     }
 
     /// Returns whether the items after `serial` can be resent: they are still in memory, and their values
@@ -186,14 +187,21 @@ impl Leader {
 
     /// Catches up a member that has everything up to `serial`, from memory if possible and otherwise with a
     /// transfer.
-    fn join(&mut self, core: &mut Core, now: Moment, position: usize, serial: u64, out: &mut Effects) {
+    fn catch_up_member(
+        &mut self,
+        core: &mut Core,
+        now: Moment,
+        position: usize,
+        serial: u64,
+        out: &mut Effects,
+    ) {
         let window = core.config.window_items as u64;
         let id = self.peers[position].id;
 
         if self.can_resend_after(core, serial) {
             self.peers[position].acked = self.peers[position].acked.max(serial);
             self.peers[position].state = ProgressState::Streaming;
-            self.repeat(core, position, (serial + 1, self.next - 1), window, out);
+            self.resend_items(core, position, (serial + 1, self.next - 1), window, out);
             self.send_commit_index(core, position, out);
         } else {
             let applied = core.log.applied;
@@ -214,7 +222,7 @@ impl Leader {
     }
 
     /// Resends the items in `first..=last` that the member has not acknowledged, at most `items_max` of them.
-    pub(crate) fn repeat(
+    pub(crate) fn resend_items(
         &self,
         core: &Core,
         position: usize,
@@ -261,15 +269,16 @@ impl Leader {
 
         let before_gap = first.saturating_sub(1);
         if !self.can_resend_after(core, before_gap) {
-            self.join(core, now, position, before_gap, out);
+            self.catch_up_member(core, now, position, before_gap, out);
         } else {
+            // The report overrides earlier acknowledgements, which would keep these items from being resent.
             let bit = 1_u32 << position;
             for serial in first..=last.min(self.next - 1) {
                 if let Some(slot) = core.log.slot_mut(serial) {
                     slot.acks &= !bit;
                 }
             }
-            self.repeat(core, position, (first, last), RESEND_ITEMS_MAX, out);
+            self.resend_items(core, position, (first, last), RESEND_ITEMS_MAX, out);
         }
     }
 
@@ -284,8 +293,8 @@ impl Leader {
         out.send(self.peers[position].id, message);
     }
 
-    /// Resends lost messages, sends the commit index, and detects replicas that make no progress. Called on
-    /// each tick.
+    /// Resends lost messages and sends the commit index. Asks the control plane for a new epoch if commits have
+    /// stalled, the leader is ready to step down, or the serials are about to run out. Called on each tick.
     pub(crate) fn tick(&mut self, core: &mut Core, now: Moment, out: &mut Effects) {
         let commit_index = self.commit_index(&core.log);
         // Send no separate message during a short pause of a busy shard: the next item carries the commit
@@ -314,6 +323,7 @@ impl Leader {
             core.ask(now, Ask::NoCommit, self.promise.epoch, out);
         }
 
+        // Only a drain waits for the pending items to commit. Any other reason to step down is reported at once.
         if let Some(why) = self.draining
             && (!has_uncommitted || why != crate::input::StepDown::Drain)
         {
@@ -327,7 +337,7 @@ impl Leader {
 
     /// Repeats the message that the member at `position` needs in its state, if it is overdue: a request to report
     /// its state or to adopt the epoch, or the items that it has not acknowledged. With `should_announce`, a
-    /// streaming member gets the commit index in any case.
+    /// streaming member gets the commit index in any case. A member answers `Message::Announce` by reporting its state.
     fn tick_progress(
         &mut self,
         core: &mut Core,
@@ -373,11 +383,11 @@ impl Leader {
                     return;
                 }
                 if !self.can_resend_after(core, acked) {
-                    self.join(core, now, position, acked, out);
+                    self.catch_up_member(core, now, position, acked, out);
                     return;
                 }
 
-                self.repeat(core, position, (acked + 1, self.next - 1), RESEND_ITEMS_MAX, out);
+                self.resend_items(core, position, (acked + 1, self.next - 1), RESEND_ITEMS_MAX, out);
             }
             _ => return,
         }

@@ -40,6 +40,8 @@ impl Batch {
     /// Appends the header of an array or a string: the type byte `kind`, `number` in decimal, and CRLF.
     fn push_header(&mut self, kind: u8, mut number: usize) {
         self.bytes.push(kind);
+
+        // The digits are written from the last to the first, and then reversed. Zero gets one digit.
         let start = self.bytes.len();
         while number > 0 || self.bytes.len() == start {
             self.bytes.push(b'0' + (number % 10) as u8);

@@ -22,6 +22,7 @@ pub(super) fn write_filter(value: &Value, to: &mut dyn Write) -> Result<()> {
     let mut writer: Option<BloomWriter> = None;
     let mut body = Vec::new();
     for_each_chunk(value, &mut |chunk| {
+        // The first chunk is the header, from which the writer is created.
         match &mut writer {
             Some(writer) => writer.write(&mut body, chunk).map_err(Unreadable::Refused)?,
             None => {
@@ -56,7 +57,7 @@ pub(super) fn rebuild_filter(
         let is_header = iterator == 0;
         iterator += if is_header { 1 } else { chunk.len() };
 
-        // A new filter has no bits set.
+        // A new filter has no bits set, so a chunk of zeros need not be sent.
         if is_header || chunk.iter().any(|byte| *byte != 0) {
             each(&Batch::of(&[b"BF.LOADCHUNK", key, iterator.to_string().as_bytes(), chunk]))?;
         }

@@ -36,8 +36,10 @@ pub(crate) fn digest(record: &Record, time_ms: u64) -> Result<Option<u64>> {
                 Element::Item(text) if value.value_type == ValueType::Json => {
                     hash(&sorted_json(text).map_err(Unreadable::Refused)?)
                 }
+                // Equal HyperLogLogs can differ in their bytes, so their registers are hashed. Other strings are hashed
+                // as is.
                 Element::Item(word) if value.value_type == ValueType::String => {
-                    hash(&registers(word).ok_or(word))
+                    hash(&hyperloglog_registers(word).ok_or(word))
                 }
                 Element::Item(word) => hash(&word),
                 // Adding zero turns a negative zero into a positive one.
@@ -60,12 +62,14 @@ pub(crate) fn digest(record: &Record, time_ms: u64) -> Result<Option<u64>> {
         }
     }
 
+    // A hash whose fields have all expired no longer exists. Only a stream exists without elements.
     let last_id = value.stream.as_ref().map(|state| state.last_id);
     Ok((count > 0 || last_id.is_some()).then(|| hash(&(value.value_type, sum, last_id))))
 }
 
-/// Like [`digest`], for two values of one Kvorum, which must also agree in what differs between servers. Only the
-/// times of consumers and deliveries are left out, because a large stream is read with idle times.
+/// A stricter [`digest`], for comparing two values that come from the same Kvorum server. It also covers what may differ
+/// between servers: the exact bytes of a string or JSON document, and the counters and consumers of a stream. Only the
+/// times of consumers and deliveries are left out, because for a large stream they are derived from idle times.
 pub(crate) fn exact_digest(record: &Record, time_ms: u64) -> Result<Option<u64>> {
     let Some(content) = digest(record, time_ms)? else { return Ok(None) };
     let mut sum = hash(&(content, record.value.as_string(), record.value.as_document()));
@@ -83,7 +87,7 @@ pub(crate) fn exact_digest(record: &Record, time_ms: u64) -> Result<Option<u64>>
 
 /// Decodes the registers of a HyperLogLog, because equal ones can differ in their encoding and their cached count.
 /// Returns `None` if the string is not a HyperLogLog.
-fn registers(string: &[u8]) -> Option<Vec<u8>> {
+fn hyperloglog_registers(string: &[u8]) -> Option<Vec<u8>> {
     let (header, body) = string.strip_prefix(b"HYLL")?.split_at_checked(12)?;
     let mut registers = Vec::new();
     // The dense encoding packs four registers of 6 bits into three bytes.
@@ -95,7 +99,8 @@ fn registers(string: &[u8]) -> Option<Vec<u8>> {
         return Some(registers);
     }
 
-    // The sparse encoding consists of runs: short and long ones of zeros, and those of another value.
+    // The sparse encoding consists of runs: `00llllll` and `01llllll llllllll` for zeros, and `1vvvvvll` for another
+    // value. Lengths and values are stored minus 1. Decoding stops when invalid data yields too many registers.
     let mut bytes = body.iter();
     while let Some(byte) = bytes.next().filter(|_| registers.len() <= REGISTERS) {
         let (value, run) = match byte >> 6 {

@@ -69,7 +69,7 @@ pub(crate) fn type_byte(value: &Value) -> u8 {
     rdb::type_byte(value.value_type, value.earliest_field_expiry().is_some())
 }
 
-/// Writes a value without its type.
+/// Writes a value in the encoding of `DUMP` and RDB files, without its type byte.
 pub(crate) fn write_value(value: &Value, to: &mut dyn Write) -> Result<()> {
     if let Some(state) = &value.stream {
         return write_stream(value, state, to);
@@ -83,6 +83,7 @@ pub(crate) fn write_value(value: &Value, to: &mut dyn Write) -> Result<()> {
         return Ok(to.write_all(&body)?);
     }
 
+    // A hash with expiring fields begins with the earliest expiry time, and every collection has its length next.
     let mut body = Vec::with_capacity(BUFFER_BYTES);
     let earliest = value.earliest_field_expiry();
     body.extend(earliest.into_iter().flat_map(u64::to_le_bytes));
@@ -118,7 +119,8 @@ pub(crate) fn write_value(value: &Value, to: &mut dyn Write) -> Result<()> {
 
 /// Writes a stream in the encoding of `DUMP`: its entries as listpacks, and then its ids and consumer groups.
 fn write_stream(value: &Value, state: &rdb::DumpedStream, to: &mut dyn Write) -> Result<()> {
-    // The number of listpacks precedes them, so they are collected first.
+    // The number of listpacks precedes them, so they are collected first. A `Value` serves as the buffer, because it
+    // spills to a temporary file when it grows large.
     let mut packed = Value::new(kvorum_model::ValueType::List);
     let mut listpacks = 0;
     let mut first_id = None;

@@ -31,8 +31,9 @@ pub(super) fn rebuild_stream(
     state: &DumpedStream,
     each: &mut dyn FnMut(&Batch) -> Result<()>,
 ) -> Result<()> {
-    // One `RESTORE` creates the empty stream with its groups. If that would be too large, the pending entries are claimed
-    // by commands instead, and if necessary the groups are created by commands too.
+    // One `RESTORE` creates the empty stream with its groups. If that would be too large, the pending entries are
+    // claimed by commands instead, and if necessary the groups are created by commands too. The stream's ids start at
+    // zero, because `XADD` accepts only ids above the last one, and are set after the entries have been added.
     let mut restored = DumpedStream { last_id: 0, max_deleted_id: 0, ..state.clone() };
     let mut claims: Vec<Claim<'_>> = Vec::new();
     if state_bytes(&restored) > RESTORED_BYTES_MAX {
@@ -45,27 +46,30 @@ pub(super) fn rebuild_stream(
         claims.sort_by_key(|(_, pending)| pending.id);
     }
 
-    let mut created: &[DumpedGroup] = &[];
+    let mut groups_to_create: &[DumpedGroup] = &[];
     if state_bytes(&restored) > RESTORED_BYTES_MAX {
         restored.groups.clear();
-        created = &state.groups;
+        groups_to_create = &state.groups;
     }
     each(&Batch::of(&[b"RESTORE", key, b"0", &save_stream(&restored)]))?;
 
     let mut builder =
         Builder { key, batch: Batch::default(), each, has_entries: false, placeholders: Vec::new() };
-    for group in created {
+    for group in groups_to_create {
         builder.create_group(group)?;
     }
     builder.add_entries(value, &claims)?;
     builder.set_ids(state)?;
-    for group in created {
+    for group in groups_to_create {
         builder.set_position(group)?;
     }
+
+    // Pass on the last, partly filled batch.
     (builder.each)(&builder.batch)
 }
 
 impl Builder<'_> {
+    /// Appends a command to the batch. A full batch is first passed to `each`.
     fn push(&mut self, words: &[&[u8]]) -> Result<()> {
         if self.batch.len() >= BATCH_COMMANDS || self.batch.bytes.len() >= PIECE_BYTES {
             (self.each)(&std::mem::take(&mut self.batch))?;
@@ -110,7 +114,10 @@ impl Builder<'_> {
         self.remove_placeholders()
     }
 
+    /// Appends the `XADD` of a real stream entry, as opposed to a placeholder for a deleted one.
     fn add_entry(&mut self, id: u128, fields: &[Vec<u8>]) -> Result<()> {
+        // While the stream has only placeholders, they can be removed by trimming, which unlike `XDEL` does not raise the
+        // stream's highest deleted id.
         if !self.has_entries {
             self.remove_placeholders()?;
             self.has_entries = true;
@@ -175,6 +182,8 @@ impl Builder<'_> {
         self.push(&words)
     }
 
+    /// Sets a group's last delivered id and its number of entries read, where -1 means unknown.
+    ///
     /// This must follow `XSETID`, because Redis caps a group's `ENTRIESREAD` at the stream's `ENTRIESADDED`.
     fn set_position(&mut self, group: &DumpedGroup) -> Result<()> {
         let id = stream_id_text(group.last_id);

@@ -25,7 +25,8 @@ impl RecentKeys {
         self.current.contains(&hash) || self.previous.contains(&hash)
     }
 
-    /// Remembers a key, and returns whether it is new.
+    /// Remembers a key, and returns whether it is new. To bound memory, only two generations of keys are kept, and the
+    /// older one is forgotten when the current one is full.
     pub(crate) fn insert(&mut self, namespace: &str, key: &[u8]) -> bool {
         if self.current.len() == GENERATION {
             self.has_forgotten |= !self.previous.is_empty();

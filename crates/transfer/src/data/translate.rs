@@ -34,7 +34,9 @@ pub(crate) fn adapt(namespace: &mut Namespace, words: &mut Words) -> Option<Resu
         b"XADD" | b"XTRIM" => refusal = adapt_stream_options(words),
         _ => {}
     }
-    Some(refusal.or_else(|| check(words)).map_or(Ok(()), Err))
+
+    let refusal = refusal.or_else(|| describe_if_unreplayable(words));
+    Some(refusal.map_or(Ok(()), Err))
 }
 
 /// Returns whether a primary also sends this command when keys and fields expire.
@@ -86,13 +88,15 @@ pub(crate) fn shown_command(words: &Words) -> String {
 
 /// Returns a description of a command that the target cannot replay, or `None` if it can. It cannot replay unknown
 /// commands, invalid arguments, and most commands that concern the session.
-fn check(words: &Words) -> Option<String> {
+fn describe_if_unreplayable(words: &Words) -> Option<String> {
+    // Plain assignments such as `SET key value` are always supported, so they need no lookup.
     if assignment_name(words).is_some() {
         return None;
     }
 
     let slices: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
     match resolve(Args::new(&slices)) {
+        // Of the session commands, only those that the replayer sends outside its transactions can be replayed.
         Ok(spec) if !matches!(spec.run, Run::Session(_)) || runs_outside_transactions(words) => None,
         Err(_) if lookup(slices[0]).is_some() => {
             Some(format!("command {} with invalid arguments", shown_name(words)))
@@ -104,14 +108,16 @@ fn check(words: &Words) -> Option<String> {
 /// Removes the options of `XADD` or `XTRIM` that have no effect on a replica. Returns a description of the first option
 /// that Kvorum lacks, or `None` if there is none.
 fn adapt_stream_options(words: &mut Words) -> Option<String> {
+    // The options follow the name and the key. The first word that is no option, such as the entry's id, ends them.
     let mut index = 2;
     let mut is_exact = true;
     loop {
         match words.get(index)?.to_ascii_uppercase().as_slice() {
             b"KEEPREF" => _ = words.remove(index),
             b"NOMKSTREAM" => index += 1,
-            // A primary replaces `~` with the exact result, and logs only the entries that were no duplicates.
+            // A primary replaces `~` with the exact result, which leaves `LIMIT` without a purpose.
             b"LIMIT" if is_exact && index + 2 <= words.len() => _ = words.drain(index..index + 2),
+            // A primary logs only the entries that were not duplicates, and gives them an explicit id instead of `*`.
             b"IDMP" if words.get(index + 3).is_some_and(|id| id != b"*") => _ = words.drain(index..index + 3),
             b"IDMPAUTO" if words.get(index + 2).is_some_and(|id| id != b"*") => {
                 _ = words.drain(index..index + 2);

@@ -162,6 +162,7 @@ impl Value {
     pub(crate) fn for_each_piece(&self, each: &mut dyn FnMut(&[Element<'_>]) -> Result<()>) -> Result<()> {
         let mut offset = 0;
         let mut piece = Vec::new();
+        // The earlier pieces are in the temporary file, each preceded by its length. The last one is in memory.
         while let Some(file) = &self.spilled
             && offset < self.spilled_bytes
         {
@@ -176,7 +177,7 @@ impl Value {
     }
 
     /// Returns the elements of a piece. `entries` must be empty, and becomes the storage that the elements of a stream
-    /// borrow from.
+    /// borrow from. Expiry times of hash fields are raised to `time_floor`.
     fn decode<'p>(&self, piece: &'p [u8], entries: &'p mut Vec<StreamEntry>) -> Vec<Element<'p>> {
         let mut from = Cursor(piece);
         let mut elements = Vec::with_capacity(self.piece_elements);

@@ -48,20 +48,21 @@ impl Layout {
             _ => None,
         };
 
-        let candidates = options
-            .separator
-            .or(declared)
-            .map_or(SEPARATORS.map(|(byte, _)| byte).to_vec(), |byte| vec![byte]);
+        let candidates = match options.separator.or(declared) {
+            Some(separator) => vec![separator],
+            None => SEPARATORS.map(|(byte, _)| byte).to_vec(),
+        };
 
         let mut layouts = Vec::new();
         let mut failure = None;
         for separator in candidates {
             let mut records = Records::new(open()?, separator, options.has_quotes);
-            let declaration = if declared.is_some() { records.next()?.map_or(0, |row| row.line) } else { 0 };
+            let declaration_line =
+                if declared.is_some() { records.next()?.map_or(0, |row| row.line) } else { 0 };
             let layout = Layout {
                 separator,
                 columns: Vec::new(),
-                header_line: declaration,
+                header_line: declaration_line,
                 has_header: !options.no_header,
                 skipped: Vec::new(),
                 even_rows: 0,
@@ -132,11 +133,13 @@ impl Layout {
                 return Ok(self);
             }
 
+            // This row is not the header. Beyond `SAMPLE_ROWS`, the search continues only to reach `--header-line`.
             if self.skipped.len() < SAMPLE_ROWS {
                 self.skipped.push(format!("line {}: {}", row.line, printable(row.text.trim_ascii_end())));
             } else if options.header_line.is_none_or(|line| line < row.line) {
                 break;
             }
+            // Without a header, the columns are numbered and the first row decides.
             if options.no_header {
                 break;
             }
@@ -174,7 +177,8 @@ impl Layout {
         let mut records = Records::new(input, self.separator, options.has_quotes);
         records.is_padded = self.is_padded;
         while let Some(row) = records.next()? {
-            // Spreadsheets quote the cells of tab-separated text, and databases do not.
+            // Spreadsheets quote the cells of tab-separated text, and databases do not. A field with both a tab and a
+            // line end suggests that an ordinary quote was taken for the start of a quoted field.
             let spans_rows = |field: &String| field.contains('\t') && field.contains(['\r', '\n']);
             if self.separator == b'\t' && options.has_quotes.is_none() && row.fields.iter().any(spans_rows) {
                 fail!(
@@ -205,7 +209,7 @@ impl Layout {
             return Err("looks like a totals row (see --keep-totals)".to_owned());
         }
 
-        // Only one of the two has a rest: fields without a column, or columns without a field.
+        // The row may be longer or shorter than the header only by empty fields or unnamed columns.
         let mut unmatched = fields.iter().skip(columns.len()).chain(columns.iter().skip(fields.len()));
         if unmatched.any(|extra| !extra.is_empty()) {
             return Err(format!("{} fields instead of {}", fields.len(), columns.len()));
@@ -224,6 +228,7 @@ impl Layout {
             );
         }
 
+        // A field in a column without a name is kept under the column's number, unless it is empty.
         let unnamed = (1..)
             .zip(columns.iter().zip(fields))
             .filter(|(_, (name, text))| name.is_empty() && !text.is_empty());
@@ -233,6 +238,7 @@ impl Layout {
             .zip(fields)
             .filter(|(name, _)| !name.is_empty())
             .chain(unnamed.iter().map(|(name, text)| (name, *text)));
-        mapper.map(cells.map(|(name, text)| (name.as_str(), text.into())).collect(), None)
+        let json_document = None;
+        mapper.map(cells.map(|(name, text)| (name.as_str(), text.into())).collect(), json_document)
     }
 }

@@ -71,6 +71,7 @@ impl<R: BufRead> Records<R> {
             if input.is_empty() && row.text.is_empty() {
                 return Ok(None);
             }
+            // A line end is appended to the input, so it can end within a row only if a quote is open.
             if input.is_empty() {
                 fail!(
                     "line {}: a quote is never closed; if quotes are ordinary text, pass --quotes no",
@@ -78,6 +79,7 @@ impl<R: BufRead> Records<R> {
                 );
             }
 
+            // In a padded table, the spaces after a separator do not belong to the next field.
             if skips_spaces && input[0] == b' ' {
                 self.input.consume(1);
                 continue;
@@ -111,6 +113,7 @@ impl<R: BufRead> Records<R> {
                     fail!("line {} {NOT_UTF8}", row.line)
                 };
                 row.fields.push(text);
+                // The parser silently drops the quotes of a field such as `"Hi" he said`, so check the original text.
                 if let Some((_separator, original)) = row.text[field_start..].split_last() {
                     row.has_lost_quotes |= self.has_quotes != Some(false) && has_text_after_quote(original);
                 }

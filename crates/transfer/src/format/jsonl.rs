@@ -19,7 +19,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io::{BufRead, Read as _};
 
-/// Passes each line that is not blank to `each`, with its number.
+/// Passes each line that is not blank to `each`, trimmed and with its number. Fails on a line that reaches `bytes_max` or
+/// the memory limit, and on JSON that is not one object per line.
 fn for_each_line(
     mut input: impl BufRead,
     bytes_max: usize,
@@ -43,6 +44,7 @@ fn for_each_line(
         }
         let Ok(line) = str::from_utf8(&bytes) else { fail!("line {number} {NOT_UTF8}") };
         match line.trim_start_matches('\u{feff}').trim() {
+            // DOS programs end a file with Ctrl-Z.
             "" | "\x1a" => {}
             "{" => fail!("line {number}: an object spans several lines: convert the file with `jq -c .`"),
             line if line.contains("}\r{") => fail!("line {number}: lines must end with LF or CRLF"),
@@ -103,8 +105,13 @@ pub(crate) fn read_keys(input: impl BufRead, value_bytes_max: usize, sink: Sink<
         let line = serde_json::from_str(line).map_err(|error| printable(error.to_string().as_bytes()));
         let line =
             line.context(format_args!("line {number} is not an exported key (for other JSON, pass --key)"))?;
-        add_line(&line, &mut partial).context(format_args!("line {number}"))?.map_or(Ok(()), &mut *sink)
+        let completed = add_line(&line, &mut partial).context(format_args!("line {number}"))?;
+        match completed {
+            Some(item) => sink(item),
+            None => Ok(()),
+        }
     })?;
+
     match partial {
         Some(record) => {
             fail!("the file is truncated in the {}", describe_key(&record.namespace, &record.key))
@@ -131,8 +138,9 @@ fn add_line(line: &Line, partial: &mut Option<Record>) -> Result<Option<Item>> {
     let Some(value_type) = ValueType::from_name(line.r#type.as_bytes()) else {
         fail!("unknown type {:?}", line.r#type)
     };
-    let (namespace, key) =
-        (printable(line.namespace.as_deref().unwrap_or("0").as_bytes()), bytes_of(&line.key).context("key")?);
+
+    let namespace = printable(line.namespace.as_deref().unwrap_or("0").as_bytes());
+    let key = bytes_of(&line.key).context("key")?;
     let new = || Record {
         namespace: namespace.as_str().into(),
         key: key.clone(),
@@ -140,11 +148,14 @@ fn add_line(line: &Line, partial: &mut Option<Record>) -> Result<Option<Item>> {
         value: Value::new(value_type),
     };
     let mut record = partial.take().unwrap_or_else(new);
+    // The line must belong to the same key, and its offset must be the number of elements read so far.
     if (&*record.namespace, &record.key, record.value.value_type, record.value.count())
         != (&*namespace, &key, value_type, line.offset)
     {
         fail!("a part of the {} is missing or out of order", describe_key(&record.namespace, &record.key));
     }
+
+    // A string or a document is one value on one line. A collection is an array, which only a stream may leave empty.
     match content.as_array() {
         None if value_type == ValueType::String && !line.more => {
             record.value = Value::string(&bytes_of(content)?);
@@ -159,14 +170,17 @@ fn add_line(line: &Line, partial: &mut Option<Record>) -> Result<Option<Item>> {
         }
         _ => fail!("the value does not fit the type {}", line.r#type),
     }
+
     if line.more {
         *partial = Some(record);
         return Ok(None);
     }
+
     if value_type == ValueType::Bloom {
         check_filter(&record.value)?;
     }
     if value_type == ValueType::Stream {
+        // The ids and consumer groups are stored as the `DUMP` payload of a stream without entries.
         let state = bytes_of(&line.state).and_then(|payload| from_payload(&payload)).context("state")?;
         let Some(state) = state.ok().and_then(|value| value.stream) else {
             fail!("the state is not that of a stream")
@@ -190,6 +204,7 @@ fn add_element(value: &mut Value, json: &Json) -> Result<()> {
             value.push(Element::Scored(&bytes_of(member)?, score.ok_or_else(invalid)?))
         }
         (ValueType::Hash, [field, text, time @ ..]) if time.len() <= 1 => {
+            // `Value` reserves `u64::MAX` for a field without an expiry time.
             let time = time
                 .first()
                 .map(|time| time.as_u64().filter(|at| *at < u64::MAX).ok_or_else(invalid))

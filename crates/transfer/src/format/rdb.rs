@@ -59,6 +59,7 @@ impl<'i> Summed<'i> {
 impl Read for Summed<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.input.read(buffer).inspect_err(|error| self.failure = Some(error.to_string()))?;
+        // The parser reports any failed read as invalid data, so the real cause is kept for the error message.
         if length == 0 && !buffer.is_empty() {
             self.failure = Some("the file ends too early: it is truncated or damaged".to_owned());
         }
@@ -74,7 +75,8 @@ pub(crate) fn read(input: &mut dyn BufRead, sink: Sink<'_>) -> Result<bool> {
     read_within(input, STRING_BYTES_MAX, sink)
 }
 
-/// Like [`read`]. A string of more than `value_bytes_max` is unsupported, and is not read into memory.
+/// Passes the items of an RDB snapshot to `sink`, verifies its checksum, and returns whether it had one. A string of more
+/// than `value_bytes_max` is passed on as unsupported, and is not read into memory.
 pub(crate) fn read_within(input: &mut dyn BufRead, value_bytes_max: usize, sink: Sink<'_>) -> Result<bool> {
     let mut input = Summed::new(input);
     let version = read_header(&mut input)?;
@@ -98,6 +100,7 @@ pub(crate) fn read_within(input: &mut dyn BufRead, value_bytes_max: usize, sink:
         }
     }
 
+    // The checksum does not cover itself, so it is read past the wrapper that sums the bytes.
     let mut stored = [0; 8];
     if version >= VERSION_WITH_CHECKSUM {
         input.input.read_exact(&mut stored).context("the file is truncated in its checksum")?;
@@ -115,7 +118,8 @@ fn read_header(input: &mut impl Read) -> Result<u16> {
     let mut header = [0; 9];
     input.read_exact(&mut header).context("the file is truncated in its header")?;
 
-    // A new version only adds types and opcodes, which are refused where they occur.
+    // A new version only adds types and opcodes, which are refused where they occur. Redis and Valkey use separate ranges
+    // of versions, so the number must fit the name.
     let digits = header.strip_prefix(b"REDIS0").or(header.strip_prefix(b"VALKEY0"));
     match digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok()) {
         Some(version @ 1..) if is_of_valkey(version) == header.starts_with(b"VALKEY") => Ok(version),
@@ -239,7 +243,8 @@ pub(crate) fn write_record(record: &Record, to: &mut dyn Write) -> Result<u16> {
     write_value(&record.value, to).map(|()| version_for(kind))
 }
 
-/// Completes a newly opened file with its version and checksum.
+/// Completes an exported snapshot: overwrites its header with `version`, and appends the end mark and the checksum of the
+/// whole file. The file's cursor must be at its start.
 pub(crate) fn finish(file: &File, version: u16) -> Result<()> {
     let length = file.metadata()?.len();
     file.write_all_at(format!("REDIS{:04}", version.max(version_for(0))).as_bytes(), 0)?;

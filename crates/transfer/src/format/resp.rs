@@ -36,6 +36,7 @@ impl<R: BufRead> CommandReader<R> {
         match self.line.trim_ascii_start() {
             _ if self.line.is_empty() => Ok(None),
             [b'*', ..] => self.read_array().map(Some),
+            // An append-only file has no inline commands or comments, but may have these timestamps.
             line if line.starts_with(b"#TS:") => Ok(Some(Vec::new())),
             _ if !self.accepts_inline => Err(io::Error::other("expected a command: the file is damaged")),
             [b'#', ..] => Ok(Some(Vec::new())),
@@ -101,7 +102,8 @@ impl<R: BufRead> CommandReader<R> {
     }
 }
 
-/// Reads a file of commands. An append-only file (`is_log`) has no inline commands.
+/// Passes the commands of a file to `sink`, except those that carry no data. An append-only file (`is_log`) has no inline
+/// commands. Fails if the file ends within a command or a transaction.
 pub(crate) fn read(input: impl BufRead, is_log: bool, sink: Sink<'_>) -> Result<()> {
     let mut reader = CommandReader::new(input, !is_log);
     let mut namespace = Namespace::from("0");
@@ -119,6 +121,7 @@ pub(crate) fn read(input: impl BufRead, is_log: bool, sink: Sink<'_>) -> Result<
         };
 
         let is = |name: &[u8]| words.first().is_some_and(|word| word.eq_ignore_ascii_case(name));
+        // The commands of a transaction are passed on as they are read, so they cannot be taken back.
         if is(b"DISCARD") {
             fail!("command {number}: DISCARD is not supported; remove the discarded transaction");
         }
@@ -138,6 +141,7 @@ pub(crate) fn write_command(words: &[&[u8]], to: &mut dyn Write) -> Result<()> {
     Ok(to.write_all(&Batch::of(words).bytes)?)
 }
 
+/// Writes the commands that replace a key with this value and expiry time.
 pub(crate) fn write_record(Record { key, expires_at, value, .. }: &Record, to: &mut dyn Write) -> Result<()> {
     if let Some(string) = value.as_string() {
         let mut batch = Batch::default();

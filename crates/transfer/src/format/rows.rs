@@ -98,8 +98,12 @@ impl<'o> RowMapper<'o> {
         in_key.chain(&self.options.value).chain(&self.options.numbers).map(String::as_str).collect()
     }
 
-    /// Converts a row, or returns why it is invalid. `document` is its JSON text, if it has one.
+    /// Converts a row to a key that is named by the key template, or returns why the row is invalid. The value is one
+    /// column, the row as JSON text, or by default a hash of all columns. `document` is the row's original JSON text,
+    /// if it has one.
     pub(super) fn map(&self, mut cells: Vec<Cell<'_>>, document: Option<&str>) -> Result<Item, String> {
+        // Numbers are normalized first, so that the key gets that form too. `numeric` lists the cells that JSON must
+        // not quote.
         let mut numeric = Vec::new();
         for name in &self.options.numbers {
             let index = position(&cells, name)?;
@@ -138,7 +142,8 @@ impl<'o> RowMapper<'o> {
     }
 }
 
-/// Keeps the order of the columns and the digits of numbers, which `serde_json::Value` would not.
+/// Formats a row as a JSON object, in which the cells with the indexes in `numeric` are not quoted. This keeps the
+/// order of the columns and the digits of numbers, which `serde_json::Value` would not.
 fn json_object(cells: &[Cell<'_>], numeric: &[usize]) -> String {
     let quote = |text: &str| serde_json::Value::from(text).to_string();
     let members = cells.iter().enumerate().map(|(index, (name, text))| {
@@ -152,9 +157,10 @@ fn json_object(cells: &[Cell<'_>], numeric: &[usize]) -> String {
 fn normalize_number(text: &str, decimal_comma: bool) -> Option<String> {
     let (mark, thousands) = if decimal_comma { (',', '.') } else { ('.', ',') };
     let text = text.trim();
-    let (sign, text) = text
-        .strip_prefix(['-', '−'])
-        .map_or(("", text.strip_prefix('+').unwrap_or(text)), |rest| ("-", rest));
+    let (sign, text) = match text.strip_prefix(['-', '−']) {
+        Some(rest) => ("-", rest),
+        None => ("", text.strip_prefix('+').unwrap_or(text)),
+    };
     let (text, exponent) = match text.split_once(['e', 'E']) {
         Some((text, exponent)) => (text, format!("e{}", exponent.parse::<i16>().ok()?)),
         None => (text, String::new()),
@@ -168,9 +174,11 @@ fn normalize_number(text: &str, decimal_comma: bool) -> Option<String> {
 
     let whole = groups.concat();
     let are_digits = whole.bytes().chain(fraction.bytes()).all(|byte| byte.is_ascii_digit());
+    let is_valid = are_digits && whole.len() + fraction.len() > 0 && (groups.len() == 1 || is_grouped);
+
+    // JSON forbids leading zeros, but requires one digit before the point.
     let point = if fraction.is_empty() { "" } else { "." };
-    (are_digits && whole.len() + fraction.len() > 0 && (groups.len() == 1 || is_grouped))
-        .then(|| format!("{sign}{:0>1}{point}{fraction}{exponent}", whole.trim_start_matches('0')))
+    is_valid.then(|| format!("{sign}{:0>1}{point}{fraction}{exponent}", whole.trim_start_matches('0')))
 }
 
 #[cfg(test)]

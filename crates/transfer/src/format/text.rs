@@ -10,8 +10,9 @@ pub(crate) const NOT_UTF8: &str = "is not UTF-8: name the encoding, for example 
 /// The maximum size of a row of a table, or of a JSON document.
 pub(crate) const ROW_BYTES_MAX: usize = 64 << 20;
 
-/// Returns the text without a byte-order mark, and the name of its encoding. UTF-8 is passed on unchecked, so
-/// that the caller can name the invalid line.
+/// Returns the input as UTF-8 without a byte-order mark, and the name of its original encoding. A byte-order mark takes
+/// precedence over `label`, the encoding that the user has named. UTF-8 is passed on unchecked, so that the caller can
+/// name the invalid line.
 pub(crate) fn decode<'i>(
     mut input: impl BufRead + 'i,
     label: Option<&str>,
@@ -66,6 +67,7 @@ impl<R: BufRead> Read for Converter<R> {
             if is_last {
                 self.decoder = None;
             }
+            // A part of a character yields no output, and returning 0 would signal the end of the input.
             if written > 0 {
                 return Ok(written);
             }

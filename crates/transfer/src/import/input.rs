@@ -62,14 +62,15 @@ pub(crate) struct Input {
 }
 
 impl Input {
-    /// Opens a path or standard input, and determines how to read it.
+    /// Opens a path, or standard input if there is none, and determines its format and the layout of a table, which the
+    /// user may have to confirm. A directory or a manifest stands for all parts of an append-only file.
     pub(crate) fn open(
         path: Option<&Path>,
         options: &ImportOptions,
         loader: &Loader,
         observer: &dyn Observer,
     ) -> Result<Input> {
-        let (files, named) = match path {
+        let (files, named_format) = match path {
             Some(path) if path.is_dir() || is_manifest(path) => {
                 let paths = append_only_files(path).context(path.display())?;
                 (paths.iter().map(|path| InputFile::open(path)).collect::<Result<_>>()?, Some(Format::Aof))
@@ -78,10 +79,11 @@ impl Input {
                 refuse_part_of_log(path)?;
                 (vec![InputFile::open(path)?], options.format.or(Format::of_path(path)))
             }
+            // The input is read several times, so a pipe is copied to a temporary file.
             None => (vec![InputFile::spool("standard input".to_owned(), io::stdin())?], options.format),
         };
 
-        let format = detect(&files[0], named, &options.table).context(&files[0].name)?;
+        let format = detect(&files[0], named_format, &options.table).context(&files[0].name)?;
         let layout = (format == Format::Csv).then(|| agree_on_layout(&files[0], &options.table, observer));
         Ok(Input {
             layout: layout.transpose().context(&files[0].name)?,
@@ -112,10 +114,14 @@ impl Input {
         let mut reader = file.reader()?;
         if matches!(self.format, Format::Rdb | Format::Aof) {
             let has_snapshot = self.format == Format::Rdb || rdb::is_rdb(reader.fill_buf()?);
-            if has_snapshot && !rdb::read_within(&mut reader, self.value_bytes_max, sink)? {
-                observer.note("the snapshot was saved without a checksum, so damage may go unnoticed");
+            if has_snapshot {
+                let has_checksum = rdb::read_within(&mut reader, self.value_bytes_max, sink)?;
+                if !has_checksum {
+                    observer.note("the snapshot was saved without a checksum, so damage may go unnoticed");
+                }
             }
 
+            // Nothing may follow a plain snapshot but the end mark of a primary, which `redis-cli --rdb -` leaves there.
             let mut rest = Vec::new();
             if self.format == Format::Rdb {
                 (&mut reader).take(END_MARK_BYTES as u64 + 1).read_to_end(&mut rest)?;
@@ -124,7 +130,10 @@ impl Input {
             if !rest.is_empty() && !is_end_mark {
                 fail!("data follows the end of the snapshot: the file is damaged, or needs --format aof");
             }
-            return resp::read(reader, true, sink);
+
+            // The rest of an append-only file is commands. A plain snapshot has nothing left.
+            let is_log = true;
+            return resp::read(reader, is_log, sink);
         }
 
         let (text, _) = text::decode(reader, self.table.encoding.as_deref())?;
@@ -132,7 +141,8 @@ impl Input {
             Some(layout) => layout.read(text, &self.table, sink),
             // The second buffer avoids a dynamic call for each argument.
             None if self.format == Format::Resp => {
-                resp::read(BufReader::with_capacity(256 << 10, text), false, sink)
+                let is_log = false;
+                resp::read(BufReader::with_capacity(256 << 10, text), is_log, sink)
             }
             None if self.table.key.is_some() => jsonl::read_documents(text, &self.table, sink),
             None => jsonl::read_keys(text, self.value_bytes_max, sink),
@@ -188,6 +198,7 @@ fn agree_on_layout(file: &InputFile, table: &TableOptions, observer: &dyn Observ
         observer.note(&format!("ignoring {line}"));
     }
 
+    // It is a guess if lines above the header were skipped unasked, or if no header confirms the separator.
     let is_guess = !layout.skipped.is_empty() && table.header_line.is_none()
         || table.no_header && table.separator.is_none();
     if is_guess && !observer.confirm() {
@@ -209,7 +220,8 @@ fn refuse_part_of_log(path: &Path) -> Result<()> {
     }
 }
 
-/// Like [`refuse_part_of_log`], without following a symbolic link to another directory.
+/// Fails if a manifest beside `path` lists it as one of several parts of an append-only file. Unlike
+/// [`refuse_part_of_log`], this does not follow a symbolic link to another directory.
 fn refuse_listed_part(path: &Path) -> Result<()> {
     // Redis names the manifest NAME.manifest, and the parts NAME.NUMBER.base.rdb and NAME.NUMBER.incr.aof. A base
     // that was written before Redis 7 keeps the name NAME.
@@ -230,7 +242,8 @@ fn refuse_listed_part(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns the base file and the incremental files that a manifest lists, in order. There is at least one.
+/// Returns the base file and the incremental files that the manifest of an append-only file lists, in order. There is at
+/// least one. `path` is the manifest, or a directory with exactly one.
 fn append_only_files(path: &Path) -> Result<Vec<PathBuf>> {
     let mut manifests = vec![path.to_owned()];
     if path.is_dir() {
@@ -251,6 +264,8 @@ fn append_only_files(path: &Path) -> Result<Vec<PathBuf>> {
 
     let mut files = Vec::new();
     for (number, line) in (1..).zip(fs::read_to_string(manifest)?.lines()) {
+        // A line consists of names and values, as in `file NAME seq 1 type b`. The file must be in the manifest's
+        // directory.
         let words = crate::words::split(line.as_bytes()).unwrap_or_default();
         let field = |name: &[u8]| {
             words.as_chunks().0.iter().find(|[key, _]| key == name).map(|[_, value]| value.as_slice())

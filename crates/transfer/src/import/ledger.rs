@@ -70,7 +70,7 @@ impl Ledger {
         let file = StateFile::lock(with_suffix(&base, ".kvorum-import"))
             .context("cannot save the position (see --work-dir)")?;
 
-        // `--restart` must also work if the file is damaged.
+        // With `--restart`, the old state is loaded only to delete that run's keys from the target, so it may be damaged.
         let (saved, discarded) = if options.restart {
             (None, file.load().unwrap_or(None))
         } else {
@@ -96,6 +96,8 @@ impl Ledger {
         self.discarded = Some(std::mem::replace(&mut self.state, state));
     }
 
+    /// Appends a line to the file of rejected records. On first use, that file is cut back to its length at the last
+    /// saved position, because a resumed run rejects the later records again.
     pub(super) fn list_rejected(&mut self, description: &str) -> Result<()> {
         let file = match &mut self.rejected {
             Some(file) => file,
@@ -107,6 +109,8 @@ impl Ledger {
         writeln!(file, "{description}").context(self.rejected_path.display())
     }
 
+    /// Durably saves the position, after the file of rejected records, whose length it includes. Fails unless every
+    /// record that was read has an outcome.
     pub(super) fn save(&mut self) -> Result<()> {
         if !self.state.counts.is_balanced() {
             fail!("some records are not accounted for: {}", self.state.counts);

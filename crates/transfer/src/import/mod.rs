@@ -65,6 +65,7 @@ impl<'i> Import<'i> {
         let fingerprint = input.fingerprint()?;
         let survey = self.check(input, &loader).context("nothing was imported")?;
         let mut writer = self.writer(&fingerprint, survey.namespaces.clone(), survey.has_commands, loader)?;
+        // The history of a server gives the same results only in empty namespaces in which nothing expires meanwhile.
         if survey.has_commands && input.format == Format::Aof {
             writer.claim_namespaces().context("cannot replay an append-only file")?;
         }
@@ -78,7 +79,8 @@ impl<'i> Import<'i> {
         let counts = self.conclude(&writer, result)?;
 
         if self.options.verify {
-            self.verify(counts, writer.loader(), true, &mut |sink| input.read(&Silent, sink))?;
+            let has_exact_times = true;
+            self.verify(counts, writer.loader(), has_exact_times, &mut |sink| input.read(&Silent, sink))?;
         }
         Ok(counts)
     }
@@ -111,6 +113,7 @@ impl<'i> Import<'i> {
                 Some(into) => into == name,
                 None => survey.namespaces.contains(name),
             };
+            // Commands are replayed in transactions, which a namespace in the mode `available` does not offer.
             if let Some(name) = available_namespaces(self.target)?.into_iter().find(is_written) {
                 fail!("a file of commands needs a strong namespace, but {name} is an available one");
             }
@@ -126,17 +129,18 @@ impl<'i> Import<'i> {
     /// Writes the items of the input, except those that an interrupted run has completed, and saves the position
     /// regularly.
     fn write_files(&self, input: &Input, survey: &Survey, writer: &mut Writer<'_>) -> Result<()> {
-        let done = writer.ledger.state.counts.read;
+        let already_imported = writer.ledger.state.counts.read;
         writer.begin(survey.has_commands, self.observer)?;
-        if survey.has_commands && done < survey.items {
+        if survey.has_commands && already_imported < survey.items {
             writer.begin_replay()?;
         }
 
         let mut progress = Progress::new("importing", Some(survey.items));
         let mut interval = Interval::of_seconds(SAVE_EVERY_SECONDS);
         input.read(&Silent, &mut |item| {
+            // `advance` returns true only now and then, which avoids reading the clock for every item.
             let is_due = progress.advance(item.bytes(), self.observer) && interval.is_due();
-            if progress.records > done {
+            if progress.records > already_imported {
                 writer.write(item)?;
             }
             if is_due { writer.checkpoint() } else { Ok(()) }
@@ -173,7 +177,8 @@ impl<'i> Import<'i> {
         }
 
         let namespaces = scanner.position.namespaces.iter().cloned().collect();
-        let mut writer = self.writer(&scanner.identity, namespaces, false, loader)?;
+        let has_commands = false;
+        let mut writer = self.writer(&scanner.identity, namespaces, has_commands, loader)?;
         let result = self.write_scan(&mut scanner, &mut writer);
         let counts = self.conclude(&writer, result)?;
 
@@ -190,9 +195,11 @@ impl<'i> Import<'i> {
     /// Writes the keys of a scan, from the saved position if there is one, and finishes the import. The position is saved
     /// regularly between pages.
     fn write_scan(&self, scanner: &mut Scanner, writer: &mut Writer<'_>) -> Result<()> {
-        writer.begin(false, self.observer)?;
+        let has_commands = false;
+        writer.begin(has_commands, self.observer)?;
+        // An earlier run has written all keys, and was interrupted while it cleaned up.
         if writer.ledger.state.is_complete {
-            return writer.finish(false);
+            return writer.finish(has_commands);
         }
 
         if let Some(position) = &writer.ledger.state.scan {
@@ -216,10 +223,12 @@ impl<'i> Import<'i> {
         }
 
         writer.ledger.state.scan = Some(scanner.position.clone());
-        writer.finish(false)
+        writer.finish(has_commands)
     }
 
-    /// Checks that the target has a namespace for each one of the source, and finds the position to start at.
+    /// Returns a writer that starts at the position of an interrupted run, if the target confirms one. First checks
+    /// that the target has the source's `namespaces`, or the one that `--into` names. `identity` identifies the
+    /// source's content.
     fn writer(
         &self,
         identity: &str,
@@ -239,6 +248,7 @@ impl<'i> Import<'i> {
 
         let advice =
             if self.options.is_automatic { "" } else { " (see `kvorum namespace create` and --into)" };
+        // The call selects the namespace first, which fails if the target does not have it.
         for namespace in &namespaces {
             loader
                 .client

@@ -20,14 +20,19 @@ pub(super) fn confirm_position(
     observer: &dyn Observer,
 ) -> Result<()> {
     if let Some(why) = objection(&ledger.state, client, namespaces, has_commands)? {
-        for namespace in namespaces.iter().filter(|_| has_commands) {
-            match (client.has_data(namespace)?, ledger.state.is_complete) {
-                (false, _) => {}
-                // The import has deleted the bookmark itself.
-                (true, true) => return Ok(()),
-                (true, false) => fail!(
+        // Whole keys can simply be written again, but commands can begin again only in empty namespaces.
+        if has_commands {
+            for namespace in namespaces {
+                if !client.has_data(namespace)? {
+                    continue;
+                }
+                // A complete import has deleted its bookmark itself, so nothing was lost.
+                if ledger.state.is_complete {
+                    return Ok(());
+                }
+                fail!(
                     "{why}\nnothing more was imported, because namespace {namespace} has keys and commands would be executed twice: empty the namespaces of this import and repeat it, or pass --restart to execute all commands again"
-                ),
+                );
             }
         }
 
@@ -35,6 +40,7 @@ pub(super) fn confirm_position(
         ledger.reset();
     }
 
+    // Delete the keys and the state file of a run that is not continued.
     if let Some(earlier) = ledger.discarded.take() {
         // The earlier run may have had another target, or namespaces that no longer exist.
         for namespace in namespaces.union(&earlier.bookmark.namespaces) {

@@ -85,6 +85,7 @@ impl Survey {
                 other_namespace(&words).map_or(Ok(()), |other| self.add_namespace(&other))
             }
             Item::Unsupported { namespace, kind, key } => {
+                // The number of kinds is limited, to bound the memory and the length of the report.
                 let fits = self.unsupported.len() < KINDS_MAX || self.unsupported.contains_key(&kind);
                 let kind = if fits { kind } else { "other kinds".to_owned() };
                 let (count, _) = self

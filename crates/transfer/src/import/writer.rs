@@ -74,13 +74,16 @@ impl<'o> Writer<'o> {
             return Ok(());
         }
 
+        // An import of whole keys can simply begin again, so its bookmark may expire. Nothing is evicted while expiry
+        // is held.
         state.bookmark.expires = !has_commands;
         state.bookmark.may_be_evicted = state.held.is_empty();
-        // A later run can delete the key only if it finds the name.
+        // The bookmark's name is saved before the key is written, so that a later run can delete it after a crash.
         self.ledger.save()?;
 
         for namespace in &self.namespaces {
-            if self.ledger.state.bookmark.place(&mut self.loader.client, namespace)? {
+            let is_permitted = self.ledger.state.bookmark.place(&mut self.loader.client, namespace)?;
+            if is_permitted {
                 continue;
             }
 
@@ -106,6 +109,7 @@ impl<'o> Writer<'o> {
             self.loader.time_floor = hold(&mut self.loader.client, namespace)?;
         }
 
+        // The first namespace has the key with the position.
         let home = self.namespaces.first().map_or("0", String::as_str);
         let mut replayer =
             Replayer::open(&self.loader.client.endpoint, home, &state.position_key, state.committed)?;
@@ -149,13 +153,16 @@ impl<'o> Writer<'o> {
         }
         self.ledger.state.counts.read += 1;
 
-        // A later run does not execute a command again, so it could not find the rejection.
+        // A rejected command is saved with a checkpoint at once: a resumed run would skip it as committed, and never
+        // learn of the rejection. Other records are written again, so their rejections need only be listed.
         if self.replayer.as_ref().is_some_and(|replayer| !replayer.outcome.rejected.is_empty()) {
             return self.checkpoint();
         }
-        if self.loader.outcome.rejected.is_empty() { Ok(()) } else { self.collect() }
+        if self.loader.outcome.rejected.is_empty() { Ok(()) } else { self.move_outcomes_to_ledger() }
     }
 
+    /// Prepares for writes through the loader. Commands that the replayer has queued are executed first, to keep the
+    /// order.
     fn begin_loading(&mut self) -> Result<()> {
         let was_loading = std::mem::replace(&mut self.is_loading, true);
         if !was_loading && let Some(replayer) = &mut self.replayer {
@@ -183,12 +190,13 @@ impl<'o> Writer<'o> {
             return self.loader.assign(&namespace, &words);
         }
 
-        // Whole keys must not be written again once a command may have changed them.
+        // A resumed run repeats the loader's writes since the last checkpoint, which would undo this command's effect.
         if self.is_loading {
             self.checkpoint()?;
         }
 
         delay_expiry(&mut words, self.loader.time_floor);
+        // The replayer is missing only if the first pass over the input has not seen this command.
         match &mut self.replayer {
             Some(replayer) => replayer.push(words, Position { offset, namespace }),
             None => fail!("the input has changed since it was checked"),
@@ -196,7 +204,7 @@ impl<'o> Writer<'o> {
     }
 
     /// Moves the counts and the rejections of the replayer and the loader to the ledger.
-    fn collect(&mut self) -> Result<()> {
+    fn move_outcomes_to_ledger(&mut self) -> Result<()> {
         for outcome in
             self.replayer.iter_mut().map(|replayer| &mut replayer.outcome).chain([&mut self.loader.outcome])
         {
@@ -223,7 +231,7 @@ impl<'o> Writer<'o> {
             self.ledger.state.committed = replayer.committed.offset;
         }
 
-        self.collect()?;
+        self.move_outcomes_to_ledger()?;
         let bookmark = &mut self.ledger.state.bookmark;
         if let Some(namespace) = bookmark.advance(&mut self.loader.client)? {
             fail!("{}", describe_loss(&namespace));
@@ -235,7 +243,8 @@ impl<'o> Writer<'o> {
         self.ledger.save()
     }
 
-    /// Removes all traces of the import from the target. This can be repeated after a crash.
+    /// Completes all writes and records that durably. Then deletes the import's own keys from the target, lets keys
+    /// expire there again, and deletes the state file. This can be repeated after a crash.
     pub(super) fn finish(&mut self, has_commands: bool) -> Result<()> {
         self.checkpoint()?;
         self.ledger.state.is_complete = true;

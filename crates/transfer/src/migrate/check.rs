@@ -49,6 +49,7 @@ pub(super) fn check(
     let databases = if options.from.is_some() { info.listed_databases() } else { source.databases()? };
     let (selected, others): (Vec<_>, Vec<_>) =
         databases.into_keys().partition(|database| options.selects(database));
+    // With `--recopy`, the namespaces may still have the earlier copy.
     if !options.recopy {
         for database in &selected {
             require_empty(target, options.namespace_of(database))?;
@@ -70,6 +71,7 @@ pub(super) fn check(
         observer.note(&format!("warning: the clocks of source and target differ by {difference} ms, which shifts all expiry times"));
     }
 
+    // The setting lists each class of clients with its limits, of which the first is the hard one. Zero means no limit.
     let limits = source.setting("client-output-buffer-limit")?;
     let limit = limits
         .split(' ')
@@ -114,8 +116,10 @@ fn check_notifications(source: &mut Client, observer: &dyn Observer) -> Result<(
 /// Tries the commands of the switch with arguments that have no effect. Fails if the source forbids one, or lacks one
 /// that is required.
 fn check_permissions(source: &mut Client, options: &MigrateOptions) -> Result<()> {
+    // The `x` is an invalid argument, so a permitted command fails without any effect. Such an error is ignored below.
     let reads = ["TIME", "SCAN x", "DUMP kvorum-migrate", "EXISTS kvorum-migrate", "TYPE kvorum-migrate"];
     let pauses = ["CLIENT PAUSE x WRITE", "PUBSUB NUMSUB"].into_iter().filter(|_| !options.no_pause);
+    // Old servers lack these commands, which is no obstacle. Function libraries are copied only without `--from`.
     let optional =
         ["PEXPIRETIME kvorum-migrate"].into_iter().chain(options.from.is_none().then_some("FUNCTION DUMP"));
 
@@ -165,7 +169,7 @@ pub(super) fn may_hide_new_filters(source: &mut Client) -> Result<bool> {
     Ok(statistics.0.keys().any(|name| name.starts_with("cmdstat_bf.")))
 }
 
-/// Returns the data commands in the source's statistics that the command table does not have.
+/// Returns the commands that the source's clients have used to read or write data, and that Kvorum lacks.
 fn missing_commands(source: &mut Client) -> Result<Vec<String>> {
     let statistics = source.info("commandstats")?;
     if !statistics.0.keys().any(|name| name.starts_with("cmdstat_")) {

@@ -43,6 +43,7 @@ pub fn request_switch(directory: &Path, pause_seconds: u16) -> Result<(String, b
         .write_all(&pause_seconds.to_le_bytes())
         .and_then(|()| stream.take(REPORT_BYTES_MAX).read_to_string(&mut reply));
 
+    // The reply begins with `+` for a switch, `?` for a switch that has not compared all keys, or `-` for none.
     match reply.split_at_checked(1) {
         Some((mark @ ("+" | "?"), report)) => Ok((report.to_owned(), mark == "+")),
         Some((_, why)) => fail!("{why}"),
@@ -60,7 +61,8 @@ pub(super) struct Request {
 }
 
 impl Control {
-    /// The caller must hold the lock of the directory.
+    /// Creates the socket for switch requests, in place of one that an earlier run has left. The caller must hold the
+    /// lock of the directory, so that no running migration owns that socket.
     pub(super) fn listen(directory: &Path) -> Result<Control> {
         let path = directory.join(SOCKET);
         remove_if_present(&path)?;
@@ -74,6 +76,7 @@ impl Control {
     /// Returns a waiting request. Broken and cancelled ones are dropped.
     pub(super) fn poll(&self) -> Option<Request> {
         let (mut stream, _) = self.0.accept().ok()?;
+        // The request is the length of the pause. After it, the stream must not block, so that `is_waiting` can probe it.
         let mut seconds = [0; 2];
         stream.set_nonblocking(false).and_then(|()| stream.set_read_timeout(Some(STARTS_WITHIN))).ok()?;
         stream.read_exact(&mut seconds).and_then(|()| stream.set_nonblocking(true)).ok()?;
@@ -85,10 +88,12 @@ impl Control {
 }
 
 impl Request {
+    /// Returns whether the requester is still connected. It sends nothing more, so a read would block until it hangs up.
     pub(super) fn is_waiting(&self) -> bool {
         (&self.stream).read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
     }
 
+    /// Sends the report, after `+` for a switch, `?` for a switch that has not compared all keys, or `-` for none.
     pub(super) fn reply(mut self, state: &State, report: &str) {
         let mark = match (state.is_switched(), state.uncompared) {
             (false, _) => '-',

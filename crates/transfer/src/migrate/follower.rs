@@ -31,21 +31,28 @@ impl Follower {
         locator: &Arc<Locator>,
         offered: Option<FullSync>,
     ) -> Result<Follower> {
-        let is_new = offered.is_some() || target.state.copies[index].replication_id.is_empty();
+        let needs_snapshot = offered.is_some() || target.state.copies[index].replication_id.is_empty();
         let connection =
-            if is_new { Some(snapshot::download(target, index, locator, offered)?) } else { None };
+            if needs_snapshot { Some(snapshot::download(target, index, locator, offered)?) } else { None };
 
+        // The stream is spooled to disk while the snapshot is loaded, so that it cannot fill the source's output buffer.
         let directory = directory_of(&target.options.work_dir, index);
         let (link, worker) = Link::start(&directory, &target.state.copies[index], locator, connection)?;
         snapshot::load(target, index)?;
 
-        let home = target.claim_all()?;
+        let position_namespace = target.claim_all()?;
         let copy = &target.state.copies[index];
-        let mut replayer =
-            Replayer::open(&target.loader.client.endpoint, &home, &position_key(index), copy.committed)?;
+        let mut replayer = Replayer::open(
+            &target.loader.client.endpoint,
+            &position_namespace,
+            &position_key(index),
+            copy.committed,
+        )?;
         replayer.into = target.options.into.as_deref().map(Into::into);
+        // Have the replayer collect failed commands, so that their keys can be copied instead.
         replayer.since_failure = Some(Vec::new());
 
+        // After a new snapshot, the target has no position yet, and the stream starts at the snapshot's offset.
         let mut position = replayer.committed.clone();
         position.offset = position.offset.max(copy.snapshot_offset);
         Ok(Follower { index, link, worker, position, replayer })
@@ -62,6 +69,7 @@ impl Follower {
         let link = Arc::clone(&self.link);
         let start_offset = self.position.offset;
 
+        // After a failover, the stream continues under another replication id, which a later run needs.
         let origin = locked(&link.origin).clone();
         let copy = &mut target.state.copies[self.index];
         if origin.replication_id != copy.replication_id {
@@ -77,6 +85,7 @@ impl Follower {
         })?;
         self.replayer.flush()?;
 
+        // Rejected commands are not reported, because their keys are copied instead.
         self.replayer.outcome.rejected.clear();
         let since_failure = self.replayer.since_failure.replace(Vec::new()).unwrap_or_default();
         for (database, words, has_succeeded) in since_failure {
@@ -89,6 +98,7 @@ impl Follower {
         Ok(self.position.offset > start_offset)
     }
 
+    /// Tells the replayer which namespaces a `FLUSHALL` empties, and which bookmark it must write again afterwards.
     fn share_namespaces(&mut self, target: &Target<'_>) {
         self.replayer.namespaces.clone_from(&target.state.claimed);
         self.replayer.bookmark.clone_from(&target.state.bookmark);
@@ -116,12 +126,14 @@ impl Follower {
         match words[0].as_slice() {
             b"SWAPDB" => pending.note_gap(),
             b"FLUSHALL" | b"FLUSHDB" => self.flush_keys(target, pending, words)?,
-            // Namespaces hold expiry since different times, so a key that is moved could expire on arrival.
+            // `MOVE` and `COPY … DB` are not replayed: namespaces hold expiry since different times, so the key could
+            // expire on arrival.
             _ if other.is_some() => {
                 let databases =
                     other.into_iter().chain([database]).filter(|database| options.selects(database));
+                let is_replayed = false;
                 for database in databases {
-                    pending.note_command(&database, &words, false);
+                    pending.note_command(&database, &words, is_replayed);
                 }
             }
             _ if support.is_err()
@@ -130,10 +142,12 @@ impl Follower {
                     .exceeded_limit(0, words.iter().map(Vec::len).max().unwrap_or(0))
                     .is_some() =>
             {
-                pending.note_command(&database, &words, false);
+                let is_replayed = false;
+                pending.note_command(&database, &words, is_replayed);
             }
             _ => {
-                if target.claim(options.namespace_of(&database))? {
+                let is_newly_claimed = target.claim(options.namespace_of(&database))?;
+                if is_newly_claimed {
                     self.share_namespaces(target);
                 }
                 if let [name, .., code] = &words[..]
@@ -142,7 +156,8 @@ impl Follower {
                     target.note_library(code)?;
                 }
 
-                pending.note_command(&database, &words, true);
+                let is_replayed = true;
+                pending.note_command(&database, &words, is_replayed);
                 delay_expiry(&mut words, target.loader.time_floor);
                 self.replayer.push(words, self.position.clone())?;
             }
@@ -163,7 +178,7 @@ impl Follower {
             return self.replayer.push(words, self.position.clone());
         }
 
-        // The keys of the other primaries stay.
+        // The keys of the other primaries must stay, so this one's are deleted one by one, after its queued commands.
         self.replayer.flush()?;
         for namespace in &namespaces {
             target.delete_keys_of(self.index, namespace)?;

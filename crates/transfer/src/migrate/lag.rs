@@ -18,7 +18,8 @@ pub(super) struct Lag {
 }
 
 impl Lag {
-    /// Records the sums of the offsets of all streams.
+    /// Records how far the streams have been applied and received, as sums of their offsets. Samples that have been
+    /// applied are dropped, so the age of the oldest remaining one is the lag.
     pub(super) fn sample(&mut self, applied: u64, received: u64, now: Instant) {
         if self.arrivals.len() < ARRIVALS_MAX {
             self.arrivals.push_back((received, now));

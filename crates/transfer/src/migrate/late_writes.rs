@@ -78,7 +78,8 @@ impl Witness {
                     Ok(())
                 })?;
 
-                // What has arrived is saved before a failure of the link is reported.
+                // If the link has failed, or was offered a new snapshot, writes are missing. That is checked only when no
+                // command was read, so that all that have arrived are saved first.
                 if position.offset == start_offset && !matches!(worker.poll(target.observer), Ok(None)) {
                     fail!("{UNKNOWN}");
                 }
@@ -123,7 +124,8 @@ pub(super) fn record(
     loop {
         let mut is_done = true;
         for witness in &mut witnesses {
-            is_done &= !witness.collect(target, &mut late)?;
+            let may_have_more = witness.collect(target, &mut late)?;
+            is_done &= !may_have_more;
         }
 
         let bytes = std::mem::take(&mut late.unsaved).bytes;

@@ -30,7 +30,7 @@ pub(super) struct FullSync {
     pub(super) offset: u64,
 }
 
-/// Sends `PSYNC`, and returns the connection with the reply.
+/// Connects as a replica, and sends `PSYNC` with a replication id and an offset. Returns the connection and the reply.
 fn handshake(source: &Endpoint, id: &str, offset: &str) -> Result<(Connection, String)> {
     let mut connection = Connection::open(source)?;
     connection.socket.set_read_timeout(Some(SILENCE_MAX))?;
@@ -95,6 +95,7 @@ impl FullSync {
             observer.progress(progress);
         }
 
+        // Cut off the end mark, if there is one.
         file.set_len(progress.bytes - mark.len() as u64)?;
         file.sync_all()?;
         Ok(connection)
@@ -180,9 +181,11 @@ impl Link {
         }
 
         let (connection, reply) = handshake(primary, &id, &(self.spool.end() + 1).to_string())?;
+        // Any reply but `+CONTINUE` announces a snapshot.
         let Some(new_id) = reply.strip_prefix("+CONTINUE ") else {
             let sync = FullSync::parse(primary, connection, &reply)?;
-            // A replica may have been promoted without the last writes.
+            // A snapshot replaces the copy, so it is accepted only from a server that has kept the data. That includes a
+            // replica which was promoted without the last writes, but not a server that has restarted from an old file.
             return if has_kept(info, &id) { Ok(Some(sync)) } else { Err(other_history(&primary.address)) };
         };
 
@@ -228,7 +231,8 @@ impl Link {
                 // `FAILOVER` promotes the first replica that has everything, so the last byte is acknowledged only to a
                 // source that waits for it in order to shut down. For `WAIT`, that byte is part of the request.
                 let is_complete = is_stopping || self.locator.is_switched.load(SeqCst);
-                let offset = self.spool.end().saturating_sub((!is_complete).into());
+                let withheld_bytes = u64::from(!is_complete);
+                let offset = self.spool.end().saturating_sub(withheld_bytes);
                 connection.send(&Batch::of(&[b"REPLCONF", b"ACK", offset.to_string().as_bytes()]))?;
             }
 
@@ -243,6 +247,7 @@ impl Link {
                     is_stopping = false;
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock && self.silence() < SILENCE_MAX => {
+                    // A source that has asked for an acknowledgement and then falls silent may be waiting to shut down.
                     owes_ack = true;
                     is_stopping |= std::mem::take(&mut is_ack_requested) && self.is_source_stopping();
                 }

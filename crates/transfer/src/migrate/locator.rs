@@ -61,6 +61,7 @@ impl Locator {
 
         if self.slot.is_some() || self.is_switched.load(SeqCst) {
             let servers = locked(&self.servers).clone();
+            // The first success is kept, or else the first error.
             for address in servers.iter().chain(&self.peers) {
                 found = found.or_else(|error| self.primary_known_to(address).map_err(|_| error));
             }
@@ -99,7 +100,7 @@ impl Locator {
             return Err(Error::Transient(format!("{address} is not a primary")));
         }
 
-        // A migration appears as a replica with the port 0.
+        // Each replica is listed as `ip=HOST,port=PORT,…`. A migration appears as one with the port 0, and is left out.
         let replicas = info.0.values().filter_map(|row| {
             let (host, rest) = row.strip_prefix("ip=")?.split_once(",port=")?;
             rest.split(',').next().filter(|port| *port != "0").map(|port| join_address(host, port))

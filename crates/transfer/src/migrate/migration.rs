@@ -45,7 +45,8 @@ impl<'m> Migration<'m> {
         }
     }
 
-    /// Takes in some writes of each primary, and returns whether there were any.
+    /// Takes in some writes of each primary, and returns whether more may be waiting. At intervals, it also samples the
+    /// lag, and saves the state and reports the progress.
     pub(super) fn advance(&mut self) -> Result<bool> {
         let mut is_busy = false;
         let mut applied = 0;
@@ -88,6 +89,7 @@ impl<'m> Migration<'m> {
 
         let keys = self.pending_keys();
         let lag = self.lag.report(clock::now(), silence);
+        // With `--scan` there is no replication stream, so the lag is shown only while a primary is out of reach.
         let stream = match self.target.options.scan {
             true if silence.is_zero() => String::new(),
             true => format!(", {lag}"),
@@ -139,8 +141,9 @@ impl<'m> Migration<'m> {
         for primary in &mut self.primaries {
             primary.check_slots(&mut self.target)?;
         }
-        self.reconcile_pending(Some(clock::now()), &|| Ok(u64::MAX))?;
-        // A comparison gets its turn, however long this has taken.
+        let no_size_limit = || Ok(u64::MAX);
+        self.reconcile_pending(Some(clock::now()), &no_size_limit)?;
+        // The interval starts again, so that a running comparison of all keys gets its turn however long this has taken.
         self.reconciliation = Interval::of_seconds(1);
         Ok(true)
     }
@@ -196,9 +199,9 @@ impl<'m> Migration<'m> {
             pending.is_comparing = true;
         }
 
-        // Writes that the scans have overtaken must still be listed.
+        // The final catch-up happens while `is_comparing` is set, so that all writes made during the scans are listed.
         let result = self
-            .find_extra_keys(check)
+            .delete_extra_keys(check)
             .and_then(|()| self.compare_source_keys(check))
             .and_then(|()| self.catch_up());
 
@@ -232,6 +235,7 @@ impl<'m> Migration<'m> {
                         records: self.findings.keys,
                         ..Progress::new("comparing", None)
                     });
+                    // A scan can take long, so the keys that become pending meanwhile are handled between its pages.
                     self.reconcile_periodically()?;
                 }
             }
@@ -241,7 +245,7 @@ impl<'m> Migration<'m> {
 
     /// Scans the target for keys that their primary does not have, and reconciles them, which deletes those that are
     /// still missing there. `check` is called for each page, and can end the scan.
-    fn find_extra_keys(&mut self, check: Check<'_>) -> Attempt<()> {
+    fn delete_extra_keys(&mut self, check: Check<'_>) -> Attempt<()> {
         for namespace in self.target.state.claimed.clone() {
             let database = self.target.options.database_of(&namespace);
             let mut cursor = KeyCursor::default();

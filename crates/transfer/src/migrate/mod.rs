@@ -71,6 +71,8 @@ pub fn migrate(
     }
 
     let locators = locators_of(source, options, &target.state.copies);
+    // Follow the source until the switch, unless an earlier run has switched. A witness shows a primary's writes after
+    // it.
     let witnesses = if target.state.is_switched() {
         resume_after_switch(&mut target, &locators)?
     } else {
@@ -97,9 +99,13 @@ pub fn migrate(
         if let Some(request) = control.poll() {
             request.reply(&target.state, "the migration has already switched");
         }
-        pause::release_sentinels(target, sentinels.as_ref(), false)
+        let has_source_stopped = false;
+        pause::release_sentinels(target, sentinels.as_ref(), has_source_stopped)
     });
-    pause::release_sentinels(&mut target, sentinels.as_ref(), true)?;
+
+    // The sentinels get their timeouts back even if the recording has failed.
+    let has_source_stopped = true;
+    pause::release_sentinels(&mut target, sentinels.as_ref(), has_source_stopped)?;
     Ok(late? + target.state.uncompared)
 }
 
@@ -116,7 +122,8 @@ fn locators_of(source: &Endpoint, options: &MigrateOptions, copies: &[CopyState]
     copies.iter().map(locator_of).collect()
 }
 
-/// Confirms what earlier runs have done, or finds and checks the primaries.
+/// If an earlier run has written to the target, only confirms that the target still has those writes. Otherwise, or with
+/// `--recopy`, finds and checks the source's primaries, and saves a state without any progress for each.
 fn prepare(source: &Endpoint, target: &mut Target<'_>) -> Result<()> {
     let options = target.options;
     if !target.state.claimed.is_empty() {
@@ -182,7 +189,8 @@ fn follow(migration: &mut Migration<'_>, control: &Control, sentinels: Option<&S
     observer.note("following the source; run `kvorum migrate --switch` when you are ready");
 
     while !migration.target.state.is_switched() {
-        if !migration.advance()? {
+        let is_busy = migration.advance()?;
+        if !is_busy {
             clock::pause(POLL_EVERY);
         }
 
@@ -202,6 +210,7 @@ fn follow(migration: &mut Migration<'_>, control: &Control, sentinels: Option<&S
             Err(Failure::Fatal(error)) => return Err(error),
         };
 
+        // Undo what the attempt has set for the pause, in case it was declined.
         migration.final_deadline = None;
         migration.set_ignores_expirations(false);
         observer.note(&report);
@@ -213,7 +222,8 @@ fn follow(migration: &mut Migration<'_>, control: &Control, sentinels: Option<&S
 /// Restores the sentinels' timeouts after a pause. Once a second, it also copies the pending keys that are due, and
 /// compares all keys if some may differ that are not listed as pending.
 fn repair(migration: &mut Migration<'_>, sentinels: Option<&Sentinels>) -> Attempt<()> {
-    pause::release_sentinels(&mut migration.target, sentinels, false)?;
+    let has_source_stopped = false;
+    pause::release_sentinels(&mut migration.target, sentinels, has_source_stopped)?;
     if migration.reconcile_periodically()? && migration.has_gap() {
         migration.compare_all(&|| Ok(()))?;
         migration.target.observer.note(&format!("compared all {} keys", migration.findings.keys));

@@ -104,6 +104,7 @@ fn listen(primary: &Endpoint, pattern: &str, inbox: &Mutex<Inbox>, signals: &Sig
     let mut keep_alive = Interval::of_seconds(KEEP_ALIVE_SECONDS);
     let mut previous = Reply::Nil;
     while signals.is_wanted() {
+        // `Subscription::has_passed` clears `server` when it finds that another server is the primary.
         let Inbox { requested, server: Some(_), .. } = *locked(inbox) else {
             return Err(connection.lost(&std::io::Error::other("it is no longer the primary")));
         };
@@ -113,6 +114,7 @@ fn listen(primary: &Endpoint, pattern: &str, inbox: &Mutex<Inbox>, signals: &Sig
             unanswered_pings += 1;
             connection.send(&Batch::of(&[b"PING", sent_barrier.to_string().as_bytes()]))?;
         }
+        // A blocking read is safe only while a reply is due. Otherwise poll, to notice a requested barrier soon.
         if unanswered_pings == 0 && !has_data(&mut connection)? {
             continue;
         }
@@ -131,7 +133,8 @@ fn listen(primary: &Endpoint, pattern: &str, inbox: &Mutex<Inbox>, signals: &Sig
     Ok(())
 }
 
-/// Waits a moment for the start of a message.
+/// Waits a moment for the start of a message, and returns `false` if none has come. An error or the end of the connection
+/// counts as data, so that the next read reports it.
 fn has_data(connection: &mut Connection) -> Result<bool> {
     if !connection.stream.buffer().is_empty() {
         return Ok(true);
@@ -145,7 +148,7 @@ fn has_data(connection: &mut Connection) -> Result<bool> {
 
 impl Events {
     /// Records the key of a keyspace notification, and whether it was written rather than expired or evicted. If the
-    /// recorded keys take too much memory, they are dropped and noted as lost.
+    /// recorded keys take too much memory, they are dropped and noted as lost. `previous` is the preceding message.
     fn add(&mut self, message: &Reply, previous: &Reply) {
         // A message consists of `pmessage`, the pattern, the channel `__keyevent@DATABASE__:EVENT`, and the
         // key.

@@ -54,6 +54,7 @@ pub(super) fn release_sentinels(
     }
 
     for (address, ms) in std::mem::take(&mut target.state.sentinel_timeouts) {
+        // A later run may have been started without `--sentinels`, and can then only warn.
         if sentinels.is_none_or(|sentinels| sentinels.set_timeout(&address, ms).is_err()) {
             target.observer.note(&format!("warning: if the sentinel {address} stays in use, set its down-after-milliseconds back to {ms}"));
         }
@@ -88,6 +89,7 @@ pub(super) fn cancel(migration: &mut Migration<'_>) {
         has_ended &= !is_shared && primary.ask(|client| client.ask(&[b"CLIENT", b"UNPAUSE"])).is_ok();
     }
 
+    // The pause has ended early, so the sentinels can get their timeouts back sooner.
     if has_ended && let Ok(now_ms) = migration.target.loader.client.time_ms() {
         migration.target.state.paused_until_ms = now_ms + MARGIN_MS;
     }

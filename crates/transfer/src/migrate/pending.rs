@@ -87,7 +87,8 @@ impl Pending {
         })
     }
 
-    /// Lists a key that has been written.
+    /// Lists a key that has been written, unless it is a transfer's own key or belongs to another primary. `is_wrong`
+    /// means that the target has missed the write.
     pub(super) fn add(&mut self, database: &Namespace, key: &[u8], is_wrong: bool) {
         if !is_own_key(key) && self.owns(key) {
             let entry = self.entry(database, key);
@@ -141,18 +142,22 @@ impl Pending {
             Err(_) => words[1..].iter().copied().filter(|word| word.len() <= u16::MAX.into()).collect(),
         };
 
-        // `None` if none of the keys is listed, and otherwise whether any is known to be wrong.
-        let worst = keys.iter().filter_map(|key| self.get(database, key)).map(|entry| entry.is_wrong).max();
+        // `None` if none of the keys is listed.
+        let is_any_wrong =
+            keys.iter().filter_map(|key| self.get(database, key)).map(|entry| entry.is_wrong).max();
         let ignores_old_values = matches!(
             words[..],
             [b"DEL" | b"UNLINK" | b"MSET", ..] | [b"SET", _, _] | [b"SET", _, _, b"PXAT", _]
         );
-        // The patterns of `SORT` read keys that it does not name.
-        let is_suspect = !ignores_old_values && (worst.is_some() || self.is_comparing || words[0] == b"SORT");
+        // The result is suspect if the command may have read a key that differs: a listed one, any key during a
+        // comparison of all, or one that the patterns of `SORT` read without naming it.
+        let is_suspect =
+            !ignores_old_values && (is_any_wrong.is_some() || self.is_comparing || words[0] == b"SORT");
 
         for key in keys {
             if !is_replayed || is_suspect || self.get(database, key).is_some() {
-                self.add(database, key, !is_replayed || is_suspect && worst == Some(true));
+                let is_wrong = !is_replayed || is_suspect && is_any_wrong == Some(true);
+                self.add(database, key, is_wrong);
             }
         }
     }

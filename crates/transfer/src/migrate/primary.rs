@@ -57,7 +57,7 @@ impl Primary {
     /// Starts to follow the primary with this index: through its keyspace notifications with `--scan`, and otherwise
     /// through its snapshot and replication stream.
     pub(super) fn open(target: &mut Target<'_>, index: usize, locator: Arc<Locator>) -> Result<Primary> {
-        let is_new = !target.options.scan && !target.state.copies[index].is_loaded;
+        let loads_snapshot = !target.options.scan && !target.state.copies[index].is_loaded;
         let feed = if target.options.scan {
             target.claim_all()?;
             Feed::Notifications(Subscription::start(&locator, target.options.from.as_deref())?)
@@ -68,7 +68,9 @@ impl Primary {
         let copy = &target.state.copies[index];
         let mut pending = Pending::default();
         pending.slots = copy.slots.clone();
-        pending.knows_all_misses = is_new && copy.counts.rejected == 0;
+        // The pending keys are not saved, so they include every missed write only if this run has loaded the snapshot and
+        // the target has refused nothing of it.
+        pending.knows_all_misses = loads_snapshot && copy.counts.rejected == 0;
 
         Ok(Primary {
             index,
@@ -84,8 +86,14 @@ impl Primary {
     /// Runs `work` with the connection that reads from the primary, and opens that if necessary. Any error drops the
     /// connection and declines the step, instead of stopping the migration.
     pub(super) fn read<T>(&mut self, work: impl FnOnce(&mut SourceReader) -> Result<T>) -> Attempt<T> {
-        let connect =
-            || SourceReader::new(Fetcher::over(self.locator.find()?.0)?, true, false, self.bytes_per_second);
+        let connect = || {
+            let is_redis = true;
+            let reports_deletions = false;
+            let fetcher = Fetcher::over(self.locator.find()?.0)?;
+            SourceReader::new(fetcher, is_redis, reports_deletions, self.bytes_per_second)
+        };
+
+        // The reader is taken out, and put back only after a success.
         let result = self
             .reader
             .take()
@@ -118,7 +126,7 @@ impl Primary {
                     self.pending.note_gap();
                 }
 
-                // After a failover, the reader is connected to a replica.
+                // Drop a reader that is connected to another server than the stream, as it is after a failover.
                 let address = locked(&follower.link.origin).address.clone();
                 self.reader.take_if(|reader| reader.fetcher.client.endpoint.address != address);
                 follower.advance(target, &mut self.pending)
@@ -133,7 +141,9 @@ impl Primary {
                 for ((database, key), is_write) in events.keys {
                     self.pending.writes += u64::from(is_write);
                     if is_write || !self.pending.ignores_expirations {
-                        self.pending.add(&database.into(), &key, true);
+                        // Nothing is replayed from notifications, so the target has missed every write.
+                        let is_wrong = true;
+                        self.pending.add(&database.into(), &key, is_wrong);
                     }
                 }
                 Ok(false)
@@ -150,7 +160,8 @@ impl Primary {
         }
 
         loop {
-            // `None` means that the writes are not being received from the server that was just inspected.
+            // `None` means that the writes are not being received from the server that was just inspected. For a stream,
+            // that shows in another replication id, under which the offsets cannot be compared.
             let has_arrived = match &self.feed {
                 Feed::Stream(follower) => (locked(&follower.link.origin).replication_id
                     == info.get("master_replid"))
@@ -159,6 +170,7 @@ impl Primary {
             };
 
             match has_arrived {
+                // The notifications have arrived, but their keys have yet to be listed as pending.
                 Some(true) if target.options.scan => return Ok(self.advance(target).map(drop)?),
                 Some(true) => return Ok(()),
                 None => {
@@ -191,6 +203,7 @@ impl Primary {
         let run_id = info.get("run_id");
         let id = info.get("master_replid");
         if copy.run_id != run_id || copy.replication_id != id {
+            // Another process is accepted only if it has taken over the history as a replica.
             if !copy.run_id.is_empty() && copy.run_id != run_id && !has_kept(&info, &copy.replication_id) {
                 return Err(other_history(&address).into());
             }
@@ -213,7 +226,7 @@ impl Primary {
     pub(super) fn check_slots(&mut self, target: &mut Target<'_>) -> Attempt<()> {
         let is_in_cluster = target.state.copies[self.index].slots.is_some();
         let found = if is_in_cluster { Some(self.ask(stable_slots)?) } else { None };
-        // A primary that has failed over has lost its slots too.
+        // A former primary has lost its slots too, but that is only a failover. `inspect` declines in that case.
         let (_, address) = self.inspect(target)?;
 
         let both = found.as_ref().zip(target.state.copies[self.index].slots.as_ref());

@@ -82,7 +82,8 @@ impl Round<'_, '_> {
             })?;
             self.primary.catch_up(self.target, self.deadline)?;
 
-            // Without a replay, an outdated value does no harm.
+            // A key that was written since the read is left out, because storing the older value would undo a replayed
+            // command. With `--scan` nothing is replayed, so an outdated value does no harm.
             let is_usable = |key| {
                 self.primary
                     .pending
@@ -106,6 +107,7 @@ impl Round<'_, '_> {
             && !self.is_final
             && pending.get(database, key).is_some_and(|entry| entry.is_written)
         {
+            // This clears `is_written` without reading the key, so that the next round sees whether it has stayed quiet.
             pending.begin_read(database, key);
             return false;
         }
@@ -149,7 +151,8 @@ impl Round<'_, '_> {
                 && !self.is_final
                 && matches!(&item, Item::Record(record) if changes_silently(record));
             if is_unwatched {
-                self.primary.pending.add(database, key, true);
+                let is_wrong = true;
+                self.primary.pending.add(database, key, is_wrong);
             } else if !entry.is_written {
                 self.primary.pending.remove(database, key);
             }
@@ -159,7 +162,8 @@ impl Round<'_, '_> {
             }
 
             match item {
-                // The summary leaves out the details of consumer groups that Redis does not replicate.
+                // The summary leaves out details, such as those of consumer groups that Redis does not replicate. So a
+                // stream, or a key that has missed a write, is written even if it seems equal, unless it is large.
                 Item::Record(record)
                     if differs
                         || (entry.is_wrong || record.value.value_type == ValueType::Stream)
@@ -167,6 +171,7 @@ impl Round<'_, '_> {
                 {
                     self.target.loader.put(Record { namespace: namespace.clone(), ..record })?;
                 }
+                // The key is missing at the source, or cannot be stored.
                 _ if differs => {
                     self.target.loader.assign(&namespace, &vec![b"DEL".to_vec(), key.to_vec()])?;
                 }

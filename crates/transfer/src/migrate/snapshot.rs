@@ -66,6 +66,7 @@ fn save(target: &mut Target<'_>, primary: usize, sync: FullSync) -> Result<Conne
     // Until the download is complete, the old id keeps an emptied source from replacing the copy.
     let connection = sync.download(&open_at(&directory.join(SNAPSHOT), 0)?, target.observer)?;
 
+    // The replication id is saved only after the spool has been reset. A run that finds none downloads a new snapshot.
     let slots = target.state.copies[primary].slots.take();
     target.state.copies[primary] = CopyState { slots, address, snapshot_offset, ..CopyState::default() };
     target.save()?;
@@ -114,6 +115,7 @@ fn load_rest(target: &mut Target<'_>, primary: usize, path: &Path) -> Result<()>
         let is_due = progress.advance(item.bytes(), observer) && interval.is_due();
         let copy = &mut target.state.copies[primary];
         match Some(item).filter(|item| import.selects(item)) {
+            // An interrupted run has written this record.
             _ if progress.records <= copy.counts.read => return Ok(()),
             Some(Item::Record(record))
                 if copy.owns(&record.key) && !crate::remote::own_keys::is_own_key(&record.key) =>

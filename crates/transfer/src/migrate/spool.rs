@@ -29,6 +29,7 @@ fn segment_path(directory: &Path, start: u64) -> PathBuf {
     directory.join(format!("stream-{start:020}"))
 }
 
+/// Returns the replication offsets at which the segment files in `directory` start, in ascending order.
 fn segment_starts(directory: &Path) -> Result<Vec<u64>> {
     let mut starts = Vec::new();
     for entry in fs::read_dir(directory)? {
@@ -63,6 +64,7 @@ impl Spool {
         self.end.load(SeqCst)
     }
 
+    /// Appends bytes of the stream to `last`, the newest segment. If that is full, it is first replaced by a new one.
     pub(super) fn append(&self, last: &mut File, bytes: &[u8]) -> Result<()> {
         if last.metadata()?.len() >= SEGMENT_BYTES {
             // A power failure must not leave a gap before the next segment.
@@ -75,7 +77,8 @@ impl Spool {
         Ok(())
     }
 
-    /// Passes some of the complete commands between two offsets to `each`, with the offset after each.
+    /// Passes the complete commands between two offsets to `each`, with the offset after each. Stops early after about
+    /// `READ_BYTES`, so that the caller can do its periodic work.
     pub(super) fn read(
         &self,
         from: u64,
@@ -92,6 +95,7 @@ impl Spool {
             fail!("the replication stream at offset {from} is no longer on disk\n{RECOPY}")
         };
 
+        // A command can span several segments, so they are read as one input.
         let mut input: Box<dyn Read> = Box::new(io::empty());
         for start in starts[first..].iter().take(SEGMENTS_PER_READ) {
             let mut file = File::open(segment_path(&self.directory, *start))?;
@@ -99,7 +103,9 @@ impl Spool {
             input = Box::new(input.chain(file));
         }
 
-        let mut reader = CommandReader::new(BufReader::with_capacity(64 << 10, input.take(to - from)), false);
+        let accepts_inline = false;
+        let mut reader =
+            CommandReader::new(BufReader::with_capacity(64 << 10, input.take(to - from)), accepts_inline);
         while reader.offset < READ_BYTES {
             match reader.next() {
                 Ok(Some(words)) => each(words, from + reader.offset)?,
@@ -109,6 +115,7 @@ impl Spool {
                         from + reader.offset
                     )
                 }
+                // The input has ended, possibly within a command whose rest has not arrived yet.
                 _ => break,
             }
         }

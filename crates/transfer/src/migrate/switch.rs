@@ -37,7 +37,8 @@ pub(super) fn switch(
     let options = migration.target.options;
     let address = migration.target.loader.client.endpoint.address.clone();
     if options.no_pause {
-        let summary = conclude(migration, UNLIMITED, true, &is_wanted)?;
+        let compares_all = true;
+        let summary = conclude(migration, UNLIMITED, compares_all, &is_wanted)?;
         return Ok(format!("{summary}switched: point the clients to {address} now"));
     }
 
@@ -46,6 +47,7 @@ pub(super) fn switch(
     migration.compare_all(&is_wanted)?;
     let fits_in_pause = comparison_began.elapsed() < request.pause / 4;
 
+    // Shorten the list of pending keys, until a round is quick or no longer helps, so that the pause can be short.
     for _ in 0..ROUNDS_MAX {
         let began = clock::now();
         let pending_before = migration.pending_keys();
@@ -58,6 +60,7 @@ pub(super) fn switch(
 
     // The target builds its indexes meanwhile, and one that it refuses ends the switch before the pause.
     copy_search_indexes(migration)?;
+    // This is called only to decline if unsupported data would be left out. The summary repeats its text.
     describe_unsupported(migration)?;
 
     // Whether the source may have written keys without a notification.
@@ -84,7 +87,8 @@ pub(super) fn switch(
                 }
             }
 
-            // A source that keeps flushing a database always leaves a gap.
+            // A gap means that unlisted keys may differ. A source that keeps flushing a database always leaves one, so
+            // all keys are compared again during the pause if that is quick enough.
             let compares_all = is_blind || fits_in_pause && migration.has_gap();
             conclude(migration, request.pause.saturating_sub(paused.elapsed()), compares_all, &is_wanted)
         })
@@ -139,8 +143,10 @@ fn conclude(
         || if began.elapsed() < pause / 4 { pause.as_secs().max(1) * COMPARED_BYTES_PER_SECOND } else { 0 };
     migration.catch_up()?;
 
-    // Without a pause, keys go on expiring, but the target lets them expire too.
-    let overdue = Vec::from_iter(migration.primaries.iter().map(|primary| primary.pending.list(None)));
+    // Only the keys that are pending now must be settled. Without a pause, keys go on expiring and may be listed later,
+    // but the target lets them expire too.
+    let pending_before_rounds =
+        Vec::from_iter(migration.primaries.iter().map(|primary| primary.pending.list(None)));
     // A key stays pending if a write to it arrives while it is read, so there are a few rounds.
     for _ in 0..3 {
         migration.reconcile_pending(None, &|| is_in_time().map(|()| bytes_max()))?;
@@ -157,8 +163,9 @@ fn conclude(
         );
     }
 
+    // A key that is still pending prevents the switch only if the target may have missed a write to it.
     let mut uncompared = Vec::new();
-    for (primary, databases) in migration.primaries.iter().zip(overdue) {
+    for (primary, databases) in migration.primaries.iter().zip(pending_before_rounds) {
         for (database, key) in
             databases.iter().flat_map(|(database, keys)| keys.iter().map(move |key| (database, key)))
         {
@@ -247,7 +254,7 @@ fn summarize(migration: &Migration<'_>, uncompared: &[String]) -> Attempt<String
     if !uncompared.is_empty() {
         text += &format!(
             "too large and busy to compare: {}\n",
-            name_all(migration, "uncompared.txt", uncompared)?
+            save_list(migration, "uncompared.txt", uncompared)?
         );
     }
     Ok(text)
@@ -261,7 +268,7 @@ fn describe_unsupported(migration: &Migration<'_>) -> Attempt<String> {
         return Ok(String::new());
     }
 
-    let list = name_all(migration, "unsupported.txt", &all)?;
+    let list = save_list(migration, "unsupported.txt", &all)?;
     if migration.target.options.skip_unsupported {
         return Ok(format!("skipped: {list}\n"));
     }
@@ -270,8 +277,9 @@ fn describe_unsupported(migration: &Migration<'_>) -> Attempt<String> {
     ))
 }
 
-/// Writes a list that is not empty into the work directory, and returns a reference to it.
-fn name_all(migration: &Migration<'_>, file: &str, lines: &[String]) -> Result<String> {
+/// Writes a list that is not empty to `file` in the work directory. Returns a phrase with its length, path and first
+/// item.
+fn save_list(migration: &Migration<'_>, file: &str, lines: &[String]) -> Result<String> {
     let path = migration.target.options.work_dir.join(file);
     writeln!(open_at(&path, 0)?, "{}", lines.join("\n"))?;
     Ok(format!("{} items, listed in {}, such as the {}", lines.len(), path.display(), lines[0]))

@@ -39,16 +39,19 @@ impl<'t> Target<'t> {
         let file = StateFile::lock(options.work_dir.join("state.json"))?;
         let mut state = file.load::<State>()?.unwrap_or_default().upgraded();
         let mut loader = Loader::connect(target)?;
-        let id = server_id(&loader.client.info("default")?, false).to_owned();
+        let is_redis = false;
+        let id = server_id(&loader.client.info("default")?, is_redis).to_owned();
         let to = format!(" to {}", target.address);
 
+        // An earlier run that has written nothing to the target does not bind the directory.
         if state.claimed.is_empty() && !state.is_switched() {
             state = State::default();
             state.addresses = format!("from {}{to}", source.address);
             state.flags = options.fixed_flags();
         }
 
-        // Another store at the same address lacks the bookmark, and another source has another replication id.
+        // The target must have the same id or the same address. The rest is detected later: another store at the same
+        // address lacks the bookmark, and another source has another replication id.
         if state.target_id != id && !state.addresses.ends_with(&to) || state.flags != options.fixed_flags() {
             let directory = options.work_dir.display();
             let addresses = &state.addresses;
@@ -85,6 +88,7 @@ impl<'t> Target<'t> {
             self.state.home.get_or_insert_with(|| namespace.to_owned());
         }
 
+        // The claim is saved before the namespace is changed, so that a later run knows of it after a crash.
         self.save()?;
         self.loader.time_floor = hold(&mut self.loader.client, namespace)?;
         self.held.insert(namespace.to_owned());
@@ -105,7 +109,8 @@ impl<'t> Target<'t> {
         Ok(home)
     }
 
-    /// Fails if the target no longer has what earlier runs have written.
+    /// Fails if the target no longer has what earlier runs have written, which shows in the bookmark or in the key with a
+    /// stream's position. The failure is saved, and repeated by every later run without `--recopy`.
     pub(super) fn confirm_position(&mut self) -> Result<()> {
         let state = &mut self.state;
         let client = &mut self.loader.client;
@@ -122,7 +127,8 @@ impl<'t> Target<'t> {
             }
         }
 
-        // A supervisor repeats the command, and the source may have lost its data since the failure.
+        // A saved failure is repeated instead of copying again automatically: a supervisor may have restarted the
+        // command, and the source may have lost its data since.
         match state.failure.clone().or(lost.as_deref().map(describe_loss)) {
             Some(why) => self.diverge(why),
             None => Ok(()),
@@ -175,6 +181,7 @@ impl<'t> Target<'t> {
     pub(super) fn clear(&mut self, primary: usize) -> Result<()> {
         self.check_still_held()?;
         let is_only = self.state.copies.len() == 1;
+        // The flush also deletes the bookmark, which must not be taken for a loss of data.
         if is_only {
             self.state.bookmark.namespaces.clear();
             self.save()?;
@@ -229,6 +236,7 @@ impl<'t> Target<'t> {
         let current = codes.iter().filter_map(|code| library_name(code)).collect();
         for name in self.state.libraries.difference(&current) {
             match refusable(self.loader.client.ask(&[b"FUNCTION", b"DELETE", name.as_bytes()]))? {
+                // The library may have been deleted already, by a replayed command or an earlier attempt.
                 Err(why) if !why.contains("not found") => {
                     fail!("cannot delete the function library {name:?}: {why}")
                 }
@@ -250,7 +258,8 @@ impl<'t> Target<'t> {
         Ok(())
     }
 
-    /// Makes the target ready for clients. This can be repeated after a crash.
+    /// Makes the target ready for clients: deletes the migration's own keys, and lets keys expire again. This can be
+    /// repeated after a crash.
     pub(super) fn release(&mut self) -> Result<()> {
         self.delete_positions()?;
         self.state.bookmark.remove(&mut self.loader.client)?;

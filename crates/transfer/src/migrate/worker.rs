@@ -34,7 +34,9 @@ impl Signals {
         *locked(&self.note) = Some(text);
     }
 
-    /// Runs `session` with the current primary until it has a result, fails for good, or the source has retired.
+    /// Runs `session` with the current primary, again after each transient error, and reports such an error unless it
+    /// repeats the last one. Returns `None` if the worker is dropped, or all servers of the source have stopped after the
+    /// switch.
     pub(super) fn repeat<T>(
         &self,
         locator: &Locator,

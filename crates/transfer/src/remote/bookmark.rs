@@ -78,6 +78,7 @@ impl Bookmark {
             return Ok(true);
         }
 
+        // The key must later be read and deleted, so these permissions are tested before it is written.
         let key = self.key();
         for name in [b"GET", b"DEL"] {
             if refusable(client.call(namespace, &[name, key.as_bytes()]))?.is_err() {
@@ -110,7 +111,8 @@ impl Bookmark {
         let mut next = self.generation + 1;
         for namespace in self.namespaces.clone() {
             let is_renewed = match self.renew(client, &namespace, next) {
-                // The data has fitted, so the transfer must not fail because of its bookmark.
+                // The data has fitted, so the transfer must not fail because of its bookmark. The generation stays as
+                // it is.
                 Err(Error::Full(_)) => {
                     next = self.generation;
                     true

@@ -95,7 +95,8 @@ impl Client {
         self.past = Some((namespace.to_owned(), moment.clone()));
     }
 
-    /// Runs `work` in a namespace, and repeats it after transient errors. A failed attempt may have taken effect.
+    /// Runs `work` in a namespace, and repeats it on a new connection after transient errors, for up to `RETRY_FOR`. A
+    /// failed attempt may have taken effect.
     pub(crate) fn retry<T>(
         &mut self,
         namespace: &str,
@@ -122,6 +123,8 @@ impl Client {
                 return Err(Error::Transient(why));
             }
 
+            // A refusal because of the rate of requests has already slowed the connection down, and shows that the
+            // server is up. So it needs no pause, and does not count towards the time limit.
             if limit_in(&why).is_some() && limited_attempts < LIMITED_ATTEMPTS_MAX {
                 limited_attempts += 1;
                 first_failure = None;
@@ -171,9 +174,11 @@ impl Client {
             let mut found = Databases::new();
             for database in (0..PROBED_DATABASES_MAX).map(|number| number.to_string()) {
                 match connection.try_select(&database)? {
+                    // Without the keyspace section, an empty list proves nothing, so keys could be missed.
                     Err(why) if why.starts_with("NOPERM") && !info.0.contains_key(KEYSPACE) => {
                         fail!("the source hides its databases in INFO, and refuses SELECT {database} ({why}): allow that, or pass --from")
                     }
+                    // Any other refusal is taken for the end of the databases.
                     Err(_) => break,
                     Ok(()) => {}
                 }
@@ -222,7 +227,7 @@ impl Client {
     }
 }
 
-/// Sends `SCAN` through `call` until it lists a key that matches, or ends.
+/// Sends `SCAN` through `call` until it lists a key that matches, or ends. Returns whether it has found one.
 fn scan_finds(call: &mut dyn FnMut(&[&[u8]]) -> Result<Reply>, matches: fn(&[u8]) -> bool) -> Result<bool> {
     let mut cursor = "0".to_owned();
     loop {

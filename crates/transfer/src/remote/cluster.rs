@@ -103,6 +103,7 @@ pub(crate) fn owners(client: &mut Client) -> Result<BTreeMap<String, Slots>> {
         };
 
         let address = match printable(range.at(2).at(0).bytes()).as_str() {
+            // An empty host stands for the host that was asked.
             "" => format!("{own_host}:{port}"),
             host if host.contains(':') => format!("[{host}]:{port}"),
             host => format!("{host}:{port}"),
@@ -173,7 +174,8 @@ impl ClusterScan {
         self.current.as_ref().map(|node| node_at(seed, &node.address))
     }
 
-    /// Chooses the node to scan next. Returns `None` if all slots are complete.
+    /// Chooses a primary that owns unread slots and is not migrating them, and makes it the current node. Waits up to
+    /// `WAIT_MAX` for one. Returns `None` if all slots are complete.
     pub(super) fn begin_node(&mut self, seed: &Endpoint) -> Result<Option<Endpoint>> {
         let began = clock::now();
         while let Some(&example) = self.unread.first() {
@@ -191,6 +193,7 @@ impl ClusterScan {
                 if slots.is_disjoint(&self.unread) {
                     continue;
                 }
+                // The listing may be outdated, so only the node's own account of its slots is trusted.
                 match Primary::read(seed, &address) {
                     Ok(node) if !node.slots.is_disjoint(&self.unread) => {
                         self.current = Some(Primary { slots: &node.slots & &self.unread, ..node });
@@ -254,7 +257,8 @@ impl ClusterScan {
         Ok(())
     }
 
-    /// Completes the slots that have stayed at the current node throughout its scan.
+    /// Completes the slots that have stayed at the current node throughout its scan. Fails if too many scans in a row
+    /// have completed none.
     pub(super) fn end_node(&mut self, seed: &Endpoint) -> Result<()> {
         self.drop_moved_slots(seed)?;
         let complete = self.current.take().map(|node| node.slots).unwrap_or_default();

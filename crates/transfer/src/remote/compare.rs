@@ -40,6 +40,8 @@ impl Comparer {
         })
     }
 
+    /// Queues a record for comparison. The queued ones are compared first if they fill a batch or are in another
+    /// namespace.
     pub(crate) fn push(&mut self, record: Record) -> Result<()> {
         let is_other_namespace =
             self.pending.first().is_some_and(|first| first.namespace != record.namespace);
@@ -62,6 +64,7 @@ impl Comparer {
         let began = clock::now();
         let began_ms = self.fetcher.client.time_ms()?;
         self.fetcher.fetch(namespace, &keys, &mut |index, found| {
+            // Both values are judged as they will be shortly after now, because the clocks of two servers differ.
             let time_ms = began_ms + began.elapsed().as_millis() as u64 + MARGIN_MS;
             let summary = |record: &Record| -> Result<_> {
                 let expiry = record.expires_at.map(|at| if self.has_exact_times { at } else { 0 });
@@ -72,6 +75,7 @@ impl Comparer {
             let found = if let Item::Record(record) = &found { summary(record)? } else { None };
             self.compared += u64::from(expected.is_some());
 
+            // A later record of the same key replaces an earlier one, and so can resolve a difference.
             let hash = key_hash(namespace, keys[index]);
             if expected.is_none() || expected == found {
                 self.differences.remove(&hash);
@@ -82,10 +86,10 @@ impl Comparer {
         })?;
 
         self.bytes = 0;
-        if self.differences.len() > DIFFERENCES_MAX { self.check() } else { Ok(()) }
+        if self.differences.len() > DIFFERENCES_MAX { self.fail_if_any_differ() } else { Ok(()) }
     }
 
-    fn check(&self) -> Result<()> {
+    fn fail_if_any_differ(&self) -> Result<()> {
         let Some(example) = self.differences.values().next() else { return Ok(()) };
         fail!(
             "{} of {} keys differ or are missing at the target, for example the {example}",
@@ -97,6 +101,6 @@ impl Comparer {
     /// Returns the number of records that have not expired, or fails if any differ.
     pub(crate) fn finish(mut self) -> Result<u64> {
         self.flush()?;
-        self.check().map(|()| self.compared)
+        self.fail_if_any_differ().map(|()| self.compared)
     }
 }

@@ -58,9 +58,11 @@ impl Endpoint {
         }
     }
 
-    /// Opens a stream without logging in, and also returns the socket under it. `timeout` applies to each step.
+    /// Opens a stream without logging in, and also returns the socket under it. `timeout` applies to each attempt to
+    /// connect and each read of the TLS handshake; afterwards, the socket has `REPLY_TIMEOUT`.
     pub fn connect(&self, timeout: Duration) -> io::Result<(TcpStream, Box<dyn Stream>)> {
         let mut socket = Err(io::Error::other("the name has no address"));
+        // The addresses are tried in turn until one connects.
         for address in self.address.to_socket_addrs()? {
             socket = socket.or_else(|_| TcpStream::connect_timeout(&address, timeout));
         }
@@ -158,6 +160,7 @@ impl Connection {
             return Ok(());
         }
 
+        // A moment belongs to the history of one namespace, so return to the present first.
         self.read_as_of(None)?;
         match self.call(&[b"SELECT", namespace.as_bytes()]) {
             Err(Error::Refused(why)) => fail!(
@@ -220,7 +223,8 @@ impl Connection {
         }
     }
 
-    /// Reads a reply, and converts an error reply to an error. `OK` is returned as true.
+    /// Reads a reply, and converts an error reply to an error. The status `OK` is returned as `Reply::Boolean(true)`. A
+    /// failure to read closes the socket.
     pub(crate) fn read(&mut self) -> Result<Reply> {
         // Nearly all replies of an import are `OK`, which needs no allocation.
         if self.stream.buffer().starts_with(b"+OK\r\n") {
@@ -234,7 +238,7 @@ impl Connection {
         }
     }
 
-    /// Reads the first line of a reply, for a caller that reads the rest as it arrives.
+    /// Reads the first line of a reply, for a caller that reads the rest as it arrives. An error reply becomes an error.
     pub(crate) fn read_line(&mut self) -> Result<String> {
         let mut line = Vec::new();
         // A primary sends empty lines while it prepares a snapshot.

@@ -39,8 +39,9 @@ impl Fetcher {
     ) -> Result<()> {
         let (time_command, time_base) = self.time_command()?;
         let mut next = 0;
-        let mut large = Vec::new();
+        let mut undumpable = Vec::new();
 
+        // A retry continues at `next`, so that no key is passed on twice.
         self.client.retry(namespace, |connection| {
             let mut batch = Batch::default();
             for key in &keys[next..] {
@@ -54,16 +55,17 @@ impl Fetcher {
                 let time = connection.read()?;
                 match value {
                     Ok(value) => each(next, to_item(namespace, keys[next], value, &time, time_base))?,
-                    Err(_) => large.push(next),
+                    Err(_) => undumpable.push(next),
                 }
                 next += 1;
             }
             Ok(())
         })?;
 
-        for index in large {
+        for index in undumpable {
             let key = keys[index];
             let item = match self.fetch_with(namespace, key, &mut |connection| fetch_large(connection, key)) {
+                // Adding context would turn a redirect into a permanent failure.
                 Err(error @ Error::Moved(_)) => return Err(error),
                 other => other.context(describe_key(namespace, key))?,
             };
@@ -116,6 +118,7 @@ fn read_dump(connection: &mut Connection) -> Result<Option<MaybeValue>> {
     let Some(length) = connection.read_length('$')? else { return Ok(None) };
     let mut reply = (&mut connection.stream).take(length + 2);
     let mut payload = Vec::new();
+    // A payload that is too large is still consumed, so that the next reply can be read. It is refused below.
     let fits = length <= STRING_BYTES_MAX as u64;
     let read = if fits {
         reply.read_to_end(&mut payload).map(drop)

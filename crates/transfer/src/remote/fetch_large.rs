@@ -84,6 +84,7 @@ fn fetch(
             }
             Ok(())
         })?;
+        // Pages are not read atomically, so another number of elements means that the key has changed meanwhile.
         if length != value.count() {
             return Err(Error::Refused(format!(
                 "the server has returned {} of {length} elements",
@@ -124,6 +125,7 @@ fn read_filter(connection: &mut Connection, key: &[u8], mut paging: Option<Pagin
     let bytes = BloomFilter::from_header(header).map_err(Unreadable::Refused)?.bytes();
     value.push(Element::Item(header))?;
 
+    // `BF.SCANDUMP` takes 0 for the header, and otherwise 1 plus the offset of the bits.
     let mut offset = 0;
     while offset < bytes {
         let reply = connection.call(&[b"BF.SCANDUMP", key, (offset + 1).to_string().as_bytes()])?;
@@ -188,7 +190,7 @@ fn with_field_times(connection: &mut Connection, key: &[u8], hash: &Value) -> Re
         };
 
         for (index, (field, value)) in pairs.enumerate() {
-            // A field that has expired since it was read must not become permanent.
+            // -2 means that the field is gone. One that has expired since it was read must not become permanent.
             if *times.at(index) != Reply::Integer(-2) {
                 timed.push(Element::Field(field, value, times.at(index).number()))?;
             }
@@ -231,7 +233,8 @@ fn stream_state(connection: &mut Connection, key: &[u8]) -> Result<DumpedStream>
     })
 }
 
-/// Reads a group's consumers and pending entries.
+/// Reads a group's consumers and pending entries into `group`. The server reports idle times, which are converted to Unix
+/// times by subtracting them from `now_ms`.
 fn read_consumers(
     connection: &mut Connection,
     key: &[u8],
@@ -250,6 +253,7 @@ fn read_consumers(
         known.items().iter().map(|info| consumer(info.field("name"), info.field("idle"))).collect();
 
     while group.pending.len() < STRING_BYTES_MAX / size_of::<DumpedPending>() {
+        // Each page starts after the last id so far. Nothing can follow the highest possible id.
         let Some(start) = group.pending.last().map_or(Some(0), |last| last.id.checked_add(1)) else {
             return Ok(());
         };
@@ -267,6 +271,7 @@ fn read_consumers(
 
         // An entry consists of its id, its consumer, its idle time and its number of deliveries.
         for entry in page.items() {
+            // The consumer may have been created since the consumers were listed.
             let index = group.consumers.iter().position(|known| known.name == entry.at(1).bytes());
             let consumer = index.unwrap_or_else(|| {
                 group.consumers.push(consumer(entry.at(1), entry.at(2)));

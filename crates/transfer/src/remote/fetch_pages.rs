@@ -37,7 +37,9 @@ pub(super) fn read_string(
     Err(Error::Refused(format!("the string has more than {STRING_BYTES_MAX} bytes")))
 }
 
-/// Passes the items of each page to `each`, and returns the number of elements that the collection had before.
+/// Reads a collection in pages, and passes the reply items of each to `each`. Returns the number of elements that it had
+/// before the first page, by which the caller can detect a change.
+///
 /// `bytes` is the approximate size of the collection, or 0 if it is unknown.
 pub(super) fn read_pages(
     connection: &mut Connection,

@@ -26,18 +26,20 @@ pub(crate) fn history_settings(client: &mut Client) -> Result<Vec<HistorySetting
     Ok(client.ask(&[b"NAMESPACE", b"LIST"])?.items().iter().filter_map(setting).collect())
 }
 
-/// Resolves `when` in one namespace. `client` must read the present.
+/// Resolves `when` to a cursor and a time in the history of one namespace. `client` must read the present.
 pub(crate) fn resolve(client: &mut Client, namespace: &str, when: &When) -> Result<Moment> {
     let words: &[&[u8]] = match when {
         When::Time(time) => &[b"ASOF", time.as_bytes()],
         When::Cursor(cursor) => &[b"ASOF", b"CURSOR", cursor.as_bytes()],
         When::Now => {
+            // `CHANGES $` returns the cursor at the end of the change feed.
             let cursor = cursor_of(client.call(namespace, &[b"CHANGES", b"$"])?.at(0))?;
             return resolve(client, namespace, &When::Cursor(cursor));
         }
     };
 
-    // An error drops the connection, so it never remains in the past.
+    // Move the connection to that moment, ask for it with a bare `ASOF`, and return to the present. An error drops the
+    // connection, so it never remains in the past.
     client.retry(namespace, |connection| {
         connection.call(words)?;
         let moment = Moment::of_reply(&connection.call(&[b"ASOF"])?)?;
@@ -61,6 +63,7 @@ pub(crate) fn resolve_all(client: &mut Client, namespaces: &[String], when: &Whe
             "cannot read the history of namespace {}",
             printable(namespace.as_bytes())
         ))?;
+        // The other namespaces get the absolute time that this one has resolved.
         when = When::Time(moment.time_ms.to_string());
         moments.push(moment);
     }

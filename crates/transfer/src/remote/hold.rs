@@ -13,6 +13,7 @@ const PROBES: u64 = 128;
 /// Fails unless a namespace is empty. Commands give the source's results only if they find the source's data.
 pub(crate) fn require_empty(client: &mut Client, namespace: &str) -> Result<()> {
     let is_empty = client.is_empty(namespace).map_err(|error| {
+        // `SELECT` fails with this text for a database number that the server does not have.
         if !error.to_string().contains("out of range") {
             return error;
         }
@@ -35,6 +36,7 @@ pub(crate) fn hold(client: &mut Client, namespace: &str) -> Result<u64> {
         clock::pause(Duration::from_millis(1));
     }
 
+    // There are many probes so that they reach different shards, whose leaders each have to receive the setting.
     let mut probes = Batch::default();
     let time = floor.to_string();
     for key in (0..PROBES).map(|index| format!("{PROBE_PREFIX}{index}")) {

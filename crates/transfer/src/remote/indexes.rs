@@ -28,8 +28,9 @@ pub(crate) fn copy_indexes(
 
     let mut refused = Vec::new();
     for name in names.items().iter().map(Reply::bytes) {
-        let copied =
-            source.call(from, &[b"FT.INFO", name]).and_then(|info| provide(target, into, name, &info));
+        let copied = source
+            .call(from, &[b"FT.INFO", name])
+            .and_then(|info| create_or_replace_index(target, into, name, &info));
         if let Err(why) = refusable(copied)? {
             refused.push(format!("search index {}: {why}", printable(name)));
         }
@@ -39,7 +40,7 @@ pub(crate) fn copy_indexes(
 
 /// Creates the search index that `info`, the source's reply to `FT.INFO`, describes. An index of that name at the target
 /// is kept if its definition is the same, and replaced otherwise.
-fn provide(target: &mut Client, namespace: &str, name: &[u8], info: &Reply) -> Result<()> {
+fn create_or_replace_index(target: &mut Client, namespace: &str, name: &[u8], info: &Reply) -> Result<()> {
     let wanted = definition(info);
     if let Ok(existing) = refusable(target.call(namespace, &[b"FT.INFO", name]))? {
         if definition(&existing) == wanted {
@@ -56,7 +57,8 @@ fn provide(target: &mut Client, namespace: &str, name: &[u8], info: &Reply) -> R
     }
 }
 
-/// Returns the arguments of `FT.CREATE` after the name. Unknown settings are passed on, so that the target names them.
+/// Converts a reply to `FT.INFO` to the arguments of `FT.CREATE` after the index's name. Settings with their default
+/// value are left out. Unknown ones are passed on, so that the target names them when it refuses the index.
 fn definition(info: &Reply) -> Vec<String> {
     let mut words = Vec::new();
     for [name, value] in info.field("index_definition").items().as_chunks().0 {
@@ -116,6 +118,7 @@ fn field(attribute: &Reply) -> Vec<String> {
         }
     }
 
+    // A vector field is declared as its algorithm, the number of the words of its options, and those words.
     match algorithm {
         Some(algorithm) => words.extend(counted(&algorithm, vector_options)),
         None => words.extend(vector_options),
@@ -128,6 +131,7 @@ fn counted(name: &str, items: Vec<String>) -> Vec<String> {
     [name.to_owned(), items.len().to_string()].into_iter().chain(items).collect()
 }
 
+/// Returns an integer or a string reply as text.
 fn word(reply: &Reply) -> String {
     reply
         .number()

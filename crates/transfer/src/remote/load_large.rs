@@ -34,7 +34,9 @@ fn disturbed() -> Error {
     Error::Transient("a temporary key was changed by another connection".to_owned())
 }
 
-/// Writes the value to the temporary key. Appending cannot be repeated, so this starts with an empty key.
+/// Writes the value to the temporary key, a piece at a time. Appending cannot be repeated, so this starts with an empty
+/// key. Each piece renews the key's time to live, which removes it if the process is killed. Fails with a transient
+/// error if the key disappears between two pieces.
 pub(crate) fn build(connection: &mut Connection, temporary: &[u8], record: &Record) -> Result<()> {
     let renewal = [b"EXPIRE", temporary, LIFETIME_SECONDS];
     let mut exists = false;
@@ -73,7 +75,7 @@ pub(crate) fn have_all_fields_expired(error: &[u8], record: &Record) -> bool {
 fn publish(connection: &mut Connection, temporary: &[u8], record: &Record) -> Result<()> {
     let Record { key, value, .. } = record;
     connection.call(&[b"WATCH", temporary])?;
-    // A write of an earlier attempt, whose outcome was unknown, may have arrived late.
+    // A write of an earlier attempt, whose outcome was unknown, may have arrived late. That would add elements to a list.
     if value.value_type == ValueType::List
         && connection.call(&[b"LLEN", temporary])?.number() != Some(value.count())
     {

@@ -56,6 +56,7 @@ struct Lane {
 }
 
 impl Lane {
+    /// Connects, and starts the thread that writes the submitted batches in order and returns the outcome of each.
     fn start(endpoint: &Endpoint) -> Result<Lane> {
         let mut client = Client::connect(endpoint)?;
         let (jobs, queue) = channel::<(String, Batch)>();
@@ -71,6 +72,8 @@ impl Lane {
         Ok(Lane { batch: Batch::default(), jobs, results, in_flight: 0 })
     }
 
+    /// Hands the batch to the lane's thread. If too many are in flight, first waits for one and adds its results to
+    /// `outcome`.
     fn submit(&mut self, namespace: &str, outcome: &mut Outcome) -> Result<()> {
         if self.batch.len() == 0 {
             return Ok(());
@@ -83,6 +86,7 @@ impl Lane {
             .context("a writer has stopped")
     }
 
+    /// Waits until at most `in_flight_max` batches are unanswered, and adds the results of the others to `outcome`.
     fn wait(&mut self, in_flight_max: usize, outcome: &mut Outcome) -> Result<()> {
         while self.in_flight > in_flight_max {
             self.in_flight -= 1;
@@ -145,8 +149,10 @@ impl Loader {
         (string_bytes > limit).then(|| format!("value of more than {limit} bytes (the target's max_value)"))
     }
 
-    /// Queues a key. Its result is in `outcome` after [`Loader::flush`] at the latest.
+    /// Queues a key, or only counts it if it is empty, has expired or exceeds a limit of the target. A large collection
+    /// is written at once. The result is in `outcome` after [`Loader::flush`] at the latest.
     pub(crate) fn put(&mut self, mut record: Record) -> Result<()> {
+        // While expiry is held, `time_floor` is not 0, and earlier times are raised to it so that the key stays for now.
         record.expires_at = record.expires_at.map(|at| at.max(self.time_floor));
         record.value.time_floor = self.time_floor;
 
@@ -157,12 +163,13 @@ impl Loader {
         } else if let Some(limit) = self.exceeded_limit(key.len(), value.longest_word()) {
             self.outcome.add(Err(limit), || describe_key(namespace, key));
         } else if value.needs_pieces(self.value_bytes_max) {
+            // This uses another connection, so queued writes of the same key must complete first.
             self.flush()?;
             self.outcome
                 .add(refusable(load_large(&mut self.client, &record))?, || describe_key(namespace, key));
         } else {
             push_record(self.batch_for(namespace, key)?, &record)?;
-            self.limit_memory(value.bytes() as usize)?;
+            self.flush_if_huge(value.bytes() as usize)?;
         }
         Ok(())
     }
@@ -170,11 +177,11 @@ impl Loader {
     /// Queues a command that writes the key in its first argument, and can be repeated.
     pub(crate) fn assign(&mut self, namespace: &Namespace, words: &Words) -> Result<()> {
         self.batch_for(namespace, &words[1])?.push_words(words);
-        self.limit_memory(words.iter().map(Vec::len).sum())
+        self.flush_if_huge(words.iter().map(Vec::len).sum())
     }
 
     /// Completes a very large write at once, so that only one is in memory at a time.
-    fn limit_memory(&mut self, bytes: usize) -> Result<()> {
+    fn flush_if_huge(&mut self, bytes: usize) -> Result<()> {
         if bytes > 16 * BATCH_BYTES { self.flush() } else { Ok(()) }
     }
 

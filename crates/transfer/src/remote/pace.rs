@@ -67,6 +67,7 @@ impl Pace {
     fn reserve(&self, wanted: usize, now: Instant) -> Option<(usize, Instant)> {
         let mut rate = self.rate();
         let rate = rate.as_mut()?;
+        // Each period without a refusal undoes one of the steps by which the rate was lowered.
         if rate.steps_down > 0 && now >= rate.changed_at + RECOVER_AFTER {
             rate.steps_down -= 1;
             rate.changed_at = now;

@@ -58,6 +58,7 @@ struct Marker {
 }
 
 impl Marker {
+    /// Watches the key for the next transaction, and returns the position that it stores.
     fn watch(&self, connection: &mut Connection) -> Result<Option<Position>> {
         let mut batch = Batch::of(&[b"WATCH", self.key.as_bytes()]);
         batch.push(&[b"GET", self.key.as_bytes()]);
@@ -73,7 +74,7 @@ impl Marker {
     }
 
     /// Completes a transaction, which ends in the marker's namespace.
-    fn close(&self, batch: &mut Batch, position: &Position) {
+    fn push_set_and_exec(&self, batch: &mut Batch, position: &Position) {
         self.push_set(batch, position);
         batch.push(&[b"EXEC"]);
     }
@@ -112,7 +113,8 @@ pub(crate) struct Replayer {
 }
 
 impl Replayer {
-    /// Continues at the position that `key` stores, which must be at least `offset_min`.
+    /// Opens a replayer that continues at the position that the target stores in `key` of `namespace`, or at 0 if the
+    /// key is missing. Fails if that is below `offset_min`, which an earlier run is known to have reached.
     pub(crate) fn open(endpoint: &Endpoint, namespace: &str, key: &str, offset_min: u64) -> Result<Replayer> {
         let mut client = Client::connect(endpoint)?;
         let marker = Marker { namespace: namespace.into(), key: key.to_owned() };
@@ -125,7 +127,7 @@ impl Replayer {
 
             // Writing the key aborts any transaction of a killed process that is still in flight.
             let mut batch = Batch::of(&[b"MULTI"]);
-            marker.close(&mut batch, &position);
+            marker.push_set_and_exec(&mut batch, &position);
             execute(connection, &batch).map(|_| position)
         })?;
 
@@ -202,12 +204,14 @@ impl Replayer {
         self.commit(&[], &step.after)
     }
 
-    /// Halves a refused transaction until it fits the server's limits, or one command is found to be the cause.
+    /// Executes `steps` in one transaction. A refused one is halved until it fits the server's limits, or one command
+    /// is found to be the cause, which is recorded as rejected.
     fn commit_or_split(&mut self, steps: &[Step]) -> Result<()> {
         let Some(last) = steps.last() else { return Ok(()) };
         let Err(why) = refusable(self.commit(steps, &last.after))? else { return Ok(()) };
         if steps.len() == 1 {
-            self.track_failure(last, false);
+            let has_succeeded = false;
+            self.track_failure(last, has_succeeded);
             self.outcome.add(Err(why), || last.describe());
             return Ok(());
         }
@@ -239,7 +243,9 @@ impl Replayer {
                 Some(Reply::Error(text)) => Err(printable(text)),
                 _ => Ok(()),
             };
-            self.track_failure(step, result.is_ok() && !replies.is_empty());
+            // There are no replies if an earlier attempt has executed the steps.
+            let is_known_success = result.is_ok() && !replies.is_empty();
+            self.track_failure(step, is_known_success);
             self.outcome.add(result, || step.describe());
         }
         Ok(())
@@ -259,7 +265,8 @@ impl Replayer {
             }
         };
 
-        // At `max-size` the last write can be refused alone, but the first takes all later ones with it.
+        // The position is written both first and last. In a full namespace the last write can be refused alone, whereas a
+        // refusal of the first takes all later ones with it. The last one restores the key if a step has flushed it.
         self.marker.push_set(&mut batch, after);
         let mut flushed = BTreeSet::new();
         for step in steps {
@@ -290,7 +297,7 @@ impl Replayer {
         }
 
         select(&mut batch, &self.marker.namespace);
-        self.marker.close(&mut batch, after);
+        self.marker.push_set_and_exec(&mut batch, after);
         (batch, indices)
     }
 }

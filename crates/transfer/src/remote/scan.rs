@@ -66,7 +66,8 @@ pub(crate) struct Scanner {
 }
 
 impl Scanner {
-    /// Prepares a scan of one namespace or of all.
+    /// Prepares a scan of one namespace or of all: finds out whether the server is a Redis or a Kvorum and whether it
+    /// is in a cluster, lists the namespaces to read, and estimates their number of keys.
     pub(crate) fn open(endpoint: &Endpoint, options: &ScanOptions<'_>) -> Result<Scanner> {
         let mut fetcher = Fetcher::connect(endpoint)?;
         let mut notes = Vec::new();
@@ -102,6 +103,7 @@ impl Scanner {
             ScanPosition { needs_libraries: only.is_none() && prefix.is_empty(), ..ScanPosition::default() };
         position.cluster = is_cluster.then(|| ClusterScan::new(names.clone()));
         for name in names {
+            // In a cluster, a namespace that is empty at this node may have keys at others.
             if is_cluster || client.has_data(&name)? {
                 position.namespaces.push_back(name);
             }
@@ -112,6 +114,7 @@ impl Scanner {
             notes.push(format!("warning: database {name} has no keys"));
         }
 
+        // The total is unknown if the size of any namespace is.
         let total = position.namespaces.iter().map(|name| *sizes.get(name)?).sum::<Option<u64>>();
         let id = if is_cluster { node_id(client)? } else { server_id(&info, is_redis).to_owned() };
         Ok(Scanner {
@@ -145,7 +148,7 @@ impl Scanner {
         self.seen.has_forgotten && self.position.cluster.as_ref().is_some_and(|cluster| cluster.repeats_slots)
     }
 
-    /// Makes a scan that has not begun read the past. `only` is that of the [`ScanOptions`].
+    /// Makes a scan that has not begun read the namespaces as they were at `when`. `only` is that of the [`ScanOptions`].
     pub(crate) fn read_as_of(&mut self, only: Option<&str>, when: &When) -> Result<()> {
         let client = &mut self.reader.fetcher.client;
         let names = match only {
@@ -155,6 +158,7 @@ impl Scanner {
         };
         self.position.moments = names.iter().cloned().zip(resolve_all(client, &names, when)?).collect();
 
+        // The namespaces that had keys then need not be those that have keys now, and their sizes are unknown.
         self.position.namespaces.clear();
         for name in names {
             client.read_as_of(&name, &self.position.moments[&name]);
@@ -166,7 +170,9 @@ impl Scanner {
         Ok(())
     }
 
-    /// Passes the next page to `sink`. Returns `false` if the scan was already complete.
+    /// Passes the next page to `sink`: first the function libraries if they are wanted, and then the keys of one `SCAN`
+    /// reply each. Moves on to the next namespace or cluster node as needed. Returns `false` if the scan was already
+    /// complete.
     pub(crate) fn next_page(&mut self, sink: Sink<'_>) -> Result<bool> {
         if std::mem::take(&mut self.position.needs_libraries) {
             return self.read_libraries(sink).map(|()| true);
@@ -191,6 +197,7 @@ impl Scanner {
         if let Some(moment) = self.position.moments.get(&*namespace) {
             client.read_as_of(&namespace, moment);
         }
+        // `end_server` compares with this count, to learn whether keys were evicted during the scan.
         if self.reader.is_redis && self.position.evicted_keys.is_none() {
             self.position.evicted_keys = Some(client.info("stats")?.number("evicted_keys"));
         }
@@ -204,6 +211,7 @@ impl Scanner {
             self.position.namespaces.pop_front();
         }
 
+        // All slots that were to be read at this node may have moved away.
         let has_no_slots = self.position.cluster.as_ref().is_some_and(|cluster| !cluster.is_at_node());
         if self.position.namespaces.is_empty() || has_no_slots {
             self.end_server(sink)?;
@@ -266,6 +274,7 @@ impl Scanner {
         self.position.cluster.as_mut().map_or(Ok(()), |cluster| cluster.end_node(&self.seed))
     }
 
+    /// Passes the function libraries to `sink`. In a cluster, each primary can have its own, so all are asked.
     fn read_libraries(&mut self, sink: Sink<'_>) -> Result<()> {
         // Libraries have no history, and the scan's own client may read the past.
         let mut client = Client::connect(&self.seed)?;
@@ -290,7 +299,8 @@ pub(crate) fn libraries(client: &mut Client) -> Result<Vec<Vec<u8>>> {
         other => other.context("cannot read the function libraries (--from leaves them out)")?,
     };
 
-    // Unlike `FUNCTION RESTORE`, a transfer accepts any version of the format.
+    // Unlike `FUNCTION RESTORE`, a transfer accepts any version of the format, so the payload is sealed again with
+    // Kvorum's own version before it is decoded.
     let undecodable = "cannot decode the function libraries";
     let (_, body) = open_payload(payload.bytes()).map_err(Error::from).context(undecodable)?;
     let libraries = kvorum_model::restored_libraries(&seal_payload(body.to_vec()), STRING_BYTES_MAX)
@@ -342,7 +352,8 @@ pub(crate) fn server_id(info: &Info, is_redis: bool) -> &str {
     }
 }
 
-/// Returns the number of keys in each database of a cluster. There is at least one database.
+/// Returns the number of keys in each database of a cluster, summed over its primaries, or `None` where one does not
+/// tell. There is at least one database. Also adds a message about the cluster to `notes`.
 fn cluster_sizes(client: &mut Client, notes: &mut Vec<String>) -> Result<Databases> {
     let advice =
         "cannot read all primaries of the cluster (`import --single-node` reads only the named node)";
@@ -368,6 +379,7 @@ fn cluster_sizes(client: &mut Client, notes: &mut Vec<String>) -> Result<Databas
 /// Restricts a scan to database 0, which is all that Kvorum serves to Redis Cluster clients. Fails if another
 /// namespace may have keys.
 fn keep_database_zero(names: &mut Vec<String>, sizes: &Databases) -> Result<()> {
+    // `sizes` lists only numbered databases with keys, so it says nothing about a named namespace.
     let may_have_keys = |name: &&String| name.parse::<u64>().is_err() || sizes.contains_key(*name);
     if let Some(name) = names.iter().filter(|name| *name != "0").find(may_have_keys) {
         fail!(

@@ -42,7 +42,8 @@ pub(crate) fn estimate_sizes(client: &mut Client, namespace: &str, keys: &[&[u8]
     }
 }
 
-/// Estimates without `MEMORY`, which some managed services forbid.
+/// Estimates the size of each key in bytes from its length, with an assumed size for each element of a collection. This
+/// needs no `MEMORY`, which some managed services forbid.
 fn estimate_by_lengths(client: &mut Client, namespace: &str, keys: &[&[u8]]) -> Result<Vec<u64>> {
     let types = ask_each(client, namespace, keys, |batch, _, key| batch.push(&[b"TYPE", key]))?;
     let measure = |index: usize| -> (&[u8], u64) {

@@ -99,8 +99,9 @@ impl SourceReader {
                 // `PTTL` returns -1 for a key without a time to live.
                 Ok(Reply::Integer(-1)) => false,
                 Ok(Reply::Integer(ms @ 0..)) => ms.cast_unsigned() <= elapsed_ms + EXPIRY_MARGIN_MS,
-                // The key was gone before its time to live could be read.
-                _ => self.use_expiration(expirations),
+                // The key was gone before its time to live could be read. It counts as expired if the server has
+                // counted an expiration that has not yet explained another missing key.
+                _ => self.attribute_to_expiration(expirations),
             };
             let vanished = || {
                 let key = describe_key(namespace, keys[index]);
@@ -111,8 +112,9 @@ impl SourceReader {
         Ok(())
     }
 
-    /// Returns whether the server, which has counted `expirations`, may have expired one more missing key.
-    fn use_expiration(&mut self, expirations: Option<u64>) -> bool {
+    /// Returns whether the server, which has counted `expirations`, may have expired one more missing key, and if so
+    /// uses up one of these expirations. Without such a count, any missing key may have expired.
+    fn attribute_to_expiration(&mut self, expirations: Option<u64>) -> bool {
         let (Some(used), Some(expirations)) = (&mut self.used_expirations, expirations) else { return true };
         let is_available = *used < expirations;
         *used += u64::from(is_available);
@@ -132,7 +134,8 @@ impl SourceReader {
         self.read_sized(namespace, keys, &sizes, each)
     }
 
-    /// Reads keys whose sizes have been estimated, without asking why one is missing.
+    /// Reads keys in groups whose estimated `sizes` add up to little, so that the replies cannot fill the server's
+    /// memory. `each` receives a key's index in `keys`. Unlike `read`, this does not ask why a key is missing.
     pub(crate) fn read_sized(
         &mut self,
         namespace: &Namespace,
@@ -178,6 +181,7 @@ impl SourceReader {
             return self.dump(namespace, &[key], each);
         }
 
+        // A read in pages is refused if the key changes meanwhile.
         let mut why = String::new();
         for _ in 0..PAGED_ATTEMPTS {
             let mut read =

@@ -25,6 +25,7 @@ impl Throttle {
         }
     }
 
+    /// Accounts for `bytes` that were read, and returns how long to wait to stay within the rate.
     fn delay(&mut self, bytes: u64, now: Instant) -> Duration {
         let Some(rate) = self.bytes_per_second else { return Duration::ZERO };
         let start = self.due.max(now.checked_sub(CREDIT_MAX).unwrap_or(now));

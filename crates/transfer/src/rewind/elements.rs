@@ -66,7 +66,8 @@ struct Scripts {
 }
 
 impl ElementRestorer {
-    /// Rewinds the keys that had such a collection at both ends of the period. Returns those to rewind as a whole.
+    /// Undoes the changed elements of the keys that were a hash, set or sorted set of the same type at both ends of the
+    /// rewind's period, and reports their outcomes. Returns the keys that the caller must rewind as a whole instead.
     pub(super) fn rewind(&mut self, group: Vec<PastKey>, report: Report<'_>) -> Result<Vec<PastKey>> {
         let keys: Vec<_> = group.iter().map(|past| past.key.as_slice()).collect();
         let mut scripts =
@@ -86,6 +87,7 @@ impl ElementRestorer {
                         ValueType::Hash | ValueType::Set | ValueType::SortedSet
                     ) =>
             {
+                // Mark the key as handled here, even if none of its elements has changed.
                 scripts.totals[index].get_or_insert_default();
                 writer.undo(&mut scripts, index, keys[index], past, &until, now_ms)
             }
@@ -98,13 +100,15 @@ impl ElementRestorer {
             // The totals are the numbers of undone changes, and of those that later writes have followed. `None` means
             // that no script applies to the key.
             match totals {
-                None => whole.extend(writer.selects_all_of(&past)?.then_some(past)),
+                None if writer.selects_all_of(&past)? => whole.push(past),
+                None => {}
                 Some([0, 0]) => report(&past.key, KeyOutcome::Unchanged),
                 // The key may have expired, which only the feed can tell from a later write.
                 Some([0, _]) if writer.names.is_empty() => whole.push(past),
                 Some([0, _]) => report(&past.key, KeyOutcome::Kept),
                 Some([_, later]) => {
                     report(&past.key, KeyOutcome::Restored { overwrote: later > 0 && writer.overwrites });
+                    // Some elements were restored and others kept, so the key is reported as both.
                     if later > 0 && !writer.overwrites {
                         report(&past.key, KeyOutcome::Kept);
                     }
@@ -157,6 +161,8 @@ impl ElementWriter {
         now_ms: u64,
     ) -> Result<()> {
         let values = [&past.value, &until.value];
+        // The script gets the key's expiry time to restore and the one at the end of the period. They are the same if
+        // only named elements are rewound, or if the past time has ended.
         let undoes_expiry = self.names.is_empty() && past.expires_at.is_none_or(|time| time > now_ms);
         let times =
             [if undoes_expiry { past } else { until }, until].map(|record| time_text(record.expires_at));
@@ -181,6 +187,7 @@ impl ElementWriter {
             scripts.keys.push(index);
         }
 
+        // To bound memory, each pass compares only the elements whose names hash to it.
         let passes = (values[0].bytes() + values[1].bytes()).div_ceil(COMPARED_BYTES_MAX);
         // Removals come last, because the last element would take the key and its time to live with it.
         for (removes, pass) in
@@ -248,12 +255,14 @@ impl ElementWriter {
             return None;
         }
 
+        // An empty state deletes the element. `keep` restores its past value, but keeps its present time to live.
         if self.expires { Some(Vec::new()) } else { Some([b"keep", past.value.as_slice()].concat()) }
     }
 
     /// Executes the queued scripts, and adds the counts in each reply to the totals of its key.
     fn send(&mut self, scripts: &mut Scripts) -> Result<()> {
         let batch = std::mem::take(&mut scripts.batch);
+        // `scripts.keys` has the index of each script's key, in the order of the replies.
         for (index, reply) in scripts
             .keys
             .drain(..)

@@ -15,8 +15,8 @@ use crate::state::{open_at, rename_durably, with_suffix};
 use std::io::{BufWriter, Write};
 use std::path::Path;
 
-/// Writes the keys that have changed after `cursor` to a new JSON Lines file. Returns the number of those that exist,
-/// and that of the deletions and flushes.
+/// Writes the present state of the keys that have changed after `cursor` to a new JSON Lines file. Returns the number of
+/// those that exist, and that of the deletions and flushes.
 pub fn export_changes(server: &Endpoint, namespace: &str, cursor: &str, path: &Path) -> Result<(u64, u64)> {
     if path.symlink_metadata().is_ok() {
         fail!("{} exists", path.display());
@@ -24,6 +24,7 @@ pub fn export_changes(server: &Endpoint, namespace: &str, cursor: &str, path: &P
 
     let mut client = Client::connect(server)?;
     let mut fetcher = Fetcher::connect(server)?;
+    // This only checks that the cursor is still in the history.
     resolve(&mut client, namespace, &When::Cursor(cursor.to_owned()))
         .context("the changes are unknown; save all keys with kvorum export")?;
     let now = resolve(&mut client, namespace, &When::Now)?;

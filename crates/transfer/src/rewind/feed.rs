@@ -90,6 +90,7 @@ impl Feed {
     /// Returns the next keys that were changed after `cursor` and within the period.
     pub(super) fn changed_keys(&mut self, cursor: &str) -> Result<ChangedKeys> {
         let (changes, next) = self.page(cursor)?;
+        // A page covers the period's last millisecond in full, so it can include changes from after the period.
         let first_later = self.first_later(changes.iter())?;
 
         let mut changed = ChangedKeys { next, ..ChangedKeys::default() };
@@ -135,7 +136,8 @@ impl Feed {
     fn newest_changes(&mut self, keys: &[&[u8]], before: Option<&str>) -> Result<Vec<Option<Change>>> {
         let mut newest = self
             .changes_before(&keys.iter().map(|key| (*key, before.map(str::to_owned))).collect::<Vec<_>>())?;
-        // The removal of what has expired is not a write that a rewind must respect.
+        // The removal of what has expired is not a write that a rewind must respect, so each such change is replaced by
+        // the one before it, until none is left.
         loop {
             let is_expiry =
                 |change: &&mut Option<Change>| change.as_ref().is_some_and(|change| change.is_expiry);
@@ -158,6 +160,7 @@ impl Feed {
 
     /// Returns the newest change of each key, before its cursor if it has one.
     fn changes_before(&mut self, keys: &[(&[u8], Option<String>)]) -> Result<Vec<Option<Change>>> {
+        // Find out once whether the server accepts `WITHCAUSE`, which marks the changes that are expirations.
         if self.has_causes.is_none() {
             self.has_causes = Some(
                 refusable(self.client.call(&self.namespace, &[b"CHANGES", b"$", b"WITHCAUSE"]))?.is_ok(),
@@ -186,6 +189,7 @@ impl Feed {
             return Ok(None);
         }
 
+        // A page can be empty although more follow. The result is cached once a change is found.
         let mut next = Some(self.until.cursor.clone());
         while let Some(cursor) = next.as_deref()
             && self.first_later.is_none()
@@ -203,11 +207,13 @@ impl Feed {
         let reply = self.client.call(&self.namespace, &words)?;
         let next = cursor_of(reply.at(0))?;
         let mut changes = Change::list(reply.at(1))?;
+        // A cursor that has not moved marks the end of the feed.
         if next == cursor {
             return Ok((changes, None));
         }
 
-        // While other keys are written, the cursor keeps moving although no change matches.
+        // While other keys are written, the cursor keeps moving although no change matches. So for an empty page, the
+        // time of the cursor itself shows whether the period has ended.
         let reached_ms = match changes.last().and_then(|change| change.time_ms) {
             Some(time_ms) => time_ms,
             None => resolve(&mut self.client, &self.namespace, &When::Cursor(next.clone()))?.time_ms,

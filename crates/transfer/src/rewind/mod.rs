@@ -112,6 +112,7 @@ impl Rewind {
 
         let to = resolve_all(&mut client, &namespaces, &options.to)?;
         let until = resolve_all(&mut client, &namespaces, &options.until)?;
+        // `start` is the moment before this rewind's first write.
         let start = match options.until {
             When::Now => until.clone(),
             _ => resolve_all(&mut client, &namespaces, &When::Now)?,
@@ -138,6 +139,7 @@ impl Rewind {
         observer: &dyn Observer,
         report: &mut dyn FnMut(&str, &[u8], KeyOutcome),
     ) -> Result<Vec<Moment>> {
+        // The history is lengthened as needed, so that the moment to return to stays in it, and is reset at the end.
         self.extend_history(observer)?;
 
         let mut progress = Progress::new(if self.options.dry_run { "comparing" } else { "rewinding" }, None);
@@ -146,7 +148,7 @@ impl Rewind {
             let mut run = self.connect(index)?;
             let keys = self.options.keys.clone();
             let mut elements = self.connect_for_elements(index)?;
-            run.for_each_key(&keys, &mut |run, mut group| {
+            run.for_each_key(&keys, &mut |restorer, mut group| {
                 for past in &group {
                     progress.advance(past.bytes(), observer);
                 }
@@ -154,11 +156,12 @@ impl Rewind {
                     self.extend_history(observer)?;
                 }
 
+                // Single elements are undone first, which leaves the keys that must be rewound as a whole.
                 if let Some(elements) = &mut elements {
                     group = elements.rewind(group, &mut |key, outcome| report(name, key, outcome))?;
                 }
                 let writer = (!self.options.dry_run).then_some(&mut self.client);
-                run.rewind(group, writer, observer, &mut |key, outcome| report(name, key, outcome))
+                restorer.rewind(group, writer, observer, &mut |key, outcome| report(name, key, outcome))
             })?;
         }
 
@@ -253,7 +256,7 @@ impl NamespaceRun {
     /// in the rewind's period, and if that had a flush, also all that existed at its beginning.
     fn select(&mut self, selection: &KeySelection, each: EachGroup<'_>) -> Result<()> {
         let prefix = match selection {
-            KeySelection::Keys(keys) => return self.read(keys.iter().map(Vec::as_slice), each),
+            KeySelection::Keys(keys) => return self.read_unseen(keys.iter().map(Vec::as_slice), each),
             KeySelection::Prefix(prefix) => prefix,
         };
 
@@ -261,7 +264,7 @@ impl NamespaceRun {
         let mut has_flush = false;
         while let Some(cursor) = &next {
             let changed = self.restorer.feed.changed_keys(cursor)?;
-            self.read(changed.keys.iter().map(Vec::as_slice), each)?;
+            self.read_unseen(changed.keys.iter().map(Vec::as_slice), each)?;
             next = changed.next;
             has_flush |= changed.has_flush;
         }
@@ -273,13 +276,14 @@ impl NamespaceRun {
             let count = BATCH_KEYS.to_string();
             let words = [b"SCAN", cursor.as_bytes(), b"MATCH", &pattern, b"COUNT", count.as_bytes()];
             let page = self.past.client.call(&self.namespace, &words)?;
-            self.read(page.at(1).items().iter().map(Reply::bytes), each)?;
+            self.read_unseen(page.at(1).items().iter().map(Reply::bytes), each)?;
             next = Some(page.at(0).text()).filter(|cursor| cursor != "0");
         }
         Ok(())
     }
 
-    fn read<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>, each: EachGroup<'_>) -> Result<()> {
+    /// Passes the keys that have not been seen yet to `each` in groups, with their past states.
+    fn read_unseen<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>, each: EachGroup<'_>) -> Result<()> {
         let keys: Vec<_> = keys.filter(|key| self.seen.insert(&self.namespace, key)).collect();
         self.read_all(&keys, each)
     }

@@ -88,6 +88,7 @@ pub(super) fn renew(past: &mut Record, present: &Record, now_ms: u64) -> Result<
         return Ok(());
     }
 
+    // The present expiry times are indexed by the hashes of the fields' names, which take less memory than the names.
     let mut times = HashMap::new();
     let mut renewed = Value::new(past.value.value_type);
     present.value.for_each_piece(&mut |elements| {
@@ -101,6 +102,7 @@ pub(super) fn renew(past: &mut Record, present: &Record, now_ms: u64) -> Result<
 
     past.value.for_each_piece(&mut |elements| {
         elements.iter().try_for_each(|element| match *element {
+            // A field that no longer exists keeps its past time, and so stays expired.
             Element::Field(field, value, time) if has_ended(time) => {
                 renewed.push(Element::Field(field, value, *times.get(&xxh3_128(field)).unwrap_or(&time)))
             }

@@ -170,9 +170,12 @@ impl Restorer {
             if !matches!(result, Err(Error::Full(_))) {
                 break;
             }
+            // The server notices deletions only when it next measures the namespace.
             clock::pause(MEASURED_WITHIN);
+            // From the second attempt on, room is made even if the estimate says that the values fit.
+            let is_room_needed = attempt > 1;
             result = self
-                .make_room(writer, &mut pending, attempt > 1, observer, report)
+                .make_room(writer, &mut pending, is_room_needed, observer, report)
                 .and_then(|()| self.write(writer, &mut pending, report));
         }
 
@@ -238,13 +241,17 @@ impl Restorer {
             }
             Ok(is_committed)
         })?;
+
+        // The server notices the deletions only when it next measures the namespace.
         if has_deleted {
             clock::pause(MEASURED_WITHIN);
         }
         Ok(())
     }
 
-    /// Writes the keys that differ. After an error, `pending` has those without an outcome.
+    /// Gives the pending keys their past states, and repeats the transaction while other clients abort it. Also deletes
+    /// the temporary keys under which large values are built. After an error, `pending` has the keys without an
+    /// outcome.
     fn write(&mut self, writer: &mut Client, pending: &mut Vec<Pending>, report: Report<'_>) -> Result<()> {
         let records = pending.iter().filter_map(|entry| entry.past.record.as_ref());
         let temporaries: Vec<_> = records.filter_map(|record| self.temporary_key(record)).collect();
@@ -301,6 +308,7 @@ impl Restorer {
         }
 
         let writes = self.prepare_writes(connection, pending)?;
+        // `Ok(false)` means that a watched key has changed.
         match commit(connection, &writes, pending) {
             Ok(true) => {
                 for entry in pending.drain(..) {
@@ -322,19 +330,20 @@ impl Restorer {
     /// those that already have their past state, and those that were written after the rewind's period unless these are
     /// to be overwritten.
     fn keep_keys_to_write(&mut self, pending: &mut Vec<Pending>, report: Report<'_>) -> Result<()> {
-        let (keys, mut records): (Vec<_>, Vec<_>) = pending
+        let (keys, mut renewable_records): (Vec<_>, Vec<_>) = pending
             .iter_mut()
             .map(|entry| (entry.past.key.as_slice(), entry.past.record.as_mut().filter(|_| !self.expires)))
             .unzip();
 
         let changes = self.feed.last_changes(&keys)?;
         let existing: Vec<_> = (0..keys.len()).filter(|index| !changes[*index].has_removed_key).collect();
-        // Unless such keys are to be deleted, a past time to live that has ended is replaced by the present
-        // one.
+        // A past time to live that has ended is replaced by the present one, unless `expires` asks to delete such keys.
         let (states, time_ms) = self.read_present(
             &existing.iter().map(|index| keys[*index]).collect::<Vec<_>>(),
             &mut |index, present, now_ms| {
-                records[existing[index]].as_mut().map_or(Ok(()), |past| renew(past, present, now_ms))
+                renewable_records[existing[index]]
+                    .as_mut()
+                    .map_or(Ok(()), |past| renew(past, present, now_ms))
             },
         )?;
 
@@ -347,6 +356,7 @@ impl Restorer {
 
         for (index, mut entry) in std::mem::take(pending).into_iter().enumerate() {
             entry.is_alive = past[index].is_some();
+            // A deletion with which this rewind has made room is not a later write that must be respected.
             let is_own_deletion = entry.is_cleared && changes[index].has_removed_key;
             entry.is_written_later |= changes[index].is_after_period && !is_own_deletion;
             let (state, present_bytes) = present[index];
@@ -355,6 +365,7 @@ impl Restorer {
             if past[index] == state {
                 let has_expired = entry.past.record.is_some() && !entry.is_alive;
                 let outcome = if has_expired { KeyOutcome::Expired } else { KeyOutcome::Unchanged };
+                // If the reply to a transaction was lost, the equal state shows that it has committed.
                 report(&entry.past.key, entry.unconfirmed.unwrap_or(outcome));
             } else if entry.is_written_later && !self.overwrites {
                 report(&entry.past.key, KeyOutcome::Kept);
@@ -377,7 +388,8 @@ impl Restorer {
             return Ok((states, self.client.time_ms()?));
         }
 
-        // Unlike an ordinary read, this one is never stale, whatever the namespace's `read` setting.
+        // The keys are read as of the end of the change feed. Unlike an ordinary read, that is never stale, whatever the
+        // namespace's `read` setting.
         let now = resolve(&mut self.client, &self.namespace, &When::Now)?;
         let time_ms = self.client.time_ms()?.max(now.time_ms);
         self.present.client.read_as_of(&self.namespace, &now);
@@ -453,6 +465,7 @@ fn commit(connection: &mut Connection, writes: &Batch, pending: &[Pending]) -> R
         _ => fail!("invalid reply to EXEC"),
     };
 
+    // `any` advances the iterator, so each record can excuse only one error.
     let mut records = pending.iter().filter_map(Pending::record_to_write);
     for reply in &replies {
         if let Reply::Error(text) = reply

@@ -28,7 +28,8 @@ impl Retention {
         Retention { original, moment_ms, raised_ms: None, has_warned: false }
     }
 
-    /// Lengthens the history if the moment is about to leave it. Warns instead if that is not possible.
+    /// Raises the namespace's `history` setting if the moment that the rewind returns to is about to leave the history.
+    /// In a dry run, or if the server refuses, warns once instead.
     pub(super) fn extend(
         &mut self,
         client: &mut Client,

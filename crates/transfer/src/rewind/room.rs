@@ -31,7 +31,8 @@ pub(super) fn would_fit<'r>(
         last_write_bytes = if record.value.is_large() { PIECE_BYTES as u64 } else { charged_bytes(record) };
     }
 
-    // The server accepts a write of any size as long as there is some room.
+    // The server accepts a write of any size as long as there is some room, so the last write does not count. For a large
+    // value, that is only its last piece.
     bytes.saturating_sub(last_write_bytes) < usage.bytes_max
 }
 
