@@ -19,7 +19,7 @@ macro_rules! reach {
 
 /// Returns whether the simulation has switched on a bug, in order to show that it finds it.
 #[macro_export]
-macro_rules! is_mutated {
+macro_rules! is_bug_planted {
     ($name:literal) => {
         cfg!(debug_assertions)
             && $crate::simulation::look_up(concat!("/proc/simulation/mutations/", $name, ";"))

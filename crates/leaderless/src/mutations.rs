@@ -93,11 +93,11 @@ pub(super) fn mutate(fault: Option<Mutation>) {
 }
 
 #[cfg(test)]
-pub(super) fn is_mutated(fault: Mutation) -> bool {
+pub(super) fn is_bug_planted(fault: Mutation) -> bool {
     ACTIVE.get() == Some(fault)
 }
 
 #[cfg(not(test))]
-pub(super) const fn is_mutated(_: Mutation) -> bool {
+pub(super) const fn is_bug_planted(_: Mutation) -> bool {
     false
 }

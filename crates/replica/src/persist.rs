@@ -9,7 +9,7 @@ use crate::outbox::Outbox;
 use crate::replica::ShardReplica;
 use crate::transfer::Work;
 use crate::write_set::{Payload, WriteSet};
-use kvorum_catalog::{SpareBatch, is_mutated};
+use kvorum_catalog::{SpareBatch, is_bug_planted};
 use kvorum_engine::{Batch, Durability as Class};
 use kvorum_sync::{Adoption, Durability, Item, Moment, OpId, Record, RecordId};
 
@@ -141,18 +141,17 @@ impl ShardReplica {
 
     /// Adds the switch to a new epoch to `batch`: first the removal of the cancelled items, then the items
     /// that the epoch starts with, whose values were fetched and buffered (staged) before. Fails if those are missing.
-    /// Afterwards discards all transferred data that is not installed. `is_mutated!` is true only in tests that plant a
-    /// bug.
+    /// Afterwards discards all transferred data that is not installed.
     fn add_adoption(&mut self, batch: &mut Batch, adoption: &Adoption) -> kvorum_engine::Result<()> {
         for op in &adoption.retract {
             // A tree installed from transferred files contains only committed data up to the transfer's
             // target (the ceiling), so nothing there is retracted, whatever uncommitted items this replica
             // held.
             if *op > self.receiver.installed_upto()
-                && !is_mutated!("retracted-by-name-only")
+                && !is_bug_planted!("retracted-by-name-only")
                 && let Some(mut note) = self.note_of(*op)
             {
-                if is_mutated!("retraction-omits-a-tree") {
+                if is_bug_planted!("retraction-omits-a-tree") {
                     note.keys.retain(|(shard, _)| shard % 2 == 0);
                 }
                 note.retract(batch, &self.trees);
@@ -168,7 +167,7 @@ impl ShardReplica {
                 )));
             };
             let payload =
-                if is_mutated!("adopted-without-values") { WriteSet::new().finish() } else { payload };
+                if is_bug_planted!("adopted-without-values") { WriteSet::new().finish() } else { payload };
             self.add_item(batch, item, &payload);
         }
 

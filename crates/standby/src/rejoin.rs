@@ -10,7 +10,9 @@ use bytes::Bytes;
 use kvorum_catalog::link::{Fork, Point, Role};
 use kvorum_history::{ChangeKind, Position, Stamp};
 use kvorum_model::{Cause, ErrorReply};
-use kvorum_node::{ChangeFields, ChangeOptions, FeedRequest, HistoryPoint, NamespaceInfo, is_mutated, reach};
+use kvorum_node::{
+    ChangeFields, ChangeOptions, FeedRequest, HistoryPoint, NamespaceInfo, is_bug_planted, reach,
+};
 use std::collections::BTreeSet;
 
 /// The number of changes that one read examines.
@@ -156,7 +158,7 @@ impl Task<'_> {
             return self.copy_instead(target, successor, fork).await;
         }
 
-        for member in members.iter().filter(|_| !is_mutated!("rejoin-keeps-changes")) {
+        for member in members.iter().filter(|_| !is_bug_planted!("rejoin-keeps-changes")) {
             match self.undo_changes(&mut target, member).await {
                 Err(error) if is_gone(&error) || error.cause() == Cause::TooLarge => {
                     return self.copy_instead(self.claim().await?, successor, fork).await;

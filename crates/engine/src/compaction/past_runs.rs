@@ -9,7 +9,7 @@ use super::stream::{DropSummary, KeptEntry};
 use super::throttle::Throttle;
 use crate::error::Result;
 use crate::iter::{Bounds, Cursor, LevelCursor, Merge};
-use crate::mutations::{Mutation, is_mutated};
+use crate::mutations::{Mutation, is_bug_planted};
 use crate::sst::Reading;
 use crate::store::Shared;
 use crate::tree::{Sources, TreeState};
@@ -36,7 +36,7 @@ impl Shared {
 
         let floor = tree.floor(FloorKind::History).min(tree.floor(FloorKind::Tombstone));
         let horizon =
-            if is_mutated(Mutation::RunDroppedBeforeHorizon) { u64::MAX } else { tree.expiry_horizon() };
+            if is_bug_planted(Mutation::RunDroppedBeforeHorizon) { u64::MAX } else { tree.expiry_horizon() };
         let passed = sources.past.count_passed(|until| until.version <= floor && until.time <= horizon);
         if passed > 0 {
             self.drop_runs(tree, &runs[..passed])?;

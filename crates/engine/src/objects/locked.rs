@@ -5,7 +5,7 @@ use super::object::{NewObject, Object};
 use super::state::TreeMemory;
 use super::table::Position;
 use crate::memtable::Memtable;
-use crate::mutations::{Mutation, is_mutated};
+use crate::mutations::{Mutation, is_bug_planted};
 use crate::sst::Head;
 use crate::store::Shared;
 use crate::tree::TreeState;
@@ -50,7 +50,7 @@ impl LockedTree<'_> {
     ) -> Option<Object<'_>> {
         let position = self.find_object(hash, key)?;
         if !is_visible(&self.memory.table.object(position).head()) {
-            if !is_mutated(Mutation::LookupWithoutWriteBack) {
+            if !is_bug_planted(Mutation::LookupWithoutWriteBack) {
                 self.write_back_object(position);
             }
             return None;
@@ -76,13 +76,15 @@ impl LockedTree<'_> {
     /// Returns a ticket for a lookup of the newest state up to the sequence `upto`, if that includes every write of the tree.
     #[inline]
     pub(crate) fn admission_ticket(&self, upto: Sequence) -> Option<AdmissionTicket> {
-        let is_complete = self.memory.last_write <= upto || is_mutated(Mutation::AdmittedBeforePublication);
+        let is_complete =
+            self.memory.last_write <= upto || is_bug_planted(Mutation::AdmittedBeforePublication);
         is_complete.then_some(AdmissionTicket { changes: self.memory.changes })
     }
 
     /// Adds the entry that a lookup has found in the sources.
     pub(crate) fn admit(&mut self, ticket: AdmissionTicket, object: NewObject<'_>) {
-        let is_current = ticket.changes == self.memory.changes || is_mutated(Mutation::AdmittedAfterWrite);
+        let is_current =
+            ticket.changes == self.memory.changes || is_bug_planted(Mutation::AdmittedAfterWrite);
         // Another reader may have been faster.
         if is_current && self.memory.table.find(object.hash, object.key).is_none() {
             self.memory.table.insert(object);
@@ -151,7 +153,7 @@ impl LockedTree<'_> {
     pub(crate) fn forget_everything(&mut self) {
         self.memory.dirty = Dirty::default();
         self.memory.active = None;
-        if !is_mutated(Mutation::ObjectOutlivesTree) {
+        if !is_bug_planted(Mutation::ObjectOutlivesTree) {
             self.forget_objects();
         }
     }

@@ -23,7 +23,7 @@ use crate::codec::is_zero;
 use crate::error::{Error, Result};
 use crate::fs::{File, Fs, replace_file};
 use crate::invariant::Invariant;
-use crate::mutations::{Mutation, is_mutated};
+use crate::mutations::{Mutation, is_bug_planted};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -121,7 +121,7 @@ impl Manifest {
         }
 
         self.file.write_at(edit, self.end).map_err(|e| Error::io("write", &self.path, e))?;
-        if !is_mutated(Mutation::EditNotSynced) {
+        if !is_bug_planted(Mutation::EditNotSynced) {
             self.file.sync().map_err(|e| Error::io("sync", &self.path, e))?;
         }
 

@@ -6,7 +6,7 @@
 use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
 use kvorum_catalog::link::Access;
-use kvorum_catalog::{Mode, NamespaceId, is_mutated};
+use kvorum_catalog::{Mode, NamespaceId, is_bug_planted};
 use kvorum_model::{Args, CommandSpec, StringWrite};
 
 /// Commands on one string each, whose first argument is the key.
@@ -16,16 +16,17 @@ impl<'r, I: ExactSizeIterator<Item = (&'static CommandSpec, Args<'r>)> + Clone> 
 
 impl LocalStore {
     /// Returns the namespace if reading a string involves nothing but its lookup. That rules out a namespace that is still
-    /// loading, and one in which a read publishes notifications. `is_mutated!` is true only in tests that plant a bug.
+    /// loading, and one in which a read publishes notifications.
     #[inline]
     pub fn for_plain_reads(&self, id: NamespaceId) -> Option<&Namespace> {
         let namespace = self.strong_namespace(id)?;
 
-        if namespace.access() == Access::Loading && !is_mutated!("plain-read-while-loading") {
+        if namespace.access() == Access::Loading && !is_bug_planted!("plain-read-while-loading") {
             return None;
         }
         let has_changed_keys = false;
-        if self.pubsub.notices(id, has_changed_keys).is_some() && !is_mutated!("plain-read-without-event") {
+        if self.pubsub.notices(id, has_changed_keys).is_some() && !is_bug_planted!("plain-read-without-event")
+        {
             return None;
         }
         Some(namespace)
@@ -33,7 +34,7 @@ impl LocalStore {
 
     /// Returns the namespace if the commands involve nothing but storing their strings. The caller must hold the
     /// latches of their keys until they are stored. That rules out a role that restricts writes, notifications, keys
-    /// that long requests hold, and a lack of space. `is_mutated!` is true only in tests that plant a bug.
+    /// that long requests hold, and a lack of space.
     pub(super) fn for_plain_writes<'r>(
         &self,
         id: NamespaceId,
@@ -42,11 +43,13 @@ impl LocalStore {
     ) -> Option<&Namespace> {
         let namespace = self.strong_namespace(id)?;
 
-        if namespace.access() != Access::Full && !is_mutated!("plain-write-to-standby") {
+        if namespace.access() != Access::Full && !is_bug_planted!("plain-write-to-standby") {
             return None;
         }
         let has_changed_keys = true;
-        if self.pubsub.notices(id, has_changed_keys).is_some() && !is_mutated!("plain-write-without-event") {
+        if self.pubsub.notices(id, has_changed_keys).is_some()
+            && !is_bug_planted!("plain-write-without-event")
+        {
             return None;
         }
         if !self.long_commands.holds.is_empty() {
@@ -54,7 +57,7 @@ impl LocalStore {
         }
 
         let has_space = namespace.has_space_for(|| self.written_bytes(commands, now_ms));
-        if !has_space && !is_mutated!("plain-write-above-max-size") {
+        if !has_space && !is_bug_planted!("plain-write-above-max-size") {
             return None;
         }
         Some(namespace)

@@ -7,7 +7,7 @@
 
 use kvorum_catalog::ShardId;
 use kvorum_catalog::boot_time;
-use kvorum_catalog::is_mutated;
+use kvorum_catalog::is_bug_planted;
 use kvorum_engine::{Durability, Sequence, Store};
 use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeMap;
@@ -144,8 +144,7 @@ impl GroupCommit {
     ) {
         let begun = boot_time::now();
 
-        // A deliberate bug, which only tests switch on.
-        if is_mutated!("sync-skipped") && store.commit_at(target, Durability::Written).wait().is_ok() {
+        if is_bug_planted!("sync-skipped") && store.commit_at(target, Durability::Written).wait().is_ok() {
             shards.clear();
             self.collect_in_flight(target, shards);
             return notify(Committed::Durable(shards, target));

@@ -6,7 +6,7 @@
 
 use super::Core;
 use crate::error::Result;
-use crate::mutations::{Mutation, is_mutated};
+use crate::mutations::{Mutation, is_bug_planted};
 use crate::types::{Durability, Sequence};
 use crate::wal::format::{self, GROUP_HEADER_BYTES};
 use crate::wal::segments::Prepared;
@@ -60,14 +60,15 @@ impl Core {
     }
 
     fn can_write(&self) -> bool {
-        let awaits_switch = self.is_syncing && self.needs_switch() && !is_mutated(Mutation::SwitchDuringSync);
+        let awaits_switch =
+            self.is_syncing && self.needs_switch() && !is_bug_planted(Mutation::SwitchDuringSync);
         self.write_wanted > self.written && !self.is_writing && !awaits_switch && self.poisoned.is_none()
     }
 
     /// A sync does not wait for a write in progress, because there may always be one.
     fn can_sync(&self) -> bool {
         let has_data = !self.is_writing || self.written > self.synced;
-        let is_free = !self.is_syncing || is_mutated(Mutation::SyncsOverlap) && !self.is_writing;
+        let is_free = !self.is_syncing || is_bug_planted(Mutation::SyncsOverlap) && !self.is_writing;
         self.sync_wanted > self.synced && is_free && has_data && self.poisoned.is_none()
     }
 
@@ -212,7 +213,7 @@ impl Core {
         // A marker, which is an empty group, will record this sync on disk. The sync of a marker needs no further one.
         self.marker_due |= !sync.is_for_marker;
         // Groups that were written during the sync may not be covered by it.
-        let last = if is_mutated(Mutation::SyncCoversLaterWrites) { self.written } else { sync.last };
+        let last = if is_bug_planted(Mutation::SyncCoversLaterWrites) { self.written } else { sync.last };
         self.synced = self.synced.max(last);
         self.wake_waiters(wakers);
     }
@@ -253,7 +254,7 @@ impl Core {
     /// Wakes a waiting caller for each role that needs a leader.
     pub(super) fn nominate(&self, wakers: &mut Vec<Waker>) {
         for durability in [Durability::Synced, Durability::Written] {
-            if self.needs_leader(durability) && !is_mutated(Mutation::NoLeaderNominated) {
+            if self.needs_leader(durability) && !is_bug_planted(Mutation::NoLeaderNominated) {
                 wakers.extend(self.waiters.any_waiting(durability).cloned());
             }
         }

@@ -6,7 +6,7 @@ use crate::base::paths::ExecutionPath;
 use crate::local_store::LocalStore;
 use foldhash::fast::FixedState;
 use hashbrown::HashSet;
-use kvorum_catalog::{NamespaceId, ShardRange, is_mutated, reach};
+use kvorum_catalog::{NamespaceId, ShardRange, is_bug_planted, reach};
 use kvorum_model::{Effect, Reply, StringWrite, Value, ValueType};
 
 /// The minimum number of writes for which the fast path pays.
@@ -23,7 +23,7 @@ pub struct BlindWrites<'l, 'r> {
 impl<'l, 'r> BlindWrites<'l, 'r> {
     /// Builds a log item from the first `ITEM_KEYS_MAX` commands of `list`. Returns `None` unless they are all blind
     /// writes (string writes that do not depend on the stored data), are at least `WRITES_MIN`, and fit into one item.
-    /// `is_mutated!` and `mutation` plant bugs in tests, and are otherwise off.
+    /// `mutation` plants bugs in tests, and is otherwise off.
     pub fn of(list: &'l [Command<'r>], local: &LocalStore, now_ms: u64) -> Option<Self> {
         let commands = list.get(..ITEM_KEYS_MAX).unwrap_or(list);
         if commands.len() < WRITES_MIN || commands.iter().any(|(spec, _)| spec.writes_string.is_none()) {
@@ -43,7 +43,7 @@ impl<'l, 'r> BlindWrites<'l, 'r> {
                 time_ms = Some(now_ms);
             }
 
-            if keys.insert(key) || is_mutated!("blind-write-repeats-keys") {
+            if keys.insert(key) || is_bug_planted!("blind-write-repeats-keys") {
                 let expires_at = if local.mutation.is(ExecutionPath::BlindWrite) { None } else { expires_at };
                 item.effects.push(Effect::Put {
                     key: Value::Borrowed(key),
@@ -69,14 +69,14 @@ impl<'l, 'r> BlindWrites<'l, 'r> {
     pub fn accept(self, context: &EvalContext<'_>) -> Option<EvaluatedBatch<'r>> {
         let EvalContext { namespace, local, now_ms, .. } = *context;
 
-        if context.full.is_some() && !is_mutated!("blind-write-to-full-disk") {
+        if context.full.is_some() && !is_bug_planted!("blind-write-to-full-disk") {
             return None;
         }
-        if context.locks.is_some() && !is_mutated!("blind-write-ignores-locks") {
+        if context.locks.is_some() && !is_bug_planted!("blind-write-ignores-locks") {
             return None;
         }
         let used_other_time = self.time_ms.is_some_and(|time_ms| time_ms != now_ms);
-        if used_other_time && !is_mutated!("blind-write-by-own-clock") {
+        if used_other_time && !is_bug_planted!("blind-write-by-own-clock") {
             return None;
         }
 

@@ -10,7 +10,7 @@ use crate::evaluate::standalone::multi_shard::add_effect;
 use crate::local_store::LocalStore;
 use crate::namespaces::pending_reads::PendingReads;
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::{NamespaceId, ShardId, ShardRange, is_mutated};
+use kvorum_catalog::{NamespaceId, ShardId, ShardRange, is_bug_planted};
 use kvorum_engine::Attributes;
 use kvorum_replica::{ShardReplica, WriteSet};
 use kvorum_sync::OpId;
@@ -28,7 +28,7 @@ impl Item<'_> {
     }
 
     /// Encodes the changes for the replica of the group with these shards. Each write is addressed by the offset of its
-    /// shard within the group. `is_mutated!` is true only in tests that plant a bug.
+    /// shard within the group.
     pub(super) fn encode(&self, namespace: NamespaceId, shards: ShardRange) -> WriteSet {
         let mut writes = WriteSet::with_capacity(self.effects.len() + self.elements.len(), self.bytes);
         // The replica refuses an item with an offset outside its group.
@@ -43,7 +43,7 @@ impl Item<'_> {
         let mut effects: SmallVec<_, 32> =
             self.effects.iter().map(|effect| (offset_of(effect.key()), effect)).collect();
         effects.sort_unstable_by_key(|(offset, _)| *offset);
-        if is_mutated!("write-omits-a-key") && effects.len() > 1 {
+        if is_bug_planted!("write-omits-a-key") && effects.len() > 1 {
             effects.pop();
         }
         for (offset, effect) in effects {

@@ -18,7 +18,7 @@ use crate::namespaces::pending_reads::PendingReads;
 use crate::session::Request;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::version::Feature;
-use kvorum_catalog::{Error, NamespaceId, ShardId, ShardRange, is_mutated};
+use kvorum_catalog::{Error, NamespaceId, ShardId, ShardRange, is_bug_planted};
 use kvorum_engine::Tree;
 use kvorum_model::{Effect, Effects, ElementChanges, Flags, Label, Reply, SpaceUse, Stop};
 use kvorum_sync::OpId;
@@ -265,7 +265,7 @@ impl Site for LeaderSite<'_, '_> {
 
     /// Records which uncommitted log entries, or which expiry time, a read relies on, so that the command's reply or its
     /// own log entry waits for them. `Read::Own` is a read of an earlier write of the same batch, which cannot be
-    /// committed yet. `is_mutated!` is true only in tests that plant a bug.
+    /// committed yet.
     fn depend_on(&self, read: Read) {
         let unconfirmed = &self.read;
         let leader = self.context.leader;
@@ -279,7 +279,7 @@ impl Site for LeaderSite<'_, '_> {
         };
 
         match read {
-            Read::Entry { .. } if is_mutated!("pending-read-does-not-wait") => {}
+            Read::Entry { .. } if is_bug_planted!("pending-read-does-not-wait") => {}
             Read::Entry { version, is_value, .. } => {
                 unconfirmed.add(OpId::from_version(version), leader);
                 if !is_value {

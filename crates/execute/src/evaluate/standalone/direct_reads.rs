@@ -13,15 +13,15 @@ use crate::namespaces::Namespace;
 use crate::namespaces::standalone::StandaloneGuard;
 use crate::session::{Request, Session};
 use kvorum_catalog::keys::{shard_of, with_user_key};
-use kvorum_catalog::{is_mutated, reach};
+use kvorum_catalog::{is_bug_planted, reach};
 use kvorum_engine::{Cached, Durability, FoundKind, FoundVersion, Sequence, Tree};
 use kvorum_model::{Invariant, ValueType, expired_since};
 use smallvec::SmallVec;
 
 /// Serves as many leading requests as possible. Returns their number, the log sequence that the replies
 /// depend on, and the durability that this sequence must reach before they are sent. Only reads of single strings in
-/// the namespace of the first request are served, into `strings`. Their size is deducted from `capacity`. `is_mutated!`
-/// and `mutation` plant bugs in tests, and are otherwise off.
+/// the namespace of the first request are served, into `strings`. Their size is deducted from `capacity`. `mutation`
+/// plants bugs in tests, and is otherwise off.
 pub(super) fn answer(
     local: &LocalStore,
     session: &Session,
@@ -39,7 +39,7 @@ pub(super) fn answer(
     };
 
     let is_alike = |request: &&Request<'_>| {
-        (request.spec.reads_string || is_mutated!("direct-read-of-any-command"))
+        (request.spec.reads_string || is_bug_planted!("direct-read-of-any-command"))
             && request.namespace == namespace
     };
     let alike_count = requests.iter().take_while(is_alike).count();
@@ -55,7 +55,7 @@ pub(super) fn answer(
     let lengths = read(local, alike, tree_of, group_ms, strings, capacity, |found| {
         depends_on = depends_on.max(found.sequence);
     });
-    if is_mutated!("direct-read-does-not-wait") {
+    if is_bug_planted!("direct-read-does-not-wait") {
         depends_on = 0;
     }
 
@@ -108,7 +108,7 @@ pub fn read_into_buffer<'t>(
 /// Reads the strings of the leading requests, until one needs the general path or their size reaches `capacity`.
 /// Returns the size of each value, and passes each entry that a reply depends on to `depend_on`. Expiry is checked
 /// against the node's time or `group_ms`, whichever is later. The general path is needed for a disk read, an error, a
-/// value of another type and an expired value. `is_mutated!` is true only in tests that plant a bug.
+/// value of another type and an expired value.
 fn read<'t>(
     local: &LocalStore,
     requests: &[Request<'_>],
@@ -135,7 +135,7 @@ fn read<'t>(
         let found = match tree {
             Some(tree) => match with_user_key(key, |key| strings.append_value(tree, key)) {
                 Ok(Cached::Ready(found)) => found,
-                Ok(Cached::WouldRead) if is_mutated!("plain-read-skips-disk") => None,
+                Ok(Cached::WouldRead) if is_bug_planted!("plain-read-skips-disk") => None,
                 Ok(Cached::WouldRead) | Err(_) => break,
             },
             None => None,
@@ -148,8 +148,8 @@ fn read<'t>(
                         && expired_since(found.expires_at, local.time.now().max(group_ms)).is_some()
                 };
                 let is_other_type =
-                    found.tag != ValueType::String.tag() && !is_mutated!("plain-read-of-any-type");
-                if is_other_type || (has_expired() && !is_mutated!("plain-read-of-expired")) {
+                    found.tag != ValueType::String.tag() && !is_bug_planted!("plain-read-of-any-type");
+                if is_other_type || (has_expired() && !is_bug_planted!("plain-read-of-expired")) {
                     strings.undo_last();
                     break;
                 }

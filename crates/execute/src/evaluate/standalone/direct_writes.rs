@@ -14,7 +14,7 @@ use crate::namespaces::shard::{Latches, ShardSet};
 use crate::namespaces::standalone::StandaloneGuard;
 use crate::session::{Request, Session};
 use kvorum_catalog::keys::with_user_key;
-use kvorum_catalog::{ShardId, SpareBatch, is_mutated, reach};
+use kvorum_catalog::{ShardId, SpareBatch, is_bug_planted, reach};
 use kvorum_engine::{Attributes, Batch, Durability, Sequence};
 use kvorum_model::{Reply, StringWrite, ValueType, slot};
 use smallvec::SmallVec;
@@ -30,7 +30,7 @@ const WRITES_MIN: usize = 4;
 /// Executes as many leading writes as possible in one batch, without evaluating them, if they store strings regardless of
 /// the former values. Returns their number, the sequence that the replies depend on, and the durability that it must
 /// reach. With 0, nothing was written, and the caller must use the general path. That is also the case for very few
-/// writes before other commands, which are cheaper together. `is_mutated!` is true only in tests that plant a bug.
+/// writes before other commands, which are cheaper together.
 pub(crate) fn write(
     local: &LocalStore,
     session: &Session,
@@ -47,7 +47,7 @@ pub(crate) fn write(
     let Some(durability) = fast_path_durability(local, session, stored, guard) else {
         return nothing_written;
     };
-    if session.request_id.is_some() && !is_mutated!("direct-write-forgets-id") {
+    if session.request_id.is_some() && !is_bug_planted!("direct-write-forgets-id") {
         return nothing_written;
     }
 
@@ -113,7 +113,7 @@ pub(crate) fn write(
     local.note_plain_writes(stored, commands.take(count), now_ms);
     replies.extend(std::iter::repeat_n(Reply::Ok, count));
     reach!("path/direct-write");
-    if is_mutated!("direct-write-does-not-wait") {
+    if is_bug_planted!("direct-write-does-not-wait") {
         return (count, 0, Durability::Buffered);
     }
     (count, sequence, durability)
@@ -126,7 +126,7 @@ fn blind_write<'r>(request: &Request<'r>, now_ms: u64) -> Option<StringWrite<'r>
 
 /// Adds writes to the batch, up to the first that needs the general path or does not fit, and returns their
 /// number. Each write comes with the hash slot of its key. `wants_history` means that the namespace is set to keep a
-/// history, which may not have begun yet. `is_mutated!` and `mutation` plant bugs in tests, and are otherwise off.
+/// history, which may not have begun yet. `mutation` plants bugs in tests, and is otherwise off.
 fn fill_batch<'s, 'r: 's>(
     batch: &mut Batch,
     records: &mut ChangeRecords,
@@ -166,7 +166,7 @@ fn fill_batch<'s, 'r: 's>(
 
         // This starts a new op id if the current one is full, and outdates the disk reads of the key that are in progress.
         writer.prepare(None);
-        if !is_mutated!("direct-write-keeps-disk-reads") {
+        if !is_bug_planted!("direct-write-keeps-disk-reads") {
             writer.pending_reads.written(key);
         }
         let version = writer.write();
@@ -176,7 +176,7 @@ fn fill_batch<'s, 'r: 's>(
         with_user_key(key, |key| batch.put(tree, key, version, value, attributes));
 
         // The shard has a history, whose change record lists each written key once.
-        if writer.window.is_some() && !is_mutated!("direct-write-without-history") {
+        if writer.window.is_some() && !is_bug_planted!("direct-write-without-history") {
             let keys = records.of(shard);
             if !(may_repeat && keys.contains(key)) {
                 keys.add_write(key, Some((attributes.tag, value)));

@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::runtime::now;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::words::ReadMode;
-use kvorum_catalog::{NamespaceId, ShardId, ShardRange, is_mutated, reach};
+use kvorum_catalog::{NamespaceId, ShardId, ShardRange, is_bug_planted, reach};
 use kvorum_execute::counters::ExecutionPath;
 use kvorum_execute::leader::{BufferedStrings, Ops, ReadDependencies, read_into_buffer};
 use kvorum_execute::standalone::{StringEncoding, StringsRead};
@@ -55,13 +55,14 @@ impl Node {
         let tree_of = |key: &[u8]| {
             let offset = shards.offset(shard_of(namespace, key))?;
             let tree = trees.as_slice().get(usize::from(offset))?;
-            // `mutation` and `is_mutated!` switch on deliberate bugs, only in tests.
+            // `mutation` plants a bug, only in tests.
             if local.mutation.is(ExecutionPath::LeaderRead) { None } else { Some(tree) }
         };
 
         let start = buffer.len();
         let mut pending = Ops::new();
-        let time_ms = if is_mutated!("leader-read-by-own-clock") { self.inner.time.now() } else { time_ms };
+        let time_ms =
+            if is_bug_planted!("leader-read-by-own-clock") { self.inner.time.now() } else { time_ms };
         reach!("read/leadership-checked");
 
         // A key that a clear has deleted is found as a tombstone with the version of that clear.
@@ -72,7 +73,7 @@ impl Node {
                     pending.push(op);
                 }
             });
-        if is_mutated!("leader-read-ignores-pending") {
+        if is_bug_planted!("leader-read-ignores-pending") {
             pending.clear();
         }
 
@@ -115,9 +116,9 @@ impl Node {
         })??;
 
         let has_all_keys =
-            leadership.shards.count == namespace.shards() || is_mutated!("leader-read-of-other-group");
+            leadership.shards.count == namespace.shards() || is_bug_planted!("leader-read-of-other-group");
         let is_string_read_in_group = |request: &Request<'_>| {
-            (request.spec.reads_string || is_mutated!("leader-read-of-any-command"))
+            (request.spec.reads_string || is_bug_planted!("leader-read-of-any-command"))
                 && request.namespace == namespace
                 && (has_all_keys || leadership.shards.contains(shard(request)))
         };
@@ -141,7 +142,7 @@ async fn confirm(
     };
 
     let mut ops: Ops = pending.iter().flatten().copied().collect();
-    if ops.is_empty() && is_mutated!("leader-read-not-confirmed") {
+    if ops.is_empty() && is_bug_planted!("leader-read-not-confirmed") {
         return vec![(); pending.len()];
     }
 
@@ -164,7 +165,7 @@ async fn confirm(
 
 /// Returns [`Leadership::epoch`], or `None` if the trees may lack the writes of a committed transaction.
 fn settled_epoch(replica: &ShardReplica) -> Option<(Epoch, u64)> {
-    if is_mutated!("leader-read-ignores-prepared") {
+    if is_bug_planted!("leader-read-ignores-prepared") {
         return Some((replica.next_op()?.epoch(), 0));
     }
     Some((replica.next_op()?.epoch(), replica.transactions()?.settled_prepares()?))
