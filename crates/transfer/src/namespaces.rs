@@ -2,8 +2,13 @@
 
 use crate::error::Result;
 use crate::remote::client::Client;
-use crate::remote::connection::{Connection, Endpoint, refusable};
+use crate::remote::connection::{Connection, Endpoint, REPLY_TIMEOUT, refusable};
 use crate::reply::Reply;
+use std::time::Duration;
+
+/// The timeout for the login before a single command. The command itself may take minutes, but a node that is paused or
+/// hung should be reported soon.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The state of a namespace on a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,20 +56,22 @@ pub fn create_namespace(server: &Endpoint, name: &str, settings: &[(&str, String
 }
 
 /// Returns whether a node serves reads and writes. No credentials are sent.
-pub fn is_ready(server: &Endpoint, timeout: std::time::Duration) -> Result<bool> {
+pub fn is_ready(server: &Endpoint, timeout: Duration) -> Result<bool> {
     let reply = Connection::without_login(server, timeout)?.call(&[b"READY"])?;
     Ok(matches!(reply, Reply::Integer(1)))
 }
 
 /// Returns the section `server` of `INFO`. `timeout` applies to each reply.
-pub fn server_info(server: &Endpoint, timeout: std::time::Duration) -> Result<String> {
+pub fn server_info(server: &Endpoint, timeout: Duration) -> Result<String> {
     let reply = Connection::with_timeout(server, timeout)?.call(&[b"INFO", b"server"])?;
     Ok(reply.text())
 }
 
 /// Sends one command to a namespace, and never repeats it.
 pub fn call_once(server: &Endpoint, namespace: &str, words: &[&str]) -> Result<Reply> {
-    let mut connection = Connection::open(server)?;
+    let mut connection = Connection::with_timeout(server, LOGIN_TIMEOUT)?;
+    connection.socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
+
     connection.select(namespace)?;
     connection.call(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>())
 }

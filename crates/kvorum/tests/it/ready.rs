@@ -1,4 +1,4 @@
-//! `kvorum ready`, the health check of the container image.
+//! `kvorum ready`, the health check of the container image, and the similar `kvorum standby status --wait`.
 
 use crate::certificates::Authority;
 use crate::cluster::Cluster;
@@ -48,10 +48,21 @@ fn the_check_of_a_server_address_needs_no_password() {
 /// Regression test: the request for the HTTP port waited ten minutes for its reply, whatever `--wait` was.
 #[test]
 fn the_check_fails_if_the_server_accepts_connections_but_does_not_answer() {
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = silent.local_addr().unwrap().to_string();
-    let mut check = program().args(["ready", "--wait", "1", "--server", &address]).spawn().unwrap();
+    assert_fails_at_a_silent_port(&["ready"]);
+}
 
-    until("the check has ended", || check.try_wait().unwrap().is_some());
-    assert_eq!(check.wait().unwrap().code(), Some(1));
+/// Regression test: the login waited ten minutes for its reply, whatever `--wait` was.
+#[test]
+fn the_wait_for_a_standby_fails_if_the_server_accepts_connections_but_does_not_answer() {
+    assert_fails_at_a_silent_port(&["standby", "status"]);
+}
+
+fn assert_fails_at_a_silent_port(subcommand: &[&str]) {
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = silent.local_addr().expect("its address").to_string();
+    let mut check =
+        program().args(subcommand).args(["--wait", "1", "--server", &address]).spawn().expect("a process");
+
+    until("the check has ended", || check.try_wait().expect("its state").is_some());
+    assert_eq!(check.wait().expect("its exit status").code(), Some(1));
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The timeout for a reply. It is long, because counting the keys of a large namespace reads all of them.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(600);
 
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
