@@ -3,7 +3,6 @@
 //! malformed or has trailing bytes.
 
 use super::{Read, Unreadable, listpack};
-use crate::invariant::Invariant;
 
 /// A callback that receives one element.
 pub(super) type Each<'e> = &'e mut dyn FnMut(&[u8]) -> Read<()>;
@@ -90,11 +89,8 @@ pub(super) fn listpack(blob: &[u8], each: Each<'_>) -> Read<()> {
         }
 
         // Each element is followed by its length, for backward traversal.
-        let (back_length, bytes) = listpack::encode_back_length(element.len() - rest.len());
-        let back_length = back_length.get(..bytes).expect_or_default();
-        if take_slice(&mut rest, bytes)? != back_length {
-            return Err(Unreadable::Damaged);
-        }
+        let width = listpack::back_length_width(rest, element.len() - rest.len());
+        take_slice(&mut rest, width.ok_or(Unreadable::Damaged)?)?;
         count = count.saturating_add(1);
     }
 }

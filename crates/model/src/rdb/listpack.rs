@@ -1,4 +1,4 @@
-//! Writes listpacks that are byte-identical to those of Redis. See
+//! Writes listpacks that are byte-identical to those of Redis 7. See
 //! [`blobs::listpack`](super::blobs::listpack) for the layout.
 
 use crate::number::parse_i64;
@@ -15,24 +15,34 @@ pub(super) struct Listpack {
     count: usize,
 }
 
-/// Encodes the length that follows an element of `bytes` bytes, and returns it with its size. It is read
-/// backwards, and has seven bits per byte, most significant first.
-pub(super) fn encode_back_length(bytes: usize) -> ([u8; LENGTH_BYTES_MAX], usize) {
-    // The limits are those of Redis 7, in which each width above 2 begins one value earlier than necessary.
-    let width = match bytes {
-        0..=127 => 1,
-        128..16_383 => 2,
-        16_383..2_097_151 => 3,
-        2_097_151..268_435_455 => 4,
-        _ => LENGTH_BYTES_MAX,
-    };
+/// Returns the number of bytes that the length of an element of `bytes` bytes needs.
+fn shortest_width(bytes: usize) -> usize {
+    (bytes | 1).ilog2() as usize / 7 + 1
+}
 
+/// Returns the number of bytes that Redis 7 uses for the length of an element of `bytes` bytes. For three lengths, that is
+/// one more than needed. Redis and Valkey have since corrected this, without a new version of the format.
+fn width_in_redis_7(bytes: usize) -> usize {
+    shortest_width(bytes) + usize::from(matches!(bytes, 16_383 | 2_097_151 | 268_435_455))
+}
+
+/// Returns the size of the length that follows an element of `bytes` bytes, if `rest` begins with it in either width.
+pub(super) fn back_length_width(rest: &[u8], bytes: usize) -> Option<usize> {
+    let is_next = |width: &usize| {
+        encode_back_length(bytes, *width).get(..*width).is_some_and(|encoded| rest.starts_with(encoded))
+    };
+    [shortest_width(bytes), width_in_redis_7(bytes)].into_iter().find(is_next)
+}
+
+/// Encodes the length that follows an element of `bytes` bytes into the first `width` bytes of the result. It is read
+/// backwards, and has seven bits per byte, most significant first.
+fn encode_back_length(bytes: usize, width: usize) -> [u8; LENGTH_BYTES_MAX] {
     let mut back_length = [0; LENGTH_BYTES_MAX];
     for (index, byte) in back_length.iter_mut().take(width).enumerate() {
         let seven = (bytes >> (7 * (width - 1 - index)) & 0x7f) as u8;
         *byte = if index == 0 { seven } else { seven | 0x80 };
     }
-    (back_length, width)
+    back_length
 }
 
 impl Listpack {
@@ -57,8 +67,9 @@ impl Listpack {
             None => self.text(element),
         }
 
-        let (back_length, width) = encode_back_length(self.bytes.len() - begin);
-        self.bytes.extend(back_length.iter().take(width));
+        let element_bytes = self.bytes.len() - begin;
+        let width = width_in_redis_7(element_bytes);
+        self.bytes.extend(encode_back_length(element_bytes, width).iter().take(width));
         self.count += 1;
     }
 
@@ -103,5 +114,32 @@ impl Listpack {
             *byte = header_byte;
         }
         self.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::rdb::blobs;
+
+    /// Regression test: only the longer form was accepted, which newer releases of Redis and Valkey do not write.
+    #[test]
+    fn the_length_after_an_element_of_16383_bytes_may_have_two_or_three_bytes() {
+        let text = [b'x'; 16_378];
+        let read_with = |back_length: &[u8]| {
+            let body = [&[1, 0, 0xf0], &16_378u32.to_le_bytes()[..], &text, back_length, &[0xff]].concat();
+            let total_bytes = u32::try_from(4 + body.len()).unwrap();
+            let blob = [&total_bytes.to_le_bytes()[..], &body].concat();
+
+            let mut elements = Vec::new();
+            let read = blobs::listpack(&blob, &mut |element| {
+                elements.push(element.to_vec());
+                Ok(())
+            });
+            read.is_ok() && elements == [text]
+        };
+
+        assert!(read_with(&[0x7f, 0xff]));
+        assert!(read_with(&[0x00, 0xff, 0xff]));
+        assert!(!read_with(&[0x7e, 0xff]));
     }
 }
