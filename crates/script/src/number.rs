@@ -183,7 +183,9 @@ fn hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
         }
     }
 
-    Some((number * f64::from(scale).exp2(), at))
+    // The power can be infinite, and zero times infinity is NaN.
+    let scaled = if number == 0.0 { 0.0 } else { number * f64::from(scale).exp2() };
+    Some((scaled, at))
 }
 
 #[cfg(test)]
@@ -234,6 +236,7 @@ mod tests {
             ("0x1F.8p1", 63.0, 8),
             ("-inf]", f64::NEG_INFINITY, 4),
             ("0x", 0.0, 1),
+            ("0x0p2000", 0.0, 8),
         ] {
             assert_eq!(leading(text.as_bytes()), Some((number, length)), "{text}");
         }
