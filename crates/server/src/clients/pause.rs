@@ -40,7 +40,12 @@ impl Pause {
 
     /// Ends the pause.
     pub(crate) fn end(&self) {
-        *self.held.lock() = None;
+        self.end_locked(&mut self.held.lock());
+    }
+
+    /// Ends the pause while the caller holds the lock, so that a pause which begins meanwhile is not ended with it.
+    fn end_locked(&self, held: &mut Option<ActivePause>) {
+        *held = None;
         self.is_on.store(false, Relaxed);
         self.ended.notify_waiters();
     }
@@ -58,15 +63,16 @@ impl Pause {
             return None;
         }
 
-        let held = (*self.held.lock())?;
+        let mut held = self.held.lock();
+        let pause = (*held)?;
         let now = crate::base::time::now();
         // Reads are never delayed for longer than writes, so the whole pause is over.
-        if held.writes_until <= now {
-            self.end();
+        if pause.writes_until <= now {
+            self.end_locked(&mut held);
             return None;
         }
 
-        let until = if writes { held.writes_until } else { held.reads_until };
+        let until = if writes { pause.writes_until } else { pause.reads_until };
         (until > now).then_some(until)
     }
 
@@ -97,5 +103,26 @@ mod tests {
         pause.begin(3 * second, true);
         tokio::time::advance(2 * second).await;
         assert_eq!(ends(), [None, Some(now + 3 * second)]);
+    }
+
+    // Regression: a command that had found a pause expired ended it without the lock, and so could end the next one.
+    #[test]
+    fn the_expiry_of_a_pause_does_not_end_the_next_one() {
+        let pause = Pause::default();
+        let spec = kvorum_model::lookup(b"SET").unwrap();
+        let is_next_pause_kept = || {
+            pause.end();
+            pause.begin(Duration::ZERO, true);
+            pause.begin(Duration::from_secs(3600), true);
+            pause.holds(spec, true).is_some()
+        };
+
+        std::thread::scope(|scope| {
+            let operator = scope.spawn(|| (0..300_000).all(|_| is_next_pause_kept()));
+            while !operator.is_finished() {
+                pause.holds(spec, true);
+            }
+            assert!(operator.join().unwrap());
+        });
     }
 }
