@@ -125,10 +125,10 @@ fn read(from: &mut impl BufRead, depth: usize) -> io::Result<Reply> {
             let mut pair = || -> io::Result<_> { Ok((read(from, depth + 1)?, read(from, depth + 1)?)) };
             Reply::Map((0..number()?).map(|_| pair()).collect::<io::Result<_>>()?)
         }
-        // Attributes describe the reply that follows, and are ignored.
+        // Attributes describe the reply that follows, and are ignored. That reply counts as nested, to bound the recursion.
         b'|' => {
             items(from, number()?.saturating_mul(2), depth)?;
-            read(from, depth)?
+            read(from, depth + 1)?
         }
         other => return Err(wrong(&format!("a reply that begins with {:?}", char::from(*other)))),
     })
@@ -210,5 +210,12 @@ mod tests {
             assert!(parsed(bad).is_err(), "{bad:?}");
         }
         assert!(parsed(&b"*1\r\n".repeat(1000)).is_err());
+    }
+
+    /// Regression test: the reply after attributes did not count as nested, so many attributes overflowed the stack.
+    #[test]
+    fn a_long_series_of_attributes_is_an_error() {
+        let reply = [b"|0\r\n".repeat(DEPTH_MAX + 1), b"+OK\r\n".to_vec()].concat();
+        assert!(parsed(&reply).is_err());
     }
 }
