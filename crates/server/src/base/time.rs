@@ -11,10 +11,7 @@ pub(crate) fn now() -> Instant {
 
 /// Returns the Unix time according to the system clock.
 pub(crate) fn since_epoch() -> Duration {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "TIME and INFO report the system time; no decision depends on it"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "the time is only reported; no decision depends on it")]
     let now = SystemTime::now();
     now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }

@@ -70,7 +70,7 @@ impl Session {
             C::ClientTrace => self.name_trace(args.at(2)),
             C::ClientUnblock => self.unblock_client(args),
             C::ClientInfo => Ok(self.client_info()),
-            C::Time => Ok(connection::time()),
+            C::Time => Ok(connection::time(&self.shared.node)),
             C::BgSave => self.background_save(args),
             C::LastSave => Ok(super::commands::save::last_save(&self.shared.node)),
             C::Shutdown => return self.stop_server(args).map(|()| None),

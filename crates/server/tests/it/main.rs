@@ -69,6 +69,7 @@ mod standby_links;
 mod stream_trimming;
 mod streams;
 mod temporary_refusals;
+mod time;
 mod tracking;
 mod transaction;
 mod twin_collections;

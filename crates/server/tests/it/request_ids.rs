@@ -202,11 +202,9 @@ impl Clock for SuspendedClock {
     }
 }
 
-/// Regression test: a client's id with the prefix of the server's own ids was forgotten after a minute, like those.
-#[test]
-fn a_request_id_with_the_prefix_of_the_server_is_remembered_like_any_other() {
-    let suspended_ms = Arc::new(AtomicU64::new(0));
-    let of_nodes = Arc::clone(&suspended_ms);
+/// Starts a standalone node and a cluster, whose clocks are `suspended_ms` ahead of the system's.
+pub(crate) fn start_with_clocks_ahead(suspended_ms: &Arc<AtomicU64>) -> (TestServer, Cluster) {
+    let of_nodes = Arc::clone(suspended_ms);
     let open = move |settings| {
         let real = NodeParts::real()?;
         let clock =
@@ -217,8 +215,14 @@ fn a_request_id_with_the_prefix_of_the_server_is_remembered_like_any_other() {
 
     let folder = Arc::new(tempfile::tempdir().unwrap());
     let node = open(NodeSettings::new(folder.path().join("data"))).unwrap();
-    let standalone = start_on(node, folder, |_| {});
-    let cluster = Cluster::opened_by(open);
+    (start_on(node, folder, |_| {}), Cluster::opened_by(open))
+}
+
+/// Regression test: a client's id with the prefix of the server's own ids was forgotten after a minute, like those.
+#[test]
+fn a_request_id_with_the_prefix_of_the_server_is_remembered_like_any_other() {
+    let suspended_ms = Arc::new(AtomicU64::new(0));
+    let (standalone, cluster) = start_with_clocks_ahead(&suspended_ms);
     let mut clients = [standalone.connect(), cluster.connect(0)];
     let increment = [("CLIENT REQUESTID kvorum:1", "+OK|"), ("INCR n", ":1|")];
 

@@ -5,7 +5,8 @@ use crate::base::protocol::Protocol;
 use crate::session::Session;
 use crate::status::info::REDIS_VERSION;
 use kvorum_model::{Args, ErrorReply, Reply, parse_i64};
-use kvorum_node::NamespaceId;
+use kvorum_node::{NamespaceId, Node};
+use std::time::Duration;
 
 impl Session {
     /// `SELECT number` or `SELECT name`.
@@ -188,7 +189,7 @@ impl Session {
 }
 
 /// The longest time for which `SHUTDOWN SAVE` delays writes.
-const SAVE_TIME_MAX: std::time::Duration = std::time::Duration::from_hours(24);
+const SAVE_TIME_MAX: Duration = Duration::from_hours(24);
 
 /// Parses `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`, and returns whether it has `SAVE`. `NOW` and `FORCE` make
 /// no difference. `ABORT` always fails, because there is never a pending shutdown to abort.
@@ -218,8 +219,13 @@ fn asks_to_save(args: Args<'_>) -> Result<bool, ErrorReply> {
     Ok(save)
 }
 
-/// `TIME`: the Unix time as seconds and microseconds.
-pub(crate) fn time() -> Reply {
-    let now = crate::base::time::since_epoch();
+/// `TIME`: the Unix time as seconds and microseconds. Clients compute expiry times from it, so it is the node's time, which
+/// in a cluster replaces a wrong clock. Only the system's clock has microseconds, so that is used while the two agree.
+pub(crate) fn time(node: &Node) -> Reply {
+    const TOLERANCE: Duration = Duration::from_millis(100);
+    let system_time = crate::base::time::since_epoch();
+    let node_time = Duration::from_millis(node.now_ms());
+
+    let now = if system_time.abs_diff(node_time) <= TOLERANCE { system_time } else { node_time };
     Reply::Array(vec![Reply::bulk(now.as_secs().to_string()), Reply::bulk(now.subsec_micros().to_string())])
 }
