@@ -304,7 +304,7 @@ impl Pipeline {
             let paused_until = self.session.paused_until(command.spec, args);
             let generation = shared.generation();
             // For each key, whether this client is next in its queue.
-            let turns = membership.turns();
+            let mut turns = membership.turns();
             if paused_until.is_none() {
                 if let Some(command) = command.in_replacement(&shared.node) {
                     *next = Some(PendingWait { command: command.into(), tries, until });
@@ -316,7 +316,7 @@ impl Pipeline {
                     break Outcome::Reply(Reply::Error(error));
                 }
 
-                match self.try_keys(request, &call, &turns, &mut tries, until, wire).await {
+                match self.try_keys(request, &call, &mut turns, &mut tries, until, wire).await {
                     Ok(None) => {}
                     Ok(Some(outcome)) => {
                         membership.note_served();
@@ -440,12 +440,12 @@ impl Pipeline {
     /// Tries a blocking command on each key for which this client is next in the wait queue: on all at once if it is
     /// next for all and they can be tried together, and otherwise one by one. Returns `None` if the client keeps waiting.
     /// Only the first attempt reports an awaited key of the wrong type; later ones keep waiting, except for the reader
-    /// of a consumer group (`call.reader`).
+    /// of a consumer group (`call.reader`). A turn that is not used is cleared in `turns`, because its key may have elements.
     async fn try_keys(
         &mut self,
         request: Request<'_>,
         call: &BlockingCall<'_>,
-        turns: &[bool],
+        turns: &mut [bool],
         tries: &mut RetryState,
         until: Option<Instant>,
         wire: &mut ClientSocket,
@@ -474,8 +474,8 @@ impl Pipeline {
         let is_pop = matches!(call.value_type, ValueType::List | ValueType::SortedSet);
         let last_turn = if is_pop { turns.iter().rposition(|is_turn| *is_turn) } else { None };
 
-        for (key_index, (key, &is_turn)) in call.keys.iter().zip(turns).enumerate() {
-            if is_turn {
+        for (key_index, key) in call.keys.iter().enumerate() {
+            if turns.get(key_index) == Some(&true) {
                 let words = call.only(key);
                 let request = Request { args: Args::new(&words), ..request };
                 let attempt = self.attempt(request, tries, wire).await?;
@@ -497,13 +497,17 @@ impl Pipeline {
                 return Ok(Some(Outcome::Reply(length)));
             }
 
-            // The clients that are ahead are served first, and may leave elements for this one.
-            let has_elements = is_pop && matches!(length, Reply::Integer(1..));
+            // The clients that are ahead are served first, and may leave elements for this one. Whether a stream's entries
+            // are new to the group only shows when the first reader tries again.
+            let has_elements = matches!(length, Reply::Integer(1..));
             if has_elements {
                 tries.filled_keys.push(key_index);
             }
             if has_elements && has_priority && tries.may_yield(until) {
                 tries.pause = Some(PAUSE);
+                for is_turn in turns.iter_mut().skip(key_index) {
+                    *is_turn = false;
+                }
                 return Ok(None);
             }
         }

@@ -99,6 +99,59 @@ fn a_pop_takes_from_a_later_key_only_if_the_earlier_ones_are_empty() {
     }
 }
 
+// Regression: a client that waited for its turn at an earlier key marked its later keys as empty without trying them.
+#[test]
+fn a_pop_does_not_time_out_behind_a_client_that_waits_for_another_key() {
+    const WORKERS: usize = 200;
+    let cluster = Cluster::new();
+    let standalone = start();
+
+    for server in [cluster.server(0), &standalone] {
+        let mut workers = Vec::from_iter((0..WORKERS).map(|_| server.connect()));
+        for worker in &mut workers {
+            ask(worker, "BLPOP high 0");
+        }
+        until_blocked(server, WORKERS);
+
+        let mut last_worker = server.connect();
+        ask(&mut last_worker, "BLPOP high low 0");
+        until_blocked(server, WORKERS + 1);
+
+        let mut client = server.connect();
+        let push = format!("RPUSH high{}", " job".repeat(WORKERS + 1));
+        for command in ["MULTI", &push, "RPUSH low job job", "EXEC"] {
+            assert!(!client.call(command).starts_with('-'));
+        }
+        assert_eq!(client.call("BLPOP low 0.02"), "*2|$3|low|$3|job|");
+    }
+}
+
+// Regression: only pops kept waiting for the clients ahead of them, so a short read got nil although entries were left.
+#[test]
+fn a_reader_of_a_group_does_not_time_out_while_its_stream_has_new_entries() {
+    let cluster = Cluster::new();
+    let standalone = start();
+    let add = encode(&[b"XADD", b"events", b"*", b"field", b"value"]);
+    let hasty_read = "XREADGROUP GROUP group second COUNT 1 BLOCK 1 STREAMS events >";
+    let hasty_read = encode(&Vec::from_iter(hasty_read.split(' ').map(str::as_bytes)));
+
+    for server in [cluster.server(0), &standalone] {
+        let mut first = server.connect();
+        let mut second = server.connect();
+        assert_eq!(first.call("XGROUP CREATE events group $ MKSTREAM"), "+OK|");
+
+        for _ in 0..100 {
+            ask(&mut first, "XREADGROUP GROUP group first COUNT 1 BLOCK 0 STREAMS events >");
+            until_blocked(server, 1);
+
+            second.send(&[&add[..], &add, &hasty_read].concat());
+            assert!(second.reply().starts_with('$') && second.reply().starts_with('$'));
+            assert!(second.reply().contains("field"));
+            assert!(first.reply().contains("field"));
+        }
+    }
+}
+
 // Regression: a client stayed at the head of the wait queue until it had read its reply.
 #[test]
 fn a_client_that_does_not_read_its_reply_keeps_no_other_waiting() {
