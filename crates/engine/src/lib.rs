@@ -199,6 +199,8 @@ pub use compaction::{CompactionStats, PurgeRange};
 pub use disk::SpaceClaim;
 pub use error::{Error, Result};
 pub use iter::{CountBudget, Range, Scan, ScanLimit, Scanned, Visited};
+#[doc(hidden)]
+pub use log_owner::is_log_file;
 #[cfg(feature = "mutations")]
 pub use mutations::{Mutation, mutate};
 pub use options::{

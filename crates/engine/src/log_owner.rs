@@ -8,7 +8,8 @@
 use crate::error::{Error, Result};
 use crate::fs::{Fs, replace_file};
 use crate::options::{Parts, Settings};
-use crate::version::read_whole;
+use crate::version::{is_manifest_file, read_whole};
+use crate::wal::segment_id;
 use std::path::Path;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -82,19 +83,39 @@ pub(crate) fn check_default_dir(fs: &dyn Fs, path: &Path) -> Result<()> {
     )))
 }
 
-/// Fails if the store has used a separate log directory, and `log_dir` does not exist. A mistyped path is
-/// more likely than a lost log, so this is not reported as damage either.
+/// Fails if the store has used a separate log directory, and `log_dir` does not exist or has only other files. A mistyped
+/// path is more likely than a lost log, so this is not reported as damage either.
 pub(crate) fn check_separate_dir(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Result<()> {
-    let exists = fs.exists(log_dir).map_err(|e| Error::io("look for", log_dir, e))?;
-    if exists || read_id(fs, &path.join(IN_STORE))?.is_none() {
+    if read_id(fs, &path.join(IN_STORE))?.is_none() {
         return Ok(());
     }
 
-    Err(Error::Invalid(format!(
-        "{} does not exist: set wal_dir to the directory of the store's log. If that log is lost, create an empty directory \
-         in its place",
-        log_dir.display()
-    )))
+    let mistake = |finding: &str| {
+        Err(Error::Invalid(format!(
+            "{} {finding}: set wal_dir to the directory of the store's log. If that log is lost, create an empty \
+             directory in its place",
+            log_dir.display()
+        )))
+    };
+    if !fs.exists(log_dir).map_err(|e| Error::io("look for", log_dir, e))? {
+        return mistake("does not exist");
+    }
+
+    let entries = fs.list(log_dir).map_err(|e| Error::io("list", log_dir, e))?;
+    let has_log = entries.iter().any(|entry| entry.name == IN_LOG || segment_id(&entry.name).is_some());
+    // An earlier attempt to open an empty directory has left the lock file.
+    let has_other_files = entries.iter().any(|entry| !["LOCK", "lost+found"].contains(&entry.name.as_str()));
+    if has_other_files && !has_log {
+        return mistake("holds no log, but other files");
+    }
+    Ok(())
+}
+
+/// Returns whether a file in a log directory is a part of the log: a segment, the catalog of its trees, or a file that ties
+/// it to its store. That includes their temporary files.
+pub fn is_log_file(name: &str) -> bool {
+    let name = name.strip_suffix(".tmp").unwrap_or(name);
+    segment_id(name).is_some() || is_manifest_file(name) || [IN_LOG, OPENINGS_IN_LOG].contains(&name)
 }
 
 /// Returns whether the store has been opened with a later log than the one in `log_dir`.

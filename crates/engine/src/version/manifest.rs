@@ -53,6 +53,11 @@ pub(crate) struct Manifest {
     serial: u64,
 }
 
+/// Returns whether a file is a manifest, or the one that names the current manifest.
+pub(crate) fn is_manifest_file(name: &str) -> bool {
+    name == CURRENT || name.starts_with(PREFIX)
+}
+
 /// The contents of the manifest that `CURRENT` names.
 #[derive(Debug, Default)]
 pub(crate) struct StoredManifest {

@@ -15,7 +15,9 @@ pub(crate) use edit::decode as decode_edit;
 pub(crate) use edit::{BlobFile, Change, FloorKind, IngestedMeta};
 pub(crate) use legacy_order::{may_hide_newer, repair_legacy_order, sort_legacy_level_0};
 pub(crate) use levels::{Files, Graveyard, Levels, TableFile, covering};
-pub(crate) use manifest::{MANIFEST_BYTES_MAX, Manifest, copy_of, read as read_manifest, read_whole};
+pub(crate) use manifest::{
+    MANIFEST_BYTES_MAX, Manifest, copy_of, is_manifest_file, read as read_manifest, read_whole,
+};
 pub(crate) use past::{Past, Run, RunRecord, Until};
 pub(crate) use rescue::{current_is_missing, rescue};
 pub(crate) use set::VersionSet;

@@ -51,3 +51,4 @@ pub use commit::Commit;
 pub(crate) use lenient::read_intact_records;
 pub(crate) use log::{Log, LogSettings, LogUsage};
 pub(crate) use recovery::{Recovered, Replay, Torn, UnreplayedLog, inspect};
+pub(crate) use segments::segment_id;

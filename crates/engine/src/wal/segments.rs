@@ -42,7 +42,7 @@ pub(super) fn segment_path(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("{id:012}.wal"))
 }
 
-fn segment_id(name: &str) -> Option<u64> {
+pub(crate) fn segment_id(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".wal")?;
     let is_number = digits.len() >= 12 && digits.bytes().all(|byte| byte.is_ascii_digit());
     if is_number { digits.parse().ok() } else { None }

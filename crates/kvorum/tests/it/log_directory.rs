@@ -4,6 +4,8 @@ use crate::administration::stop;
 use crate::backup::{kvorum, refused};
 use crate::cluster::{Cluster, wait_formed};
 use crate::process::{ANY_PORTS, Node, Reply, run};
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 fn copy_files(from: &Path, to: &Path) {
@@ -63,6 +65,16 @@ fn a_store_does_not_start_without_its_separate_log() {
 
     let error = refused(&run(kvorum(&[]).arg("--data").arg(&data).args(ANY_PORTS)));
     assert!(error.contains("wal_dir"), "{error}");
+
+    // An empty directory stands for a lost log, however often it is tried.
+    let empty = folder.path().join("empty");
+    DirBuilder::new().mode(0o700).create(&empty).unwrap();
+    for _ in 0..2 {
+        let error =
+            refused(&run(kvorum(&["--wal-dir"]).arg(&empty).arg("--data").arg(&data).args(ANY_PORTS)));
+        assert!(error.contains("damaged"), "{error}");
+    }
+
     assert_eq!(Node::start(&data, &flags).connect().call(&["GET", "k"]), Reply::bulk("v"));
 }
 
@@ -86,6 +98,13 @@ fn a_node_of_a_cluster_keeps_its_store_if_wal_dir_is_missing_or_wrong() {
         refused(&run(kvorum(&[&mistyped]).arg("--data").arg(cluster.data(0)).args(flags).args(ANY_PORTS)));
     assert!(error.contains("does not exist"), "{error}");
 
+    let mount_point = cluster.data(0).with_extension("mount");
+    DirBuilder::new().mode(0o700).recursive(true).create(mount_point.join("logs")).unwrap();
+    let parent = format!("--wal-dir={}", mount_point.display());
+    let error =
+        refused(&run(kvorum(&[&parent]).arg("--data").arg(cluster.data(0)).args(flags).args(ANY_PORTS)));
+    assert!(error.contains("holds no log, but other files"), "{error}");
+
     // This log is shorter than the node's own, so it also looks damaged.
     let other = cluster.data(0).with_extension("other");
     stop(Node::start(&other, &[]));
@@ -103,6 +122,27 @@ fn a_node_of_a_cluster_keeps_its_store_if_wal_dir_is_missing_or_wrong() {
     let flags = ["--name=n1", &format!("--peer={}", cluster.peers[1]), &peers, &empty];
     let error = refused(&run(kvorum(&[]).arg("--data").arg(cluster.data(1)).args(flags).args(ANY_PORTS)));
     assert!(error.contains("move its files"), "{error}");
+}
+
+/// Regression test: everything in the log directory was set aside with the store, and deleted with the next one.
+#[test]
+fn a_node_that_replaces_its_store_leaves_other_files_in_its_log_directory() {
+    let cluster = Cluster::new(3);
+    let peers = format!("--peers={}", cluster.list());
+    let log = cluster.data(0).with_extension("log");
+    let flag = format!("--wal-dir={}", log.display());
+    let mut nodes = vec![cluster.start_with(0, &[&peers, &flag])];
+    nodes.extend([1, 2].map(|number| cluster.start_with(number, &[&peers])));
+    wait_formed(&nodes);
+    stop(nodes.remove(0));
+
+    std::fs::write(log.join("notes.txt"), "not a part of the log").unwrap();
+    std::fs::write(cluster.data(0).join("CURRENT"), "damaged").unwrap();
+    nodes.insert(0, cluster.start_with(0, &[&peers, &flag]));
+    wait_formed(&nodes);
+
+    assert!(log.join("damaged/OWNER").exists());
+    assert!(log.join("notes.txt").exists());
 }
 
 /// Regression test: two stores that had never used `--wal-dir` had no ids, so one replayed the log of the other.

@@ -5,6 +5,7 @@ use crate::runtime::known_peers;
 use kvorum_catalog::files::{failed, list};
 use kvorum_catalog::{Result, reach};
 use kvorum_engine::fs::Fs;
+use kvorum_engine::is_log_file;
 use kvorum_execute::settings::NodeSettings;
 use std::path::{Path, PathBuf, absolute};
 
@@ -74,7 +75,9 @@ impl StoreDirectory<'_> {
             (Ok(file), Ok(entry)) => file.starts_with(&entry),
             _ => false,
         };
-        STAYING.contains(&name) || self.settings.configuration_files.iter().any(is_within)
+        // The log's directory may be shared, for example with the subdirectories for the logs of other nodes.
+        let is_beside_log = dir != self.settings.data_dir && !is_log_file(name);
+        is_beside_log || STAYING.contains(&name) || self.settings.configuration_files.iter().any(is_within)
     }
 
     fn begin_move(&self, dir: &Path, to: &Destination) -> Result<()> {
