@@ -356,6 +356,37 @@ fn a_node_without_requirepass_keeps_the_password_of_an_edited_line() {
     assert_eq!(site.accepted(0, "any secret"), "secret");
 }
 
+/// Regression: the edited line got the password in the settings, although `CONFIG SET` had replaced it.
+#[test]
+fn editing_the_saved_line_keeps_a_password_that_was_set_by_command() {
+    for count in [1, 3] {
+        let site = Site::start(count, "", "");
+        site.call(0, "ACL SAVE");
+        site.call(0, "CONFIG SET requirepass typed");
+
+        site.configure(0, "", "user default on nopass ~* &* +@all -flushall\nuser added on >1");
+        site.nodes[0].signal("HUP");
+        until("the file is applied", || site.accepted(0, "added:1") == "added:1");
+        assert_eq!(site.accepted(0, "any typed"), "typed");
+    }
+}
+
+/// Regression: a node without a password stored the `nopass` of an edited line, which opened the other nodes too.
+#[test]
+fn editing_a_saved_line_without_a_password_opens_no_other_node() {
+    let mut site = Site::start(3, "", "");
+    site.call(0, "ACL SAVE");
+    for number in [1, 2] {
+        site.configure(number, "secret", "");
+        site.restart(number);
+    }
+
+    site.configure(0, "", "user default on nopass ~* &* +@all -flushall");
+    site.restart(0);
+    site.call(1, "ACL DELUSER absent");
+    assert_eq!(site.accepted(1, "any secret"), "secret");
+}
+
 /// Regression: a new node had no record of the line that `ACL SAVE` had written, so it imported `default nopass` for
 /// the whole cluster.
 #[test]

@@ -22,6 +22,8 @@ pub(crate) type FileUsers = BTreeMap<Bytes, Vec<u8>>;
 /// The credentials in the settings of a node.
 pub(crate) struct Configured {
     pub(crate) password: Option<String>,
+    /// The value of `requirepass` that is in force, which `CONFIG SET` may have changed.
+    pub(crate) running_password: Option<String>,
     /// `None` if there is no users file, or if it cannot be read.
     pub(crate) users: Option<FileUsers>,
 }
@@ -211,7 +213,8 @@ impl Configured {
                 && own.is_line_due(&name, rules, others)
             {
                 // The user `default` exists even while it is not stored.
-                let implicit = if name.0 == DEFAULT { self.implicit_default(own, rules) } else { None };
+                let implicit =
+                    if name.0 == DEFAULT { self.implicit_default(own, others, rules) } else { None };
                 let current = table.stored(&name.0).or(implicit.as_ref());
                 let rules = own.rules_to_store(&name, rules, current);
                 rows.insert(name, Some(rules));
@@ -249,18 +252,23 @@ impl Configured {
         rows
     }
 
-    /// Returns the user `default` as it is while it is not stored: with all rights and the password `requirepass`.
+    /// Returns the user `default` as it is while it is not stored, for its passwords to replace those in `line`, its rules
+    /// in the users file.
     ///
-    /// Its passwords may replace those in `line`, its rules in the users file. If `requirepass` is unset but the line
-    /// has a password, that would leave the user open. The result then has the last recorded `requirepass`, or is
-    /// `None`.
-    fn implicit_default(&self, own: &Record, line: &[u8]) -> Option<User> {
-        if self.password.is_some() || !User::stored(line).has_passwords() {
-            return Some(User::with_all_rights(self.password.as_deref()));
+    /// The result is stored for the whole cluster, so a node without a password must not leave it open. It then gets the
+    /// `requirepass` that this node has last recorded, or else that of another node. If there is none either, a line with
+    /// passwords keeps them, and the result is `None`.
+    fn implicit_default(&self, own: &Record, others: &[Record], line: &[u8]) -> Option<User> {
+        if let Some(password) = self.running_password.as_ref().or(self.password.as_ref()) {
+            return Some(User::with_all_rights(Some(password)));
         }
 
-        let last_hash = own.password_hash()?;
-        Some(User::stored(format!("on #{last_hash}").as_bytes()))
+        let recorded_hash = own.password_hash().or_else(|| others.iter().find_map(Record::password_hash));
+        match recorded_hash {
+            Some(hash) => Some(User::stored(format!("on #{hash}").as_bytes())),
+            None if User::stored(line).has_passwords() => None,
+            None => Some(User::with_all_rights(None)),
+        }
     }
 
     /// Returns the rules to store for `default` when `requirepass` has been removed from the settings while that user is

@@ -176,7 +176,8 @@ async fn apply(shared: &Shared, password: Option<&str>) -> Result<Progress, Stri
     let is_current = shared.node.has_current_users();
     reload_users(shared);
 
-    let mut configured = Configured { password: password.map(str::to_owned), users: None };
+    let running_password = shared.settings().requirepass.clone();
+    let mut configured = Configured { password: password.map(str::to_owned), running_password, users: None };
     let mut file_error = None;
     if let Some(path) = &shared.settings().users_file {
         match read(path).await {
