@@ -34,14 +34,18 @@ impl Workload {
     /// The next operation.
     pub(crate) fn next(&mut self) -> Operation {
         let key = match &self.zipf {
-            // Scatter the Zipf popularity ranks over all keys, so that the popular keys are not adjacent.
-            Some(zipf) => {
-                (zipf.sample(&mut self.random) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) % self.keys
-            }
+            Some(zipf) => key_of_rank(zipf.sample(&mut self.random) as u64, self.keys),
             None => self.random.random_range(0..self.keys),
         };
         Operation { is_read: self.random.random_range(0..100) < self.reads_percent, key }
     }
+}
+
+/// Scatters the ranks of popularity over all `keys`, so that the popular keys are not adjacent.
+fn key_of_rank(rank: u64, keys: u64) -> u64 {
+    // Each rank gets another key, because this prime has no factor in common with `keys` and the product cannot overflow.
+    const PRIME: u128 = 0x9e37_79b9_7f4a_7c55;
+    (u128::from(rank) * PRIME % u128::from(keys)) as u64
 }
 
 /// A key's name.
@@ -74,6 +78,16 @@ mod tests {
         let reads = drawn(0.0).iter().filter(|operation| operation.is_read).count();
         assert!((2_200..2_800).contains(&reads), "{reads}");
         assert!(drawn(0.0).iter().all(|operation| operation.key < 1000));
+    }
+
+    /// Regression test: the product overflowed, so many ranks shared a key, and 69 % of 1,000 keys were never used.
+    #[test]
+    fn each_rank_has_a_key_of_its_own() {
+        for keys in [1, 100, 1000, 100_000] {
+            let mut used: Vec<u64> = (1..=keys).map(|rank| key_of_rank(rank, keys)).collect();
+            used.sort_unstable();
+            assert!(used.into_iter().eq(0..keys), "{keys}");
+        }
     }
 
     #[test]
