@@ -38,7 +38,10 @@ const SLOWNESS_MAX: u32 = 2;
 
 /// The number of pauses for which a receiver assumes that its piece is queued on a busy link. The piece may have been lost
 /// all the same, while other transfers keep the link busy. The number doubles each time that it is used up.
-const QUEUED_PAUSES: u32 = 100;
+///
+/// It amounts to about two minutes, because the queue can hold several pieces of each group. Waiting too long leaves the
+/// link to the other transfers, whereas asking too early fills it with duplicates.
+const QUEUED_PAUSES: u32 = 1200;
 
 /// Returns the further attempts that a transfer of files gets after `pieces` pieces, for up to half a minute. Another
 /// source has other files and would start from zero, so the more has arrived, the longer it pays to wait.

@@ -34,7 +34,11 @@ const WARNINGS_MAX: usize = 256;
 /// A bulk connection may be unused for months, until an election needs it. Pings keep a firewall from dropping it, or
 /// reveal that one has. Its times are these multiples of those of a control connection.
 const BULK_PING_FACTOR: u32 = 3;
-const BULK_SILENCE_FACTOR: u32 = 2;
+const BULK_SILENCE_FACTOR: u32 = 4;
+
+// During a transfer the sender hears only the receiver's pings, because its own wait behind the pieces. The margin between
+// those pings and the limit on silence must therefore not shrink.
+const _: () = assert!(BULK_SILENCE_FACTOR >= BULK_PING_FACTOR);
 
 pub(super) struct Sessions {
     pub(super) settings: TransportSettings,

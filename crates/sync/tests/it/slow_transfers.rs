@@ -152,7 +152,7 @@ fn repetitions(periods: u32, arriving_from: u64) -> Vec<u32> {
 /// Regression test: the receiver asked again after each pause, and the duplicates delayed the next pieces even more.
 #[test]
 fn pieces_that_may_be_queued_on_a_busy_link_are_rarely_sent_again() {
-    assert_eq!(repetitions(250, 2), [101]);
+    assert_eq!(repetitions(2500, 2), [1201]);
     assert_eq!(repetitions(4, 3), [1, 2, 3], "only the link from the source counts");
 }
 
