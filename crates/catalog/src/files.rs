@@ -97,7 +97,8 @@ pub fn write_whole(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> Result<()> {
 }
 
 /// Durably creates or replaces a file that an operator maintains, such as the users file. If `path` is a
-/// symbolic link, its target is replaced. Without `permissions`, only the owner can read the new file. Blocks.
+/// symbolic link to an existing file, that file is replaced. Without `permissions`, only the owner can read the new file.
+/// Blocks.
 pub fn replace_settings_file(
     path: &Path,
     content: &[u8],

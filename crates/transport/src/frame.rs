@@ -103,7 +103,7 @@ impl Decoder {
     }
 
     /// Removes the next frame from `from`. If the frame is incomplete, [`Next::Wants`] gives the number of
-    /// missing bytes.
+    /// bytes that its header lacks, or else its body.
     pub(super) fn next(&mut self, from: &mut BytesMut) -> Result<Next, BadFrame> {
         let Some((summed, mut rest)) = from.split_at_checked(SUMMED_BYTES) else {
             return Ok(Next::Wants(HEADER_BYTES - from.len()));

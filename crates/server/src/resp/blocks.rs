@@ -72,7 +72,8 @@ impl<'r> Blocks<'r> {
     }
 
     /// Returns what is forwarded for `requests`: one command for each block (from `MULTI` to `EXEC`), and the other
-    /// requests as they are, except for `PUBLISH`.
+    /// requests as they are. `PUBLISH` is left out, because this node executes it when the replies arrive. `self` must hold
+    /// the blocks of the same `requests`.
     pub(super) fn forwarded<'b>(&'b self, requests: &[Request<'b>]) -> Vec<Request<'b>> {
         let mut blocks = self.0.iter();
         let forwarded = |unit: &[Request<'b>]| match unit {

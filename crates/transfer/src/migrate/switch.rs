@@ -190,10 +190,11 @@ fn conclude(
     Ok(summary)
 }
 
-/// Copies the source's function libraries again, except with `--from`, and records those that the target refuses. Neither
-/// notifications nor a refused command show whether the libraries are complete.
+/// Copies the source's function libraries once more, and records those that the target refuses. The target's may be out of
+/// date: keyspace notifications do not report changes to them, and it may have refused a replayed `FUNCTION` command.
 fn copy_libraries(migration: &mut Migration<'_>) -> Attempt<()> {
     let Migration { target, primaries, findings, .. } = migration;
+    // Libraries belong to the whole server, so the migration of a single database (`--from`) leaves them out.
     if target.options.from.is_some() {
         return Ok(());
     }
