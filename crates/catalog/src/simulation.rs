@@ -19,7 +19,7 @@ macro_rules! reach {
 
 /// Returns whether the simulation has switched on a bug, in order to show that it finds it.
 #[macro_export]
-macro_rules! is_bug_planted {
+macro_rules! has_test_mutation {
     ($name:literal) => {
         cfg!(debug_assertions)
             && $crate::simulation::look_up(concat!("/proc/simulation/mutations/", $name, ";"))

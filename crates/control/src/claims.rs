@@ -14,7 +14,7 @@ use super::{Control, Inner};
 use crate::map::Map;
 use crate::message::{Claim, Question, encode};
 use crate::received_claims::ReceivedClaims;
-use kvorum_catalog::is_bug_planted;
+use kvorum_catalog::has_test_mutation;
 use kvorum_sync::StoreId;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -120,7 +120,7 @@ impl Inner {
         if !is_addressed
             || claim.cluster == map.cluster
             || claim.addresses.is_empty()
-            || is_bug_planted!("second-cluster")
+            || has_test_mutation!("second-cluster")
         {
             return;
         }

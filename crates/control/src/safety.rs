@@ -5,7 +5,7 @@ use crate::available::{AvailableReplicas, Need};
 use crate::decommission::{name_of, names};
 use crate::detector::View;
 use crate::map::{GroupRow, Map, NodeState, ShardId};
-use kvorum_catalog::is_bug_planted;
+use kvorum_catalog::has_test_mutation;
 use kvorum_sync::{Members, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -166,7 +166,8 @@ pub(crate) fn has_caught_up(map: &Map, view: &View, store: StoreId) -> bool {
         && !managers.any(|(_, manager)| view.is_awaited(map, manager))
         && !view.lagging().contains(&store)
         && missing_replicas(map, view, store) == 0
-        && (AvailableReplicas::of(map, view).has_fetched(store) || is_bug_planted!("ready-without-entries"))
+        && (AvailableReplicas::of(map, view).has_fetched(store)
+            || has_test_mutation!("ready-without-entries"))
 }
 
 /// Whether a majority of the voters is running, according to this node or a node that it hears from.

@@ -1,6 +1,6 @@
 //! The permission to stop, as the cluster map records it.
 
-use kvorum_catalog::is_bug_planted;
+use kvorum_catalog::has_test_mutation;
 use kvorum_sync::StoreId;
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,7 @@ impl StopPermit {
 
     /// Returns the holder, unless that is `store`.
     pub(crate) fn holder_other_than(&self, store: StoreId) -> Option<StoreId> {
-        self.holder.filter(|holder| *holder != store && !is_bug_planted!("stop-permit-shared"))
+        self.holder.filter(|holder| *holder != store && !has_test_mutation!("stop-permit-shared"))
     }
 
     /// Grants or renews the permission, unless there has been a grant since the one numbered `after`, which

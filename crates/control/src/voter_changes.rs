@@ -2,7 +2,7 @@
 
 use super::Inner;
 use crate::voters::{self, DepartedNodes, VoterStep};
-use kvorum_catalog::{is_bug_planted, reach};
+use kvorum_catalog::{has_test_mutation, reach};
 use kvorum_sync::StoreId;
 use openraft::ChangeMembers;
 use std::collections::BTreeSet;
@@ -39,7 +39,7 @@ impl Inner {
         };
 
         let map = self.map();
-        let now = if is_bug_planted!("voters-after-recovery") { round_began } else { self.now() };
+        let now = if has_test_mutation!("voters-after-recovery") { round_began } else { self.now() };
         let view = self.detector.lock().view(now);
         let forgettable = departed.update(&map, now);
         voters::next_step(&map, &view, self.me, &nodes, &voters, &forgettable)
@@ -66,7 +66,7 @@ impl Inner {
                 // outdated, and `next_voters` resolves whatever the first entry has left.
                 tokio::select! {
                     biased;
-                    () = self.until_next_term(), if !is_bug_planted!("voters-after-recovery") => return,
+                    () = self.until_next_term(), if !has_test_mutation!("voters-after-recovery") => return,
                     outcome = self.raft.change_membership(voters, retain_as_learners) => outcome,
                 }
             }

@@ -12,7 +12,7 @@
 
 use crate::error::{Error, Result};
 use crate::fs::{Fs, replace_file};
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::types::Sequence;
 use crate::version::{Change, MANIFEST_BYTES_MAX, copy_of, read_whole};
 use std::path::Path;
@@ -26,7 +26,7 @@ fn line(reaches: Sequence) -> String {
 
 /// Writes the clean-shutdown marker. The log must be durable up to `reaches`.
 pub(crate) fn write_mark(fs: &dyn Fs, path: &Path, reaches: Sequence, state: &[Change]) -> Result<()> {
-    if is_bug_planted(Mutation::ClosedUnmarked) {
+    if has_test_mutation(Mutation::ClosedUnmarked) {
         return Ok(());
     }
 

@@ -147,7 +147,7 @@ pub fn mutate(bug: Option<Mutation>) {
 
 /// Returns whether the bug is enabled.
 #[inline(always)]
-pub(crate) fn is_bug_planted(bug: Mutation) -> bool {
+pub(crate) fn has_test_mutation(bug: Mutation) -> bool {
     #[cfg(feature = "mutations")]
     return ACTIVE.get() == Some(bug);
     #[cfg(not(feature = "mutations"))]

@@ -4,7 +4,7 @@
 use crate::checksum::FileHasher;
 use crate::error::{Error, Result};
 use crate::fs::{File, Fs};
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -73,7 +73,7 @@ impl Output {
     /// Writes the rest of the buffer, syncs the temporary file and renames it to `path`. Returns its length and hash.
     pub(crate) fn finish(mut self, path: &Path) -> Result<(u64, u128)> {
         self.drain()?;
-        if !is_bug_planted(Mutation::TableNotSynced) {
+        if !has_test_mutation(Mutation::TableNotSynced) {
             self.file.sync().map_err(|e| Error::io("sync", &self.path, e))?;
         }
 

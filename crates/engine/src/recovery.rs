@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::fs::{Fs, replace_file};
 use crate::log_owner;
 use crate::make_dir::make_dir;
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::options::{Parts, Settings, WalRetention};
 use crate::record::Operations;
 use crate::store::{Recovered, Shared, Trees};
@@ -483,7 +483,7 @@ fn check_dir(
         let id = if entry.is_dir { None } else { stem.parse::<u64>().ok() };
         match id {
             Some(id) if rest == extension && live.contains(&id) => drop(missing.remove(&id)),
-            Some(id) if id < removed_below && !is_bug_planted(Mutation::OrphansStay) => {
+            Some(id) if id < removed_below && !has_test_mutation(Mutation::OrphansStay) => {
                 files.fs.remove(&path).map_err(|e| Error::io("remove", &path, e))?;
             }
             _ if removed_below == 0 => {}

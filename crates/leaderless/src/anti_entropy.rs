@@ -2,7 +2,7 @@
 //! versions in the slots that differ, and copy differing entries in either direction. Only one request is in
 //! flight at a time, so the caller controls the rate.
 
-use super::mutations::{Mutation, is_bug_planted};
+use super::mutations::{Mutation, has_test_mutation};
 use super::replica::{LISTED_MAX, LeaderlessReplica, Refusal};
 use super::wire::{KeyVersion, ReplicaRequest, ReplicaResponse, WriteReason};
 use super::{Entry, Placement};
@@ -152,7 +152,7 @@ impl ShardRepair {
     /// Returns the next request: fetches come first, then pushes, and then the next page of keys. Returns `Done` if
     /// nothing is left.
     fn next(&mut self, me: &LeaderlessReplica) -> Result<RepairStep, Refusal> {
-        if is_bug_planted(Mutation::MovesNothing) {
+        if has_test_mutation(Mutation::MovesNothing) {
             self.fetch.clear();
             self.push.clear();
         }

@@ -1,7 +1,7 @@
 //! The state machine that coordinates one request. It contacts all `from` replicas in parallel, replies once
 //! the fastest `ack` have responded, and then emits hints and read repairs for replicas that are out of date.
 
-use super::mutations::{Mutation, is_bug_planted};
+use super::mutations::{Mutation, has_test_mutation};
 use super::wire::{ReplicaRequest, ReplicaResponse, WriteReason};
 use super::{Entry, Placement};
 use bytes::Bytes;
@@ -210,7 +210,7 @@ impl Coordinator {
             .filter(|reply| match reply {
                 Reply::Pending => false,
                 // A failure never counts, unless a test has injected this bug.
-                Reply::Failed => is_bug_planted(Mutation::HintIsAck),
+                Reply::Failed => has_test_mutation(Mutation::HintIsAck),
                 _ => true,
             })
             .count() as u8;
@@ -258,12 +258,12 @@ impl Coordinator {
             Reply::Found(found) => found.as_ref(),
             _ => None,
         });
-        if is_bug_planted(Mutation::FirstAnswerWins) {
+        if has_test_mutation(Mutation::FirstAnswerWins) {
             return found.into_iter().next().cloned();
         }
 
-        let found =
-            found.filter(|entry| entry.value.is_some() || !is_bug_planted(Mutation::ReadIgnoresTombstones));
+        let found = found
+            .filter(|entry| entry.value.is_some() || !has_test_mutation(Mutation::ReadIgnoresTombstones));
         // At the same version, the real entry wins over a shadow (the marker of a removed copy).
         found.max_by_key(|entry| (entry.version, !entry.shadow)).cloned()
     }

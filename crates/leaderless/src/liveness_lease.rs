@@ -7,7 +7,7 @@
 //! node without them, suspended or cut off, finds its lease expired before any other node could
 //! have purged a tombstone.
 
-use super::mutations::{Mutation, is_bug_planted};
+use super::mutations::{Mutation, has_test_mutation};
 use super::tombstone_gc::{LocalTime, peers_needed};
 use kvorum_sync::StoreId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -100,7 +100,8 @@ impl LivenessLease {
     /// seen.
     pub(super) fn has_expired(&self, local: LocalTime, others: &[StoreId]) -> bool {
         let since_renewal_ms = signed(local.uptime_ms).saturating_sub(self.renewed_ms(local, others));
-        let is_blind = is_bug_planted(Mutation::IsolatedMerges) || is_bug_planted(Mutation::StaleMerges);
+        let is_blind =
+            has_test_mutation(Mutation::IsolatedMerges) || has_test_mutation(Mutation::StaleMerges);
         since_renewal_ms > signed(local.lease_ms()) && !is_blind
     }
 

@@ -93,11 +93,11 @@ pub(super) fn mutate(fault: Option<Mutation>) {
 }
 
 #[cfg(test)]
-pub(super) fn is_bug_planted(fault: Mutation) -> bool {
+pub(super) fn has_test_mutation(fault: Mutation) -> bool {
     ACTIVE.get() == Some(fault)
 }
 
 #[cfg(not(test))]
-pub(super) const fn is_bug_planted(_: Mutation) -> bool {
+pub(super) const fn has_test_mutation(_: Mutation) -> bool {
     false
 }

@@ -9,7 +9,7 @@
 //!   should store but do not.
 
 use super::Placement;
-use super::mutations::{Mutation, is_bug_planted};
+use super::mutations::{Mutation, has_test_mutation};
 use super::replica::{LeaderlessReplica, Sources, StartState};
 use super::roster::Roster;
 use bytes::Bytes;
@@ -125,7 +125,7 @@ impl RebuildState {
         moment: LeaseTime,
     ) -> Result<StartState> {
         let is_expired = |alive| moment.now_ms.saturating_sub(alive) > moment.lease_ms;
-        let is_stale = self.alive_ms().is_some_and(is_expired) && !is_bug_planted(Mutation::StaleMerges);
+        let is_stale = self.alive_ms().is_some_and(is_expired) && !has_test_mutation(Mutation::StaleMerges);
         Ok(StartState { is_incomplete: is_stale || self.is_incomplete(namespace, roster)?, is_stale })
     }
 

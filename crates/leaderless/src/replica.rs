@@ -11,7 +11,7 @@ mod siblings;
 pub use listing::KEYS_MAX;
 pub(super) use restamp::VersionShift;
 
-use super::mutations::{Mutation, is_bug_planted};
+use super::mutations::{Mutation, has_test_mutation};
 use super::roster::Roster;
 use super::wire::{KeyVersion, ReplicaRequest, ReplicaResponse, ReplicaStatus, WriteReason};
 use super::{Entry, Placement};
@@ -253,7 +253,7 @@ impl LeaderlessReplica {
     fn lock_placement(&self, placement: &Placement) -> Result<RwLockReadGuard<'_, Option<u64>>, Refusal> {
         let placement_fingerprint = self.placement_fingerprint.read();
         let fits = *placement_fingerprint == Some(placement.fingerprint())
-            || is_bug_planted(Mutation::PlacementsMix);
+            || has_test_mutation(Mutation::PlacementsMix);
         if fits { Ok(placement_fingerprint) } else { Err(Refusal::PlacementMismatch) }
     }
 
@@ -461,7 +461,7 @@ impl LeaderlessReplica {
     fn is_owner(&self, key: &[u8], entry: &Entry, placement: &Placement) -> bool {
         let rank = placement.rank(slot(key), self.me);
         !entry.shadow
-            && rank.is_some_and(|rank| rank < entry.from || is_bug_planted(Mutation::StoresBeyondFrom))
+            && rank.is_some_and(|rank| rank < entry.from || has_test_mutation(Mutation::StoresBeyondFrom))
     }
 
     /// Stores `entry` atomically with `batch` if it is newer than `found`, the key's current entry. A replica that is not
@@ -504,7 +504,7 @@ impl LeaderlessReplica {
             None if entry.value.is_none() && entry.version <= self.tombstone_floor.load(Acquire) => {
                 return Ok((answer(0), self.write_unless_empty(index, &batch)?));
             }
-            Some(found) if !is_owner && is_bug_planted(Mutation::OldCopiesStay) => {
+            Some(found) if !is_owner && has_test_mutation(Mutation::OldCopiesStay) => {
                 return Ok((answer(0), found.sequence));
             }
             _ => {}
@@ -523,7 +523,7 @@ impl LeaderlessReplica {
         // moves to a new owner, which is known not to be deleted. It is also safe if the replica still has an older
         // entry, because no purged tombstone can then have deleted the key since.
         let replaces_older = found.is_some();
-        if (reason == WriteReason::Move && !is_bug_planted(Mutation::MovedAreRefused)) || replaces_older {
+        if (reason == WriteReason::Move && !has_test_mutation(Mutation::MovedAreRefused)) || replaces_older {
             batch.take_over();
         }
 
@@ -535,7 +535,7 @@ impl LeaderlessReplica {
         };
 
         self.count_change(index);
-        Ok((answer(0), if is_bug_planted(Mutation::AcknowledgesEarly) { 0 } else { commit.sequence() }))
+        Ok((answer(0), if has_test_mutation(Mutation::AcknowledgesEarly) { 0 } else { commit.sequence() }))
     }
 
     /// Writes `batch`, which may update the concurrently written values (siblings) of a key in the shard `index`,

@@ -15,7 +15,7 @@ use super::anti_entropy::{RepairStep, ShardRepair};
 use super::coordinator::{Coordinator, CoordinatorAction, CoordinatorEvent};
 use super::hints::{Hint, Hints};
 use super::liveness_lease::LivenessLease;
-use super::mutations::{Mutation, is_bug_planted, mutate};
+use super::mutations::{Mutation, has_test_mutation, mutate};
 use super::rebuild_state::{LeaseTime, RebuildState};
 use super::replica::{LeaderlessReplica, Refusal, Sources};
 use super::tombstone_gc::{PeerHeartbeat, PeerHeartbeats, unresponsive};

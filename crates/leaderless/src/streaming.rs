@@ -2,7 +2,7 @@
 //! the entries that this node should no longer store to their owners.
 
 use super::anti_entropy::{RepairMode, RepairStep, ShardRepair};
-use super::mutations::{Mutation, is_bug_planted};
+use super::mutations::{Mutation, has_test_mutation};
 use super::replica::{LISTED_MAX, LeaderlessReplica, Refusal};
 use super::{Entry, Placement, ReplicaRequest, ReplicaResponse, WriteReason};
 use bytes::Bytes;
@@ -83,7 +83,7 @@ impl Stream {
                 }
 
                 // An entry that the peer lacks counts as deleted only if the peer's replica is complete.
-                let trusts_peer = status.is_complete || is_bug_planted(Mutation::TrustsIncompleteReplica);
+                let trusts_peer = status.is_complete || has_test_mutation(Mutation::TrustsIncompleteReplica);
                 self.mode.fetch_only = replica.is_stale() && !trusts_peer;
                 if replica.is_stale() && trusts_peer {
                     // Local entries that the peer lacks are removed if it may have purged their tombstones. The others
@@ -190,7 +190,7 @@ impl Handoff {
         replica: &LeaderlessReplica,
         placement: &Placement,
     ) -> Result<HandoffStep, Refusal> {
-        if replica.is_stale() && !is_bug_planted(Mutation::StaleMerges) {
+        if replica.is_stale() && !has_test_mutation(Mutation::StaleMerges) {
             // A stale replica (one that was isolated for so long that it may have missed deletions) hands off
             // nothing, because its entries may have been deleted on other nodes.
             return Ok(HandoffStep::Done(false));
@@ -237,7 +237,7 @@ impl Handoff {
         current: &HandoffEntry,
         replica: &LeaderlessReplica,
     ) -> Result<(), Refusal> {
-        if !current.is_refused || current.is_superseded || is_bug_planted(Mutation::DropsTooEarly) {
+        if !current.is_refused || current.is_superseded || has_test_mutation(Mutation::DropsTooEarly) {
             // A newer local entry written in the meantime is unaffected.
             replica.remove_copy(&current.key, &current.entry)
         } else {

@@ -1,7 +1,7 @@
 //! Determines up to which time tombstones may be purged. Invariant: no running node can bring back a deleted
 //! entry, whatever its clock says and whichever nodes it can reach.
 
-use super::mutations::{Mutation, is_bug_planted};
+use super::mutations::{Mutation, has_test_mutation};
 use kvorum_sync::StoreId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -81,7 +81,7 @@ pub(super) fn unresponsive(nodes: usize, missed: &[Vec<StoreId>]) -> BTreeSet<St
         *reports.entry(*store).or_default() += 1;
     }
 
-    let needed = if is_bug_planted(Mutation::EachPurgesAlone) { 1 } else { majority(nodes) };
+    let needed = if has_test_mutation(Mutation::EachPurgesAlone) { 1 } else { majority(nodes) };
     reports.into_iter().filter(|(_, count)| *count >= needed).map(|(store, _)| store).collect()
 }
 
@@ -119,10 +119,11 @@ impl PeerHeartbeats {
         let mut seen_by_all_ms = local.now_ms.min(local.begun_ms.saturating_add(local.uptime_ms));
         for store in others.iter().filter(|store| !unresponsive.contains(store)) {
             let heartbeat = self.0.get(&(namespace, *store))?;
-            let seen_ms = if is_bug_planted(Mutation::PurgesUnseen) { u64::MAX } else { heartbeat.seen_ms };
+            let seen_ms =
+                if has_test_mutation(Mutation::PurgesUnseen) { u64::MAX } else { heartbeat.seen_ms };
             seen_by_all_ms = seen_by_all_ms.min(heartbeat.now_ms).min(seen_ms);
         }
-        if is_bug_planted(Mutation::PurgesByOwnClock) {
+        if has_test_mutation(Mutation::PurgesByOwnClock) {
             seen_by_all_ms = local.now_ms;
         }
 

@@ -67,7 +67,7 @@ pub use kvorum_catalog::users::{Text, Users, UsersChange};
 pub use kvorum_catalog::words::{ReadMode, durability_name, parse_durability};
 pub use kvorum_catalog::{Commit, Error, Result};
 #[doc(hidden)]
-pub use kvorum_catalog::{is_bug_planted, reach};
+pub use kvorum_catalog::{has_test_mutation, reach};
 pub use kvorum_catalog::{offload, operations, version, zone};
 pub use kvorum_control::{NodeRelease, Recovery, Upgrade};
 pub use kvorum_engine::{LevelStats, StoreStats};

@@ -5,7 +5,7 @@ use crate::outbox::{ControlReport, Done, NO_TOKEN, Outbox, Send};
 use crate::replica::ShardReplica;
 use crate::wire::ShardMessage;
 use bytes::Bytes;
-use kvorum_catalog::is_bug_planted;
+use kvorum_catalog::has_test_mutation;
 use kvorum_sync::{After, Effect, Epoch, Input, Lane, Message, Moment, OpId, Outcome, StoreId, Token};
 
 impl ShardReplica {
@@ -79,7 +79,7 @@ impl ShardReplica {
         self.history = None;
         out.deposed = true;
 
-        if is_bug_planted!("deposed-leader-answers-early") {
+        if has_test_mutation!("deposed-leader-answers-early") {
             let waiting = std::mem::take(&mut self.clients);
             out.done.extend(waiting.into_values().map(|token| (token, Done::Cancelled)));
         }

@@ -9,7 +9,7 @@ use crate::outbox::Outbox;
 use crate::replica::ShardReplica;
 use crate::transfer::Work;
 use crate::write_set::{Payload, WriteSet};
-use kvorum_catalog::{SpareBatch, is_bug_planted};
+use kvorum_catalog::{SpareBatch, has_test_mutation};
 use kvorum_engine::{Batch, Durability as Class};
 use kvorum_sync::{Adoption, Durability, Item, Moment, OpId, Record, RecordId};
 
@@ -148,10 +148,10 @@ impl ShardReplica {
             // target (the ceiling), so nothing there is retracted, whatever uncommitted items this replica
             // held.
             if *op > self.receiver.installed_upto()
-                && !is_bug_planted!("retracted-by-name-only")
+                && !has_test_mutation!("retracted-by-name-only")
                 && let Some(mut note) = self.note_of(*op)
             {
-                if is_bug_planted!("retraction-omits-a-tree") {
+                if has_test_mutation!("retraction-omits-a-tree") {
                     note.keys.retain(|(shard, _)| shard % 2 == 0);
                 }
                 note.retract(batch, &self.trees);
@@ -167,7 +167,7 @@ impl ShardReplica {
                 )));
             };
             let payload =
-                if is_bug_planted!("adopted-without-values") { WriteSet::new().finish() } else { payload };
+                if has_test_mutation!("adopted-without-values") { WriteSet::new().finish() } else { payload };
             self.add_item(batch, item, &payload);
         }
 

@@ -4,7 +4,7 @@ use crate::attachment::Attachment;
 use crate::outbox::{NO_TOKEN, Outbox};
 use crate::replica::ShardReplica;
 use crate::write_set::WriteSet;
-use kvorum_catalog::is_bug_planted;
+use kvorum_catalog::has_test_mutation;
 use kvorum_engine::{Batch, Durability, Sequence};
 use kvorum_history::{Stamp, WindowChange};
 use kvorum_sync::{Input, Moment, OpId, Proposal, Refusal, RoleName, ShortList, Token};
@@ -189,7 +189,7 @@ impl ShardReplica {
     /// Returns the group's time when the wall clock reads `wall_ms`, in Unix milliseconds. This time decides
     /// expiry. It decreases only if a clock was wrong.
     pub fn time_ms(&self, wall_ms: u64) -> u64 {
-        if is_bug_planted!("time-falls") {
+        if has_test_mutation!("time-falls") {
             return wall_ms;
         }
         self.replica.time_at(wall_ms)

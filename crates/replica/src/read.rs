@@ -3,7 +3,7 @@
 use crate::attachment::Attachment;
 use crate::outbox::{Done, Outbox};
 use crate::replica::ShardReplica;
-use kvorum_catalog::is_bug_planted;
+use kvorum_catalog::has_test_mutation;
 use kvorum_sync::{Applied, Confirmation, Input, Moment, OpId, ShortList, Token};
 
 impl ShardReplica {
@@ -15,7 +15,7 @@ impl ShardReplica {
             out.done.push((token, Done::Again));
             return;
         }
-        if is_bug_planted!("read-not-confirmed") && depends_on.is_empty() {
+        if has_test_mutation!("read-not-confirmed") && depends_on.is_empty() {
             out.done.push((token, Done::ReadReady));
             return;
         }

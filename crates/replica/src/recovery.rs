@@ -17,7 +17,7 @@ use crate::seal::Seal;
 use crate::transfer::{BUILD_SEPARATOR, OutgoingTransfers, Receiver, clean_up};
 use bytes::Bytes;
 use kvorum_catalog::keys::tree_name;
-use kvorum_catalog::{Error, Result, ShardId, is_bug_planted};
+use kvorum_catalog::{Error, Result, ShardId, has_test_mutation};
 use kvorum_engine::fs::Fs;
 use kvorum_engine::{Batch, Store, Tree, TreeId, TreeSettings};
 use kvorum_sync::{Durable, Effects, Epoch, Input, Moment, OpId, Replica, StoreId};
@@ -220,7 +220,7 @@ type Tail = BTreeMap<OpId, Bytes>;
 fn recover_log(tree: &Tree, row: &HardState) -> Result<(Durable, Tail)> {
     let mut durable = row.durable();
     let mut tail = Tail::new();
-    if is_bug_planted!("tail-forgotten-at-open") {
+    if has_test_mutation!("tail-forgotten-at-open") {
         return Ok((durable, tail));
     }
 

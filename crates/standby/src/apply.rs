@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kvorum_catalog::link::Point;
 use kvorum_history::{Stamp, StoredPage};
 use kvorum_model::{Cause, Code, ErrorReply, Patch, PatchKind, Reply};
-use kvorum_node::{NamespaceId, is_bug_planted, reach};
+use kvorum_node::{NamespaceId, has_test_mutation, reach};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 /// The time to live of a staged value, in case no task returns to it.
@@ -179,7 +179,7 @@ impl Target<'_> {
             let mut writes = Vec::new();
             for part in &parts {
                 let own = self.writes_of(source, part).await?;
-                if is_bug_planted!("members-advance-separately") && members.roster.is_some() {
+                if has_test_mutation!("members-advance-separately") && members.roster.is_some() {
                     self.commit_in(part.namespace, own).await?;
                     continue;
                 }

@@ -13,7 +13,7 @@ use crate::task::Task;
 use kvorum_catalog::link::{Point, Role};
 use kvorum_history::{Position, Stamp};
 use kvorum_model::{Cause, Code, ErrorReply};
-use kvorum_node::{is_bug_planted, reach};
+use kvorum_node::{has_test_mutation, reach};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -203,7 +203,7 @@ impl Task<'_> {
         let is_lag_update_due =
             current_ms.abs_diff(target.position.current_ms) >= WAIT.as_millis() as u64 / 2;
         if !changes.is_empty() || !has_same_members || is_awaited || is_lag_update_due {
-            if is_bug_planted!("standby-splits-transactions") {
+            if has_test_mutation!("standby-splits-transactions") {
                 let half: Vec<_> = changes.drain(..changes.len() / 2).collect();
                 let step = Step { changes: &half, end, current_ms, barrier: None, retired: &[] };
                 target.apply(fetcher, members, step).await?;

@@ -9,7 +9,7 @@ use crate::site::{Result, Site, failure, subject_of};
 use kvorum_catalog::link::Link;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_history::Stamp;
-use kvorum_node::{HistoryPoint, NamespaceId, NamespaceInfo, is_bug_planted};
+use kvorum_node::{HistoryPoint, NamespaceId, NamespaceInfo, has_test_mutation};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -214,7 +214,7 @@ impl Site {
                 let Some(current) = current.filter(has_term) else { return Ok(false) };
 
                 if position.is_some_and(|point| point.has_history_of(own) && point.stamp >= stamp.0)
-                    || is_bug_planted!("wait-does-not-wait")
+                    || has_test_mutation!("wait-does-not-wait")
                 {
                     return Ok(true);
                 }

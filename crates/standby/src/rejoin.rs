@@ -11,7 +11,7 @@ use kvorum_catalog::link::{Fork, Point, Role};
 use kvorum_history::{ChangeKind, Position, Stamp};
 use kvorum_model::{Cause, ErrorReply};
 use kvorum_node::{
-    ChangeFields, ChangeOptions, FeedRequest, HistoryPoint, NamespaceInfo, is_bug_planted, reach,
+    ChangeFields, ChangeOptions, FeedRequest, HistoryPoint, NamespaceInfo, has_test_mutation, reach,
 };
 use std::collections::BTreeSet;
 
@@ -158,7 +158,7 @@ impl Task<'_> {
             return self.copy_instead(target, successor, fork).await;
         }
 
-        for member in members.iter().filter(|_| !is_bug_planted!("rejoin-keeps-changes")) {
+        for member in members.iter().filter(|_| !has_test_mutation!("rejoin-keeps-changes")) {
             match self.undo_changes(&mut target, member).await {
                 Err(error) if is_gone(&error) || error.cause() == Cause::TooLarge => {
                     return self.copy_instead(self.claim().await?, successor, fork).await;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use kvorum_catalog::link::Point;
 use kvorum_catalog::version::Feature;
 use kvorum_execute::history::{RequestPage, RequestRecord};
-use kvorum_node::{NamespaceId, is_bug_planted};
+use kvorum_node::{NamespaceId, has_test_mutation};
 use std::collections::BTreeMap;
 
 /// The size of a reply, whose records may all become one log item.
@@ -68,7 +68,7 @@ impl Site {
         source: &Description,
     ) -> Result<()> {
         let is_possible = source.has_request_ids && self.node.has_feature(Feature::CopiedRequestIds);
-        if !is_possible || is_bug_planted!("switch-forgets-request-ids") {
+        if !is_possible || has_test_mutation!("switch-forgets-request-ids") {
             return Ok(());
         }
 

@@ -14,7 +14,7 @@ use kvorum_catalog::version::Feature;
 use kvorum_history::{Position, Stamp, StoredPage, StoredPlace};
 use kvorum_model::ErrorReply;
 use kvorum_node::ReplyMemory;
-use kvorum_node::{HistoryPoint, NamespaceId, NamespaceInfo, is_bug_planted};
+use kvorum_node::{HistoryPoint, NamespaceId, NamespaceInfo, has_test_mutation};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -265,7 +265,7 @@ impl Site {
         let info = self.latest(holder).await?;
         let link = info.settings.link().clone();
         let last_stamp = match link.role {
-            Role::HandingOver { .. } if is_bug_planted!("switch-does-not-wait") => Some(0),
+            Role::HandingOver { .. } if has_test_mutation!("switch-does-not-wait") => Some(0),
             Role::HandingOver { successor, .. } if successor == asker => {
                 Some(self.last_stamp(&info).await?.0)
             }

@@ -6,7 +6,7 @@ use crate::task::Task;
 use kvorum_catalog::link::{Fork, Link, Point, Role};
 use kvorum_catalog::tasks::{Boxed, first};
 use kvorum_model::ErrorReply;
-use kvorum_node::{WriteDelay, is_bug_planted, reach};
+use kvorum_node::{WriteDelay, has_test_mutation, reach};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -106,7 +106,7 @@ impl Task<'_> {
         let is_standby_with_higher_term = term > link.term && link.has_standby(other.history.lineage);
         last_fork(own, link, other)
             .or(is_standby_with_higher_term.then_some(unknown))
-            .filter(|_| takes_precedence && !is_bug_planted!("old-primary-continues"))
+            .filter(|_| takes_precedence && !has_test_mutation!("old-primary-continues"))
     }
 }
 

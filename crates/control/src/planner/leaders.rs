@@ -18,7 +18,7 @@ use super::super::map::{GroupRow, LeaderChange, NodeState, Nomination, ShardId};
 use super::super::placement;
 use super::slow_disks::is_stalled;
 use super::{Change, Round, ShardProgress};
-use kvorum_catalog::is_bug_planted;
+use kvorum_catalog::has_test_mutation;
 use kvorum_sync::{Ask, Epoch, Members, StepDown, StoreId};
 
 /// A nominated replica (the manager) that has not become leader after this long is replaced. Normally it asks
@@ -76,7 +76,7 @@ impl Round<'_> {
             Some(last) => self.nomination_reason(shard, last, progress)?,
         };
         if self.is_backing_off(progress)
-            || is_bug_planted!("no-failover") && matches!(why, NominationReason::Another(_))
+            || has_test_mutation!("no-failover") && matches!(why, NominationReason::Another(_))
         {
             return None;
         }
@@ -275,7 +275,7 @@ impl Round<'_> {
         };
         self.best_leader(shard, row, previous)
             .filter(|best| Some(*best) != previous && is_fit(best) && self.view.is_sound(shard, *best))
-            .filter(|best| !(is_bug_planted!("drain-before-availability") && self.should_not_lead(*best)))
+            .filter(|best| !(has_test_mutation!("drain-before-availability") && self.should_not_lead(*best)))
     }
 
     /// Returns the best candidate for leader among the reachable members. Prefers one on a node that stays,

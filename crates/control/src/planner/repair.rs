@@ -4,7 +4,7 @@
 use crate::detector::View;
 use crate::map::{GroupRow, Map};
 use kvorum_catalog::version::Feature;
-use kvorum_catalog::{ShardId, ShardRange, is_bug_planted};
+use kvorum_catalog::{ShardId, ShardRange, has_test_mutation};
 
 /// Returns the parts into which a group must be split before it can be repaired. That is needed only if all its
 /// replicas are damaged, but in different shards: each part then has at most one damaged shard, and is repaired
@@ -19,7 +19,7 @@ pub(super) fn parts_for_repair(
     let members = row.members().as_slice();
     if !members.iter().all(|store| view.is_damaged(first, *store))
         || !Feature::ReplicaGroups.is_in(map.cluster_version())
-        || is_bug_planted!("repair-only-whole-groups")
+        || has_test_mutation!("repair-only-whole-groups")
     {
         return None;
     }

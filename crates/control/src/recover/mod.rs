@@ -15,7 +15,7 @@ use crate::map::Map;
 use crate::map::NodeState;
 use crate::planner::PROPOSAL_CHANGES_MAX;
 use crate::{Control, ControlError};
-use kvorum_catalog::is_bug_planted;
+use kvorum_catalog::has_test_mutation;
 use kvorum_catalog::link::Link;
 use kvorum_catalog::reach;
 use kvorum_catalog::settings::NamespaceChange;
@@ -107,7 +107,7 @@ impl Control {
             || leaving.clone().count() == survivors.len();
         let mut changes: Vec<Change> = Vec::new();
         for store in leaving {
-            if can_cancel && !is_bug_planted!("recovery-keeps-removals") {
+            if can_cancel && !has_test_mutation!("recovery-keeps-removals") {
                 changes.push(Change::SetNode { store, from: NodeState::Leaving, to: NodeState::Up });
             }
         }

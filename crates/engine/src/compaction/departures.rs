@@ -4,7 +4,7 @@
 //! An entry moves if it would be dropped in a tree whose history ends at the present floor.
 
 use super::rules::{KeyRules, Present, Rules};
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::types::{InternalEntry, Kind, Version};
 
 /// The reason why the entries of a key and version move.
@@ -57,7 +57,7 @@ impl Departures {
         let is_shadowed = version < self.cleared_below
             || self
                 .shadowed_from
-                .is_some_and(|from| from <= oldest_view || is_bug_planted(Mutation::MovedUnseen));
+                .is_some_and(|from| from <= oldest_view || has_test_mutation(Mutation::MovedUnseen));
 
         // Record for the key's lower versions the oldest view from which on this version shadows them. A retract marker
         // undoes the entries that are older than it, so those do not count.
@@ -69,13 +69,14 @@ impl Departures {
             // entry that was written late, below versions that were already stored, can have one in an older table.
             let is_late = pair.iter().any(|(_, entry)| entry.late);
             let is_elsewhere = key.newer_may_interfere(version) || is_late && key.older_may_hold(version);
-            return (!is_elsewhere || is_bug_planted(Mutation::MovedInPart)).then_some(Departure::Shadowed);
+            return (!is_elsewhere || has_test_mutation(Mutation::MovedInPart))
+                .then_some(Departure::Shadowed);
         }
 
         // A version that is not shadowed moves only if it is a single dead entry that even the oldest view sees.
         let [(0, entry)] = pair else { return None };
         let hides_nothing =
-            || !key.others_may_be_below(version) || is_bug_planted(Mutation::TombstoneMovedTooEarly);
+            || !key.others_may_be_below(version) || has_test_mutation(Mutation::TombstoneMovedTooEarly);
         self.death_of(entry).filter(|_| hides_nothing())
     }
 

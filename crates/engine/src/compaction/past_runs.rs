@@ -9,7 +9,7 @@ use super::stream::{DropSummary, KeptEntry};
 use super::throttle::Throttle;
 use crate::error::Result;
 use crate::iter::{Bounds, Cursor, LevelCursor, Merge};
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::sst::Reading;
 use crate::store::Shared;
 use crate::tree::{Sources, TreeState};
@@ -35,8 +35,11 @@ impl Shared {
         let runs = sources.past.runs();
 
         let floor = tree.floor(FloorKind::History).min(tree.floor(FloorKind::Tombstone));
-        let horizon =
-            if is_bug_planted(Mutation::RunDroppedBeforeHorizon) { u64::MAX } else { tree.expiry_horizon() };
+        let horizon = if has_test_mutation(Mutation::RunDroppedBeforeHorizon) {
+            u64::MAX
+        } else {
+            tree.expiry_horizon()
+        };
         let passed = sources.past.count_passed(|until| until.version <= floor && until.time <= horizon);
         if passed > 0 {
             self.drop_runs(tree, &runs[..passed])?;

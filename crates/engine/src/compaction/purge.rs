@@ -16,7 +16,7 @@ use crate::codec::{Reader, put_varint};
 use crate::error::Result;
 use crate::invariant::Invariant;
 use crate::iter::Bounds;
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::options::PurgeKeys;
 use crate::sst::{Head, Properties};
 use crate::types::{Kind, Version};
@@ -156,7 +156,7 @@ impl<'r> PurgeCollector<'r> {
         // Only the newest entry of a key and version counts. It may be a retraction, which undoes the marker.
         let is_decided =
             self.last.as_ref().is_some_and(|(last, version)| last == key && *version == head.version);
-        if is_decided && !is_bug_planted(Mutation::PurgeTakenBack) {
+        if is_decided && !has_test_mutation(Mutation::PurgeTakenBack) {
             return Ok(());
         }
 
@@ -170,8 +170,8 @@ impl<'r> PurgeCollector<'r> {
         // gone, and the memtables must hold no retractions.
         let is_settled = rules.shadows(head.version) && !rules.memory.has_retracts;
         let is_seen_by_all = rules.oldest_view_seeing(head.sequence) == 0;
-        let can_apply = (is_settled || is_bug_planted(Mutation::PurgeAboveFloor))
-            && (is_seen_by_all || is_bug_planted(Mutation::PurgeUnseen));
+        let can_apply = (is_settled || has_test_mutation(Mutation::PurgeAboveFloor))
+            && (is_seen_by_all || has_test_mutation(Mutation::PurgeUnseen));
 
         if !can_apply || self.found.acting.len() >= ACTIVE_MARKERS_MAX {
             // This marker is left out, so the collection is complete only below its version.
@@ -198,7 +198,7 @@ impl<'r> PurgeCollector<'r> {
         }
 
         let known_upto = self.complete_upto.min(self.rules.memory.smallest_version.saturating_sub(1));
-        let known_upto = if is_bug_planted(Mutation::PurgeOverstated) { Version::MAX } else { known_upto };
+        let known_upto = if has_test_mutation(Mutation::PurgeOverstated) { Version::MAX } else { known_upto };
         (self.found, known_upto)
     }
 }
@@ -227,14 +227,14 @@ impl Purges {
     pub(crate) fn mark_droppable(mut self, rules: &Rules, others: &[Span]) -> Purges {
         let all = &mut self.acting;
         for purge in all.iter_mut() {
-            let is_below_drop_limit =
-                purge.version <= rules.forget_upto() || is_bug_planted(Mutation::PurgeMarkerUnknownElsewhere);
+            let is_below_drop_limit = purge.version <= rules.forget_upto()
+                || has_test_mutation(Mutation::PurgeMarkerUnknownElsewhere);
             let in_memory = rules.memory.smallest_version <= purge.version;
-            purge.may_go =
-                is_below_drop_limit && (!in_memory || is_bug_planted(Mutation::PurgeMarkerBeforeMemtables));
+            purge.may_go = is_below_drop_limit
+                && (!in_memory || has_test_mutation(Mutation::PurgeMarkerBeforeMemtables));
         }
 
-        if is_bug_planted(Mutation::PurgeMarkerBeforeTables) {
+        if has_test_mutation(Mutation::PurgeMarkerBeforeTables) {
             return self;
         }
 
@@ -274,9 +274,9 @@ impl Purges {
     /// properties `p`.
     pub(crate) fn cover_all(&self, p: &Properties) -> bool {
         let covers_all = |purge: &Purge| {
-            (purge.covers(&p.smallest_key) || is_bug_planted(Mutation::PurgeTableInPart))
+            (purge.covers(&p.smallest_key) || has_test_mutation(Mutation::PurgeTableInPart))
                 && purge.covers(&p.largest_key)
-                && (p.largest_version < purge.version || is_bug_planted(Mutation::PurgeTableWithNewer))
+                && (p.largest_version < purge.version || has_test_mutation(Mutation::PurgeTableWithNewer))
         };
         p.entries > 0 && self.over(p).any(covers_all)
     }
@@ -322,6 +322,6 @@ impl<'r> Sweep<'r> {
 
         self.active.retain(|purge| is_before(key, purge.end.as_ref()));
         let below = self.active.iter().map(|purge| purge.version).max().unwrap_or(0);
-        if is_bug_planted(Mutation::PurgeAtItsVersion) { below.saturating_add(1) } else { below }
+        if has_test_mutation(Mutation::PurgeAtItsVersion) { below.saturating_add(1) } else { below }
     }
 }

@@ -8,7 +8,7 @@ use super::output::sync_dirs;
 use super::rewrite::{Added, Rewritten};
 use crate::blob::{BlobStore, live_bytes};
 use crate::error::Result;
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::store::Shared;
 use crate::tree::{Sources, TreeState};
 use crate::types::TreeId;
@@ -63,7 +63,7 @@ impl Shared {
     ) -> Result<()> {
         sync_dirs(&self.files, written.files().into_iter())?;
         let inputs = removed.files();
-        if is_bug_planted(Mutation::InputsRemovedEarly) {
+        if has_test_mutation(Mutation::InputsRemovedEarly) {
             for file in &inputs {
                 drop(self.parts.fs.remove(&file.path()));
             }
@@ -141,7 +141,7 @@ impl Shared {
         // The moves that preserve the order of level 0 are computed under the manifest's lock, because a
         // flush or an ingest may add tables until then.
         let is_within_level_0 =
-            to == 0 && !added.tables.is_empty() && !is_bug_planted(Mutation::OutputBecomesNewest);
+            to == 0 && !added.tables.is_empty() && !has_test_mutation(Mutation::OutputBecomesNewest);
         let moves = |state: &StoreState| {
             if is_within_level_0 { state.moves_after(tree.id, &tables) } else { Vec::new() }
         };

@@ -4,7 +4,7 @@
 use super::purge::Purges;
 use crate::checksum::key_hash;
 use crate::iter::{ClearMark, Clears};
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::sst::{Properties, Table};
 use crate::types::{InternalEntry, Sequence, Version};
 use crate::version::{Run, TableFile};
@@ -319,7 +319,7 @@ impl<'r> KeyRules<'r> {
     /// that it shadows all lower versions in the compaction's inputs.
     pub(crate) fn tombstone_may_go(&self, version: Version) -> bool {
         version <= self.rules.forget_upto()
-            && (self.smallest_in_past > version || is_bug_planted(Mutation::TombstoneDroppedBeforePast))
+            && (self.smallest_in_past > version || has_test_mutation(Mutation::TombstoneDroppedBeforePast))
             && !self.others_may_be_below(version)
     }
 }

@@ -9,7 +9,7 @@ use super::departures::{Departure, Departures};
 use super::purge::Sweep;
 use super::rules::{KeyRules, Rules};
 use crate::iter::Cleared;
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::types::{InternalEntry, Kind, Sequence, Space, Version};
 use bytes::Bytes;
 
@@ -217,7 +217,7 @@ impl<'r> Stream<'r> {
             // version of the key.
             entry.late = entry.late
                 && self.key_rules.older_may_reach(version)
-                && !is_bug_planted(Mutation::LateBitCleared);
+                && !has_test_mutation(Mutation::LateBitCleared);
             let keep_sequence =
                 // Notes (the caller's opaque records) keep their sequence, because the table that a note is
                 // in does not indicate its age.
@@ -300,7 +300,7 @@ impl<'r> Stream<'r> {
             Space::Notes => self.rules.note_elsewhere(version),
             _ => self.key_rules.older_may_hold(version),
         };
-        let may_have_older = may_have_older && !is_bug_planted(Mutation::RetractDroppedTooEarly);
+        let may_have_older = may_have_older && !has_test_mutation(Mutation::RetractDroppedTooEarly);
 
         while !may_have_older && self.pair.last().is_some_and(|(_, entry)| entry.kind == Kind::Retract) {
             self.pair.pop();
@@ -314,7 +314,7 @@ impl<'r> Stream<'r> {
             && entry.kind == Kind::Tombstone
             && self.rules.shadows(version)
             && (self.key_rules.tombstone_may_go(version)
-                || is_bug_planted(Mutation::TombstoneDroppedTooEarly))
+                || has_test_mutation(Mutation::TombstoneDroppedTooEarly))
         {
             self.pair.clear();
             self.record_dropped_deletion(version);

@@ -2,7 +2,7 @@
 
 use super::Fs;
 use crate::error::{Error, Result};
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -43,7 +43,7 @@ pub fn replace_file_with(
     let publish = || {
         file.write_at(content, 0).map_err(|e| failed("write", e))?;
         prepare(&temporary).map_err(|e| failed("prepare", e))?;
-        if !is_bug_planted(Mutation::CurrentNotSynced) {
+        if !has_test_mutation(Mutation::CurrentNotSynced) {
             file.sync().map_err(|e| failed("sync", e))?;
         }
         fs.rename(&temporary, path).map_err(|e| failed("rename", e))
@@ -51,7 +51,7 @@ pub fn replace_file_with(
     // If the temporary file cannot be removed, the next call removes it.
     publish().inspect_err(|_| _ = fs.remove(&temporary))?;
 
-    if is_bug_planted(Mutation::ReplacementFolderNotSynced) {
+    if has_test_mutation(Mutation::ReplacementFolderNotSynced) {
         return Ok(());
     }
     // The rename is durable only once the directory is synced.

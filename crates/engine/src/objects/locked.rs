@@ -5,7 +5,7 @@ use super::object::{NewObject, Object};
 use super::state::TreeMemory;
 use super::table::Position;
 use crate::memtable::Memtable;
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::sst::Head;
 use crate::store::Shared;
 use crate::tree::TreeState;
@@ -50,7 +50,7 @@ impl LockedTree<'_> {
     ) -> Option<Object<'_>> {
         let position = self.find_object(hash, key)?;
         if !is_visible(&self.memory.table.object(position).head()) {
-            if !is_bug_planted(Mutation::LookupWithoutWriteBack) {
+            if !has_test_mutation(Mutation::LookupWithoutWriteBack) {
                 self.write_back_object(position);
             }
             return None;
@@ -77,14 +77,14 @@ impl LockedTree<'_> {
     #[inline]
     pub(crate) fn admission_ticket(&self, upto: Sequence) -> Option<AdmissionTicket> {
         let is_complete =
-            self.memory.last_write <= upto || is_bug_planted(Mutation::AdmittedBeforePublication);
+            self.memory.last_write <= upto || has_test_mutation(Mutation::AdmittedBeforePublication);
         is_complete.then_some(AdmissionTicket { changes: self.memory.changes })
     }
 
     /// Adds the entry that a lookup has found in the sources.
     pub(crate) fn admit(&mut self, ticket: AdmissionTicket, object: NewObject<'_>) {
         let is_current =
-            ticket.changes == self.memory.changes || is_bug_planted(Mutation::AdmittedAfterWrite);
+            ticket.changes == self.memory.changes || has_test_mutation(Mutation::AdmittedAfterWrite);
         // Another reader may have been faster.
         if is_current && self.memory.table.find(object.hash, object.key).is_none() {
             self.memory.table.insert(object);
@@ -153,7 +153,7 @@ impl LockedTree<'_> {
     pub(crate) fn forget_everything(&mut self) {
         self.memory.dirty = Dirty::default();
         self.memory.active = None;
-        if !is_bug_planted(Mutation::ObjectOutlivesTree) {
+        if !has_test_mutation(Mutation::ObjectOutlivesTree) {
             self.forget_objects();
         }
     }

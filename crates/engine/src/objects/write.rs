@@ -5,7 +5,7 @@ use super::locked::LockedTree;
 use super::object::NewObject;
 use super::table::Position;
 use crate::memtable::Memtable;
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::record::{CLEAR_BELOW_TAG, Operation};
 use crate::sst::Head;
 use crate::store::Shared;
@@ -27,7 +27,7 @@ pub(crate) struct Superseding {
 impl Superseding {
     /// `first` is the first sequence of the batch.
     pub(crate) fn new(shared: &Shared, first: Sequence) -> Superseding {
-        let acknowledged = if is_bug_planted(Mutation::ReplacedBeforeAcknowledgement) {
+        let acknowledged = if has_test_mutation(Mutation::ReplacedBeforeAcknowledgement) {
             first
         } else {
             shared.log.acknowledged()
@@ -38,7 +38,7 @@ impl Superseding {
     /// Returns whether a snapshot may see an entry that a settled write has replaced. One that is taken later sees that write.
     fn is_in_snapshot(&self, shared: &Shared, sequence: Sequence) -> bool {
         let newest = self.newest_snapshot.get_or_init(|| shared.snapshots.newest());
-        newest.is_some_and(|newest| newest >= sequence) && !is_bug_planted(Mutation::ReplacedUnderSnapshot)
+        newest.is_some_and(|newest| newest >= sequence) && !has_test_mutation(Mutation::ReplacedUnderSnapshot)
     }
 }
 
@@ -65,7 +65,7 @@ impl LockedTree<'_> {
         match space {
             Space::Data => {
                 if let Some(position) = self.find_object(hash, key)
-                    && !is_bug_planted(Mutation::ObjectOutlivesWrite)
+                    && !has_test_mutation(Mutation::ObjectOutlivesWrite)
                 {
                     let object = NewObject { head: &head, hash, key, value: payload };
                     self.overwrite(position, object, may_defer);
@@ -115,7 +115,7 @@ impl LockedTree<'_> {
     fn defer(&mut self, position: Position, object: NewObject<'_>) {
         let head = object.head;
         let memtable = self.writable();
-        if !is_bug_planted(Mutation::DirtyDoesNotPinLog) {
+        if !has_test_mutation(Mutation::DirtyDoesNotPinLog) {
             memtable.cover(head);
         }
 
@@ -161,7 +161,7 @@ impl LockedTree<'_> {
     /// Applies a clear of the whole tree, or its retraction: invalidates the hot objects, stores the entry in the
     /// memtable, and updates the tree's list of clears. `first` is the first sequence of the batch.
     fn clear(&mut self, head: &Head, first: Sequence) {
-        if !is_bug_planted(Mutation::ObjectOutlivesClear) {
+        if !has_test_mutation(Mutation::ObjectOutlivesClear) {
             self.outdate_objects();
         }
 

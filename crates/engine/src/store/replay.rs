@@ -2,7 +2,7 @@
 
 use super::Shared;
 use crate::error::Result;
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::options::WalRetention;
 use crate::record::Operations;
 use crate::recovery::bad_record;
@@ -91,7 +91,7 @@ impl Shared {
         for (sequence, operation) in (first..).zip(Operations::new(record)) {
             let operation = operation?;
             last = sequence;
-            if is_bug_planted(Mutation::HalfBatchReplayed) && sequence > first {
+            if has_test_mutation(Mutation::HalfBatchReplayed) && sequence > first {
                 continue;
             }
             let Some(state) = trees.by_id.get(&operation.tree) else {
@@ -147,6 +147,6 @@ impl Shared {
 
     /// Returns whether the log may hold records that are not in memory yet.
     pub(crate) fn is_replaying(&self) -> bool {
-        self.replaying.load(Relaxed) && !is_bug_planted(Mutation::ReplayForgets)
+        self.replaying.load(Relaxed) && !has_test_mutation(Mutation::ReplayForgets)
     }
 }

@@ -5,7 +5,7 @@ use super::admission::Admission;
 use super::{Shared, Store};
 use crate::batch::{Batch, BatchTree};
 use crate::error::{Error, Result};
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::objects::{LockedTree, Superseding};
 use crate::panics::Changing;
 use crate::record::Operations;
@@ -93,7 +93,7 @@ impl Store {
                 shared.log.push_admitted(&batch.record, batch.operations, durability)?
             }
         };
-        if is_bug_planted(Mutation::PublishedTooEarly) {
+        if has_test_mutation(Mutation::PublishedTooEarly) {
             shared.published.store(first + batch.operations - 1, Release);
         }
 

@@ -4,7 +4,7 @@ use super::{Sources, TreeState};
 use crate::blob::BlobStore;
 use crate::error::Result;
 use crate::iter::Cleared;
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::sst::TableMeta;
 use crate::store::Shared;
 use crate::types::{Sequence, Version};
@@ -86,7 +86,7 @@ impl Shared {
         let rules_hold = is_empty && foreign.present_floor() <= foreign.ceiling;
         self.may_store_past()
             && !tree.settings.newest_only
-            && (rules_hold || is_bug_planted(Mutation::AnyRunIngested))
+            && (rules_hold || has_test_mutation(Mutation::AnyRunIngested))
     }
 
     /// Adds ingested ("foreign") files to the manifest and shows them to readers, as if written at the sequence
@@ -117,7 +117,7 @@ impl Shared {
 
         self.edit(changes, || {
             let mut locked = self.lock(tree);
-            if !is_bug_planted(Mutation::ObjectOutlivesArrival) {
+            if !has_test_mutation(Mutation::ObjectOutlivesArrival) {
                 locked.forget_objects();
             }
 

@@ -3,7 +3,7 @@
 use super::{Sources, Tree, Wanted};
 use crate::error::Result;
 use crate::iter::{ENTRY_OVERHEAD_BYTES, Lookup, Step, Visibility};
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::objects::{AdmissionTicket, NewObject, Object};
 use crate::options::PurgeKeys;
 use crate::sst::{Access, BlobPointer, Head, Lookup as TableLookup, LookupOutcome};
@@ -172,13 +172,13 @@ impl Tree {
 
         // An object cannot answer for an earlier state, which may have had a higher version that was then retracted. A
         // failure of the log moves the read sequence back to such a state, so the log is checked after the sequence is taken.
-        let reads_present = (view.snapshot.is_none() || is_bug_planted(Mutation::ObjectForAnyView))
-            && (!self.shared.log.is_poisoned() || is_bug_planted(Mutation::ObjectAfterPoison));
+        let reads_present = (view.snapshot.is_none() || has_test_mutation(Mutation::ObjectForAnyView))
+            && (!self.shared.log.is_poisoned() || has_test_mutation(Mutation::ObjectAfterPoison));
 
         let is_visible = |head: &Head| {
             let is_in_view =
                 head.sequence <= upto && head.version <= view.at && !view.hidden.contains(&head.version);
-            reads_present && (is_in_view || is_bug_planted(Mutation::ObjectForAnyView))
+            reads_present && (is_in_view || has_test_mutation(Mutation::ObjectForAnyView))
         };
         if let Some(object) = locked.object(hash, key, is_visible) {
             self.state.check_readable(view.at)?;

@@ -7,7 +7,7 @@ use crate::compaction::TreeCompactions;
 use crate::error::{Error, Result};
 use crate::iter::{Bounds, Cleared, Clears, Cursor, LevelCursor, MemoryCursor, TableCursor};
 use crate::memtable::{HashMemtable, Memtable, Summary};
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::objects::TreeMemory;
 use crate::options::{KeySections, TreeSettings};
 use crate::sst::{Access, Head, Reading};
@@ -360,7 +360,7 @@ impl TreeState {
     pub(crate) fn note_superseded(&self, version: Version) {
         if version > self.superseded()
             && !self.settings.newest_only
-            && !is_bug_planted(Mutation::SupersededWithoutFloor)
+            && !has_test_mutation(Mutation::SupersededWithoutFloor)
         {
             self.superseded.store(version, Release);
         }

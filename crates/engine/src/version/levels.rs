@@ -9,7 +9,7 @@ use super::state::{LEVELS, TreeRecord};
 use crate::cache::{Cache, Pinned};
 use crate::error::Result;
 use crate::fs::Fs;
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::sst::{LateBits, Table, TableMeta};
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
@@ -226,7 +226,7 @@ impl Levels {
 
         if let Some(index) = newest_input
             && to == 0
-            && !is_bug_planted(Mutation::OutputBecomesNewest)
+            && !has_test_mutation(Mutation::OutputBecomesNewest)
         {
             // Within level 0, the outputs take the position of the newest input. The last output comes first,
             // as in the manifest; the key ranges of the outputs do not overlap.

@@ -23,7 +23,7 @@ use crate::codec::is_zero;
 use crate::error::{Error, Result};
 use crate::fs::{File, Fs, replace_file};
 use crate::invariant::Invariant;
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -126,7 +126,7 @@ impl Manifest {
         }
 
         self.file.write_at(edit, self.end).map_err(|e| Error::io("write", &self.path, e))?;
-        if !is_bug_planted(Mutation::EditNotSynced) {
+        if !has_test_mutation(Mutation::EditNotSynced) {
             self.file.sync().map_err(|e| Error::io("sync", &self.path, e))?;
         }
 

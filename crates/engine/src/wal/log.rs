@@ -12,7 +12,7 @@ use super::writer::{SealedSegment, Writer};
 use crate::error::{Error, Result};
 use crate::fs::Fs;
 use crate::make_dir::make_dir;
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::options::WalRetention;
 use crate::signals::Signals;
 use crate::types::{Durability, Sequence};
@@ -336,7 +336,7 @@ impl Log {
         let mut segments = self.segments.lock();
         let first_needed = segments.sealed.iter().position(|segment| {
             segment.last >= watermark
-                && !(is_bug_planted(Mutation::SegmentFreedTooEarly) && segment.first <= watermark)
+                && !(has_test_mutation(Mutation::SegmentFreedTooEarly) && segment.first <= watermark)
         });
 
         // Until the first write after opening, only the newest segment records the next sequence, so it

@@ -6,7 +6,7 @@ use super::segments::{self, Chain, Segment};
 use super::writer::SealedSegment;
 use crate::error::{Error, Result};
 use crate::fs::Fs;
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::types::Sequence;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -149,7 +149,7 @@ impl UnreplayedLog {
             // This fails if a later group proves that the invalid data had been synced.
             self.torn = judge_end(&mut reader, end, next, bad)?;
         }
-        if writable && !is_bug_planted(Mutation::ReplayedNotMadeDurable) {
+        if writable && !has_test_mutation(Mutation::ReplayedNotMadeDurable) {
             reader.make_durable(fs, unproven.first_offset_or(end), end)?;
         }
         Ok((end, next))

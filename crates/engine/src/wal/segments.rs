@@ -3,7 +3,7 @@
 use super::format::{FORMAT, HEADER_BYTES, HeaderPage, SegmentHeader};
 use crate::error::{Error, Result};
 use crate::fs::{File, Fs};
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::types::Sequence;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -247,7 +247,7 @@ impl Prepared {
         }
 
         self.file.sync().map_err(|error| failure(fs, "sync", &self.path, self.bytes, error))?;
-        if !is_bug_planted(Mutation::SegmentFolderNotSynced) {
+        if !has_test_mutation(Mutation::SegmentFolderNotSynced) {
             let dir = directory_of(&self.path);
             fs.sync_dir(dir).map_err(|error| Error::io("sync", dir, error))?;
         }

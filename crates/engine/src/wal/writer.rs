@@ -6,7 +6,7 @@ use super::reader::FIRST_GROUP_AT;
 use super::segments::{Prepared, Segment};
 use crate::error::{Error, Result};
 use crate::fs::{File, Fs};
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::types::Sequence;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -111,7 +111,7 @@ impl Writer {
     pub(super) fn write(&mut self, write: &mut GroupWrite) -> Result<()> {
         let current =
             self.current.as_mut().ok_or_else(|| Error::Invalid("the log has no segment".to_owned()))?;
-        if is_bug_planted(Mutation::DurabilityOverstated) {
+        if has_test_mutation(Mutation::DurabilityOverstated) {
             write.durable_seq = write.first - 1;
         }
 
@@ -130,7 +130,7 @@ impl Writer {
     /// metadata.
     pub(super) fn before_sync(&mut self) -> Result<Option<SegmentFile>> {
         let Some(current) = &mut self.current else { return Ok(None) };
-        if is_bug_planted(Mutation::AcknowledgedBeforeSync) {
+        if has_test_mutation(Mutation::AcknowledgedBeforeSync) {
             return Ok(None);
         }
 
@@ -148,7 +148,7 @@ impl Writer {
     ) -> Result<Option<SealedSegment>> {
         let mut sealed = None;
         if let Some(current) = self.current.take() {
-            if !is_bug_planted(Mutation::SegmentLeftUnsynced) {
+            if !has_test_mutation(Mutation::SegmentLeftUnsynced) {
                 current.file.sync().map_err(|error| Error::io("sync", &current.path, error))?;
             }
 

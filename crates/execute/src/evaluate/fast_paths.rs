@@ -6,7 +6,7 @@
 use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
 use kvorum_catalog::link::Access;
-use kvorum_catalog::{Mode, NamespaceId, is_bug_planted};
+use kvorum_catalog::{Mode, NamespaceId, has_test_mutation};
 use kvorum_model::{Args, CommandSpec, StringWrite};
 
 /// Commands on one string each, whose first argument is the key.
@@ -21,11 +21,12 @@ impl LocalStore {
     pub fn for_plain_reads(&self, id: NamespaceId) -> Option<&Namespace> {
         let namespace = self.strong_namespace(id)?;
 
-        if namespace.access() == Access::Loading && !is_bug_planted!("plain-read-while-loading") {
+        if namespace.access() == Access::Loading && !has_test_mutation!("plain-read-while-loading") {
             return None;
         }
         let has_changed_keys = false;
-        if self.pubsub.notices(id, has_changed_keys).is_some() && !is_bug_planted!("plain-read-without-event")
+        if self.pubsub.notices(id, has_changed_keys).is_some()
+            && !has_test_mutation!("plain-read-without-event")
         {
             return None;
         }
@@ -43,12 +44,12 @@ impl LocalStore {
     ) -> Option<&Namespace> {
         let namespace = self.strong_namespace(id)?;
 
-        if namespace.access() != Access::Full && !is_bug_planted!("plain-write-to-standby") {
+        if namespace.access() != Access::Full && !has_test_mutation!("plain-write-to-standby") {
             return None;
         }
         let has_changed_keys = true;
         if self.pubsub.notices(id, has_changed_keys).is_some()
-            && !is_bug_planted!("plain-write-without-event")
+            && !has_test_mutation!("plain-write-without-event")
         {
             return None;
         }
@@ -57,7 +58,7 @@ impl LocalStore {
         }
 
         let has_space = namespace.has_space_for(|| self.written_bytes(commands, now_ms));
-        if !has_space && !is_bug_planted!("plain-write-above-max-size") {
+        if !has_space && !has_test_mutation!("plain-write-above-max-size") {
             return None;
         }
         Some(namespace)

@@ -5,7 +5,7 @@ use super::layout::{Entries, HEAD_BYTES, Section, malformed};
 use super::published::ShardIndex;
 use super::stored::StoredDocuments;
 use bytes::Bytes;
-use kvorum_catalog::{Error, Result, is_bug_planted};
+use kvorum_catalog::{Error, Result, has_test_mutation};
 use kvorum_engine::View;
 use kvorum_model::{Cause, ErrorReply};
 use kvorum_search::{
@@ -64,7 +64,7 @@ impl<'s> ShardSource<'s> {
         let Some(mut stale_keys) = self.stored.changed_keys(&state.baseline, *keys_left)? else {
             return Ok(());
         };
-        if is_bug_planted!("search-ignores-changed-keys") {
+        if has_test_mutation!("search-ignores-changed-keys") {
             stale_keys.clear();
         }
 

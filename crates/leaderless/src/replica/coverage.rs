@@ -9,7 +9,7 @@
 //! writes once all but `from - ack` of them have left the previous placement.
 
 use super::super::Placement;
-use super::super::mutations::{Mutation, is_bug_planted};
+use super::super::mutations::{Mutation, has_test_mutation};
 use super::super::roster::Roster;
 use kvorum_sync::StoreId;
 use parking_lot::Mutex;
@@ -190,7 +190,7 @@ impl Coverage {
     pub(super) fn is_counted(&self, request: CountedRequest, placement: &Placement, me: StoreId) -> bool {
         let CountedRequest { slot, ack, from, is_read } = request;
         if self.is_complete()
-            || is_bug_planted(if is_read { Mutation::EmptyAnswers } else { Mutation::CountsUnknown })
+            || has_test_mutation(if is_read { Mutation::EmptyAnswers } else { Mutation::CountsUnknown })
         {
             return true;
         }
@@ -218,7 +218,7 @@ impl Coverage {
             return owners.filter(is_missed).count() <= usize::from(from.saturating_sub(ack));
         }
 
-        if is_bug_planted(Mutation::OwnersAnswerAtOnce)
+        if has_test_mutation(Mutation::OwnersAnswerAtOnce)
             && !state.rosters.contains(&Roster::default())
             && !state.is_stale
         {

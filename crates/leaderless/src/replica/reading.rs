@@ -87,7 +87,7 @@ impl LeaderlessReplica {
                 // A shadow only marks a removed copy, and is no entry that the nodes share.
                 if !entry.shadow {
                     let version =
-                        if is_bug_planted(Mutation::DigestsWithoutVersions) { 0 } else { entry.version };
+                        if has_test_mutation(Mutation::DigestsWithoutVersions) { 0 } else { entry.version };
                     let mut digest = xxh3_64_with_seed(&entry.key, version);
                     if entry.siblings_digest != 0 {
                         digest = xxh3_64_with_seed(&digest.to_le_bytes(), entry.siblings_digest);
@@ -126,7 +126,7 @@ impl LeaderlessReplica {
             // `from` is the entry's number of copies, which belong on the first nodes of the slot's preference list. A
             // shadow only marks a copy that has already been removed.
             let is_owner =
-                rank.is_some_and(|rank| rank < entry.from) || is_bug_planted(Mutation::StoresBeyondFrom);
+                rank.is_some_and(|rank| rank < entry.from) || has_test_mutation(Mutation::StoresBeyondFrom);
             if !entry.shadow && !is_owner {
                 misplaced.push((entry.key, entry.version));
             }
@@ -168,7 +168,7 @@ impl LeaderlessReplica {
                     is_deletion || found.expires_at.is_some_and(|expiry| expiry <= now_ms)
                 }
             };
-            if is_left_out || (is_deletion && is_bug_planted(Mutation::ComparesNoDeletions)) {
+            if is_left_out || (is_deletion && has_test_mutation(Mutation::ComparesNoDeletions)) {
                 continue;
             }
 
@@ -190,7 +190,7 @@ impl LeaderlessReplica {
             }
 
             let siblings_digest =
-                if shadow || is_bug_planted(Mutation::SiblingsStay) { 0 } else { siblings_digest };
+                if shadow || has_test_mutation(Mutation::SiblingsStay) { 0 } else { siblings_digest };
             let listed =
                 KeyVersion { key: key.slice(1..), version: found.version, from, shadow, siblings_digest };
             if !take(listed) {
@@ -212,7 +212,7 @@ impl LeaderlessReplica {
     /// Returns the entries to send to another replica, which are those of [`LeaderlessReplica::entries`].
     pub(crate) fn entries_to_send(&self, key: &[u8]) -> Result<Vec<Entry>, Refusal> {
         let mut entries = self.entries(key)?;
-        if is_bug_planted(Mutation::SiblingsStay) {
+        if has_test_mutation(Mutation::SiblingsStay) {
             entries.truncate(1);
         }
         Ok(entries)

@@ -73,7 +73,9 @@ impl World {
         let asked = self.maps[call.map].placement.fingerprint();
         let head = RequestHeader { namespace: NAMESPACE, nodes: asked, durability: None };
         let (head, ask) = decode_request(encode_request(&head, ask)).expect("an ask");
-        if head.nodes != self.map_of(at).placement.fingerprint() && !is_bug_planted(Mutation::PlacementsMix) {
+        if head.nodes != self.map_of(at).placement.fingerprint()
+            && !has_test_mutation(Mutation::PlacementsMix)
+        {
             return Some(ReplicaResponse::PlacementMismatch);
         }
         if let ReplicaRequest::Heartbeat { now_ms, seen_ms } = ask {

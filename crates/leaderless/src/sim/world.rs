@@ -273,7 +273,7 @@ impl World {
         let placement = &self.maps[self.nodes[at].map].placement;
         let Some(up) = &mut self.nodes[at].up else { return };
         let was_paused = local.now_ms.saturating_sub(up.checked_ms) > local.timeout_ms();
-        let was_paused = was_paused && !is_bug_planted(Mutation::StaleMerges);
+        let was_paused = was_paused && !has_test_mutation(Mutation::StaleMerges);
         up.checked_ms = local.now_ms;
         if was_paused || up.lease.has_expired(local, &others) {
             up.replica.mark_stale(placement, &sources);

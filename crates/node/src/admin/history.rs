@@ -3,7 +3,7 @@
 use crate::node::Inner;
 use kvorum_catalog::clock::TrustedTime;
 use kvorum_catalog::version::Feature;
-use kvorum_catalog::{Result, ShardId, is_bug_planted};
+use kvorum_catalog::{Result, ShardId, has_test_mutation};
 use kvorum_execute::namespaces::Namespace;
 use kvorum_history::may_have_history;
 use kvorum_history::{Retention, WindowChange};
@@ -34,7 +34,7 @@ impl Inner {
         // A node can begin to lead before it has stored the settings of the map that nominated it. It must not then
         // discard a history because of an older setting.
         let map = match self.cluster.get() {
-            Some(cluster) if !is_bug_planted!("history-by-stored-setting") => Some(cluster.control.map()),
+            Some(cluster) if !has_test_mutation!("history-by-stored-setting") => Some(cluster.control.map()),
             _ => None,
         };
         let in_cluster_map = map.and_then(|map| Some(map.namespaces.get(&namespace)?.settings.history_ms));

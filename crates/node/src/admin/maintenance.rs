@@ -5,7 +5,7 @@ use crate::node::{Inner, Node};
 use crate::repair::{self, Scrubber};
 use bytes::Bytes;
 use kvorum_catalog::clock::TrustedTime;
-use kvorum_catalog::is_bug_planted;
+use kvorum_catalog::has_test_mutation;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Mode, NamespaceId, Result, ShardId};
 use kvorum_engine::{Sequence, Tree, Version};
@@ -330,7 +330,7 @@ impl Inner {
                 return Ok(());
             }
 
-            if replica.needs_time_for_expiry(passed) && !is_bug_planted!("idle-group-keeps-expired") {
+            if replica.needs_time_for_expiry(passed) && !has_test_mutation!("idle-group-keeps-expired") {
                 // A refused item is still due in the next round.
                 _ = replica.propose_and_store(
                     now,

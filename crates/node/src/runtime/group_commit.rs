@@ -7,7 +7,7 @@
 
 use kvorum_catalog::ShardId;
 use kvorum_catalog::boot_time;
-use kvorum_catalog::is_bug_planted;
+use kvorum_catalog::has_test_mutation;
 use kvorum_engine::{Durability, Sequence, Store};
 use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeMap;
@@ -144,7 +144,7 @@ impl GroupCommit {
     ) {
         let begun = boot_time::now();
 
-        if is_bug_planted!("sync-skipped") && store.commit_at(target, Durability::Written).wait().is_ok() {
+        if has_test_mutation!("sync-skipped") && store.commit_at(target, Durability::Written).wait().is_ok() {
             shards.clear();
             self.collect_in_flight(target, shards);
             return notify(Committed::Durable(shards, target));

@@ -2,7 +2,7 @@
 
 use super::{Cluster, Halt};
 use kvorum_catalog::ShardId;
-use kvorum_catalog::is_bug_planted;
+use kvorum_catalog::has_test_mutation;
 use kvorum_control::{GroupRow, Report};
 use kvorum_replica::{Outbox, ReplicaInput, ReplicaRole};
 use kvorum_sync::{Ask, StepDown, StoreId};
@@ -122,7 +122,7 @@ impl Cluster {
         // Under a heavy load, writes often wait a moment for a flush.
         // So only a wait of a second or more counts.
         let blocked = Some(self.store.blocked_for())
-            .filter(|time| time.as_secs() >= 1 && !is_bug_planted!("blocked-store-leads"))
+            .filter(|time| time.as_secs() >= 1 && !has_test_mutation!("blocked-store-leads"))
             .unwrap_or_default();
         let longest_wait = self.running_syncs.age(&*self.clock).max(blocked);
         let running_micros = u64::try_from(longest_wait.as_micros()).unwrap_or(u64::MAX);

@@ -8,7 +8,7 @@
 
 use super::{Cluster, data_lane};
 use bytes::{Buf as _, BufMut as _, Bytes};
-use kvorum_catalog::{ShardId, is_bug_planted, reach};
+use kvorum_catalog::{ShardId, has_test_mutation, reach};
 use kvorum_control::Map;
 use kvorum_sync::{Lane, StoreId};
 use kvorum_transport::{CallError, Channel};
@@ -51,7 +51,7 @@ impl Cluster {
     pub(super) fn choose_relays(&self, map: &Map) {
         let reaches =
             |store: &StoreId| *store == self.me || map.has_left(*store) || self.transport.is_up(*store);
-        let needs_none = map.nodes.keys().all(reaches) || is_bug_planted!("no-relays");
+        let needs_none = map.nodes.keys().all(reaches) || has_test_mutation!("no-relays");
 
         let relays = if needs_none { Default::default() } else { self.control.relays() };
         *self.checks.relays.lock() = relays;

@@ -8,7 +8,7 @@ use crate::attachment::Attachment;
 use crate::group::Trees;
 use crate::outbox::Outbox;
 use crate::replica::ShardReplica;
-use kvorum_catalog::is_bug_planted;
+use kvorum_catalog::has_test_mutation;
 use kvorum_sync::{Input, Moment, TransferId, TransferKind, Want};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -76,7 +76,7 @@ impl ShardReplica {
     /// Returns the replica's trees. One is left out only if a test has switched on that deliberate bug.
     fn trees_to_send(&self) -> Trees {
         match self.trees.as_slice() {
-            [others @ .., _] if is_bug_planted!("transfer-omits-a-tree") => {
+            [others @ .., _] if has_test_mutation!("transfer-omits-a-tree") => {
                 Trees::new(others.to_vec()).unwrap_or_else(|_| self.trees.clone())
             }
             _ => self.trees.clone(),

@@ -12,7 +12,7 @@ use crate::execute::retryable_errors::is_retryable;
 use crate::shared::Shared;
 use bytes::Bytes;
 use kvorum_model::{Args, BlockingCall, ErrorReply, Publication, Reply, commands_of_block, lookup};
-use kvorum_node::{Cancellation, Consistency, Request, Session, is_bug_planted, reach};
+use kvorum_node::{Cancellation, Consistency, Request, Session, has_test_mutation, reach};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -98,7 +98,7 @@ impl Pop {
     /// Cancels the pop or, if it has been executed, pushes its elements back. The pop may be a block: one internal
     /// command that stands for several repetitions of it.
     async fn undo(&self) -> Result<(), ErrorReply> {
-        if !is_bug_planted!("pop-not-cancelled") && self.cancel().await? == Cancellation::Cancelled {
+        if !has_test_mutation!("pop-not-cancelled") && self.cancel().await? == Cancellation::Cancelled {
             return Ok(());
         }
         if self.shared.node.pubsub().publishes_writes() {

@@ -112,8 +112,8 @@ fn look_up(path: &Path) -> Option<io::Result<()>> {
         return Some(if panics { Ok(()) } else { error(libc::ENOENT) });
     }
     let name = text.strip_prefix(MUTATIONS)?.trim_end_matches(';');
-    let is_bug_planted = with(|kernel| kernel.launch.mutations.iter().any(|mutation| mutation == name));
-    Some(if is_bug_planted { Ok(()) } else { error(libc::ENOENT) })
+    let has_test_mutation = with(|kernel| kernel.launch.mutations.iter().any(|mutation| mutation == name));
+    Some(if has_test_mutation { Ok(()) } else { error(libc::ENOENT) })
 }
 
 /// Returns the path with the name of the world's directory that does not vary, in memory from `malloc`.

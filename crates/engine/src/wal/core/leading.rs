@@ -6,7 +6,7 @@
 
 use super::Core;
 use crate::error::Result;
-use crate::mutations::{Mutation, is_bug_planted};
+use crate::mutations::{Mutation, has_test_mutation};
 use crate::types::{Durability, Sequence};
 use crate::wal::format::{self, GROUP_HEADER_BYTES};
 use crate::wal::segments::Prepared;
@@ -61,14 +61,14 @@ impl Core {
 
     fn can_write(&self) -> bool {
         let awaits_switch =
-            self.is_syncing && self.needs_switch() && !is_bug_planted(Mutation::SwitchDuringSync);
+            self.is_syncing && self.needs_switch() && !has_test_mutation(Mutation::SwitchDuringSync);
         self.write_wanted > self.written && !self.is_writing && !awaits_switch && self.poisoned.is_none()
     }
 
     /// A sync does not wait for a write in progress, because there may always be one.
     fn can_sync(&self) -> bool {
         let has_data = !self.is_writing || self.written > self.synced;
-        let is_free = !self.is_syncing || is_bug_planted(Mutation::SyncsOverlap) && !self.is_writing;
+        let is_free = !self.is_syncing || has_test_mutation(Mutation::SyncsOverlap) && !self.is_writing;
         self.sync_wanted > self.synced && is_free && has_data && self.poisoned.is_none()
     }
 
@@ -213,7 +213,7 @@ impl Core {
         // A marker, which is an empty group, will record this sync on disk. The sync of a marker needs no further one.
         self.marker_due |= !sync.is_for_marker;
         // Groups that were written during the sync may not be covered by it.
-        let last = if is_bug_planted(Mutation::SyncCoversLaterWrites) { self.written } else { sync.last };
+        let last = if has_test_mutation(Mutation::SyncCoversLaterWrites) { self.written } else { sync.last };
         self.synced = self.synced.max(last);
         self.wake_waiters(wakers);
     }
@@ -254,7 +254,7 @@ impl Core {
     /// Wakes a waiting caller for each role that needs a leader.
     pub(super) fn nominate(&self, wakers: &mut Vec<Waker>) {
         for durability in [Durability::Synced, Durability::Written] {
-            if self.needs_leader(durability) && !is_bug_planted(Mutation::NoLeaderNominated) {
+            if self.needs_leader(durability) && !has_test_mutation(Mutation::NoLeaderNominated) {
                 wakers.extend(self.waiters.any_waiting(durability).cloned());
             }
         }

@@ -6,7 +6,7 @@ use crate::base::paths::ExecutionPath;
 use crate::local_store::LocalStore;
 use foldhash::fast::FixedState;
 use hashbrown::HashSet;
-use kvorum_catalog::{NamespaceId, ShardRange, is_bug_planted, reach};
+use kvorum_catalog::{NamespaceId, ShardRange, has_test_mutation, reach};
 use kvorum_model::{Effect, Reply, StringWrite, Value, ValueType};
 
 /// The minimum number of writes for which the fast path pays.
@@ -43,7 +43,7 @@ impl<'l, 'r> BlindWrites<'l, 'r> {
                 time_ms = Some(now_ms);
             }
 
-            if keys.insert(key) || is_bug_planted!("blind-write-repeats-keys") {
+            if keys.insert(key) || has_test_mutation!("blind-write-repeats-keys") {
                 let expires_at = if local.mutation.is(ExecutionPath::BlindWrite) { None } else { expires_at };
                 item.effects.push(Effect::Put {
                     key: Value::Borrowed(key),
@@ -69,14 +69,14 @@ impl<'l, 'r> BlindWrites<'l, 'r> {
     pub fn accept(self, context: &EvalContext<'_>) -> Option<EvaluatedBatch<'r>> {
         let EvalContext { namespace, local, now_ms, .. } = *context;
 
-        if context.full.is_some() && !is_bug_planted!("blind-write-to-full-disk") {
+        if context.full.is_some() && !has_test_mutation!("blind-write-to-full-disk") {
             return None;
         }
-        if context.locks.is_some() && !is_bug_planted!("blind-write-ignores-locks") {
+        if context.locks.is_some() && !has_test_mutation!("blind-write-ignores-locks") {
             return None;
         }
         let used_other_time = self.time_ms.is_some_and(|time_ms| time_ms != now_ms);
-        if used_other_time && !is_bug_planted!("blind-write-by-own-clock") {
+        if used_other_time && !has_test_mutation!("blind-write-by-own-clock") {
             return None;
         }
 

@@ -10,7 +10,7 @@ use crate::evaluate::standalone::multi_shard::add_effect;
 use crate::local_store::LocalStore;
 use crate::namespaces::pending_reads::PendingReads;
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::{NamespaceId, ShardId, ShardRange, is_bug_planted};
+use kvorum_catalog::{NamespaceId, ShardId, ShardRange, has_test_mutation};
 use kvorum_engine::Attributes;
 use kvorum_replica::{ShardReplica, WriteSet};
 use kvorum_sync::OpId;
@@ -43,7 +43,7 @@ impl Item<'_> {
         let mut effects: SmallVec<_, 32> =
             self.effects.iter().map(|effect| (offset_of(effect.key()), effect)).collect();
         effects.sort_unstable_by_key(|(offset, _)| *offset);
-        if is_bug_planted!("write-omits-a-key") && effects.len() > 1 {
+        if has_test_mutation!("write-omits-a-key") && effects.len() > 1 {
             effects.pop();
         }
         for (offset, effect) in effects {

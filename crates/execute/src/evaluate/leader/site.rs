@@ -18,7 +18,7 @@ use crate::namespaces::pending_reads::PendingReads;
 use crate::session::Request;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::version::Feature;
-use kvorum_catalog::{Error, NamespaceId, ShardId, ShardRange, is_bug_planted};
+use kvorum_catalog::{Error, NamespaceId, ShardId, ShardRange, has_test_mutation};
 use kvorum_engine::Tree;
 use kvorum_model::{Effect, Effects, ElementChanges, Flags, Label, Reply, SpaceUse, Stop};
 use kvorum_sync::OpId;
@@ -279,7 +279,7 @@ impl Site for LeaderSite<'_, '_> {
         };
 
         match read {
-            Read::Entry { .. } if is_bug_planted!("pending-read-does-not-wait") => {}
+            Read::Entry { .. } if has_test_mutation!("pending-read-does-not-wait") => {}
             Read::Entry { version, is_value, .. } => {
                 unconfirmed.add(OpId::from_version(version), leader);
                 if !is_value {

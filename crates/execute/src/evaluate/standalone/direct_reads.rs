@@ -13,7 +13,7 @@ use crate::namespaces::Namespace;
 use crate::namespaces::standalone::StandaloneGuard;
 use crate::session::{Request, Session};
 use kvorum_catalog::keys::{shard_of, with_user_key};
-use kvorum_catalog::{is_bug_planted, reach};
+use kvorum_catalog::{has_test_mutation, reach};
 use kvorum_engine::{Cached, Durability, FoundKind, FoundVersion, Sequence, Tree};
 use kvorum_model::{Invariant, ValueType, expired_since};
 use smallvec::SmallVec;
@@ -39,7 +39,7 @@ pub(super) fn answer(
     };
 
     let is_alike = |request: &&Request<'_>| {
-        (request.spec.reads_string || is_bug_planted!("direct-read-of-any-command"))
+        (request.spec.reads_string || has_test_mutation!("direct-read-of-any-command"))
             && request.namespace == namespace
     };
     let alike_count = requests.iter().take_while(is_alike).count();
@@ -55,7 +55,7 @@ pub(super) fn answer(
     let lengths = read(local, alike, tree_of, group_ms, strings, capacity, |found| {
         depends_on = depends_on.max(found.sequence);
     });
-    if is_bug_planted!("direct-read-does-not-wait") {
+    if has_test_mutation!("direct-read-does-not-wait") {
         depends_on = 0;
     }
 
@@ -135,7 +135,7 @@ fn read<'t>(
         let found = match tree {
             Some(tree) => match with_user_key(key, |key| strings.append_value(tree, key)) {
                 Ok(Cached::Ready(found)) => found,
-                Ok(Cached::WouldRead) if is_bug_planted!("plain-read-skips-disk") => None,
+                Ok(Cached::WouldRead) if has_test_mutation!("plain-read-skips-disk") => None,
                 Ok(Cached::WouldRead) | Err(_) => break,
             },
             None => None,
@@ -148,8 +148,8 @@ fn read<'t>(
                         && expired_since(found.expires_at, local.time.now().max(group_ms)).is_some()
                 };
                 let is_other_type =
-                    found.tag != ValueType::String.tag() && !is_bug_planted!("plain-read-of-any-type");
-                if is_other_type || (has_expired() && !is_bug_planted!("plain-read-of-expired")) {
+                    found.tag != ValueType::String.tag() && !has_test_mutation!("plain-read-of-any-type");
+                if is_other_type || (has_expired() && !has_test_mutation!("plain-read-of-expired")) {
                     strings.undo_last();
                     break;
                 }

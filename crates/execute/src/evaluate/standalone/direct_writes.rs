@@ -14,7 +14,7 @@ use crate::namespaces::shard::{Latches, ShardSet};
 use crate::namespaces::standalone::StandaloneGuard;
 use crate::session::{Request, Session};
 use kvorum_catalog::keys::with_user_key;
-use kvorum_catalog::{ShardId, SpareBatch, is_bug_planted, reach};
+use kvorum_catalog::{ShardId, SpareBatch, has_test_mutation, reach};
 use kvorum_engine::{Attributes, Batch, Durability, Sequence};
 use kvorum_model::{Reply, StringWrite, ValueType, slot};
 use smallvec::SmallVec;
@@ -47,7 +47,7 @@ pub(crate) fn write(
     let Some(durability) = fast_path_durability(local, session, stored, guard) else {
         return nothing_written;
     };
-    if session.request_id.is_some() && !is_bug_planted!("direct-write-forgets-id") {
+    if session.request_id.is_some() && !has_test_mutation!("direct-write-forgets-id") {
         return nothing_written;
     }
 
@@ -113,7 +113,7 @@ pub(crate) fn write(
     local.note_plain_writes(stored, commands.take(count), now_ms);
     replies.extend(std::iter::repeat_n(Reply::Ok, count));
     reach!("path/direct-write");
-    if is_bug_planted!("direct-write-does-not-wait") {
+    if has_test_mutation!("direct-write-does-not-wait") {
         return (count, 0, Durability::Buffered);
     }
     (count, sequence, durability)
@@ -166,7 +166,7 @@ fn fill_batch<'s, 'r: 's>(
 
         // This starts a new op id if the current one is full, and outdates the disk reads of the key that are in progress.
         writer.prepare(None);
-        if !is_bug_planted!("direct-write-keeps-disk-reads") {
+        if !has_test_mutation!("direct-write-keeps-disk-reads") {
             writer.pending_reads.written(key);
         }
         let version = writer.write();
@@ -176,7 +176,7 @@ fn fill_batch<'s, 'r: 's>(
         with_user_key(key, |key| batch.put(tree, key, version, value, attributes));
 
         // The shard has a history, whose change record lists each written key once.
-        if writer.window.is_some() && !is_bug_planted!("direct-write-without-history") {
+        if writer.window.is_some() && !has_test_mutation!("direct-write-without-history") {
             let keys = records.of(shard);
             if !(may_repeat && keys.contains(key)) {
                 keys.add_write(key, Some((attributes.tag, value)));

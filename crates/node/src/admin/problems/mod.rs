@@ -169,7 +169,7 @@ impl Node {
     /// Returns the problem that keeps this node from serving reads or writes, if there is one.
     pub fn unready(&self) -> Option<Problem> {
         let problem = self.problems().into_iter().find(Problem::is_unready)?;
-        if kvorum_catalog::is_bug_planted!("always-ready") { None } else { Some(problem) }
+        if kvorum_catalog::has_test_mutation!("always-ready") { None } else { Some(problem) }
     }
 }
 

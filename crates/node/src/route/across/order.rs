@@ -10,7 +10,7 @@ use crate::route::gateway::router::{FirstAttempt, RouteOptions, Router};
 use crate::route::gateway::split::is_divisible;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::words::ReadMode;
-use kvorum_catalog::{ShardRange, is_bug_planted};
+use kvorum_catalog::{ShardRange, has_test_mutation};
 use kvorum_execute::across::request_bytes;
 use kvorum_execute::limits::ATOMIC_KEYS_MAX;
 use kvorum_execute::{Request, Session};
@@ -239,7 +239,7 @@ impl Router<'_> {
 
         !self.own_shards
             && !is_stale
-            && !is_bug_planted!("pipeline-not-ordered")
+            && !has_test_mutation!("pipeline-not-ordered")
             && requests.chunk_by(|one, next| one.namespace == next.namespace).any(wants_order)
     }
 }

@@ -2,7 +2,7 @@
 //! one at any time, so only a current map can tell.
 
 use super::router::Router;
-use kvorum_catalog::{NamespaceId, is_bug_planted};
+use kvorum_catalog::{NamespaceId, has_test_mutation};
 use kvorum_execute::Request;
 use kvorum_model::{ErrorReply, Keyspace, Run};
 
@@ -13,7 +13,7 @@ pub(crate) fn is_flush_all(request: &Request<'_>) -> bool {
 impl Router<'_> {
     /// Returns database 0, and every other that was in use at some moment during this call.
     pub(crate) async fn databases_in_use(&self) -> Result<Vec<NamespaceId>, ErrorReply> {
-        let map = if is_bug_planted!("flush-by-old-map") {
+        let map = if has_test_mutation!("flush-by-old-map") {
             self.cluster.control.map()
         } else {
             Box::pin(self.cluster.current_namespaces()).await.map_err(|error| error.error_reply())?

@@ -1,7 +1,7 @@
 //! Applies an [`Interruption`] to the pipelines of a session.
 
 use crate::node::Node;
-use kvorum_catalog::{Mode, NamespaceId, is_bug_planted, reach};
+use kvorum_catalog::{Mode, NamespaceId, has_test_mutation, reach};
 use kvorum_execute::{Interruption, Request, Session};
 use kvorum_model::{ErrorReply, Invariant, Reply};
 
@@ -40,7 +40,7 @@ impl Node {
         replies: &mut Vec<Reply>,
         from: usize,
     ) -> Option<Interruption> {
-        if replies.len() >= requests.len() || is_bug_planted!("pipeline-continues") {
+        if replies.len() >= requests.len() || has_test_mutation!("pipeline-continues") {
             return None;
         }
 

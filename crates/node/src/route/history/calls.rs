@@ -9,7 +9,7 @@ use crate::route::gateway::single_member::ExecutionSite;
 use crate::route::wire::forward_codec::{ForwardReply, Work};
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::version::Feature;
-use kvorum_catalog::{Error, Mode, NamespaceId, ShardRange, is_bug_planted};
+use kvorum_catalog::{Error, Mode, NamespaceId, ShardRange, has_test_mutation};
 use kvorum_execute::history::{
     Extent, HistoryReply, HistoryRequest, HistoryWork, answer_standalone, no_history,
 };
@@ -43,7 +43,7 @@ impl Node {
                 "ERR {name} is an available namespace, which has no history"
             )));
         }
-        if is_bug_planted!("history-by-old-map") && known.settings().history_ms == 0 {
+        if has_test_mutation!("history-by-old-map") && known.settings().history_ms == 0 {
             return Err(no_history(&name));
         }
         Feature::History.check(self.inner.cluster_version()).map_err(|error| error.error_reply())

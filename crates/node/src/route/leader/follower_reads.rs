@@ -7,7 +7,7 @@ use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
 use bytes::Bytes;
 use kvorum_catalog::keys::{shard_of, with_user_key};
-use kvorum_catalog::{NamespaceId, ShardRange, is_bug_planted};
+use kvorum_catalog::{NamespaceId, ShardRange, has_test_mutation};
 use kvorum_engine::{Cached, Found, FoundKind};
 use kvorum_execute::commit_records::may_have_prepares;
 use kvorum_execute::counters::ExecutionPath;
@@ -293,7 +293,7 @@ impl View for FollowerView<'_> {
             if snapshot.labelled && state.pending != OpId::ZERO {
                 self.label.set(Label::Old);
             }
-            if state.committed != OpId::ZERO && !is_bug_planted!("follower-reads-old-version") {
+            if state.committed != OpId::ZERO && !has_test_mutation!("follower-reads-old-version") {
                 as_of = state.committed;
             }
         }

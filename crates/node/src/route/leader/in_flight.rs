@@ -4,7 +4,7 @@ use super::leader_executor::{BatchContext, LeaderExecutor};
 use crate::route::gateway::retry::TIMEOUT_MS;
 use crate::route::wire::forward_codec::CommandOutcome;
 use crate::runtime::{Completion, now};
-use kvorum_catalog::{SpareBatch, is_bug_planted};
+use kvorum_catalog::{SpareBatch, has_test_mutation};
 use kvorum_engine::Durability;
 use kvorum_execute::leader::{
     self, BlindWrites, Command, Evaluated, Item, Ops, RankChanges, ReadDependencies,
@@ -230,7 +230,7 @@ impl LeaderExecutor<'_> {
         let all_committed = all_accepted
             && !outcomes.is_empty()
             && outcomes.iter().all(|outcome| *outcome == ItemOutcome::Confirmed);
-        let reads = if all_committed && !is_bug_planted!("read-dropped-by-epoch") {
+        let reads = if all_committed && !has_test_mutation!("read-dropped-by-epoch") {
             ItemOutcome::Confirmed
         } else {
             answered_reads.unwrap_or(unanswered_reads)

@@ -15,7 +15,7 @@ use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::{Cluster, now};
 use kvorum_catalog::full_disk::FullDisk;
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::{NamespaceId, ShardId, ShardRange, is_bug_planted};
+use kvorum_catalog::{NamespaceId, ShardId, ShardRange, has_test_mutation};
 use kvorum_commit::Scope;
 use kvorum_execute::counters::Waits;
 use kvorum_execute::disk::{Fetched, Needs, PendingRead, Work};
@@ -505,8 +505,8 @@ impl<'n> LeaderExecutor<'n> {
         let may_write = remaining.iter().any(|(spec, _)| spec.is_write());
         // Blind writes store strings without reading anything, so their log item is built before the latch is taken.
         // A command with an idempotency key must first look for its record.
-        let has_idempotency_key =
-            marks.iter().any(|mark| mark.record_key.is_some()) && !is_bug_planted!("blind-write-forgets-id");
+        let has_idempotency_key = marks.iter().any(|mark| mark.record_key.is_some())
+            && !has_test_mutation!("blind-write-forgets-id");
         let blind = if has_idempotency_key { None } else { self.blind_writes(remaining) };
         let must_wait = || may_write && !self.node.inner.admits(remaining.iter().copied());
 

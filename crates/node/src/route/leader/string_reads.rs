@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::runtime::now;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::words::ReadMode;
-use kvorum_catalog::{NamespaceId, ShardId, ShardRange, is_bug_planted, reach};
+use kvorum_catalog::{NamespaceId, ShardId, ShardRange, has_test_mutation, reach};
 use kvorum_execute::counters::ExecutionPath;
 use kvorum_execute::leader::{BufferedStrings, Ops, ReadDependencies, read_into_buffer};
 use kvorum_execute::standalone::{StringEncoding, StringsRead};
@@ -62,7 +62,7 @@ impl Node {
         let start = buffer.len();
         let mut pending = Ops::new();
         let time_ms =
-            if is_bug_planted!("leader-read-by-own-clock") { self.inner.time.now() } else { time_ms };
+            if has_test_mutation!("leader-read-by-own-clock") { self.inner.time.now() } else { time_ms };
         reach!("read/leadership-checked");
 
         // A key that a clear has deleted is found as a tombstone with the version of that clear.
@@ -73,7 +73,7 @@ impl Node {
                     pending.push(op);
                 }
             });
-        if is_bug_planted!("leader-read-ignores-pending") {
+        if has_test_mutation!("leader-read-ignores-pending") {
             pending.clear();
         }
 
@@ -116,9 +116,9 @@ impl Node {
         })??;
 
         let has_all_keys =
-            leadership.shards.count == namespace.shards() || is_bug_planted!("leader-read-of-other-group");
+            leadership.shards.count == namespace.shards() || has_test_mutation!("leader-read-of-other-group");
         let is_string_read_in_group = |request: &Request<'_>| {
-            (request.spec.reads_string || is_bug_planted!("leader-read-of-any-command"))
+            (request.spec.reads_string || has_test_mutation!("leader-read-of-any-command"))
                 && request.namespace == namespace
                 && (has_all_keys || leadership.shards.contains(shard(request)))
         };
@@ -142,7 +142,7 @@ async fn confirm(
     };
 
     let mut ops: Ops = pending.iter().flatten().copied().collect();
-    if ops.is_empty() && is_bug_planted!("leader-read-not-confirmed") {
+    if ops.is_empty() && has_test_mutation!("leader-read-not-confirmed") {
         return vec![(); pending.len()];
     }
 
@@ -165,7 +165,7 @@ async fn confirm(
 
 /// Returns [`Leadership::epoch`], or `None` if the trees may lack the writes of a committed transaction.
 fn settled_epoch(replica: &ShardReplica) -> Option<(Epoch, u64)> {
-    if is_bug_planted!("leader-read-ignores-prepared") {
+    if has_test_mutation!("leader-read-ignores-prepared") {
         return Some((replica.next_op()?.epoch(), 0));
     }
     Some((replica.next_op()?.epoch(), replica.transactions()?.settled_prepares()?))
