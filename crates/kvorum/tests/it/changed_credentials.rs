@@ -387,6 +387,19 @@ fn editing_a_saved_line_without_a_password_opens_no_other_node() {
     assert_eq!(site.accepted(1, "any secret"), "secret");
 }
 
+/// Regression: a node that had not seen the saved line took its password for a change by the operator.
+#[test]
+fn editing_the_permissions_in_a_line_that_another_node_has_saved_leaves_the_password() {
+    let mut site = Site::start(3, "secret", "user app on >first");
+    site.call(0, "ACL SETUSER app resetpass >saved");
+    site.call(0, "ACL SAVE");
+    site.call(0, "ACL SETUSER app resetpass >newest");
+
+    site.configure(1, "secret", "user app on >saved +get");
+    site.restart(1);
+    assert_eq!(site.accepted(1, "app:first app:saved app:newest"), "app:newest");
+}
+
 /// Regression: a new node had no record of the line that `ACL SAVE` had written, so it imported `default nopass` for
 /// the whole cluster.
 #[test]

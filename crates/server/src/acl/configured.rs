@@ -146,17 +146,22 @@ impl Record {
     }
 
     /// Returns the rules that a changed line of the users file gives its user. The passwords and the state `on` or
-    /// `off` of the `current` stored user stay, unless the line differs in them from the one that this record has. An
-    /// edit of permissions therefore cannot undo a revocation by an `ACL` command.
-    fn rules_to_store(&self, name: &Text, rules: &[u8], current: Option<&User>) -> Text {
+    /// `off` of the `current` stored user stay, unless the line has changed in them. An edit of permissions therefore
+    /// cannot undo a revocation by an `ACL` command.
+    ///
+    /// The operator has edited either the line that this record has, or one that another node has saved or applied since.
+    fn rules_to_store(&self, name: &Text, rules: &[u8], current: Option<&User>, others: &[Record]) -> Text {
+        let of_others = others.iter().filter_map(|other| other.users.get(name));
+        let newer =
+            of_others.filter(|entry| entry.applied_in > self.version).max_by_key(|entry| entry.applied_in);
+        let former_lines = || self.users.get(name).into_iter().chain(newer);
+
         let mut user = User::stored(rules);
-        if let Some(current) = current
-            && let Some(former) = self.users.get(name)
-        {
-            if former.passwords == user.password_hashes() {
+        if let Some(current) = current {
+            if former_lines().any(|former| former.passwords == user.password_hashes()) {
                 user.copy_passwords(current);
             }
-            if former.is_on == user.on {
+            if former_lines().any(|former| former.is_on == user.on) {
                 user.on = current.on;
             }
         }
@@ -216,7 +221,7 @@ impl Configured {
                 let implicit =
                     if name.0 == DEFAULT { self.implicit_default(own, others, rules) } else { None };
                 let current = table.stored(&name.0).or(implicit.as_ref());
-                let rules = own.rules_to_store(&name, rules, current);
+                let rules = own.rules_to_store(&name, rules, current, others);
                 rows.insert(name, Some(rules));
             }
         }
