@@ -2,6 +2,7 @@
 
 use super::absent_commands::is_known_to_redis;
 use super::key_access::OnlyKey;
+use super::spaces::has_spaces;
 use kvorum_model::{Args, Categories, CommandSpec, find, table};
 use std::collections::HashMap;
 use std::fmt;
@@ -150,7 +151,8 @@ fn find_target(allowed: bool, name: &str) -> Result<RuleTarget, BadCommand> {
     if command.contains('|') {
         return Err(BadCommand::FirstArgumentOfSubcommand);
     }
-    if first.is_empty() {
+    // The stored rules are split at white space, so the rest would become further rules.
+    if first.is_empty() || has_spaces(first.as_bytes()) {
         return Err(BadCommand::Syntax);
     }
 

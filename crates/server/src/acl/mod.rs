@@ -23,6 +23,7 @@ mod quick_check;
 mod rights;
 mod script;
 mod selector;
+mod spaces;
 mod table;
 pub(crate) mod tokens;
 pub(crate) mod trust;

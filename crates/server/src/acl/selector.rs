@@ -3,6 +3,7 @@
 
 use super::commands::{BadCommand, CommandRules};
 use super::key_access::{READ, WRITE};
+use super::spaces::has_spaces;
 use bytes::Bytes;
 
 const BOTH: u8 = READ | WRITE;
@@ -69,11 +70,6 @@ pub(crate) struct Selector {
     pub(super) is_unknown: bool,
     /// The ACL rules that only a later Kvorum release understands, kept so that they are not lost.
     unknown: Vec<Bytes>,
-}
-
-/// Returns whether `text` contains whitespace or NUL, which the rule syntax cannot express.
-pub(super) fn has_spaces(text: &[u8]) -> bool {
-    text.iter().any(|byte| matches!(byte, b' ' | b'\t'..=b'\r' | 0))
 }
 
 impl Selector {

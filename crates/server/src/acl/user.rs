@@ -1,7 +1,8 @@
 //! A user: state, passwords and selectors, in the rule language of Redis 7.2.
 
 use super::limits::Limits;
-use super::selector::{BadRule, Selector, has_spaces};
+use super::selector::{BadRule, Selector};
+use super::spaces::has_spaces;
 use bytes::Bytes;
 use kvorum_model::Reply;
 use sha2::{Digest as _, Sha256};
@@ -337,6 +338,13 @@ mod tests {
         let mut user = User::default();
         user.apply_all(&merge_selectors(words(rules.as_bytes())).unwrap()).unwrap();
         user
+    }
+
+    /// Regression test: the stored text was split at the white space, so the rest became rules of their own.
+    #[test]
+    fn the_first_argument_in_a_rule_must_not_contain_white_space() {
+        assert!(User::default().apply_all(&[b"+select|0".to_vec()]).is_ok());
+        assert!(User::default().apply_all(&[b"+select|0\t+@all".to_vec()]).is_err());
     }
 
     fn text(user: &User) -> String {
