@@ -83,12 +83,10 @@ pub(crate) fn check_default_dir(fs: &dyn Fs, path: &Path) -> Result<()> {
     )))
 }
 
-/// Fails if the store has used a separate log directory, and `log_dir` does not exist or has only other files. A mistyped
-/// path is more likely than a lost log, so this is not reported as damage either.
+/// Fails if the store has used a separate log directory, and `log_dir` does not exist, has only other files, or has an
+/// older copy of the log. A wrong path is more likely than a lost log, so this is not reported as damage either.
 pub(crate) fn check_separate_dir(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Result<()> {
-    if read_id(fs, &path.join(IN_STORE))?.is_none() {
-        return Ok(());
-    }
+    let Some(id) = read_id(fs, &path.join(IN_STORE))? else { return Ok(()) };
 
     let mistake = |finding: &str| {
         Err(Error::Invalid(format!(
@@ -107,6 +105,11 @@ pub(crate) fn check_separate_dir(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Re
     let has_other_files = entries.iter().any(|entry| !["LOCK", "lost+found"].contains(&entry.name.as_str()));
     if has_other_files && !has_log {
         return mistake("holds no log, but other files");
+    }
+
+    let is_own_log = read_id(fs, &log_dir.join(IN_LOG))? == Some(id);
+    if is_own_log && is_outdated(fs, path, log_dir)? {
+        return mistake("holds an older copy of the log");
     }
     Ok(())
 }

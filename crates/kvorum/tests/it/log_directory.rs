@@ -113,6 +113,14 @@ fn a_node_of_a_cluster_keeps_its_store_if_wal_dir_is_missing_or_wrong() {
         refused(&run(kvorum(&[&foreign]).arg("--data").arg(cluster.data(0)).args(flags).args(ANY_PORTS)));
     assert!(error.contains("another store"), "{error}");
 
+    let copy = cluster.data(0).with_extension("copy");
+    copy_files(&cluster.data(0).with_extension("log"), &copy);
+    stop(cluster.start_with(0, &[&peers, &log]));
+    let outdated = format!("--wal-dir={}", copy.display());
+    let error =
+        refused(&run(kvorum(&[&outdated]).arg("--data").arg(cluster.data(0)).args(flags).args(ANY_PORTS)));
+    assert!(error.contains("an older copy"), "{error}");
+
     nodes.insert(0, cluster.start_with(0, &[&peers, &log]));
     wait_formed(&nodes);
     assert!(!cluster.data(0).join("damaged").exists());
