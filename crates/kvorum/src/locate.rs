@@ -11,7 +11,20 @@ const PORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Loads the settings of a subcommand that uses the Redis protocol. If `server` is set, its URL gives the address and the
 /// login.
 pub(crate) fn over_resp(sources: &Sources) -> Result<Settings, String> {
+    let settings = Settings::load(sources).map_err(|error| error.to_string())?;
+    resolve_server(settings, sources)
+}
+
+/// Like [`over_resp`], for a subcommand that has been given the URL of a server in another way. The login in `server` must
+/// not go there, so that setting is ignored.
+pub(crate) fn without_server(sources: &Sources) -> Result<Settings, String> {
     let mut settings = Settings::load(sources).map_err(|error| error.to_string())?;
+    settings.server = None;
+    resolve_server(settings, sources)
+}
+
+/// Takes the address and the login from `server`, if that is set and no flag overrides it.
+fn resolve_server(mut settings: Settings, sources: &Sources) -> Result<Settings, String> {
     let is_given = |names: &[&str]| sources.flags.iter().any(|(name, _)| names.contains(name));
 
     // Certificates on the command line are the client's, so they imply TLS even if the node also accepts plaintext.

@@ -93,12 +93,10 @@ fn main() -> ExitCode {
             locate::over_http(&sources).and_then(|settings| diagnose::diagnose(&settings, &file))
         }
         cli::Command::Playground { nodes } => playground::playground(nodes),
-        cli::Command::Prompt { sources, matches } => {
-            match locate::over_resp(&sources).and_then(|settings| prompt::Options::of(&matches, &settings)) {
-                Ok(options) => return prompt::run(options),
-                Err(problem) => Err(problem),
-            }
-        }
+        cli::Command::Prompt { sources, matches } => match prompt::Options::load(&matches, &sources) {
+            Ok(options) => return prompt::run(options),
+            Err(problem) => Err(problem),
+        },
         cli::Command::Transfer { sources, name, matches } => {
             match locate::over_resp(&sources).and_then(|settings| transfer::run(&name, &matches, &settings)) {
                 Ok(status) => return status,

@@ -6,8 +6,9 @@ use super::show::OutputFormat;
 use super::tls::Tls;
 use super::url::Url;
 use crate::address::split;
+use crate::locate;
 use crate::reach::is_own_node_secured;
-use crate::settings::Settings;
+use crate::settings::{Settings, Sources};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 use std::ffi::OsString;
@@ -49,9 +50,16 @@ pub(super) enum Mode {
 }
 
 impl Options {
+    /// Loads the settings, and builds the options from them and the flags.
+    pub(crate) fn load(matches: &ArgMatches, sources: &Sources) -> Result<Options, String> {
+        let has_url = matches.get_many::<String>("url").into_iter().flatten().any(|text| is_url(text));
+        let settings = if has_url { locate::without_server(sources)? } else { locate::over_resp(sources)? };
+        Options::of(matches, &settings)
+    }
+
     /// Builds the options, and reads the files and the input that the flags refer to. Under the name `redis-cli`, the
     /// program behaves like that one: it asks for no confirmation, and fails on an error reply only with `-e`.
-    pub(crate) fn of(matches: &ArgMatches, settings: &Settings) -> Result<Options, String> {
+    fn of(matches: &ArgMatches, settings: &Settings) -> Result<Options, String> {
         let is_redis_cli = matches.get_flag("as-redis-cli");
         let form = match () {
             () if matches.get_flag("json") && is_redis_cli => OutputFormat::JsonObjects,
@@ -79,12 +87,8 @@ impl Options {
 fn target(matches: &ArgMatches, settings: &Settings) -> Result<Target, String> {
     let text = |name: &str| matches.get_one::<String>(name).cloned();
     // The flag `-u` takes a URL or a user name. The last one of each kind applies.
-    let (mut urls, mut names): (Vec<_>, Vec<_>) = matches
-        .get_many::<String>("url")
-        .into_iter()
-        .flatten()
-        .cloned()
-        .partition(|text| text.contains("://"));
+    let (mut urls, mut names): (Vec<_>, Vec<_>) =
+        matches.get_many::<String>("url").into_iter().flatten().cloned().partition(|text| is_url(text));
     let url = match urls.pop() {
         Some(url) => Url::parse(&url)?,
         None => configured_url(matches, settings)?,
@@ -120,6 +124,11 @@ fn target(matches: &ArgMatches, settings: &Settings) -> Result<Target, String> {
         tls: tls(matches, settings, url.is_secured)?,
         follows_redirects: matches.get_flag("follow"),
     })
+}
+
+/// Returns whether a value of `-u` is a URL rather than a user name.
+fn is_url(text: &str) -> bool {
+    text.contains("://")
 }
 
 /// Returns the URL of the node that the settings name. Configured certificates imply TLS only for that node.

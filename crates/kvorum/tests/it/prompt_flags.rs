@@ -19,6 +19,19 @@ fn cli(node: &Node, dir: &Path, arguments: &str, input: &[u8]) -> Result<String,
     if output.status.success() { Ok(text) } else { Err(text) }
 }
 
+/// Regression test: the password for the server of the environment was sent to the one that `-u` named.
+#[test]
+fn a_url_does_not_get_the_login_of_the_configured_server() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::start(folder.path(), &["--requirepass", "secret"]);
+
+    let mut command = program();
+    command.env("KVORUM_SERVER", "redis://:secret@127.0.0.1:1").env_remove("REDISCLI_AUTH");
+    let output = command.args(["cli", "-u", &format!("redis://{}", node.resp), "GET", "k"]).output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(text.contains("NOAUTH"), "{text}");
+}
+
 /// Regression test: a URL was taken for a user name, so the command went to the default server.
 #[test]
 fn a_url_selects_the_server_the_user_and_the_namespace() {
