@@ -43,6 +43,9 @@ const SLOWNESS_MAX: u32 = 2;
 /// link to the other transfers, whereas asking too early fills it with duplicates.
 const QUEUED_PAUSES: u32 = 1200;
 
+/// The same for a replica that is taking office as the leader, for which its group's clients are waiting.
+const QUEUED_PAUSES_IN_ELECTION: u32 = 100;
+
 /// Returns the further attempts that a transfer of files gets after `pieces` pieces, for up to half a minute. Another
 /// source has other files and would start from zero, so the more has arrived, the longer it pays to wait.
 fn earned_tries(transfer_kind: TransferKind, pieces: u64) -> u32 {
@@ -98,9 +101,12 @@ struct SourceLink {
 
 impl SourceLink {
     /// Counts a pause that has ended with a busy link, and returns whether the receiver should keep waiting.
-    fn count_pause_and_keep_waiting(&mut self) -> bool {
+    fn count_pause_and_keep_waiting(&mut self, core: &Core) -> bool {
+        let is_taking_office = core.promise.manager == core.id;
+        let pauses_max = if is_taking_office { QUEUED_PAUSES_IN_ELECTION } else { QUEUED_PAUSES };
+
         self.pauses += 1;
-        let is_overdue = self.pauses > QUEUED_PAUSES << self.backoff;
+        let is_overdue = self.pauses > pauses_max << self.backoff;
         if is_overdue {
             self.backoff = (self.backoff + 1).min(BACKOFF_MAX);
         }
@@ -289,7 +295,7 @@ impl Incoming {
 
         self.last_heard = now;
         // The piece may only be queued behind other traffic, and asking again would add duplicates to that queue.
-        if is_link_busy && self.link.count_pause_and_keep_waiting() {
+        if is_link_busy && self.link.count_pause_and_keep_waiting(core) {
             self.keep_alive(core, out);
             return;
         }
