@@ -136,7 +136,7 @@ impl LockedTree<'_> {
     }
 
     /// Removes all hot objects (cached newest entries), because any key may have changed. Dirty ones are first written
-    /// to the memtable, and lookups that are under way can no longer add their results.
+    /// to the memtable, and lookups that are in flight can no longer add their results.
     pub(crate) fn forget_objects(&mut self) {
         self.write_back_all();
         self.memory.changes += 1;

@@ -53,7 +53,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .category(Categories::ADMIN.with(Categories::DANGEROUS))
         .differs(
             "Every node reports itself as a master without replicas, except on the `--resp-replica` and \
-             `--sentinel` listeners. `kvorum cluster status` shows where the replicas are.",
+             `--sentinel` listeners. `kvorum cluster status` shows where the replicas of strong namespaces are.",
         )
         .docs("2.8.12", "Returns the role of the server."),
     session("monitor", 1, SessionCommand::Monitor)

@@ -98,7 +98,7 @@ impl WaitQueues {
         self.clients.load(Relaxed) == 0
     }
 
-    /// Returns whether a new client may try these keys without overtaking a blocked one: nobody of its kind waits for
+    /// Returns whether a new client may try these keys without overtaking a blocked one: no client of its kind waits for
     /// any of them, or that kind consumes nothing.
     pub(crate) fn is_free(&self, kind: &WaitKind, keys: &[&[u8]]) -> bool {
         if kind.is_shared() || self.is_empty() {

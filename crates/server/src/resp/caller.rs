@@ -49,7 +49,7 @@ impl Caller for ConnectionCaller<'_> {
     }
 
     /// Performs a disk read for the command, and adds its duration to the waits. Fails with [`CLIENT_GONE`] if the
-    /// client has disconnected meanwhile and `abandon_from` has passed, so that the command is not executed for nobody.
+    /// client has disconnected meanwhile and `abandon_from` has passed, so that the command is not executed in vain.
     async fn fetch(&mut self, prefetch: Prefetch) -> io::Result<Fetched> {
         let (fetched, took) = self.pipeline.fetch(prefetch, self.wire).await?;
         self.disk_time += took;
