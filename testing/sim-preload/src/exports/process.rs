@@ -114,9 +114,6 @@ replace! {
         }
     };
 
-    // Memory that is returned to the system would soon be faulted in again, which takes a fifth of a run's time.
-    fn madvise(_start: *mut c_void, _length: size_t, _advice: c_int) -> c_int => |_real| 0;
-
     fn getpid() -> pid_t => |_real| PROCESS_ID;
 
     fn gettid() -> pid_t => |_real| PROCESS_ID + with(|kernel| kernel.threads.running_id()) as pid_t;
