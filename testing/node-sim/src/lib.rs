@@ -28,4 +28,4 @@ pub use programs::Programs;
 pub use report::{PATH_PREFIX, Violation};
 pub use search::{Extent, Summary, search};
 pub use shrink::shrink;
-pub use trial::{Outcome, run};
+pub use trial::{Outcome, run, world_settings};

@@ -38,12 +38,9 @@ pub struct Outcome {
     pub paths: BTreeMap<String, u64>,
 }
 
-/// Executes a plan. The nodes keep their files in `directory`, which must be empty.
-///
-/// # Errors
-/// Fails if the directory cannot be used.
-pub fn run(plan: &Plan, programs: &Programs, directory: &Path) -> io::Result<Outcome> {
-    let settings = Settings {
+/// Returns the properties of the world in which a plan runs.
+pub fn world_settings(plan: &Plan, programs: &Programs, directory: &Path) -> Settings {
+    Settings {
         seed: rng_for(plan.seed, &format!("timing {}", plan.choices.variation)).u64(..),
         directory: directory.to_owned(),
         guest: programs.guest.clone(),
@@ -51,7 +48,15 @@ pub fn run(plan: &Plan, programs: &Programs, directory: &Path) -> io::Result<Out
         scheduling: plan.setup.hardware.scheduling,
         conditions: plan.setup.hardware.conditions.clone(),
         mutations: plan.choices.mutations.clone(),
-    };
+    }
+}
+
+/// Executes a plan. The nodes keep their files in `directory`, which must be empty.
+///
+/// # Errors
+/// Fails if the directory cannot be used.
+pub fn run(plan: &Plan, programs: &Programs, directory: &Path) -> io::Result<Outcome> {
+    let settings = world_settings(plan, programs, directory);
     let (outcome, trace) = World::run(settings, async |world| {
         let (sender, first_violation) = oneshot::channel();
         let report = Report::new(&world, sender, plan.choices.requests);

@@ -1,5 +1,8 @@
-//! Tests of the command line. Those that run nodes are in the crate `kvorum`, which builds that program.
+//! Tests of the command line and of the preloaded library. Those that run nodes are in the crate `kvorum`, which
+//! builds that program.
 #![cfg(all(target_os = "linux", target_env = "gnu"))]
+
+mod memory;
 
 use std::process::Command;
 
