@@ -9,6 +9,9 @@ const HEADER_BYTES: usize = 6;
 /// The maximum size of the length that follows an element, in bytes.
 const LENGTH_BYTES_MAX: usize = 5;
 
+/// The size of the header of a string of 4,096 bytes or more: its kind and its length.
+const LONG_TEXT_HEADER_BYTES: usize = 5;
+
 /// A listpack that is being written.
 pub(super) struct Listpack {
     bytes: Vec<u8>,
@@ -24,6 +27,14 @@ fn shortest_width(bytes: usize) -> usize {
 /// one more than needed. Redis and Valkey have since corrected this, without a new version of the format.
 fn width_in_redis_7(bytes: usize) -> usize {
     shortest_width(bytes) + usize::from(matches!(bytes, 16_383 | 2_097_151 | 268_435_455))
+}
+
+/// Returns whether all releases of Redis and Valkey agree on how a listpack stores `text`. A release that expects the
+/// other width of its length restores the listpack without an error, and then returns wrong elements.
+pub(super) fn is_portable(text: &[u8]) -> bool {
+    // The widths differ only for long elements.
+    let element_bytes = LONG_TEXT_HEADER_BYTES + text.len();
+    width_in_redis_7(element_bytes) == shortest_width(element_bytes)
 }
 
 /// Returns the size of the length that follows an element of `bytes` bytes, if `rest` begins with it in either width.

@@ -1,6 +1,6 @@
 //! Writes a value as Redis 7.0 writes it, with the encodings that it chooses by default. Strings are not compressed.
 
-use super::listpack::Listpack;
+use super::listpack::{self, Listpack};
 use super::{kind, room_for, seal, special};
 use crate::command::sorted_set::entry::entries;
 use crate::number::parse_i64;
@@ -111,6 +111,10 @@ fn write_hash(body: &mut Vec<u8>, all: &Packed) {
 
     body.push(kind::HASH);
     length(body, all.len() / 2);
+    write_strings(body, all);
+}
+
+fn write_strings(body: &mut Vec<u8>, all: &Packed) {
     for element in all.iter() {
         string(body, element);
     }
@@ -124,8 +128,15 @@ fn write_listpack<'e>(body: &mut Vec<u8>, elements: impl Iterator<Item = &'e [u8
     string(body, &piece.finish());
 }
 
-/// Appends a list with its type byte, as listpacks of about `PIECE_BYTES_MAX` each.
+/// Appends a list with its type byte, as listpacks of about `PIECE_BYTES_MAX` each, or as separate strings if
+/// some releases of Redis would misread those.
 fn write_list(body: &mut Vec<u8>, all: &Packed) {
+    if !all.iter().all(listpack::is_portable) {
+        body.push(kind::LIST);
+        length(body, all.len());
+        return write_strings(body, all);
+    }
+
     let mut pieces = Vec::new();
     let mut piece = Listpack::new();
     for element in all.iter() {
@@ -156,9 +167,7 @@ fn write_set(body: &mut Vec<u8>, all: &Packed) {
 
     body.push(kind::SET);
     length(body, all.len());
-    for element in all.iter() {
-        string(body, element);
-    }
+    write_strings(body, all);
 }
 
 /// Encodes Redis' intset: the width, the count, and the sorted integers in the smallest width that holds them all.

@@ -33,6 +33,24 @@ fn read(body: &[u8]) -> Result<(ValueType, String), String> {
     Ok((loaded.value_type, shown(&loaded.value, loaded.value_type)))
 }
 
+/// Regression test: Redis 8.8 and Valkey 9.1 restored such a list from its listpacks, and then returned wrong elements.
+#[test]
+fn a_list_is_saved_without_listpacks_if_releases_of_redis_disagree_on_the_length_after_an_element() {
+    let cases = [(16_377, kind::LIST_OF_LISTPACKS), (16_378, kind::LIST), (16_379, kind::LIST_OF_LISTPACKS)];
+
+    for (element_bytes, expected_kind) in cases {
+        let elements = [b"first".to_vec(), vec![b'x'; element_bytes], b"12".to_vec()];
+        let packer = Packer::of(elements.iter().map(Vec::as_slice));
+        let list = packer.finish().unwrap().unwrap();
+
+        let payload = written(&list, ValueType::List);
+        assert_eq!(payload[0], expected_kind, "{element_bytes} bytes");
+
+        let loaded = load_value(&payload, STRING_BYTES_MAX, WriteLimits::NONE).unwrap();
+        assert!(loaded.value == list, "{element_bytes} bytes");
+    }
+}
+
 /// The payloads were dumped by `redis-server` 7.0.15.
 #[test]
 fn payloads_of_redis_are_read_and_written_alike() {
