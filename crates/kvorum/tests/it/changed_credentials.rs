@@ -400,6 +400,23 @@ fn editing_the_permissions_in_a_line_that_another_node_has_saved_leaves_the_pass
     assert_eq!(site.accepted(1, "app:first app:saved app:newest"), "app:newest");
 }
 
+/// Regression: the line counted as unchanged because it matched the node's own former one, so it revoked nothing.
+#[test]
+fn an_edited_line_revokes_the_access_that_the_file_of_another_node_has_given() {
+    let strict =
+        |rules: &str| format!("user a off >old {rules}\nuser b on >old {rules}\nuser c on >old {rules}");
+    let logins = "a:old b:old b:any c:old c:new";
+
+    let mut site = Site::start(3, "secret", &strict(""));
+    site.configure(0, "secret", "user a on >old\nuser b on nopass\nuser c on >old >new");
+    site.restart(0);
+    assert_eq!(site.accepted(0, logins), logins);
+
+    site.configure(1, "secret", &strict("+get"));
+    site.restart(1);
+    assert_eq!(site.accepted(1, logins), "b:old c:old");
+}
+
 /// Regression: a new node had no record of the line that `ACL SAVE` had written, so it imported `default nopass` for
 /// the whole cluster.
 #[test]

@@ -47,6 +47,26 @@ impl Entry {
     }
 }
 
+/// Whether the operator has edited one part of a line, such as its passwords.
+enum Edit {
+    Unchanged,
+    Changed,
+    /// The part differs from only one of the lines that the operator may have edited.
+    Unknown,
+}
+
+impl Edit {
+    /// `equalities` says for each of the possible former lines whether its part equals that of the new line.
+    fn of(equalities: impl Iterator<Item = bool>) -> Edit {
+        let equalities = Vec::from_iter(equalities);
+        match (equalities.contains(&true), equalities.contains(&false)) {
+            (true, false) => Edit::Unchanged,
+            (true, true) => Edit::Unknown,
+            (false, _) => Edit::Changed,
+        }
+    }
+}
+
 /// The credentials that a node has last read from its settings. It is stored and sent to other nodes as JSON.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
@@ -150,6 +170,7 @@ impl Record {
     /// cannot undo a revocation by an `ACL` command.
     ///
     /// The operator has edited either the line that this record has, or one that another node has saved or applied since.
+    /// If it is unknown which, the user gets only the access that both the line and the stored user allow.
     fn rules_to_store(&self, name: &Text, rules: &[u8], current: Option<&User>, others: &[Record]) -> Text {
         let of_others = others.iter().filter_map(|other| other.users.get(name));
         let newer =
@@ -157,13 +178,18 @@ impl Record {
         let former_lines = || self.users.get(name).into_iter().chain(newer);
 
         let mut user = User::stored(rules);
-        if let Some(current) = current {
-            if former_lines().any(|former| former.passwords == user.password_hashes()) {
-                user.copy_passwords(current);
-            }
-            if former_lines().any(|former| former.is_on == user.on) {
-                user.on = current.on;
-            }
+        let Some(current) = current else { return Text::of(&user.text()) };
+
+        let passwords = user.password_hashes();
+        match Edit::of(former_lines().map(|former| former.passwords == passwords)) {
+            Edit::Unchanged => user.copy_passwords(current),
+            Edit::Unknown => user.keep_common_passwords(current),
+            Edit::Changed => {}
+        }
+        match Edit::of(former_lines().map(|former| former.is_on == user.on)) {
+            Edit::Unchanged => user.on = current.on,
+            Edit::Unknown => user.on &= current.on,
+            Edit::Changed => {}
         }
         Text::of(&user.text())
     }

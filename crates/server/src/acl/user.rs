@@ -162,6 +162,19 @@ impl User {
         self.passwords.clone_from(&from.passwords);
     }
 
+    /// Keeps only the passwords that `stored` accepts too. If there are none, it takes those of `stored`, so that the user
+    /// is not locked out.
+    pub(super) fn keep_common_passwords(&mut self, stored: &User) {
+        if stored.nopass {
+            return;
+        }
+
+        self.passwords.retain(|hash| stored.has_password_hash(hash));
+        if !self.has_passwords() {
+            self.copy_passwords(stored);
+        }
+    }
+
     /// Returns whether the user may log in with this password.
     pub(super) fn accepts(&self, password: &[u8]) -> bool {
         if !self.on {
