@@ -53,7 +53,15 @@ impl Options {
     /// Loads the settings, and builds the options from them and the flags.
     pub(crate) fn load(matches: &ArgMatches, sources: &Sources) -> Result<Options, String> {
         let has_url = matches.get_many::<String>("url").into_iter().flatten().any(|text| is_url(text));
-        let settings = if has_url { locate::without_server(sources)? } else { locate::over_resp(sources)? };
+        let mut settings =
+            if has_url { locate::without_server(sources)? } else { locate::over_resp(sources)? };
+
+        // The login in the URL of `server` is only meant for that server.
+        if settings.server.is_some() && names_other_server(matches, &configured_url(matches, &settings)?) {
+            let without_server = locate::without_server(sources)?;
+            settings.user = without_server.user;
+            settings.requirepass = without_server.requirepass;
+        }
         Options::of(matches, &settings)
     }
 
@@ -129,6 +137,13 @@ fn target(matches: &ArgMatches, settings: &Settings) -> Result<Target, String> {
 /// Returns whether a value of `-u` is a URL rather than a user name.
 fn is_url(text: &str) -> bool {
     text.contains("://")
+}
+
+/// Returns whether `-h`, `-p` or `-s` names another address than `url`.
+fn names_other_server(matches: &ArgMatches, url: &Url) -> bool {
+    let is_other_host = matches.get_one::<String>("host").is_some_and(|host| *host != url.host);
+    let is_other_port = matches.get_one::<u16>("port").is_some_and(|port| *port != url.port);
+    is_other_host || is_other_port || matches.contains_id("socket")
 }
 
 /// Returns the URL of the node that the settings name. Configured certificates imply TLS only for that node.

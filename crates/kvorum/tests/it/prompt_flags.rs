@@ -19,17 +19,28 @@ fn cli(node: &Node, dir: &Path, arguments: &str, input: &[u8]) -> Result<String,
     if output.status.success() { Ok(text) } else { Err(text) }
 }
 
-/// Regression test: the password for the server of the environment was sent to the one that `-u` named.
+/// Regression test: the password for the server of the environment was sent to the one that the flags named.
 #[test]
-fn a_url_does_not_get_the_login_of_the_configured_server() {
+fn another_server_does_not_get_the_login_of_the_configured_one() {
     let folder = tempfile::tempdir().unwrap();
-    let node = Node::start(folder.path(), &["--requirepass", "secret"]);
+    let socket = folder.path().join("socket").display().to_string();
+    let node =
+        Node::start(&folder.path().join("data"), &["--requirepass", "secret", "--unix-socket", &socket]);
+    let url = format!("redis://{}", node.resp);
+    let port = node.resp.port().to_string();
 
-    let mut command = program();
-    command.env("KVORUM_SERVER", "redis://:secret@127.0.0.1:1").env_remove("REDISCLI_AUTH");
-    let output = command.args(["cli", "-u", &format!("redis://{}", node.resp), "GET", "k"]).output().unwrap();
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert!(text.contains("NOAUTH"), "{text}");
+    let reply = |server: &str, flags: &[&str]| {
+        let mut command = program();
+        command.env("KVORUM_SERVER", format!("redis://:secret@{server}")).env_remove("REDISCLI_AUTH");
+        let output = command.arg("cli").args(flags).args(["ECHO", "accepted"]).output().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+
+    for flags in [&["-u", &url][..], &["-p", &port], &["-h", "127.0.0.1", "-p", &port], &["-s", &socket]] {
+        let text = reply("127.0.0.1:1", flags);
+        assert!(text.contains("NOAUTH"), "{flags:?}: {text}");
+    }
+    assert_eq!(reply(&node.resp.to_string(), &["-p", &port]).trim(), "accepted");
 }
 
 /// Regression test: a URL was taken for a user name, so the command went to the default server.
