@@ -5,6 +5,7 @@
 //! subscribes to written keys before that, so no write is missed in between. On a standalone node, the
 //! connection that wrote the key runs the blocked command: see [`waiter`](crate::blocking::waiter).
 
+use crate::base::time;
 use crate::blocking::waiter::{Claim, Waiter};
 use crate::clients::Client;
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Limit for the clients of a node that wait for elements.
 const WAITING_CLIENTS_MAX: usize = 65_536;
@@ -51,9 +53,9 @@ struct State {
 struct Queue {
     kind: WaitKind,
     waiting: BTreeMap<u64, Arc<Waiter>>,
-    /// Whether the key may have elements: the latest attempt at the head of the queue has got a reply, or a client behind it
-    /// has seen some. The head's command is then retried, and this is cleared when it gets nothing.
-    is_advancing: bool,
+    /// Since when the key may have elements: the latest attempt at the head of the queue has got a reply, or a client behind
+    /// it has seen some. The head's command is then retried, and this is cleared when it gets nothing.
+    advancing_since: Option<Instant>,
 }
 
 /// The kind of data that clients are waiting for. Each kind has its own queue, so that clients of one kind do
@@ -164,7 +166,8 @@ impl WaitQueues {
             // The caller goes on serving the queue of `key`. A write to another key may have been meant for this
             // client, so the next one there must try instead.
             let passes_signal_on = is_signalled && awaited_key != key;
-            let is_advancing = state.queue(kind, awaited_key).is_some_and(|queue| queue.is_advancing);
+            let is_advancing =
+                state.queue(kind, awaited_key).is_some_and(|queue| queue.advancing_since.is_some());
             state.leave(kind, awaited_key, ticket, passes_signal_on || is_advancing);
         }
     }
@@ -172,7 +175,7 @@ impl WaitQueues {
     /// Records that an attempt on behalf of the first client of a queue has got nothing, so that its clients can time out.
     pub(crate) fn note_empty(&self, kind: &WaitKind, key: &Bytes) {
         if let Some(queue) = self.state.lock().queue_mut(kind, key) {
-            queue.is_advancing = false;
+            queue.advancing_since = None;
         }
     }
 
@@ -206,7 +209,7 @@ impl WaitQueues {
                 }
                 None => {
                     let waiting = BTreeMap::from([(ticket, Arc::clone(&waiter))]);
-                    queues.push(Queue { kind: kind.clone(), waiting, is_advancing: false });
+                    queues.push(Queue { kind: kind.clone(), waiting, advancing_since: None });
                 }
             }
         }
@@ -330,11 +333,12 @@ impl QueueMembership {
         self.waiter.keys.iter().map(has_turn).collect()
     }
 
-    /// Returns whether the clients that are ahead in one of the queues are being served, one after the other.
-    pub(crate) fn is_advancing(&self) -> bool {
+    /// Returns whether the clients that are ahead in one of the queues are being served, one after the other, and its
+    /// key has not been found empty since `time`.
+    pub(crate) fn is_advancing_since(&self, time: Instant) -> bool {
         let state = self.queues.state.lock();
         let mut queues = self.waiter.keys.iter().filter_map(|key| state.queue(&self.kind, key));
-        queues.any(|queue| queue.is_advancing)
+        queues.any(|queue| queue.advancing_since.is_some_and(|since| since <= time))
     }
 
     /// Records that the client's attempt has got a reply, in the queues in which it is first. The next client of each is
@@ -351,9 +355,9 @@ impl QueueMembership {
         let mut state = self.queues.state.lock();
         if let Some(key) = self.waiter.keys.get(key_index)
             && let Some(queue) = state.queue_mut(&self.kind, key)
-            && !queue.is_advancing
+            && queue.advancing_since.is_none()
         {
-            queue.is_advancing = true;
+            queue.advancing_since = Some(time::now());
             queue.wake();
         }
     }
@@ -363,7 +367,7 @@ impl QueueMembership {
         let mut state = self.queues.state.lock();
         for (key, &is_turn) in self.waiter.keys.iter().zip(turns) {
             if is_turn && let Some(queue) = state.queue_mut(&self.kind, key) {
-                queue.is_advancing = is_advancing;
+                queue.advancing_since = is_advancing.then(|| queue.advancing_since.unwrap_or_else(time::now));
             }
         }
     }

@@ -354,7 +354,26 @@ mod tests {
         call(&shared, "RPUSH k 1");
         shared.wake_waiting(&Publication::written(b"k", "0"));
         assert_eq!(taken(&first).await, popped("1"));
-        assert!(!second.is_advancing());
+        assert!(!second.is_advancing_since(Instant::now()));
+    }
+
+    /// Regression test: each new reader of a stream with old entries delayed the timeouts of those before it.
+    #[tokio::test(start_paused = true)]
+    async fn a_client_may_time_out_once_its_key_has_been_found_empty() {
+        let folder = tempfile::tempdir().unwrap();
+        let shared = Arc::new(Shared::in_directory(folder.path()));
+        let mut first = wait(&shared, "BLPOP k 0");
+        let second = wait(&shared, "BLPOP k 0");
+        first.note_served();
+
+        let due_at = Instant::now();
+        tokio::time::advance(std::time::Duration::from_millis(1)).await;
+        first.note_served();
+        assert!(second.is_advancing_since(due_at));
+
+        first.block(&[true], std::iter::empty());
+        first.note_served();
+        assert!(!second.is_advancing_since(due_at));
     }
 
     #[tokio::test]

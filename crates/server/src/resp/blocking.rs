@@ -713,7 +713,9 @@ async fn timed_out(membership: &QueueMembership, until: Option<Instant>) {
     let Some(until) = until else { return std::future::pending().await };
     sleep_until(until).await;
 
-    while membership.is_advancing() {
+    // Clients that arrive later may set the queue in motion again, but once its key has been found empty, nil is correct.
+    let due_at = time::now();
+    while membership.is_advancing_since(due_at) {
         sleep(PAUSE).await;
     }
 }
