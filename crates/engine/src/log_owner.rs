@@ -107,11 +107,15 @@ pub(crate) fn check_separate_dir(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Re
         return mistake("holds no log, but other files");
     }
 
-    let is_own_log = read_id(fs, &log_dir.join(IN_LOG))? == Some(id);
-    if is_own_log && is_outdated(fs, path, log_dir)? {
-        return mistake("holds an older copy of the log");
+    if !has_log || !is_outdated(fs, path, log_dir)? {
+        return Ok(());
     }
-    Ok(())
+    match read_id(fs, &log_dir.join(IN_LOG))? {
+        Some(owner) if owner == id => mistake("holds an older copy of the log"),
+        // `check` has a better message for this.
+        Some(_) => Ok(()),
+        None => mistake("holds an older copy of the log, or the log of another store"),
+    }
 }
 
 /// Returns whether a file in a log directory is a part of the log: a segment, the catalog of its trees, or a file that ties

@@ -121,6 +121,14 @@ fn a_node_of_a_cluster_keeps_its_store_if_wal_dir_is_missing_or_wrong() {
         refused(&run(kvorum(&[&outdated]).arg("--data").arg(cluster.data(0)).args(flags).args(ANY_PORTS)));
     assert!(error.contains("an older copy"), "{error}");
 
+    // A log of release 0.4.0 does not name its store, and neither does a default log that was left behind.
+    for name in ["OWNER", "OPENINGS"] {
+        std::fs::remove_file(copy.join(name)).unwrap();
+    }
+    let error =
+        refused(&run(kvorum(&[&outdated]).arg("--data").arg(cluster.data(0)).args(flags).args(ANY_PORTS)));
+    assert!(error.contains("an older copy"), "{error}");
+
     nodes.insert(0, cluster.start_with(0, &[&peers, &log]));
     wait_formed(&nodes);
     assert!(!cluster.data(0).join("damaged").exists());
@@ -132,9 +140,9 @@ fn a_node_of_a_cluster_keeps_its_store_if_wal_dir_is_missing_or_wrong() {
     assert!(error.contains("move its files"), "{error}");
 }
 
-/// Regression test: everything in the log directory was set aside with the store, and deleted with the next one.
+/// Regression test: everything in both directories was set aside with the store, and deleted with the next one.
 #[test]
-fn a_node_that_replaces_its_store_leaves_other_files_in_its_log_directory() {
+fn a_node_that_replaces_its_store_leaves_other_files_in_its_directories() {
     let cluster = Cluster::new(3);
     let peers = format!("--peers={}", cluster.list());
     let log = cluster.data(0).with_extension("log");
@@ -142,15 +150,27 @@ fn a_node_that_replaces_its_store_leaves_other_files_in_its_log_directory() {
     let mut nodes = vec![cluster.start_with(0, &[&peers, &flag])];
     nodes.extend([1, 2].map(|number| cluster.start_with(number, &[&peers])));
     wait_formed(&nodes);
+    assert_eq!(nodes[0].connect().call(&["SAVE"]), Reply::ok());
     stop(nodes.remove(0));
 
+    let data = cluster.data(0);
+    let own_names: Vec<_> =
+        std::fs::read_dir(&data).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     std::fs::write(log.join("notes.txt"), "not a part of the log").unwrap();
-    std::fs::write(cluster.data(0).join("CURRENT"), "damaged").unwrap();
+    std::fs::create_dir(data.join("backups")).unwrap();
+    std::fs::write(data.join("backups/monday"), "not a part of the store").unwrap();
+    std::fs::write(data.join("CURRENT"), "damaged").unwrap();
     nodes.insert(0, cluster.start_with(0, &[&peers, &flag]));
     wait_formed(&nodes);
 
     assert!(log.join("damaged/OWNER").exists());
     assert!(log.join("notes.txt").exists());
+    assert!(data.join("backups/monday").exists());
+
+    // The new store must not find a file of the old one.
+    for name in own_names.iter().filter(|name| *name != "LOCK" && *name != "PEERS") {
+        assert!(data.join("damaged").join(name).exists(), "{} was not moved", name.display());
+    }
 }
 
 /// Regression test: two stores that had never used `--wal-dir` had no ids, so one replayed the log of the other.

@@ -1,7 +1,6 @@
 //! Moves the files of a store into a subdirectory of their data directory, so that a new store can begin there.
 //! A move that is interrupted is finished at the next start.
 
-use crate::runtime::known_peers;
 use kvorum_catalog::files::{failed, list};
 use kvorum_catalog::{Result, reach};
 use kvorum_engine::fs::Fs;
@@ -25,16 +24,32 @@ pub(crate) fn is_set_aside(name: &str) -> bool {
     [DAMAGED, SECOND_CLUSTER].iter().any(|to| name == to.kept || name == to.moving)
 }
 
-/// The directory entries that stay in place, including the lock file and a mount point's `lost+found`.
-const STAYING: [&str; 7] = [
-    DAMAGED.kept,
-    DAMAGED.moving,
-    SECOND_CLUSTER.kept,
-    SECOND_CLUSTER.moving,
-    known_peers::FILE,
-    "LOCK",
-    "lost+found",
+/// The entries of a data directory that belong to its store, besides the manifest and others that [`is_log_file`] accepts.
+/// All other entries stay in place: the lock file, the addresses of the peers, and whatever the operator keeps there.
+const STORE_ENTRIES: [&str; 16] = [
+    "BALLAST",
+    "CLOSED",
+    "FORMAT",
+    "LOG_ID",
+    "LOG_OPENINGS",
+    "REJOIN",
+    "REPLACE",
+    "RESTORED_FROM",
+    "backup.tmp",
+    "blobs",
+    "checkpoints",
+    "last-backup",
+    "restore.tmp",
+    "tables",
+    "transfers",
+    "wal",
 ];
+
+/// Returns whether an entry of a data directory belongs to its store, or is the temporary file of one that does.
+fn is_store_entry(name: &str) -> bool {
+    let final_name = name.strip_suffix(".tmp").unwrap_or(name);
+    STORE_ENTRIES.contains(&name) || STORE_ENTRIES.contains(&final_name) || is_log_file(name)
+}
 
 /// The data directory of a store that is not open, and the directory of its log.
 pub(super) struct StoreDirectory<'a> {
@@ -71,13 +86,19 @@ impl StoreDirectory<'_> {
 
     /// Returns whether an entry of a directory is not a part of the store.
     fn stays(&self, dir: &Path, name: &str) -> bool {
+        // The log's directory may be shared, for example with the subdirectories for the logs of other nodes.
+        if dir != self.settings.data_dir {
+            return !is_log_file(name);
+        }
+
         let is_within = |file: &PathBuf| match (absolute(file), absolute(dir.join(name))) {
             (Ok(file), Ok(entry)) => file.starts_with(&entry),
             _ => false,
         };
-        // The log's directory may be shared, for example with the subdirectories for the logs of other nodes.
-        let is_beside_log = dir != self.settings.data_dir && !is_log_file(name);
-        is_beside_log || STAYING.contains(&name) || self.settings.configuration_files.iter().any(is_within)
+        let holds_log =
+            self.settings.wal_dir.as_ref().is_some_and(|wal_dir| wal_dir.starts_with(dir.join(name)));
+        let holds_settings = self.settings.configuration_files.iter().any(is_within);
+        holds_settings || !(holds_log || is_store_entry(name))
     }
 
     fn begin_move(&self, dir: &Path, to: &Destination) -> Result<()> {
