@@ -99,13 +99,13 @@ pub(super) async fn large_map(cluster: &Cluster, mut rng: Rng) {
     cluster.report.until("the new user is served", BOUND, Duration::from_millis(100), serves_user).await;
 
     // The node misses the log entries, so it has to fetch the whole map.
+    let Some(neighbour) = cluster.members().into_iter().find(|member| *member != node) else { return };
     let _impaired = cluster.expectations.impair(&[node]);
-    let others = all_but(cluster, &[node]);
-    let _cut = Cut::between(&[node], &others[1..]);
+    let _cut = Cut::between(&[node], &all_but(cluster, &[node, neighbour]));
     node.set_bandwidth(Some(MAP_BYTES_PER_SECOND));
 
     let deletion = [words!["ACL", "DELUSER", user]];
-    let delete = async || match client.attempt_at(others[0], &deletion).await {
+    let delete = async || match client.attempt_at(neighbour, &deletion).await {
         Some(replies) if replies[0].number().is_some() => Ok(()),
         outcome => Err(format!("{outcome:?}")),
     };
