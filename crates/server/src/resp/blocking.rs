@@ -453,7 +453,10 @@ impl Pipeline {
         let has_all_turns = turns.iter().all(|is_turn| *is_turn);
         let is_first = std::mem::replace(&mut tries.is_first, false);
 
-        if has_all_turns && !tries.tries_keys_separately {
+        // A reader of a group gets entries from all its streams in one reply, as in Redis, so one turn is enough.
+        let may_try_all_keys = has_all_turns || (call.reader.is_some() && turns.contains(&true));
+
+        if may_try_all_keys && !tries.tries_keys_separately {
             let attempt = self.attempt(request, tries, wire).await?;
             let has_type_changed = attempt.code() == Code::WrongType && !is_first && call.reader.is_none();
             let needs_separate_tries =

@@ -152,6 +152,37 @@ fn a_reader_of_a_group_does_not_time_out_while_its_stream_has_new_entries() {
     }
 }
 
+// Regression: a reader that was first in the queues of only some of its streams got the entries of only one.
+#[test]
+fn a_blocked_reader_of_a_group_gets_the_new_entries_of_all_its_streams() {
+    let cluster = Cluster::new();
+    let standalone = start();
+
+    for server in [cluster.server(0), &standalone] {
+        let mut producer = server.connect();
+        for stream in ["shared", "own"] {
+            assert_eq!(producer.call(&format!("XGROUP CREATE {stream} group $ MKSTREAM")), "+OK|");
+        }
+
+        for _ in 0..20 {
+            let mut first = server.connect();
+            ask(&mut first, "XREADGROUP GROUP group first COUNT 1 BLOCK 0 STREAMS shared >");
+            until_blocked(server, 1);
+
+            let mut second = server.connect();
+            ask(&mut second, "XREADGROUP GROUP group second COUNT 1 BLOCK 0 STREAMS own shared > >");
+            until_blocked(server, 2);
+
+            for command in ["MULTI", "XADD own * f v", "XADD shared * f v", "XADD shared * f v", "EXEC"] {
+                assert!(!producer.call(command).starts_with('-'));
+            }
+            assert!(first.reply().contains("shared"));
+            let reply = second.reply();
+            assert!(reply.contains("own") && reply.contains("shared"), "{reply}");
+        }
+    }
+}
+
 // Regression: a client stayed at the head of the wait queue until it had read its reply.
 #[test]
 fn a_client_that_does_not_read_its_reply_keeps_no_other_waiting() {
