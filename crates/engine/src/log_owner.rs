@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The file in the store's directory.
 const IN_STORE: &str = "LOG_ID";
-/// The file in the log's directory, which may be the same one.
+/// The file in the log's directory.
 const IN_LOG: &str = "OWNER";
 
 /// The files that count how often the store has been opened, in its own directory and in that of the log.
@@ -83,9 +83,18 @@ pub(crate) fn check_default_dir(fs: &dyn Fs, path: &Path) -> Result<()> {
     )))
 }
 
-/// Fails if the store has used a separate log directory, and `log_dir` does not exist, has only other files, or has an
-/// older copy of the log. A wrong path is more likely than a lost log, so this is not reported as damage either.
+/// Fails if `log_dir` is the store's own directory. Also fails if the store has used a separate log directory, and `log_dir`
+/// does not exist, has only other files, or has an older log. A wrong path is more likely than a lost log, so this is not
+/// reported as damage either.
 pub(crate) fn check_separate_dir(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Result<()> {
+    // Both directories have a lock file and a manifest with the same names.
+    if fs.is_same_dir(path, log_dir) {
+        return Err(Error::Invalid(format!(
+            "{} is the directory of the store: set wal_dir to another one, or leave it unset",
+            log_dir.display()
+        )));
+    }
+
     let Some(id) = read_id(fs, &path.join(IN_STORE))? else { return Ok(()) };
 
     let mistake = |finding: &str| {

@@ -66,6 +66,9 @@ fn a_store_does_not_start_without_its_separate_log() {
     let error = refused(&run(kvorum(&[]).arg("--data").arg(&data).args(ANY_PORTS)));
     assert!(error.contains("wal_dir"), "{error}");
 
+    let error = refused(&run(kvorum(&["--wal-dir"]).arg(&data).arg("--data").arg(&data).args(ANY_PORTS)));
+    assert!(error.contains("is the directory of the store"), "{error}");
+
     // An empty directory stands for a lost log, however often it is tried.
     let empty = folder.path().join("empty");
     DirBuilder::new().mode(0o700).create(&empty).unwrap();
