@@ -30,7 +30,7 @@ fn width_in_redis_7(bytes: usize) -> usize {
 }
 
 /// Returns whether all releases of Redis and Valkey agree on how a listpack stores `text`. A release that expects the
-/// other width of its length restores the listpack without an error, and then returns wrong elements.
+/// other width of its length restores the listpack without an error, and crashes when it reads it.
 pub(super) fn is_portable(text: &[u8]) -> bool {
     // The widths differ only for long elements.
     let element_bytes = LONG_TEXT_HEADER_BYTES + text.len();

@@ -33,7 +33,7 @@ fn read(body: &[u8]) -> Result<(ValueType, String), String> {
     Ok((loaded.value_type, shown(&loaded.value, loaded.value_type)))
 }
 
-/// Regression test: Redis 8.8 and Valkey 9.1 restored such a list from its listpacks, and then returned wrong elements.
+/// Regression test: Redis 8.8 and Valkey 9.1 restored such a list from its listpacks, and crashed when they read it.
 #[test]
 fn a_list_is_saved_without_listpacks_if_releases_of_redis_disagree_on_the_length_after_an_element() {
     let cases = [(16_377, kind::LIST_OF_LISTPACKS), (16_378, kind::LIST), (16_379, kind::LIST_OF_LISTPACKS)];
