@@ -98,6 +98,32 @@ async fn only_the_majority_side_of_a_partition_can_change_the_map() {
     }
 }
 
+/// Regression test: openraft never answers a change whose entry a snapshot replaces. The node waited for that answer, and
+/// changed no voters when it led again.
+#[tokio::test(start_paused = true)]
+async fn a_membership_change_ends_if_its_leader_is_deposed_and_gets_a_snapshot() {
+    let network = TestNetwork::new();
+    let mut machines = three(&network).await;
+    let mut deposed = machines.remove(leader(&machines));
+
+    network.set_cut(&deposed, &[&machines[0], &machines[1]], true);
+    let step = crate::voters::VoterStep::Forget(kvorum_sync::StoreId(99));
+    let change = tokio::spawn(deposed.control().0.clone().change_voters(step));
+
+    // After this many entries the follower has purged its log, so as the next leader it can only send a snapshot.
+    for _ in 0..1100 {
+        drop(machines[0].control().change(create("filler")).await);
+    }
+    machines.remove(leader(&machines)).stop().await;
+
+    network.set_cut(&deposed, &[&machines[0]], false);
+    deposed.sees("what the others did", has("filler")).await;
+    crate::repair_tests::until("the change ends", || change.is_finished()).await;
+
+    deposed.stop().await;
+    machines[0].stop().await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_node_joins_and_replaces_its_old_store_after_a_wipe() {
     let network = TestNetwork::new();

@@ -57,30 +57,37 @@ impl Inner {
             VoterStep::Learn(store) => {
                 let info = self.map().nodes.get(store).map(|row| row.info.clone()).unwrap_or_default();
                 let wait_until_caught_up = false;
-                self.raft.add_learner(store.0, info, wait_until_caught_up).await
+                self.within_term(self.raft.add_learner(store.0, info, wait_until_caught_up)).await
             }
             VoterStep::Vote(stores) => {
                 let voters: BTreeSet<u64> = stores.iter().map(|store| store.0).collect();
                 reach!("control/voters-chosen");
-                // The change takes two log entries. After an election or a recovery in between, the choice is
-                // outdated, and `next_voters` resolves whatever the first entry has left.
-                tokio::select! {
-                    biased;
-                    () = self.until_next_term(), if !has_test_mutation!("voters-after-recovery") => return,
-                    outcome = self.raft.change_membership(voters, retain_as_learners) => outcome,
-                }
+                self.within_term(self.raft.change_membership(voters, retain_as_learners)).await
             }
             VoterStep::Yield => return self.yield_lead().await,
             VoterStep::Forget(store) => {
                 let removal = ChangeMembers::RemoveNodes([store.0].into());
-                self.raft.change_membership(removal, retain_as_learners).await
+                self.within_term(self.raft.change_membership(removal, retain_as_learners)).await
             }
         };
 
-        if let Err(error) = outcome {
+        if let Some(Err(error)) = outcome {
             tracing::warn!(
                 "a membership change of the control plane failed and will be retried: {description}: {error}"
             );
+        }
+    }
+
+    /// Waits for a membership change, or abandons it and returns `None` when the Raft term ends.
+    ///
+    /// openraft never answers a change whose log entry is replaced by a snapshot. Besides, a change of the voters takes two
+    /// entries. After an election or a recovery in between, the choice is outdated, and `next_voters` resolves whatever the
+    /// first entry has left.
+    async fn within_term<T>(&self, change: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            () = self.until_next_term(), if !has_test_mutation!("voters-after-recovery") => None,
+            outcome = change => Some(outcome),
         }
     }
 
