@@ -121,6 +121,22 @@ pub(super) struct Connector {
     dialect: Arc<Mutex<Dialect>>,
 }
 
+/// Parses the URL of a proxy through which all requests go with `CONNECT`. If the proxy forwarded plain HTTP itself, it could
+/// change signed headers, and its own errors would look like those of the storage.
+fn tunnelling_proxy(url: &str) -> Result<Proxy, ureq::Error> {
+    let parsed = Proxy::new(url)?;
+
+    // Only the builder has the option.
+    let mut builder = Proxy::builder(parsed.protocol()).host(parsed.host()).port(parsed.port());
+    if let Some(username) = parsed.username() {
+        builder = builder.username(username);
+    }
+    if let Some(password) = parsed.password() {
+        builder = builder.password(password);
+    }
+    builder.force_tunnel(true).build()
+}
+
 impl Connector {
     /// Creates two HTTP clients: one that uses `proxy` if there is one, and a direct one for metadata services.
     ///
@@ -139,7 +155,7 @@ impl Connector {
             configuration.http_status_as_error(false).max_redirects(0).proxy(proxy).build().into()
         };
 
-        let proxy = proxy.map(Proxy::new).transpose().map_err(|_| "backup_proxy is not valid")?;
+        let proxy = proxy.map(tunnelling_proxy).transpose().map_err(|_| "backup_proxy is not valid")?;
         Ok(Connector { direct: agent(None), proxied: agent(proxy), dialect: Arc::default() })
     }
 
