@@ -121,7 +121,7 @@ pub(crate) fn check_separate_dir(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Re
     }
     match read_id(fs, &log_dir.join(IN_LOG))? {
         Some(owner) if owner == id => mistake("holds an older copy of the log"),
-        // `check` has a better message for this.
+        // The log names another store, which `check` reports once the log is open.
         Some(_) => Ok(()),
         None => mistake("holds an older copy of the log, or the log of another store"),
     }

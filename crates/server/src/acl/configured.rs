@@ -47,7 +47,7 @@ impl Entry {
     }
 }
 
-/// Whether the operator has edited one part of a line, such as its passwords.
+/// Whether the operator has edited one part of a user's line in the users file, such as its passwords.
 enum Edit {
     Unchanged,
     Changed,
@@ -170,7 +170,8 @@ impl Record {
     /// cannot undo a revocation by an `ACL` command.
     ///
     /// The operator has edited either the line that this record has, or one that another node has saved or applied since.
-    /// If it is unknown which, the user gets only the access that both the line and the stored user allow.
+    /// If it is unknown which, the user gets only the access that both the line and the stored user allow, but keeps the
+    /// stored passwords if the two have none in common.
     fn rules_to_store(&self, name: &Text, rules: &[u8], current: Option<&User>, others: &[Record]) -> Text {
         let of_others = others.iter().filter_map(|other| other.users.get(name));
         let newer =

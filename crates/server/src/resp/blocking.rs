@@ -437,8 +437,8 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Tries a blocking command on each key for which this client is next in the wait queue: on all at once if it is
-    /// next for all and they can be tried together, and otherwise one by one. Returns `None` if the client keeps waiting.
+    /// Tries a blocking command on each key for which this client is next in the wait queue: on all at once if
+    /// that is possible, and otherwise one by one. Returns `None` if the client keeps waiting.
     /// Only the first attempt reports an awaited key of the wrong type; later ones keep waiting, except for the reader
     /// of a consumer group (`call.reader`). A turn that is not used is cleared in `turns`, because its key may have elements.
     async fn try_keys(
@@ -453,7 +453,8 @@ impl Pipeline {
         let has_all_turns = turns.iter().all(|is_turn| *is_turn);
         let is_first = std::mem::replace(&mut tries.is_first, false);
 
-        // A reader of a group gets entries from all its streams in one reply, as in Redis, so one turn is enough.
+        // As in Redis, `XREADGROUP` returns the entries of all its streams in one reply. It therefore reads them all as soon
+        // as it is first in the wait queue of any of them.
         let may_try_all_keys = has_all_turns || (call.reader.is_some() && turns.contains(&true));
 
         if may_try_all_keys && !tries.tries_keys_separately {
@@ -716,7 +717,7 @@ async fn timed_out(membership: &QueueMembership, until: Option<Instant>) {
     let Some(until) = until else { return std::future::pending().await };
     sleep_until(until).await;
 
-    // Clients that arrive later may set the queue in motion again, but once its key has been found empty, nil is correct.
+    // Nil is correct as soon as each key has been found empty after the deadline, even if it gets elements again later.
     let due_at = time::now();
     while membership.is_advancing_since(due_at) {
         sleep(PAUSE).await;
