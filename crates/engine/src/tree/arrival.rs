@@ -50,9 +50,8 @@ impl IngestedFiles {
 impl Shared {
     /// Installs ingested tables. They rank as newer than all flushed data and older than all later writes. The tree
     /// is flushed first. The source's runs of the past (its old versions) stay runs only if the tree can take them,
-    /// and otherwise become ordinary tables.
+    /// and otherwise become ordinary tables. The caller holds the flush lock.
     pub(super) fn install_foreign(&self, tree: &Arc<TreeState>, mut foreign: IngestedFiles) -> Result<()> {
-        let _flushing = self.flushing.lock();
         let sealed = self.flush_held(std::slice::from_ref(tree), || {
             // Lookups search later writes before the ingested tables. Raise `sealed_largest`, the highest version
             // outside the active memtable, so that a lookup stops at such a write only if its version is above

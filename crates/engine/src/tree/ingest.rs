@@ -36,11 +36,13 @@ impl Tree {
     /// if a file does not match its checksum.
     pub fn export(&self, dir: impl AsRef<Path>) -> Result<Exported> {
         let dir = dir.as_ref();
+        self.shared.prepare_export(&[(self, dir)])?;
+        self.export_flushed(dir)
+    }
+
+    /// Links the files of the tree into the empty directory `dir`, without the contents of its memtables.
+    pub(crate) fn export_flushed(&self, dir: &Path) -> Result<Exported> {
         let shared = &self.shared;
-        shared.check_open()?;
-        self.state.check_exists()?;
-        create_empty_directory(&*shared.parts.fs, dir)?;
-        shared.flush_trees(&[Arc::clone(&self.state)])?;
 
         // Pin under the manifest lock, so that the tables and blob files are consistent.
         let (pin, record) = shared
@@ -98,40 +100,16 @@ impl Tree {
     /// `Damaged` and `UnknownFormat` from the files, `Invalid` if a blob file that a table refers to is
     /// missing; `Io`, `DiskFull`, `Poisoned`.
     pub fn ingest(&self, files: &[impl AsRef<Path>], ceiling: Version) -> Result<()> {
-        let shared = &self.shared;
-        shared.check_open()?;
-        self.state.check_exists()?;
-
-        let fs = &*shared.parts.fs;
-        let mut progress = IngestProgress { ceiling, ..IngestProgress::default() };
-        let result = self.take_in(files, ceiling, &mut progress);
-
-        // A manifest update that reported a failure may still have reached the disk. The manifest would then
-        // refer to the ingested files, so they are kept in that case.
-        if result.is_err() && !shared.versions.has_failed() {
-            for path in &progress.paths {
-                // If the removal fails, the file is removed as an orphan when the store is next opened.
-                let _ = fs.remove(path);
-            }
-        }
-        result
+        let files = files.iter().map(AsRef::as_ref).collect();
+        self.shared.ingest(&[(self, files)], ceiling)
     }
 
-    /// Links the files of another store's export into this store, makes their names durable, and installs them in the
-    /// tree. `progress` records the new paths, so that the caller can remove them after a failure.
-    fn take_in(
-        &self,
-        files: &[impl AsRef<Path>],
-        ceiling: Version,
-        progress: &mut IngestProgress,
-    ) -> Result<()> {
+    /// Links the files of another store's export into this store. `progress` records the new paths, so that the
+    /// caller can remove them after a failure.
+    pub(super) fn take_files(&self, files: &[&Path], progress: &mut IngestProgress) -> Result<()> {
         let shared = &self.shared;
-        let with_extension = |extension: &str| {
-            files
-                .iter()
-                .map(AsRef::as_ref)
-                .filter(|f| f.extension().is_some_and(|e| e == extension))
-                .collect::<Vec<_>>()
+        let with_extension = |extension: &'static str| {
+            files.iter().copied().filter(move |file| file.extension().is_some_and(|found| found == extension))
         };
 
         // The order matters: a table needs its blob files and its origin file, which has the metadata of an earlier
@@ -143,24 +121,18 @@ impl Tree {
             progress.origins.insert(path.with_extension("sst"), Origin::read(&*shared.parts.fs, path)?);
         }
         for path in with_extension("sst") {
-            self.take_table(path, ceiling, progress)?;
+            self.take_table(path, progress.ceiling, progress)?;
         }
         for path in with_extension(RUN) {
             self.take_run(path, progress)?;
         }
-
-        for dir in [&shared.files.tables_dir, &shared.files.blobs_dir] {
-            if progress.paths.iter().any(|path| path.starts_with(dir)) {
-                shared.parts.fs.sync_dir(dir).map_err(|e| Error::io("sync", dir, e))?;
-            }
-        }
-        shared.install_foreign(&self.state, self.prepare_installation(progress)?)
+        Ok(())
     }
 
     /// Moves the linked files out of `progress` into the form in which they are installed, and reads the clears
     /// (tombstones for the whole tree) from the tables. The tables were given newest first, and are returned oldest
     /// first.
-    fn prepare_installation(&self, progress: &mut IngestProgress) -> Result<IngestedFiles> {
+    pub(super) fn prepare_installation(&self, progress: &mut IngestProgress) -> Result<IngestedFiles> {
         let files = &self.shared.files;
         let tree = self.state.id;
 
@@ -255,7 +227,7 @@ impl Tree {
 
 /// The progress of an ingestion.
 #[derive(Default)]
-struct IngestProgress {
+pub(super) struct IngestProgress {
     /// The metadata of earlier ingestions, for tables that the source store had itself ingested. It is read
     /// from the origin files that accompany such tables.
     origins: HashMap<PathBuf, Origin>,
@@ -267,7 +239,14 @@ struct IngestProgress {
     /// The tables that belong to no run, each with its id in the source.
     tables: Vec<(Option<u64>, TableMeta, IngestedMeta)>,
     runs: Vec<(u64, RunRecord)>,
-    paths: Vec<PathBuf>,
+    /// The new files of this store that no tree uses yet.
+    pub(super) paths: Vec<PathBuf>,
+}
+
+impl IngestProgress {
+    pub(super) fn up_to(ceiling: Version) -> IngestProgress {
+        IngestProgress { ceiling, ..IngestProgress::default() }
+    }
 }
 
 fn id_in_name(path: &Path) -> Option<u64> {

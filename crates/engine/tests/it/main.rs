@@ -29,6 +29,7 @@ mod replay;
 mod scan;
 mod settings;
 mod shipping;
+mod shipping_groups;
 mod small_tables;
 mod space;
 mod throttle;

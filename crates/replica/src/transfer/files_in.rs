@@ -119,14 +119,16 @@ impl IncomingFiles {
             return Err(Error::Invalid(format!("{} is incomplete", file.path.display())).into());
         }
 
+        let mut sources = Vec::new();
         for (shard, tree) in self.trees.iter() {
-            // The directory of the transfer needs no sync: the store links the files into its own, and syncs those.
             let files = self.files.iter().filter(|file| file.shard == shard);
             let paths: Vec<_> = files.map(|file| file.path.as_path()).collect();
             if !paths.is_empty() {
-                tree.ingest(&paths, self.ceiling.version())?;
+                sources.push((tree, paths));
             }
         }
+        // The directory of the transfer needs no sync: the store links the files into its own, and syncs those.
+        store.ingest_trees(&sources, self.ceiling.version())?;
 
         self.copy_tail(store, current_trees, tail)?;
         remove_folders(&*self.fs, &self.dir, self.trees.as_slice().len())

@@ -7,6 +7,8 @@ use crate::group::Trees;
 use bytes::Bytes;
 use kvorum_catalog::{Invariant, Result, reach};
 use kvorum_engine::fs::{File, Fs};
+use kvorum_engine::{Store, Tree};
+use std::iter::zip;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -27,16 +29,25 @@ pub(super) struct OutgoingFiles {
 
 impl OutgoingFiles {
     /// Links the files of each tree into a directory named after `dir`. Blocks.
-    pub(super) fn export(fs: &Arc<dyn Fs>, trees: &Trees, dir: &Path) -> Result<OutgoingFiles> {
+    pub(super) fn export(
+        fs: &Arc<dyn Fs>,
+        store: &Store,
+        trees: &Trees,
+        dir: &Path,
+    ) -> Result<OutgoingFiles> {
         reach!("transfer/files-exported");
 
         let shards = trees.as_slice().len();
+        let folders: Vec<PathBuf> = trees.iter().map(|(shard, _)| folder_of_tree(dir, shard)).collect();
+        let targets: Vec<(&Tree, &Path)> =
+            zip(trees.as_slice(), folders.iter().map(PathBuf::as_path)).collect();
+        // If linking the files fails, remove the links made so far. If that fails too, they are removed at the
+        // next start.
+        let exports =
+            store.export_trees(&targets).inspect_err(|_| drop(remove_folders(&**fs, dir, shards)))?;
+
         let mut files = Vec::new();
-        for (shard, tree) in trees.iter() {
-            // If linking a tree's files fails, remove the links made so far. If that fails too, they are
-            // removed at the next start.
-            let export = tree.export(folder_of_tree(dir, shard));
-            let export = export.inspect_err(|_| drop(remove_folders(&**fs, dir, shards)))?;
+        for (shard, export) in (0..).zip(exports) {
             files.extend(export.files.into_iter().map(|(path, bytes)| (shard, path, bytes)));
         }
 

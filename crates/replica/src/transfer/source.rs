@@ -157,12 +157,8 @@ impl Source {
             // A file transfer always starts from the beginning. The receiver's cursor may refer to the files
             // of another replica, and files from two replicas must not be mixed.
             (Want::Final { .. }, TransferKind::Files) => {
-                // Otherwise the export of each tree would run a flush of its own.
-                let trees: Vec<_> = self.trees.as_slice().iter().collect();
-                self.store.flush_trees(&trees).map_err(SourceFailed::of)?;
-
-                let files =
-                    OutgoingFiles::export(&self.fs, &self.trees, &self.dir).map_err(SourceFailed::of)?;
+                let files = OutgoingFiles::export(&self.fs, &self.store, &self.trees, &self.dir)
+                    .map_err(SourceFailed::of)?;
                 State::Files(Box::new(files))
             }
         };
