@@ -38,10 +38,6 @@ const FUNCTIONS: &[u8] = b"available/.functions";
 /// The key of the record of the credentials in the node's settings. Releases up to 0.4.0 skip it.
 const CREDENTIALS: &[u8] = b"available/.credentials";
 
-/// The key of the version of the cluster map that last changed the stored namespaces. Releases up to 0.4.0
-/// skip it.
-const MAP_VERSION: &[u8] = b"available/.map-version";
-
 /// The key of the ACL users. Releases without user support refuse to open a store with this key; otherwise
 /// they would give every client all permissions.
 const USERS: &[u8] = b"users";
@@ -414,20 +410,6 @@ impl System {
     /// Adds a marker to `batch` which records that the store's shards are replicated from now on.
     pub fn put_replicated(&self, batch: &mut Batch) {
         self.put(batch, REPLICATED, &[]);
-    }
-
-    /// Returns the version of the cluster map that last changed the stored namespaces, or 0 if none is recorded.
-    pub fn map_version(&self) -> Result<u64> {
-        let found = self.tree.get(MAP_VERSION, &View::newest())?;
-        match found.filter(kvorum_engine::Found::is_value) {
-            Some(found) => Ok(u64::from_le_bytes(fixed(MAP_VERSION, &found.value)?)),
-            None => Ok(0),
-        }
-    }
-
-    /// Adds the version of the cluster map that is about to change the stored namespaces to a batch.
-    pub fn put_map_version(&self, batch: &mut Batch, version: u64) {
-        self.put(batch, MAP_VERSION, &version.to_le_bytes());
     }
 
     /// Returns the named metadata row of available (leaderless) replication, as written by

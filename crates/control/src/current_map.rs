@@ -6,7 +6,6 @@
 use super::{Control, ControlError, Inner};
 use crate::map::Map;
 use crate::message::{Call, decode, encode};
-use crate::newer_map::publish;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_sync::StoreId;
 use std::sync::Arc;
@@ -112,10 +111,8 @@ impl Inner {
         };
 
         let reply = self.links.call(to, encode(&call)?, timeout).await.map_err(|error| error.to_string())?;
-        if let Some(map) = decode::<Option<Map>>(&reply)?
-            && let Some(sender) = &*self.map_sender.lock()
-        {
-            publish(sender, &map);
+        if let Some(map) = decode::<Option<Map>>(&reply)? {
+            self.adopt_fetched(map).await;
         }
         Ok(())
     }

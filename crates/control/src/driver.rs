@@ -15,6 +15,7 @@ use crate::log_tree::{DIVERGED, FOUNDING, LogTree};
 use crate::map::{Map, NodeRow, NodeState};
 use crate::message::encode;
 use crate::network::Network;
+use crate::newer_map;
 use crate::pace::next_beat;
 use crate::planner::{Planner, PlannerConfig};
 use crate::protocol::PROTOCOL;
@@ -69,6 +70,7 @@ fn open(
     maps: watch::Sender<Arc<Map>>,
 ) -> io::Result<LoadedState> {
     let log_tree = Arc::new(LogTree::open(store)?);
+    newer_map::publish_stored(&log_tree, &maps)?;
     let machine = StateMachine::open(log_tree.clone(), maps)?;
     let log = LogStore::open(log_tree.clone(), machine.snapshots())?;
     let map = machine.map_after(log.entries());
@@ -199,6 +201,7 @@ impl Control {
             raft,
             maps,
             map_sender: Mutex::new(Some(map_sender)),
+            stored_fetched_version: Arc::default(),
             reports: Mutex::new(Reports::default()),
             detector: Mutex::new(Detector::default()),
             moved: Mutex::default(),

@@ -212,6 +212,8 @@ struct Inner {
     /// Holds the map channel open until shutdown. After a storage error openraft stops permanently and drops
     /// its sender, but the node's groups continue with the last map.
     map_sender: Mutex<Option<watch::Sender<Arc<Map>>>>,
+    /// The version of the last fetched map that this run has stored. The lock is held while one is written.
+    stored_fetched_version: Arc<tokio::sync::Mutex<u64>>,
     reports: Mutex<Reports>,
     detector: Mutex<Detector>,
     /// The nodes that were found at an address other than the one in the map.
@@ -426,7 +428,7 @@ impl Control {
                     encode(&self.0.current_map_for(known, may_relay).await?.as_deref())
                 }
                 Call::LastEntry => encode(&self.0.last_entry()),
-                Call::TakeOver { term } => encode(&self.0.take_over(term).await?),
+                Call::TakeOver { term, newest } => encode(&self.0.take_over(term, newest).await?),
             }
         })
     }

@@ -5,6 +5,7 @@
 //! vote · committed · purged      openraft's values, as JSON
 //! snapshot                       header length (u32, little-endian) · header: openraft's metadata as JSON ·
 //!                                the state as JSON
+//! fetched                        the newest map that came from another node instead of the log, as JSON
 //! founding                       the cluster that has admitted this node, until the log has it, as JSON
 //! removed                        set once this store has permanently left its cluster, as JSON
 //! lives                          the id of the data directory and its recent starts, as JSON
@@ -30,6 +31,7 @@ pub(crate) const VOTE: &[u8] = b"vote";
 pub(crate) const COMMITTED: &[u8] = b"committed";
 pub(crate) const PURGED: &[u8] = b"purged";
 pub(crate) const SNAPSHOT: &[u8] = b"snapshot";
+pub(crate) const FETCHED: &[u8] = b"fetched";
 pub(crate) const FOUNDING: &[u8] = b"founding";
 pub(crate) const REMOVED: &[u8] = b"removed";
 pub(crate) const LIVES: &[u8] = b"lives";
@@ -172,6 +174,11 @@ impl LogTree {
     /// Writes a batch without retrying or syncing.
     pub(crate) fn write_once(&self, batch: &Batch) -> io::Result<()> {
         self.store.write(batch, Durability::Written).map(drop).map_err(io::Error::other)
+    }
+
+    /// Writes a batch without syncing, even if the store is busy or its disk is full. May block on disk I/O.
+    pub(crate) fn write_reserved(&self, batch: &Batch) -> io::Result<()> {
+        self.store.write_reserved(batch, Durability::Written).map(drop).map_err(io::Error::other)
     }
 
     /// Writes a batch and waits, on a thread that may block, until it is durable.

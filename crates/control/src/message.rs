@@ -8,7 +8,7 @@
 
 use crate::change::{Answers, Proposal};
 use crate::log_store::EntryId;
-use crate::map::{ClusterId, NodeInfo};
+use crate::map::{ClusterId, Map, NodeInfo};
 use crate::network::Links;
 use crate::raft::Types;
 use bytes::Bytes;
@@ -46,6 +46,9 @@ pub(crate) enum Call {
     /// recovery.
     TakeOver {
         term: u64,
+        /// The newest map that any survivor has. Releases up to 0.4.0 neither send nor use it.
+        #[serde(default)]
+        newest: Option<Box<Map>>,
     },
 }
 

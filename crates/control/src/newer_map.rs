@@ -2,11 +2,17 @@
 //! leader is broken or this node has been away for so long that it does not know the leader.
 //!
 //! A map only ever contains committed changes, so the newest one is valid whichever node it comes from.
+//!
+//! A fetched map is stored before it is used. Otherwise a restart would return to the older map of the log, which
+//! would undo the changes of namespaces and users that the node has made in its store.
 
 use super::Inner;
+use crate::log_tree::{FETCHED, LogTree};
 use crate::map::Map;
 use crate::message::{Call, decode, encode};
+use kvorum_engine::Batch;
 use kvorum_sync::StoreId;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -19,6 +25,9 @@ const LOG_DELAY_MAX: Duration = Duration::from_millis(400);
 /// call fails sooner if the other node falls silent, because that ends the session.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long a fetched map waits to be stored. A node whose disk hangs must still learn where to forward requests.
+const STORE_DELAY_MAX: Duration = Duration::from_millis(500);
+
 /// Publishes a map unless a newer one is known.
 pub(crate) fn publish(maps: &watch::Sender<Arc<Map>>, map: &Map) {
     maps.send_if_modified(|known| {
@@ -30,7 +39,52 @@ pub(crate) fn publish(maps: &watch::Sender<Arc<Map>>, map: &Map) {
     });
 }
 
+/// Publishes the stored map that an earlier run has fetched, if there is one. May block on disk I/O.
+pub(crate) fn publish_stored(log_tree: &LogTree, maps: &watch::Sender<Arc<Map>>) -> io::Result<()> {
+    if let Some(map) = log_tree.get_json(FETCHED)? {
+        publish(maps, &map);
+    }
+    Ok(())
+}
+
 impl Inner {
+    /// Stores and publishes a map from another node, unless this node has that version already.
+    pub(super) async fn adopt_fetched(&self, map: Map) {
+        if map.version <= self.map().version {
+            return;
+        }
+
+        let map = Arc::new(map);
+        let stored = tokio::time::timeout(STORE_DELAY_MAX, self.store_fetched(Arc::clone(&map))).await;
+        if let Err(error) = stored.map_err(io::Error::other).flatten() {
+            tracing::debug!(%error, "could not store a fetched cluster map");
+        }
+
+        if let Some(sender) = &*self.map_sender.lock() {
+            publish(sender, &map);
+        }
+    }
+
+    /// Writes a fetched map to the store, unless a newer one is there. No sync is needed: whatever the node stores
+    /// because of the map comes later in the write-ahead log, and so does not become durable without it.
+    async fn store_fetched(&self, map: Arc<Map>) -> io::Result<()> {
+        // The thread keeps the lock if the caller gives up, so that a hanging disk blocks only one thread.
+        let mut stored_version = Arc::clone(&self.stored_fetched_version).lock_owned().await;
+        if map.version <= *stored_version {
+            return Ok(());
+        }
+
+        let log_tree = Arc::clone(&self.log_tree);
+        let write = move || {
+            let mut batch = Batch::new();
+            log_tree.put_json(&mut batch, FETCHED, &*map)?;
+            log_tree.write_reserved(&batch)?;
+            *stored_version = map.version;
+            Ok(())
+        };
+        tokio::task::spawn_blocking(write).await.map_err(io::Error::other)?
+    }
+
     /// Records the version of the map that a heartbeat has announced.
     pub(super) fn note_map_version(&self, from: StoreId, version: u64) {
         let map = self.map();
@@ -51,11 +105,7 @@ impl Inner {
             }
 
             match self.fetch_map(store).await {
-                Ok(map) if map.cluster == self.map().cluster => {
-                    if let Some(sender) = &*self.map_sender.lock() {
-                        publish(sender, &map);
-                    }
-                }
+                Ok(map) if map.cluster == self.map().cluster => self.adopt_fetched(map).await,
                 Ok(_) => {}
                 Err(error) => tracing::debug!(%store, error, "could not fetch a newer cluster map"),
             }

@@ -3,13 +3,13 @@
 
 use crate::change::{Answers, State};
 use crate::log_tree::{LogTree, SNAPSHOT, damaged};
-use crate::map::Map;
+use crate::map::{Map, NodeInfo};
 use crate::raft::{Entry, LogId, SnapshotMeta, StorageError, StoredMembership, Types};
 use kvorum_catalog::reach;
 use kvorum_engine::Batch;
 use kvorum_sync::StoreId;
 use openraft::storage::{RaftStateMachine, Snapshot};
-use openraft::{EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder};
+use openraft::{EntryPayload, ErrorSubject, ErrorVerb, Membership, OptionalSend, RaftSnapshotBuilder};
 use std::io::{self, Cursor};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -120,6 +120,36 @@ impl StateMachine {
         Map { voters: voters.unwrap_or(state.map.voters), ..state.map }
     }
 
+    /// Returns whether the state is newer than `map`, or passes through it while these entries are applied.
+    pub(crate) fn reaches(mut self, map: &Map, entries: Vec<Entry>) -> bool {
+        if self.state.map.version >= map.version {
+            return true;
+        }
+
+        // The version alone proves nothing here, because uncommitted entries may have led to another map.
+        let applied = self.applied;
+        for entry in entries.into_iter().filter(|entry| Some(entry.log_id) > applied) {
+            self.apply_entry(entry);
+            if self.state.map == *map {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Applies one entry. Returns its reply, which is empty unless the entry is a proposal.
+    fn apply_entry(&mut self, entry: Entry) -> Answers {
+        self.applied = Some(entry.log_id);
+        match entry.payload {
+            EntryPayload::Blank => Answers::default(),
+            EntryPayload::Normal(proposal) => self.state.apply(&proposal),
+            EntryPayload::Membership(membership) => {
+                self.set_membership(StoredMembership::new(Some(entry.log_id), membership));
+                Answers::default()
+            }
+        }
+    }
+
     fn parse_state(&self, state: &[u8]) -> io::Result<State> {
         serde_json::from_slice(state).map_err(|error| damaged(SNAPSHOT, &error.to_string()))
     }
@@ -167,19 +197,7 @@ impl RaftStateMachine<Types> for StateMachine {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut answers = Vec::new();
-        for entry in entries {
-            self.applied = Some(entry.log_id);
-            answers.push(match entry.payload {
-                EntryPayload::Blank => Answers::default(),
-                EntryPayload::Normal(proposal) => self.state.apply(&proposal),
-                EntryPayload::Membership(membership) => {
-                    self.set_membership(StoredMembership::new(Some(entry.log_id), membership));
-                    Answers::default()
-                }
-            });
-        }
-
+        let answers = entries.into_iter().map(|entry| self.apply_entry(entry)).collect();
         self.publish();
         Ok(answers)
     }
@@ -227,6 +245,27 @@ impl RaftStateMachine<Types> for StateMachine {
         let loaded = loaded.map_err(io::Error::other).flatten().map_err(failed(ErrorVerb::Read))?;
         Ok(loaded.map(StoredSnapshot::into_raft_snapshot))
     }
+}
+
+/// Returns a snapshot of `map` that ends with a change to `membership`, which has the id `log_id`.
+pub(crate) fn snapshot_of(
+    map: &Map,
+    log_id: LogId,
+    membership: Membership<u64, NodeInfo>,
+) -> io::Result<Snapshot<Types>> {
+    let mut state = State::default();
+    state.map = Map {
+        version: map.version + 1,
+        voters: membership.voter_ids().map(StoreId).collect(),
+        ..map.clone()
+    };
+
+    let meta = SnapshotMeta {
+        last_log_id: Some(log_id),
+        last_membership: StoredMembership::new(Some(log_id), membership),
+        snapshot_id: format!("{}-{}", log_id.leader_id.term, log_id.index),
+    };
+    Ok(StoredSnapshot { meta, state: serde_json::to_vec(&state)? }.into_raft_snapshot())
 }
 
 /// Builds a snapshot in the background.

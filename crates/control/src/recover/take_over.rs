@@ -3,19 +3,25 @@
 //! Raft uses a membership as soon as it is in the log. So the survivor with the newest log appends
 //! one in which it is the only voter, as if a leader of a later term had sent it, and then wins the
 //! next election. The other survivors are learners until that leader makes them voters again.
+//!
+//! A survivor may have fetched a map that no surviving log leads to, and changed its store accordingly. The
+//! membership then comes with a snapshot of that map, which replaces the log.
 
 use crate::Inner;
 use crate::decommission::name_of;
-use crate::map::NodeInfo;
+use crate::map::{Map, NodeInfo};
 use crate::message::{Call, decode, encode};
 use crate::raft::{Entry, LogId, Vote};
+use crate::state_machine::{StateMachine, snapshot_of};
 use kvorum_catalog::reach;
 use kvorum_sync::StoreId;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{CommittedLeaderId, EntryPayload, Membership};
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -37,10 +43,11 @@ impl Inner {
         self.is_diverged() || !membership.membership().get_joint_config().iter().all(has_majority)
     }
 
-    /// Makes the survivor with the newest log the only voter.
+    /// Makes the survivor with the newest log the only voter, and gives it the newest map of all survivors.
     pub(super) async fn take_over_by_best(&self, survivors: &BTreeSet<StoreId>) -> Result<(), String> {
         let (mut term, mut best_entry) = self.last_entry();
         let mut best_store = self.me;
+        let mut newest = Map::clone(&self.map());
         for store in survivors.iter().copied().filter(|store| *store != self.me) {
             let (its_term, its_last): (u64, Option<LogId>) = self.call(store, &Call::LastEntry).await?;
             term = term.max(its_term);
@@ -48,14 +55,20 @@ impl Inner {
                 best_entry = its_last;
                 best_store = store;
             }
+
+            let its_map: Map = self.call(store, &Call::Map).await?;
+            if its_map.version > newest.version {
+                newest = its_map;
+            }
         }
 
         // Survivors without a leader keep raising their terms, and the forced entry must stay ahead of them.
         let term = term + TERMS_SKIPPED;
+        let newest = Some(Box::new(newest));
         if best_store == self.me {
-            self.take_over(term).await
+            self.take_over(term, newest).await
         } else {
-            self.call(best_store, &Call::TakeOver { term }).await
+            self.call(best_store, &Call::TakeOver { term, newest }).await
         }
     }
 
@@ -72,34 +85,53 @@ impl Inner {
         (self.raft.metrics().borrow().current_term, self.log.last_id())
     }
 
-    /// Makes this node the only voter, by appending a membership entry as if a leader of `term` had sent it. Raft uses
-    /// a membership before it is committed, so this node then wins the next election. The other nodes become learners.
-    pub(crate) async fn take_over(&self, term: u64) -> Result<(), String> {
+    /// Makes this node the only voter, as if a leader of `term` had sent that membership. Raft uses a membership
+    /// before it is committed, so this node then wins the next election. The other nodes become learners. `newest`
+    /// is the newest map of all survivors, if the caller has named it.
+    pub(crate) async fn take_over(&self, term: u64, newest: Option<Box<Map>>) -> Result<(), String> {
         reach!("recover/control-plane-taken-over");
-        let membership = self.raft.metrics().borrow().membership_config.clone();
+        let current = self.raft.metrics().borrow().membership_config.clone();
         let mut nodes: BTreeMap<u64, NodeInfo> =
-            membership.nodes().map(|(id, info)| (*id, info.clone())).collect();
+            current.nodes().map(|(id, info)| (*id, info.clone())).collect();
         nodes.insert(self.me.0, self.info.clone());
+        let membership = Membership::new(vec![BTreeSet::from([self.me.0])], nodes);
 
+        let vote = Vote::new_committed(term, NO_NODE);
         let last = self.log.last_id();
-        let entry = Entry {
-            log_id: LogId::new(CommittedLeaderId::new(term, NO_NODE), last.map_or(0, |last| last.index + 1)),
-            payload: EntryPayload::Membership(Membership::new(vec![BTreeSet::from([self.me.0])], nodes)),
-        };
-        let request = AppendEntriesRequest {
-            vote: Vote::new_committed(term, NO_NODE),
-            prev_log_id: last,
-            entries: vec![entry],
-            leader_commit: None,
-        };
+        let log_id = LogId::new(CommittedLeaderId::new(term, NO_NODE), last.map_or(0, |last| last.index + 1));
 
-        let answer = self.raft.append_entries(request).await.map_err(|error| error.to_string())?;
-        if !answer.is_success() {
+        let newest = newest.map_or_else(|| self.map(), Arc::from);
+        let is_accepted = if self.log_leads_to(Arc::clone(&newest)).await? {
+            let entry = Entry { log_id, payload: EntryPayload::Membership(membership) };
+            let request =
+                AppendEntriesRequest { vote, prev_log_id: last, entries: vec![entry], leader_commit: None };
+            let answer = self.raft.append_entries(request).await.map_err(|error| error.to_string())?;
+            answer.is_success()
+        } else {
+            let snapshot = snapshot_of(&newest, log_id, membership).map_err(|error| error.to_string())?;
+            let answer = self.raft.install_full_snapshot(vote, snapshot).await;
+            answer.map_err(|error| error.to_string())?.vote == vote
+        };
+        if !is_accepted {
             return Err("the log of the control plane changed meanwhile; run the recovery again".to_owned());
         }
 
         // This node's log is now the cluster's history, so the node may take part in elections again.
         self.set_diverged(false);
         Ok(())
+    }
+
+    /// Returns whether this node's snapshot and log, with its uncommitted entries, contain all changes of `map`.
+    async fn log_leads_to(&self, map: Arc<Map>) -> Result<bool, String> {
+        // Read the entries first. A snapshot that is stored meanwhile then covers all entries that are missing.
+        let entries = self.log.entries();
+        let log_tree = Arc::clone(&self.log_tree);
+        let replay = move || {
+            let unwatched = watch::Sender::new(Arc::default());
+            StateMachine::open(log_tree, unwatched).map(|machine| machine.reaches(&map, entries))
+        };
+
+        let replayed = tokio::task::spawn_blocking(replay).await.map_err(|error| error.to_string())?;
+        replayed.map_err(|error| error.to_string())
     }
 }

@@ -76,6 +76,65 @@ async fn the_survivor_with_the_newest_log_takes_over() {
     stop_all(&mut machines).await;
 }
 
+/// Creates the namespace `jobs` while the log reaches none of the first `survivors` nodes. Of these, only `fetcher`
+/// runs, and fetches the map. Then stops all nodes, and starts the survivors again.
+async fn with_fetched_map(
+    network: &TestNetwork,
+    nodes: usize,
+    survivors: usize,
+    fetcher: usize,
+) -> Vec<Machine> {
+    let mut machines = cluster(network, nodes).await;
+    let first = leader(&machines);
+    machines.swap(survivors, first);
+    for survivor in &machines[..survivors] {
+        network.set_cut(survivor, &[&machines[survivors]], true);
+    }
+
+    for other in (0..survivors).filter(|other| *other != fetcher) {
+        machines[other].stop().await;
+    }
+    machines[survivors].control().change(create("jobs")).await.unwrap();
+    machines[fetcher].sees("the fetched map", has("jobs")).await;
+
+    stop_all(&mut machines).await;
+    for survivor in &mut machines[..survivors] {
+        survivor.start(crate::Bootstrap::Alone).await;
+    }
+    machines
+}
+
+/// Regression test: the restarted node returned to the map of its log, although its store had followed the newer one.
+/// That brought back dropped namespaces without their data, and gave the ids of others to new ones.
+#[tokio::test(start_paused = true)]
+async fn a_fetched_map_survives_a_restart_and_a_recovery() {
+    let network = TestNetwork::new();
+    let mut machines = with_fetched_map(&network, 3, 1, 0).await;
+    assert!(has("jobs")(&machines[0].control().map()));
+
+    lose_and_recover(&mut machines, 1).await;
+    machines[0].stop().await;
+    machines[0].start(crate::Bootstrap::Alone).await;
+    let map = machines[0].sees("the change after the recovery", has("after")).await;
+    assert!(has("jobs")(&map));
+    stop_all(&mut machines).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_continues_from_the_map_that_any_survivor_has_fetched() {
+    for fetcher in 0..2 {
+        let network = TestNetwork::new();
+        let mut machines = with_fetched_map(&network, 5, 2, fetcher).await;
+        lose_and_recover(&mut machines, 2).await;
+
+        for survivor in &machines[..2] {
+            let map = survivor.sees("the change after the recovery", has("after")).await;
+            assert!(has("jobs")(&map));
+        }
+        stop_all(&mut machines).await;
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn every_node_must_be_running_or_named_as_lost() {
     let network = TestNetwork::new();
@@ -128,5 +187,43 @@ async fn a_change_of_voters_does_not_continue_after_a_recovery() {
     let step = VoterStep::Vote([machines[0].store_id, machines[1].store_id].into());
     tokio::spawn(machines[0].control().0.clone().change_voters(step));
     lose_and_recover(&mut machines, 1).await;
+    stop_all(&mut machines).await;
+}
+
+/// The entries that the isolated leader could not commit lead to a map with a higher version than the fetched one.
+#[tokio::test(start_paused = true)]
+async fn a_fetched_map_prevails_over_entries_that_were_never_committed() {
+    let network = TestNetwork::new();
+    let mut machines = with_isolated_leader(&network).await;
+    for number in 0..8 {
+        let control = machines[0].control().clone();
+        let before = control.0.log.last_id();
+        let proposal = tokio::spawn(async move { control.change(create(&format!("void{number}"))).await });
+        until("the entry is in the log", || machines[0].control().0.log.last_id() > before).await;
+        proposal.abort();
+    }
+
+    machines[1].control().change(create("jobs")).await.unwrap();
+    let fetched = machines[1].sees("its change", has("jobs")).await;
+    machines[0].control().0.adopt_fetched(Map::clone(&fetched)).await;
+    lose_and_recover(&mut machines, 1).await;
+
+    let map = machines[0].control().map();
+    assert!(has("jobs")(&map) && !has("void0")(&map));
+    stop_all(&mut machines).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_keeps_the_entries_that_follow_the_newest_map() {
+    let network = TestNetwork::new();
+    let mut machines = with_isolated_leader(&network).await;
+    let control = machines[0].control().clone();
+    let before = control.0.log.last_id();
+    let proposal = tokio::spawn(async move { control.change(create("pending")).await });
+    until("the entry is in the log", || machines[0].control().0.log.last_id() > before).await;
+    proposal.abort();
+
+    lose_and_recover(&mut machines, 1).await;
+    assert!(has("pending")(&machines[0].control().map()));
     stop_all(&mut machines).await;
 }

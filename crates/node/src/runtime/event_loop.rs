@@ -77,7 +77,6 @@ pub(super) async fn run(cluster: Arc<Cluster>, local: Weak<LocalStore>) {
         () = until_stopped => {}
         () = cluster.ticks.run(|shards| cluster.tick_all(shards)) => {}
         () = follow_map(&cluster) => {}
-        () = cluster.resolve_older_map() => {}
         () = report_peer_events(&cluster) => {}
         () = reconcile(&cluster, &local) => {}
         () = check_health(&cluster) => {}

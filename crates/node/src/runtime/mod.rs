@@ -33,7 +33,6 @@ mod jobs;
 pub(crate) mod known_peers;
 mod led_shards;
 mod load_report;
-mod older_map;
 mod open_replicas;
 mod outbound;
 mod own_thread;
@@ -184,8 +183,6 @@ pub(crate) struct Signals {
 /// The parts of the cluster map that have been copied to the store.
 #[derive(Default)]
 struct StoredVersions {
-    /// The version of the map that last changed the namespaces in the store, in this process or an earlier one.
-    namespaces: AtomicU64,
     /// The version of the function libraries that this process has persisted in the store.
     functions: AtomicU64,
     /// The version of the users that is persisted in the store.

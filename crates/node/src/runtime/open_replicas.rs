@@ -53,12 +53,6 @@ impl Cluster {
     fn open_namespace(self: &Arc<Self>, map: &Map, namespace: u16) -> Result<()> {
         let groups = || map.groups_of(namespace).map(|(shards, row)| (group_of(shards.first, row), row));
 
-        // The store may have dropped the namespace, and the trees of its replicas, on the strength of a newer map.
-        let is_stored = self.table.get(namespace).is_some_and(|known| !known.is_dropped());
-        if !is_stored && self.is_older_than_store(map) {
-            return Ok(());
-        }
-
         // Keep the data if this node has been removed from the cluster: after a disaster recovery, a removed
         // node may have the only copy of some writes.
         if map.has_left(self.me) {

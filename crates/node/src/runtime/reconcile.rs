@@ -164,25 +164,8 @@ impl Cluster {
         self.stored.cluster.fetch_max(map.finalizing, Relaxed);
         self.control.report(&Report::StoredVersion(local.version()));
 
-        if !self.is_older_than_store(map) {
-            self.install_namespaces(local, map)?;
-        }
-
-        local.follow_libraries(&map.functions)?;
-        self.stored.functions.fetch_max(map.functions.version, Relaxed);
-
-        local.follow_users(&map.users)?;
-        self.stored.users.fetch_max(map.users.version, Relaxed);
-        Ok(())
-    }
-
-    /// Creates, changes and drops namespaces until they are those of the map, and reports that to the control plane.
-    fn install_namespaces(&self, local: &LocalStore, map: &Map) -> Result<()> {
         // If namespaces have changed, the node that changed them is waiting for the report below.
         let is_awaited = self.namespaces_differ(map);
-        if is_awaited {
-            self.record_map_version(local, map)?;
-        }
 
         // Install replacements first, so that each takes the place of its predecessor atomically.
         let may_replace = |row: &NamespaceRow| !row.dropped && replaces_namesake(&row.name, &row.settings);
@@ -195,6 +178,12 @@ impl Cluster {
         }
 
         self.control.report(&Report::Applied { version: map.version, is_awaited });
+
+        local.follow_libraries(&map.functions)?;
+        self.stored.functions.fetch_max(map.functions.version, Relaxed);
+
+        local.follow_users(&map.users)?;
+        self.stored.users.fetch_max(map.users.version, Relaxed);
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use super::halt::Halt;
 use super::inbound::{Inbound, NodeHandler};
 use super::jobs::Jobs;
 use super::own_thread::IS_RUNTIME_THREAD;
-use super::{Cluster, StoredVersions, event_loop};
+use super::{Cluster, event_loop};
 use kvorum_catalog::clock::Time;
 use kvorum_catalog::keys::{CONTROL_TREE, HINTS_TREE, SYSTEM_TREE};
 use kvorum_catalog::{Error, Result};
@@ -143,7 +143,6 @@ impl Cluster {
     ) -> Result<Arc<Cluster>> {
         let me = store_id(local.store_id);
         let available = LeaderlessService::open(host, &local.system, me, control.clone(), transport.clone())?;
-        let namespaces_version = local.system.map_version()?;
         Ok(Arc::new(Cluster {
             me,
             standalone: Arc::clone(&local.standalone_mode),
@@ -162,7 +161,7 @@ impl Cluster {
             group_commit: Default::default(),
             replicas: Default::default(),
             signals: Default::default(),
-            stored: StoredVersions { namespaces: namespaces_version.into(), ..Default::default() },
+            stored: Default::default(),
             checks: Default::default(),
             ticks: Default::default(),
             jobs: Jobs::start(JOB_THREADS).map_err(|error| failed("threads", &error))?,

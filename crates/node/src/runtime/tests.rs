@@ -21,7 +21,6 @@ mod long_replies;
 mod lost_outcome;
 mod many_namespaces;
 mod memory_excess;
-mod older_map;
 mod one_group;
 mod round_trips;
 mod throttling;
