@@ -195,6 +195,7 @@ async fn a_change_of_voters_does_not_continue_after_a_recovery() {
 async fn a_fetched_map_prevails_over_entries_that_were_never_committed() {
     let network = TestNetwork::new();
     let mut machines = with_isolated_leader(&network).await;
+    network.set_cut(&machines[0], &[&machines[1], &machines[2]], true);
     for number in 0..8 {
         let control = machines[0].control().clone();
         let before = control.0.log.last_id();
