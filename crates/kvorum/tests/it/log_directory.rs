@@ -6,7 +6,7 @@ use crate::cluster::{Cluster, wait_formed};
 use crate::process::{ANY_PORTS, Node, Reply, run};
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 fn copy_files(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("a directory");
@@ -146,9 +146,20 @@ fn a_node_of_a_cluster_keeps_its_store_if_wal_dir_is_missing_or_wrong() {
 /// Regression test: everything in both directories was set aside with the store, and deleted with the next one.
 #[test]
 fn a_node_that_replaces_its_store_leaves_other_files_in_its_directories() {
+    replace_store_beside_other_files(|data| data.with_extension("log"));
+}
+
+/// Regression test: the subdirectory that contained the log was set aside as a whole.
+#[test]
+fn a_node_that_replaces_its_store_leaves_other_files_beside_a_log_in_its_data_directory() {
+    replace_store_beside_other_files(|data| data.join("fast/log"));
+}
+
+/// `log_of` returns the directory of the log for a data directory.
+fn replace_store_beside_other_files(log_of: fn(&Path) -> PathBuf) {
     let cluster = Cluster::new(3);
     let peers = format!("--peers={}", cluster.list());
-    let log = cluster.data(0).with_extension("log");
+    let log = log_of(&cluster.data(0));
     let flag = format!("--wal-dir={}", log.display());
     let mut nodes = vec![cluster.start_with(0, &[&peers, &flag])];
     nodes.extend([1, 2].map(|number| cluster.start_with(number, &[&peers])));
@@ -171,7 +182,7 @@ fn a_node_that_replaces_its_store_leaves_other_files_in_its_directories() {
     assert!(data.join("backups/monday").exists());
 
     // The new store must not find a file of the old one.
-    for name in own_names.iter().filter(|name| *name != "LOCK" && *name != "PEERS") {
+    for name in own_names.iter().filter(|name| !["LOCK", "PEERS", "fast"].iter().any(|stays| name == stays)) {
         assert!(data.join("damaged").join(name).exists(), "{} was not moved", name.display());
     }
 }

@@ -6,7 +6,7 @@ use kvorum_catalog::{Result, reach};
 use kvorum_engine::fs::Fs;
 use kvorum_engine::is_log_file;
 use kvorum_execute::settings::NodeSettings;
-use std::path::{Path, PathBuf, absolute};
+use std::path::{Path, absolute};
 
 /// A subdirectory that keeps the last store that was set aside for some reason.
 pub(super) struct Destination {
@@ -51,6 +51,14 @@ fn is_store_entry(name: &str) -> bool {
     STORE_ENTRIES.contains(&name) || STORE_ENTRIES.contains(&final_name) || is_log_file(name)
 }
 
+/// Returns whether `path` is `entry`, or is inside it. Either may be relative.
+fn is_within(path: &Path, entry: &Path) -> bool {
+    match (absolute(path), absolute(entry)) {
+        (Ok(path), Ok(entry)) => path.starts_with(entry),
+        _ => false,
+    }
+}
+
 /// The data directory of a store that is not open, and the directory of its log.
 pub(super) struct StoreDirectory<'a> {
     pub(super) fs: &'a dyn Fs,
@@ -70,9 +78,10 @@ impl StoreDirectory<'_> {
         let _lock = self.fs.lock(&lock).map_err(|error| failed("lock", &lock, error))?;
 
         self.begin_move(dir, to)?;
-        // A log outside the data directory is set aside within its own directory.
+        // The directory of the log may have other files, or be a link or a mount point, even inside the data
+        // directory. So it stays in place, and the log is set aside within it.
         if let Some(wal_dir) = self.settings.wal_dir.as_deref()
-            && !wal_dir.starts_with(dir)
+            && !self.moves_with_store(wal_dir)
         {
             let has_log = list(self.fs, wal_dir)?.iter().any(|entry| !self.stays(wal_dir, &entry.name));
             if has_log || self.exists(&wal_dir.join(to.moving))? {
@@ -84,6 +93,13 @@ impl StoreDirectory<'_> {
         self.finish_move(dir, to)
     }
 
+    /// Returns whether `path` is, or is inside, an entry of the data directory that is set aside, such as `wal`.
+    fn moves_with_store(&self, path: &Path) -> bool {
+        let dir = &self.settings.data_dir;
+        let mut moving = STORE_ENTRIES.iter().filter(|name| !self.stays(dir, name));
+        moving.any(|name| is_within(path, &dir.join(name)))
+    }
+
     /// Returns whether an entry of a directory is not a part of the store.
     fn stays(&self, dir: &Path, name: &str) -> bool {
         // The log's directory may be shared, for example with the subdirectories for the logs of other nodes.
@@ -91,14 +107,9 @@ impl StoreDirectory<'_> {
             return !is_log_file(name);
         }
 
-        let is_within = |file: &PathBuf| match (absolute(file), absolute(dir.join(name))) {
-            (Ok(file), Ok(entry)) => file.starts_with(&entry),
-            _ => false,
-        };
-        let holds_log =
-            self.settings.wal_dir.as_ref().is_some_and(|wal_dir| wal_dir.starts_with(dir.join(name)));
-        let holds_settings = self.settings.configuration_files.iter().any(is_within);
-        holds_settings || !(holds_log || is_store_entry(name))
+        let entry = dir.join(name);
+        let holds_settings = self.settings.configuration_files.iter().any(|file| is_within(file, &entry));
+        holds_settings || !is_store_entry(name)
     }
 
     fn begin_move(&self, dir: &Path, to: &Destination) -> Result<()> {
