@@ -417,6 +417,21 @@ fn an_edited_line_revokes_the_access_that_the_file_of_another_node_has_given() {
     assert_eq!(site.accepted(1, logins), "b:old c:old");
 }
 
+/// Regression: all lines shared one version, so after an edit of one, a node overlooked what others had done to the rest.
+#[test]
+fn the_edit_of_another_line_does_not_hide_the_access_that_the_file_of_another_node_has_given() {
+    let mut site = Site::start(3, "secret", "user app off >old\nuser other on >old");
+    site.configure(0, "secret", "user app on >old\nuser other on >old");
+    site.restart(0);
+    site.configure(1, "secret", "user app off >old\nuser other on >old +get");
+    site.restart(1);
+    assert_eq!(site.accepted(1, "app:old other:old"), "app:old other:old");
+
+    site.configure(1, "secret", "user app off >old +get\nuser other on >old +get");
+    site.restart(1);
+    assert_eq!(site.accepted(1, "app:old other:old"), "other:old");
+}
+
 /// Regression: a new node had no record of the line that `ACL SAVE` had written, so it imported `default nopass` for
 /// the whole cluster.
 #[test]

@@ -37,13 +37,22 @@ struct Entry {
     is_on: bool,
     /// The version of the users with which this node applied it, or 0 if it did not.
     applied_in: u64,
+    /// For a line, the version of the users when this node recorded it. Edits of other lines do not change it.
+    #[serde(default)]
+    recorded_in: u64,
 }
 
 impl Entry {
     /// Creates the entry for a line of the users file with these rules.
-    fn of_line(rules: &[u8], applied_in: u64) -> Entry {
+    fn of_line(rules: &[u8], applied_in: u64, recorded_in: u64) -> Entry {
         let user = User::stored(rules);
-        Entry { hash: hash(rules), passwords: user.password_hashes(), is_on: user.on, applied_in }
+        Entry {
+            hash: hash(rules),
+            passwords: user.password_hashes(),
+            is_on: user.on,
+            applied_in,
+            recorded_in,
+        }
     }
 }
 
@@ -115,19 +124,19 @@ impl Record {
     }
 
     /// Records the users of the file. `is_applied` selects those that this node has stored, in this `version`. Lines
-    /// that are unchanged keep the version in which they were applied, and users whose lines are gone are remembered as
+    /// that are unchanged keep their versions, and users whose lines are gone are remembered as
     /// removals.
     pub(crate) fn note_users(&mut self, users: &FileUsers, version: u64, is_applied: impl Fn(&Text) -> bool) {
         let mut entries = BTreeMap::new();
         for (name, rules) in users {
             let name = Text(name.clone());
             let hash = hash(rules);
-            let applied_in = match self.users.get(&name) {
-                Some(known) if known.hash == hash => known.applied_in,
-                _ if is_applied(&name) => version,
-                _ => 0,
+            let entry = match self.users.get(&name) {
+                Some(known) if known.hash == hash => known.clone(),
+                _ if is_applied(&name) => Entry::of_line(rules, version, version),
+                _ => Entry::of_line(rules, 0, version),
             };
-            entries.insert(name, Entry::of_line(rules, applied_in));
+            entries.insert(name, entry);
         }
 
         self.removals.retain(|(name, _)| !entries.contains_key(name));
@@ -160,7 +169,7 @@ impl Record {
             let is_recorded = self.users.get(&name).is_some_and(|entry| entry.hash == hash(rules));
             if !is_recorded && table.stored(&name.0).is_some_and(|user| user.text() == *rules) {
                 // The version 0 says that it was not this node that applied the line.
-                self.users.insert(name, Entry::of_line(rules, 0));
+                self.users.insert(name, Entry::of_line(rules, 0, self.version));
             }
         }
     }
@@ -174,8 +183,9 @@ impl Record {
     /// stored passwords if the two have none in common.
     fn rules_to_store(&self, name: &Text, rules: &[u8], current: Option<&User>, others: &[Record]) -> Text {
         let of_others = others.iter().filter_map(|other| other.users.get(name));
+        let recorded_in = self.version_of_line(name);
         let newer =
-            of_others.filter(|entry| entry.applied_in > self.version).max_by_key(|entry| entry.applied_in);
+            of_others.filter(|entry| entry.applied_in > recorded_in).max_by_key(|entry| entry.applied_in);
         let former_lines = || self.users.get(name).into_iter().chain(newer);
 
         let mut user = User::stored(rules);
@@ -195,10 +205,15 @@ impl Record {
         Text::of(&user.text())
     }
 
+    /// Returns the version of the users as of which this record has the line of a user, or knows that there is none.
+    fn version_of_line(&self, name: &Text) -> u64 {
+        self.users.get(name).map_or(self.version, |entry| entry.recorded_in)
+    }
+
     /// Returns whether a line of the users file must be applied.
     fn is_line_due(&self, name: &Text, rules: &[u8], others: &[Record]) -> bool {
         let of_others = others.iter().filter_map(|other| other.users.get(name));
-        is_due(rules, self.users.get(name), self.version, of_others)
+        is_due(rules, self.users.get(name), self.version_of_line(name), of_others)
     }
 
     /// Returns whether `requirepass` must be applied.
