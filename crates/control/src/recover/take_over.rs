@@ -40,7 +40,11 @@ impl Inner {
         let has_majority = |voters: &BTreeSet<u64>| {
             voters.iter().filter(|id| survivors.contains(&StoreId(**id))).count() > voters.len() / 2
         };
-        self.is_diverged() || !membership.membership().get_joint_config().iter().all(has_majority)
+        let has_majority_in_log = membership.membership().get_joint_config().iter().all(has_majority);
+        // A map that was fetched from another node can have newer voters than the log.
+        let has_majority_in_map = has_majority(&self.map().voters.iter().map(|store| store.0).collect());
+
+        self.is_diverged() || !has_majority_in_log || !has_majority_in_map
     }
 
     /// Makes the survivor with the newest log the only voter, and gives it the newest map of all survivors.

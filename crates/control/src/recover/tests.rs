@@ -135,6 +135,30 @@ async fn a_recovery_continues_from_the_map_that_any_survivor_has_fetched() {
     }
 }
 
+/// Regression test: the survivors were a majority of the voters in this node's log, so it waited for an election.
+#[tokio::test(start_paused = true)]
+async fn a_survivor_that_has_missed_a_change_of_voters_can_run_the_recovery() {
+    let network = TestNetwork::new();
+    let mut machines = cluster(&network, 3).await;
+    let first = leader(&machines);
+    machines.swap(2, first);
+    let mut fourth = network.machine("d", 4);
+    fourth.start(crate::Bootstrap::Join(machines[2].address())).await;
+    machines.push(fourth);
+    machines[0].sees("the fourth node", |map| map.nodes.len() == 4).await;
+
+    machines[0].stop().await;
+    let absent = machines[0].store_id;
+    let has_lost_vote = |map: &Map| !map.voters.contains(&absent) && map.voters.len() == 3;
+    machines[1].sees("the new voters", has_lost_vote).await;
+    stop_all(&mut machines[2..]).await;
+
+    machines[0].start(crate::Bootstrap::Alone).await;
+    machines[0].sees("the fetched map", has_lost_vote).await;
+    assert!(lose_and_recover(&mut machines, 2).await.control_plane);
+    stop_all(&mut machines).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn every_node_must_be_running_or_named_as_lost() {
     let network = TestNetwork::new();
