@@ -14,8 +14,9 @@ fn open(fs: &SimFs, dir: &str) -> (Store, Vec<Tree>) {
     let mut settings = server_settings();
     settings.memory_bytes = 16 << 20;
     settings.background_threads = false;
-    let store = Store::open(dir, settings, Parts::new(Arc::new(fs.clone()), fs.clock())).unwrap();
-    let trees = store.trees(&TREES, TreeSettings::default()).unwrap();
+    let store =
+        Store::open(dir, settings, Parts::new(Arc::new(fs.clone()), fs.clock())).expect("the store opens");
+    let trees = store.trees(&TREES, TreeSettings::default()).expect("the trees");
     (store, trees)
 }
 
@@ -25,13 +26,13 @@ fn put_in_each(store: &Store, trees: &[Tree], key: &[u8], version: u64) {
     for tree in trees {
         batch.put(tree, key, version, tree.name().as_bytes(), Attributes::default());
     }
-    let _commit = store.write(&batch, Durability::Buffered).unwrap();
+    let _commit = store.write(&batch, Durability::Buffered).expect("written");
 }
 
 fn export(store: &Store, trees: &[Tree]) -> Vec<Exported> {
     let dirs = TREES.map(|name| Path::new("/export").join(name));
     let targets: Vec<_> = zip(trees, dirs.iter().map(PathBuf::as_path)).collect();
-    store.export_trees(&targets).unwrap()
+    store.export_trees(&targets).expect("exported")
 }
 
 fn ingest(store: &Store, trees: &[Tree], exports: &[Exported]) -> Result<(), Error> {
@@ -42,8 +43,8 @@ fn ingest(store: &Store, trees: &[Tree], exports: &[Exported]) -> Result<(), Err
 
 /// Returns the value of `key` in each tree, joined.
 fn values(trees: &[Tree], key: &[u8]) -> String {
-    let found = trees.iter().filter_map(|tree| tree.get(key, &View::newest()).unwrap());
-    found.map(|found| String::from_utf8(found.value.to_vec()).unwrap()).collect()
+    let found = trees.iter().filter_map(|tree| tree.get(key, &View::newest()).expect("readable"));
+    found.map(|found| String::from_utf8(found.value.to_vec()).expect("text")).collect()
 }
 
 /// Regression: under a load of writes, each shard of a transfer waited for a flush of its own.
