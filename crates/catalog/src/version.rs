@@ -85,6 +85,8 @@ pub enum Feature {
     Search,
     /// The request for digests of an available namespace that leave out tombstones and expired values.
     LiveDigests,
+    /// First replicas that avoid the nodes which are down. All nodes must derive the same placement from the log.
+    PlacementOnLiveNodes,
 }
 
 impl Feature {
@@ -125,6 +127,7 @@ impl Feature {
             Feature::Documents => (6, "a JSON document or a Bloom filter"),
             Feature::Search => (6, "a search index"),
             Feature::LiveDigests => (6, "comparing replicas without their tombstones"),
+            Feature::PlacementOnLiveNodes => (6, "placing a new namespace on live nodes"),
         }
     }
 

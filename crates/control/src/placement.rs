@@ -3,6 +3,7 @@
 
 use crate::map::{Map, NodeState, ShardId};
 use kvorum_catalog::ShardRange;
+use kvorum_catalog::version::Feature;
 use kvorum_sync::StoreId;
 use std::collections::BTreeMap;
 
@@ -30,22 +31,43 @@ pub(crate) fn even_groups(namespace: u16, shards: u16, groups: u16) -> Vec<Shard
     (0..groups).map(group).collect()
 }
 
-/// Chooses the initial members of the replica groups of a namespace. Draining nodes are used only if there
-/// are not enough others.
+/// How suitable a node is for the first replicas of a group, best first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Suitability {
+    Serving,
+    Draining,
+    /// A group whose first members are mostly down cannot elect a leader, and so cannot replace them.
+    Down,
+}
+
+impl Suitability {
+    fn of(map: &Map, store: StoreId) -> Suitability {
+        match map.state(store) {
+            NodeState::Draining => Suitability::Draining,
+            NodeState::Down if Feature::PlacementOnLiveNodes.is_in(map.cluster_version()) => {
+                Suitability::Down
+            }
+            _ => Suitability::Serving,
+        }
+    }
+}
+
+/// Chooses the initial members of the replica groups of a namespace. Draining nodes, and then those that are down,
+/// are used only if there are not enough others.
 pub(crate) fn first_members(map: &Map, groups: Vec<ShardRange>) -> Vec<(ShardRange, Vec<StoreId>)> {
     let mut replica_counts = map.kept();
-    let is_draining = move |store: &StoreId| map.state(*store) == NodeState::Draining;
-    let eligible = move || map.eligible().map(|(store, _)| store);
-    let draining_nodes = move || eligible().filter(is_draining);
-    let other_nodes = move || eligible().filter(move |store| !is_draining(store));
 
     groups
         .into_iter()
         .map(|shards| {
             let shard = shards.first;
             let wanted = map.wanted(shard.namespace);
-            let mut members = choose(shard, other_nodes(), &replica_counts, wanted);
-            members.extend(choose(shard, draining_nodes(), &replica_counts, wanted - members.len()));
+            let mut members = Vec::new();
+            for suitability in [Suitability::Serving, Suitability::Draining, Suitability::Down] {
+                let eligible = map.eligible().map(|(store, _)| store);
+                let candidates = eligible.filter(|store| Suitability::of(map, *store) == suitability);
+                members.extend(choose(shard, candidates, &replica_counts, wanted - members.len()));
+            }
 
             // Count the new replicas, so that the next group prefers other nodes.
             for store in &members {
@@ -102,6 +124,26 @@ mod tests {
             let drained = members.iter().filter(|store| map.state(**store) == NodeState::Draining).count();
             assert_eq!((members.len(), drained), (3, 1));
         }
+    }
+
+    /// Regression: a group that was placed on both of them never got a leader.
+    #[test]
+    fn new_shards_avoid_the_two_of_five_nodes_that_are_down() {
+        let most_down_members = |version| {
+            let mut map = Map { finalized: version, ..map(5) };
+            map.nodes.values_mut().take(2).for_each(|row| row.state = NodeState::Down);
+            let count_down = |members: &[StoreId]| {
+                members.iter().filter(|store| map.state(**store) == NodeState::Down).count()
+            };
+            first_members(&map, even_groups(0, 16, 16)).iter().map(|(_, members)| count_down(members)).max()
+        };
+
+        assert_eq!(most_down_members(6), Some(0));
+        assert_eq!(
+            most_down_members(5),
+            Some(2),
+            "nodes of release 0.4.0 derive this placement from the log"
+        );
     }
 
     #[test]
