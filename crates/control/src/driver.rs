@@ -74,6 +74,10 @@ fn open(
     let machine = StateMachine::open(log_tree.clone(), maps)?;
     let log = LogStore::open(log_tree.clone(), machine.snapshots())?;
     let map = machine.map_after(log.entries());
+    // A sole voter resumes its term, so that a single node starts without waiting for an election.
+    if map.voters.len() > 1 {
+        log.end_own_term(me);
+    }
 
     let mut lives = Lives::read(&log_tree, store.path(), boot)?;
     // This epoch shows later whether the map of another node is older than the stored one.

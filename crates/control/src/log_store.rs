@@ -5,6 +5,7 @@ use crate::change::{Change, RequestId};
 use crate::log_tree::{COMMITTED, LogTree, PURGED, VOTE, damaged, log_key};
 use crate::raft::{Entry, LogId, StorageError, Types, Vote};
 use kvorum_engine::{Batch, Durability};
+use kvorum_sync::StoreId;
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
@@ -49,7 +50,7 @@ impl Log {
 }
 
 /// Identifies a log entry even after a rollback. The log id alone does not, because a leader whose disk was
-/// rolled back resumes its term and assigns the same ids again.
+/// rolled back can assign the same ids again: a sole voter resumes its term, as does any leader of release 0.4.0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EntryId {
     log_id: LogId,
@@ -81,6 +82,18 @@ impl LogStore {
         let log =
             Log { entries, purged, vote: log_tree.get_json(VOTE)?, committed: log_tree.get_json(COMMITTED)? };
         Ok(LogStore { log_tree, log: Arc::new(Mutex::new(log)), snapshots })
+    }
+
+    /// Makes `me` stand for election if it was the leader when it stopped. Must be called before openraft starts.
+    ///
+    /// openraft would let it resume its term. If its disk has been rolled back, it would then assign the ids of
+    /// forgotten entries again, and a node that has those would not notice that the two logs differ.
+    pub(crate) fn end_own_term(&self, me: StoreId) {
+        if let Some(vote) = &mut self.log.lock().vote
+            && vote.leader_id.node_id == me.0
+        {
+            vote.committed = false;
+        }
     }
 
     /// Returns all entries that have not been purged.

@@ -175,6 +175,32 @@ async fn only_the_returning_node_diverges_whichever_node_was_the_leader() {
     }
 }
 
+/// Regression test: the leader resumed its term, so the returning node applied its entries after the forgotten ones.
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_was_only_cut_off_notices_that_its_leader_was_rolled_back() {
+    let network = TestNetwork::new();
+    let mut machines = three(&network).await;
+    let [rolled_back, stale, witness] = [0, 1, 2].map(|role| (leader(&machines) + role) % 3);
+    machines[stale].stop().await;
+    let snapshot = machines[rolled_back].copy("snapshot");
+    machines[witness].control().change(create("forgotten")).await.unwrap();
+    machines[witness].sees("its change", has("forgotten")).await;
+
+    network.set_cut(&machines[witness], &[&machines[rolled_back], &machines[stale]], true);
+    machines[rolled_back].stop().await;
+    machines[rolled_back].roll_back(&snapshot);
+    machines[rolled_back].start(Bootstrap::Alone).await;
+    machines[stale].start(Bootstrap::Alone).await;
+    for name in ["one", "two", "three", "four"] {
+        machines[stale].control().change(create(name)).await.unwrap();
+    }
+
+    network.set_cut(&machines[witness], &[&machines[rolled_back], &machines[stale]], false);
+    until("it notices", || machines[witness].control().is_diverged()).await;
+    assert!(has("forgotten")(&machines[witness].control().map()));
+    stop_all(&mut machines).await;
+}
+
 /// Regression test: the node let the new leader overwrite committed entries, and then panicked.
 #[tokio::test(start_paused = true)]
 async fn a_node_keeps_committed_entries_that_the_majority_has_forgotten() {
