@@ -88,6 +88,16 @@ fn open(
     Ok(LoadedState { log_tree, log, machine, joined, lives, map, diverged })
 }
 
+/// Returns the addresses of the nodes that found the cluster together, if `bootstrap` lists any.
+fn founding_peers(bootstrap: &Bootstrap) -> Vec<String> {
+    let Bootstrap::Peers(peers) = bootstrap else { return Vec::new() };
+
+    let mut addresses: Vec<String> = peers.iter().map(|(_, address)| address.clone()).collect();
+    // Founders compare their lists of peers, so the order must not matter.
+    addresses.sort_unstable();
+    addresses
+}
+
 impl LoadedState {
     /// Waits until no other process or copied data directory is known to be using this store's id, then records
     /// this run of the process in the data directory. Fails if the store is in use elsewhere, superseded, rolled
@@ -164,12 +174,7 @@ impl Control {
         let raft = Raft::new(parts.me.0, raft::config(parts.stress), network, log.clone(), machine).await;
         let raft = raft.map_err(io::Error::other)?;
 
-        let mut peers = match &parts.bootstrap {
-            Bootstrap::Peers(peers) => peers.iter().map(|(_, address)| address.clone()).collect(),
-            _ => Vec::new(),
-        };
-        // Founders compare their lists of peers, so the order must not matter.
-        peers.sort_unstable();
+        let peers = founding_peers(&parts.bootstrap);
         let has_own_data = parts.has_own_data;
         let arrival = BootstrapProgress { begun, peers, known: BTreeMap::new(), joined, has_own_data };
         let claims = ReceivedClaims::new(micros_of(&*parts.clock), parts.is_empty);

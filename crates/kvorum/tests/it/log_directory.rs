@@ -168,12 +168,14 @@ fn replace_store_beside_other_files(log_of: fn(&Path) -> PathBuf) {
     stop(nodes.remove(0));
 
     let data = cluster.data(0);
-    let own_names: Vec<_> =
-        std::fs::read_dir(&data).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    std::fs::write(log.join("notes.txt"), "not a part of the log").unwrap();
-    std::fs::create_dir(data.join("backups")).unwrap();
-    std::fs::write(data.join("backups/monday"), "not a part of the store").unwrap();
-    std::fs::write(data.join("CURRENT"), "damaged").unwrap();
+    let own_names: Vec<_> = std::fs::read_dir(&data)
+        .expect("a directory")
+        .map(|entry| entry.expect("an entry").file_name())
+        .collect();
+    std::fs::write(log.join("notes.txt"), "not a part of the log").expect("a writable directory");
+    std::fs::create_dir(data.join("backups")).expect("a writable directory");
+    std::fs::write(data.join("backups/monday"), "not a part of the store").expect("a writable directory");
+    std::fs::write(data.join("CURRENT"), "damaged").expect("a writable directory");
     nodes.insert(0, cluster.start_with(0, &[&peers, &flag]));
     wait_formed(&nodes);
 
