@@ -25,7 +25,8 @@ const LOG_DELAY_MAX: Duration = Duration::from_millis(400);
 /// call fails sooner if the other node falls silent, because that ends the session.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a fetched map waits to be stored. A node whose disk hangs must still learn where to forward requests.
+/// The timeout for storing a fetched map. After it the map is used anyway, because a node whose disk hangs must still
+/// learn where to forward requests.
 const STORE_DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// Publishes a map unless a newer one is known.

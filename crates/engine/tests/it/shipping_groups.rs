@@ -54,7 +54,8 @@ fn trees_that_are_being_written_are_exported_with_one_flush() {
     let (source, trees) = open(&fs, "/source");
     put_in_each(&source, &trees, b"key", 1);
     let write_meanwhile = {
-        let (source, trees) = (source.clone(), trees.clone());
+        let source = source.clone();
+        let trees = trees.clone();
         move || put_in_each(&source, &trees, b"later", 2)
     };
     fs.slow_sync(".sst", Duration::ZERO, write_meanwhile);

@@ -37,7 +37,8 @@ struct Entry {
     is_on: bool,
     /// The version of the users with which this node applied it, or 0 if it did not.
     applied_in: u64,
-    /// For a line, the version of the users when this node recorded it. Edits of other lines do not change it.
+    /// The version of the stored users at which this node recorded this line of the users file. Edits of other lines
+    /// do not change it. It is unused for the password.
     #[serde(default)]
     recorded_in: u64,
 }
@@ -205,7 +206,8 @@ impl Record {
         Text::of(&user.text())
     }
 
-    /// Returns the version of the users as of which this record has the line of a user, or knows that there is none.
+    /// Returns the version of the stored users at which this node recorded a user's line in the users file. For a user
+    /// without a line, returns the version at which any line last changed.
     fn version_of_line(&self, name: &Text) -> u64 {
         self.users.get(name).map_or(self.version, |entry| entry.recorded_in)
     }
