@@ -112,7 +112,7 @@ impl Inner {
 
         let reply = self.links.call(to, encode(&call)?, timeout).await.map_err(|error| error.to_string())?;
         if let Some(map) = decode::<Option<Map>>(&reply)? {
-            self.adopt_fetched(map).await;
+            self.adopt_fetched(to, map, timeout).await?;
         }
         Ok(())
     }

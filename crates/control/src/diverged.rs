@@ -3,12 +3,17 @@
 //! until an operator decides which history to keep.
 
 use super::{Control, Inner};
-use crate::log_store::LogStore;
+use crate::log_store::{EntryId, LogStore};
 use crate::log_tree::{DIVERGED, LogTree};
 use crate::map::Map;
-use crate::message::{Call, StoreUsage};
+use crate::message::{Call, StoreUsage, decode, encode};
 use kvorum_engine::Batch;
+use kvorum_sync::StoreId;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// The protocol version that introduced [`Call::CommittedUpTo`].
+const COMMITTED_UP_TO_SINCE: u16 = 6;
 
 /// Returns whether the replies to a starting node show that most voters have committed other entries than it
 /// has. The node must learn this before it takes part, or its own calls would make the majority diverge.
@@ -63,6 +68,24 @@ impl Inner {
         let config = self.raft.runtime_config();
         config.elect(takes_part);
         config.heartbeat(takes_part);
+    }
+
+    /// Fails if the node `other` has committed a different entry than this one at the same index, or does not reply.
+    ///
+    /// Neither node then counts as diverged, because two logs do not show which of them the majority has. The calls
+    /// of the Raft leader settle that.
+    pub(super) async fn check_same_history(&self, other: StoreId, timeout: Duration) -> Result<(), String> {
+        let Some(index) = self.log.committed_index() else { return Ok(()) };
+        if self.protocol_of(other, &self.map()) < COMMITTED_UP_TO_SINCE {
+            return Ok(());
+        }
+
+        let reply = self.links.call(other, encode(&Call::CommittedUpTo(index))?, timeout).await;
+        let its_entry: Option<EntryId> = decode(&reply.map_err(|error| error.to_string())?)?;
+        if its_entry.is_some_and(|entry| self.log.has_committed_instead_of(entry)) {
+            return Err("the nodes have different histories, because a disk was rolled back".to_owned());
+        }
+        Ok(())
     }
 
     /// Refuses a call of a leader whose log contradicts an entry that is committed here. Raft assumes that this

@@ -427,6 +427,7 @@ impl Control {
                 Call::CurrentMap { known, may_relay } => {
                     encode(&self.0.current_map_for(known, may_relay).await?.as_deref())
                 }
+                Call::CommittedUpTo(index) => encode(&self.0.log.committed_up_to(index)),
                 Call::LastEntry => encode(&self.0.last_entry()),
                 Call::TakeOver { term, newest } => encode(&self.0.take_over(term, newest).await?),
             }

@@ -40,6 +40,8 @@ pub(crate) enum Call {
         known: u64,
         may_relay: bool,
     },
+    /// Asks for the id of the last committed entry at or below this index, unless that entry has been purged.
+    CommittedUpTo(u64),
     /// Asks for the current term and the last entry of the log.
     LastEntry,
     /// Makes the called node the only voter, by appending a membership entry with this term. Used in disaster

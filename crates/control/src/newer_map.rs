@@ -1,7 +1,8 @@
 //! Fetches the map from another node when the log does not reach this one, because the link to the
 //! leader is broken or this node has been away for so long that it does not know the leader.
 //!
-//! A map only ever contains committed changes, so the newest one is valid whichever node it comes from.
+//! A map only ever contains committed changes, so the newest one is valid whichever node it comes from. The exception
+//! is a node with another history, after disks were rolled back. The two nodes therefore compare their logs first.
 //!
 //! A fetched map is stored before it is used. Otherwise a restart would return to the older map of the log, which
 //! would undo the changes of namespaces and users that the node has made in its store.
@@ -49,13 +50,24 @@ pub(crate) fn publish_stored(log_tree: &LogTree, maps: &watch::Sender<Arc<Map>>)
 }
 
 impl Inner {
-    /// Stores and publishes a map from another node, unless this node has that version already.
-    pub(super) async fn adopt_fetched(&self, map: Map) {
+    /// Adopts a map that the node `from` has sent, unless this node has that version already. Fails if the sender has
+    /// another history, or does not confirm its history within `timeout`.
+    pub(super) async fn adopt_fetched(
+        &self,
+        from: StoreId,
+        map: Map,
+        timeout: Duration,
+    ) -> Result<(), String> {
         if map.version <= self.map().version {
-            return;
+            return Ok(());
         }
 
-        let map = Arc::new(map);
+        self.check_same_history(from, timeout).await?;
+        self.store_and_publish(Arc::new(map)).await;
+        Ok(())
+    }
+
+    pub(super) async fn store_and_publish(&self, map: Arc<Map>) {
         let stored = tokio::time::timeout(STORE_DELAY_MAX, self.store_fetched(Arc::clone(&map))).await;
         if let Err(error) = stored.map_err(io::Error::other).flatten() {
             tracing::debug!(%error, "could not store a fetched cluster map");
@@ -105,16 +117,19 @@ impl Inner {
                 continue;
             }
 
-            match self.fetch_map(store).await {
-                Ok(map) if map.cluster == self.map().cluster => self.adopt_fetched(map).await,
-                Ok(_) => {}
-                Err(error) => tracing::debug!(%store, error, "could not fetch a newer cluster map"),
+            if let Err(error) = self.fetch_map(store).await {
+                tracing::debug!(%store, error, "could not fetch a newer cluster map");
             }
         }
     }
 
-    async fn fetch_map(&self, store: StoreId) -> Result<Map, String> {
+    async fn fetch_map(&self, store: StoreId) -> Result<(), String> {
         let answer = self.links.call(store, encode(&Call::Map)?, REPLY_TIMEOUT).await;
-        decode(&answer.map_err(|error| error.to_string())?)
+        let map: Map = decode(&answer.map_err(|error| error.to_string())?)?;
+        if map.cluster != self.map().cluster {
+            return Err("the map belongs to another cluster".to_owned());
+        }
+
+        self.adopt_fetched(store, map, REPLY_TIMEOUT).await
     }
 }

@@ -175,14 +175,16 @@ async fn only_the_returning_node_diverges_whichever_node_was_the_leader() {
     }
 }
 
-/// Regression test: the leader resumed its term, so the returning node applied its entries after the forgotten ones.
-#[tokio::test(start_paused = true)]
-async fn a_follower_that_was_only_cut_off_notices_that_its_leader_was_rolled_back() {
-    let network = TestNetwork::new();
-    let mut machines = three(&network).await;
-    let [rolled_back, stale, witness] = [0, 1, 2].map(|role| (leader(&machines) + role) % 3);
+/// Creates two histories. One node has `forgotten_count` namespaces, including `forgotten`, and keeps running while it
+/// is cut off. The other two have lost them in a rollback, and have created four others, including `one`. Returns the
+/// positions of the node that is cut off, of the majority's leader, and of its follower.
+async fn fork_history(network: &TestNetwork, machines: &mut [Machine], forgotten_count: usize) -> [usize; 3] {
+    let [rolled_back, stale, witness] = [0, 1, 2].map(|role| (leader(machines) + role) % 3);
     machines[stale].stop().await;
     let snapshot = machines[rolled_back].copy("snapshot");
+    for number in 1..forgotten_count {
+        machines[witness].control().change(create(&format!("forgotten{number}"))).await.unwrap();
+    }
     machines[witness].control().change(create("forgotten")).await.unwrap();
     machines[witness].sees("its change", has("forgotten")).await;
 
@@ -195,10 +197,47 @@ async fn a_follower_that_was_only_cut_off_notices_that_its_leader_was_rolled_bac
         machines[stale].control().change(create(name)).await.unwrap();
     }
 
-    network.set_cut(&machines[witness], &[&machines[rolled_back], &machines[stale]], false);
+    let is_stale_leader = machines[stale].control().0.leads();
+    if is_stale_leader { [witness, stale, rolled_back] } else { [witness, rolled_back, stale] }
+}
+
+/// Regression test: the leader resumed its term, so the returning node applied its entries after the forgotten ones.
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_was_only_cut_off_notices_that_its_leader_was_rolled_back() {
+    let network = TestNetwork::new();
+    let mut machines = three(&network).await;
+    let [witness, leading, following] = fork_history(&network, &mut machines, 1).await;
+
+    network.set_cut(&machines[witness], &[&machines[leading], &machines[following]], false);
     until("it notices", || machines[witness].control().is_diverged()).await;
     assert!(has("forgotten")(&machines[witness].control().map()));
     stop_all(&mut machines).await;
+}
+
+/// Regression test: the node with the lower version fetched the map of the other history, and so dropped its own
+/// namespaces.
+#[tokio::test(start_paused = true)]
+async fn no_node_adopts_the_map_of_another_history_whichever_has_the_higher_version() {
+    for forgotten_count in [1, 30] {
+        let network = TestNetwork::new();
+        let mut machines = three(&network).await;
+        let [witness, leading, following] = fork_history(&network, &mut machines, forgotten_count).await;
+
+        network.set_cut(&machines[witness], &[&machines[following]], false);
+        // The time is simulated. It lets each node learn the version of the other's map.
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        // A linearizable read fetches a map too, through a relay. It may fail here.
+        drop(machines[witness].control().current_map().await);
+
+        let of_witness = machines[witness].control().map();
+        assert!(has("forgotten")(&of_witness) && !has("one")(&of_witness));
+        let of_follower = machines[following].control().map();
+        assert!(has("one")(&of_follower) && !has("forgotten")(&of_follower));
+
+        network.set_cut(&machines[witness], &[&machines[leading]], false);
+        until("it notices", || machines[witness].control().is_diverged()).await;
+        stop_all(&mut machines).await;
+    }
 }
 
 /// Regression test: the node let the new leader overwrite committed entries, and then panicked.

@@ -230,7 +230,7 @@ async fn a_fetched_map_prevails_over_entries_that_were_never_committed() {
 
     machines[1].control().change(create("jobs")).await.unwrap();
     let fetched = machines[1].sees("its change", has("jobs")).await;
-    machines[0].control().0.adopt_fetched(Map::clone(&fetched)).await;
+    machines[0].control().0.store_and_publish(fetched).await;
     lose_and_recover(&mut machines, 1).await;
 
     let map = machines[0].control().map();
