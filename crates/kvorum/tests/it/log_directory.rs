@@ -342,3 +342,27 @@ fn the_check_accepts_each_log_with_which_the_store_starts() {
     }
     check(&copy);
 }
+
+/// Regression test: the link was set aside with the store, so the new log was created on the device of the data.
+#[test]
+fn a_node_that_replaces_its_store_keeps_a_link_to_the_directory_of_its_log() {
+    let cluster = Cluster::new(3);
+    let peers = format!("--peers={}", cluster.list());
+    let mut nodes: Vec<Node> = (0..3).map(|number| cluster.start_with(number, &[&peers])).collect();
+    wait_formed(&nodes);
+    stop(nodes.remove(0));
+
+    let data = cluster.data(0);
+    let link = data.join("wal");
+    let log = data.with_extension("log");
+    std::fs::rename(&link, &log).expect("a writable directory");
+    std::os::unix::fs::symlink(&log, &link).expect("a writable directory");
+
+    std::fs::write(data.join("CURRENT"), "damaged").expect("a writable directory");
+    nodes.insert(0, cluster.start_with(0, &[&peers]));
+    wait_formed(&nodes);
+
+    assert!(data.join("damaged/CURRENT").exists());
+    assert!(link.is_symlink());
+    assert!(log.join("damaged").exists());
+}

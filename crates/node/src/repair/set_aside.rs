@@ -3,10 +3,10 @@
 
 use kvorum_catalog::files::{failed, list};
 use kvorum_catalog::{Result, reach};
-use kvorum_engine::fs::Fs;
+use kvorum_engine::fs::{DirEntry, Fs};
 use kvorum_engine::is_log_file;
 use kvorum_execute::settings::NodeSettings;
-use std::path::{Path, absolute};
+use std::path::{Path, PathBuf, absolute};
 
 /// A subdirectory that keeps the last store that was set aside for some reason.
 pub(super) struct Destination {
@@ -80,36 +80,48 @@ impl StoreDirectory<'_> {
         self.begin_move(dir, to)?;
         // The directory of the log may have other files, or be a link or a mount point, even inside the data
         // directory. So it stays in place, and the log is set aside within it.
-        if let Some(wal_dir) = self.settings.wal_dir.as_deref()
-            && !self.moves_with_store(wal_dir)
-        {
-            let has_log = list(self.fs, wal_dir)?.iter().any(|entry| !self.stays(wal_dir, &entry.name));
-            if has_log || self.exists(&wal_dir.join(to.moving))? {
-                self.begin_move(wal_dir, to)?;
-                self.finish_move(wal_dir, to)?;
+        let log_dir = self.log_dir();
+        if !self.moves_with_store(&log_dir)? {
+            let has_log = !self.entries_to_move(&log_dir)?.is_empty();
+            if has_log || self.exists(&log_dir.join(to.moving))? {
+                self.begin_move(&log_dir, to)?;
+                self.finish_move(&log_dir, to)?;
             }
         }
 
         self.finish_move(dir, to)
     }
 
+    fn log_dir(&self) -> PathBuf {
+        self.settings.wal_dir.clone().unwrap_or_else(|| self.settings.data_dir.join("wal"))
+    }
+
     /// Returns whether `path` is, or is inside, an entry of the data directory that is set aside, such as `wal`.
-    fn moves_with_store(&self, path: &Path) -> bool {
+    fn moves_with_store(&self, path: &Path) -> Result<bool> {
         let dir = &self.settings.data_dir;
-        let mut moving = STORE_ENTRIES.iter().filter(|name| !self.stays(dir, name));
-        moving.any(|name| is_within(path, &dir.join(name)))
+        let entries = self.entries_to_move(dir)?;
+        Ok(entries.iter().any(|entry| is_within(path, &dir.join(&entry.name))))
+    }
+
+    /// Returns the entries of the data directory, or of the log's directory, that are a part of the store.
+    fn entries_to_move(&self, dir: &Path) -> Result<Vec<DirEntry>> {
+        let mut entries = list(self.fs, dir)?;
+        entries.retain(|entry| !self.stays(dir, entry));
+        Ok(entries)
     }
 
     /// Returns whether an entry of a directory is not a part of the store.
-    fn stays(&self, dir: &Path, name: &str) -> bool {
+    fn stays(&self, dir: &Path, entry: &DirEntry) -> bool {
         // The log's directory may be shared, for example with the subdirectories for the logs of other nodes.
         if dir != self.settings.data_dir {
-            return !is_log_file(name);
+            return !is_log_file(&entry.name);
         }
 
-        let entry = dir.join(name);
-        let holds_settings = self.settings.configuration_files.iter().any(|file| is_within(file, &entry));
-        holds_settings || !is_store_entry(name)
+        let path = dir.join(&entry.name);
+        let holds_settings = self.settings.configuration_files.iter().any(|file| is_within(file, &path));
+        // A listing does not follow symbolic links, so it does not show one as a directory.
+        let is_link_to_log = !entry.is_dir && is_within(&self.log_dir(), &path);
+        holds_settings || is_link_to_log || !is_store_entry(&entry.name)
     }
 
     fn begin_move(&self, dir: &Path, to: &Destination) -> Result<()> {
@@ -126,7 +138,7 @@ impl StoreDirectory<'_> {
         let moving = dir.join(to.moving);
         let kept = dir.join(to.kept);
 
-        for entry in list(self.fs, dir)?.iter().filter(|entry| !self.stays(dir, &entry.name)) {
+        for entry in self.entries_to_move(dir)? {
             let from = dir.join(&entry.name);
             self.fs.rename(&from, &moving.join(&entry.name)).map_err(|error| failed("move", &from, error))?;
         }
