@@ -432,6 +432,25 @@ fn the_edit_of_another_line_does_not_hide_the_access_that_the_file_of_another_no
     assert_eq!(site.accepted(1, "app:old other:old"), "other:old");
 }
 
+/// Regression: `ACL LOAD` did not record that it had applied the unchanged lines again, so their later edits were taken
+/// for changes that another node had already applied.
+#[test]
+fn a_revocation_that_a_loaded_file_has_undone_is_applied_when_that_file_gets_it() {
+    let revoked = "user a off >old\nuser b on >new";
+    let logins = "a:old b:old b:new c:old";
+    let mut site = Site::start(3, "secret", "user a on >old\nuser b on >old\nuser c on >old");
+    site.configure(0, "secret", revoked);
+    site.restart(0);
+    assert_eq!(site.accepted(0, logins), "b:new");
+
+    site.call(1, "ACL LOAD");
+    assert_eq!(site.accepted(1, logins), "a:old b:old c:old");
+
+    site.configure(1, "secret", revoked);
+    site.restart(1);
+    assert_eq!(site.accepted(1, logins), "b:new");
+}
+
 /// Regression: a new node had no record of the line that `ACL SAVE` had written, so it imported `default nopass` for
 /// the whole cluster.
 #[test]

@@ -80,7 +80,7 @@ impl Edit {
 /// The credentials that a node has last read from its settings. It is stored and sent to other nodes as JSON.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// The version of the users when the recorded lines of the file last changed.
+    /// The version of the users when the recorded lines of the file last changed, or were loaded by `ACL LOAD`.
     version: u64,
     /// The same for the password. It is separate, because `ACL LOAD` and `ACL SAVE` do not read `requirepass`.
     /// `None` stands for `version`.
@@ -148,10 +148,25 @@ impl Record {
 
         if entries != self.users {
             self.users = entries;
-            // Without a version of its own, the password shares that of the lines. It must keep the old one.
-            self.password_version.get_or_insert(self.version);
-            self.version = version;
+            self.set_version_of_lines(version);
         }
+    }
+
+    /// Records the users of a file that `ACL LOAD` has stored in this `version`. That has also applied the unchanged
+    /// lines again, and has undone whatever the files of other nodes had changed before.
+    pub(crate) fn note_loaded_users(&mut self, users: &FileUsers, version: u64) {
+        self.note_users(users, version, |_| true);
+        for entry in self.users.values_mut() {
+            entry.applied_in = version;
+            entry.recorded_in = version;
+        }
+        self.set_version_of_lines(version);
+    }
+
+    fn set_version_of_lines(&mut self, version: u64) {
+        // Without a version of its own, the password shares that of the lines. It must keep the old one.
+        self.password_version.get_or_insert(self.version);
+        self.version = version;
     }
 
     /// Returns whether `ACL SAVE` has written this line before any user was stored. Nothing else records a line then.
