@@ -6,7 +6,7 @@ use kvorum_catalog::{Result, reach};
 use kvorum_engine::fs::{DirEntry, Fs};
 use kvorum_engine::is_log_file;
 use kvorum_execute::settings::NodeSettings;
-use std::path::{Path, PathBuf, absolute};
+use std::path::{Path, absolute};
 
 /// A subdirectory that keeps the last store that was set aside for some reason.
 pub(super) struct Destination {
@@ -24,9 +24,12 @@ pub(crate) fn is_set_aside(name: &str) -> bool {
     [DAMAGED, SECOND_CLUSTER].iter().any(|to| name == to.kept || name == to.moving)
 }
 
-/// The entries of a data directory that belong to its store, besides the manifest and others that [`is_log_file`] accepts.
+/// The entry of a data directory that holds the log, unless the settings name another directory.
+const WAL: &str = "wal";
+
+/// The entries of a data directory that belong to its store, besides [`WAL`], the manifest and others that [`is_log_file`] accepts.
 /// All other entries stay in place: the lock file, the addresses of the peers, and whatever the operator keeps there.
-const STORE_ENTRIES: [&str; 16] = [
+const STORE_ENTRIES: [&str; 15] = [
     "BALLAST",
     "CLOSED",
     "FORMAT",
@@ -42,7 +45,6 @@ const STORE_ENTRIES: [&str; 16] = [
     "restore.tmp",
     "tables",
     "transfers",
-    "wal",
 ];
 
 /// Returns whether an entry of a data directory belongs to its store, or is the temporary file of one that does.
@@ -78,50 +80,52 @@ impl StoreDirectory<'_> {
         let _lock = self.fs.lock(&lock).map_err(|error| failed("lock", &lock, error))?;
 
         self.begin_move(dir, to)?;
-        // The directory of the log may have other files, or be a link or a mount point, even inside the data
-        // directory. So it stays in place, and the log is set aside within it.
-        let log_dir = self.log_dir();
-        if !self.moves_with_store(&log_dir)? {
-            let has_log = !self.entries_to_move(&log_dir)?.is_empty();
-            if has_log || self.exists(&log_dir.join(to.moving))? {
-                self.begin_move(&log_dir, to)?;
-                self.finish_move(&log_dir, to)?;
-            }
-        }
-
+        self.move_log(to)?;
         self.finish_move(dir, to)
     }
 
-    fn log_dir(&self) -> PathBuf {
-        self.settings.wal_dir.clone().unwrap_or_else(|| self.settings.data_dir.join("wal"))
-    }
-
-    /// Returns whether `path` is, or is inside, an entry of the data directory that is set aside, such as `wal`.
-    fn moves_with_store(&self, path: &Path) -> Result<bool> {
+    /// Moves the log aside, after the move of the data directory has begun.
+    fn move_log(&self, to: &Destination) -> Result<()> {
         let dir = &self.settings.data_dir;
-        let entries = self.entries_to_move(dir)?;
-        Ok(entries.iter().any(|entry| is_within(path, &dir.join(&entry.name))))
+        let wal = dir.join(WAL);
+        // A listing does not follow symbolic links, so it does not show one as a directory.
+        let is_directory = list(self.fs, dir)?.iter().any(|entry| entry.name == WAL && entry.is_dir);
+        if is_directory && !self.holds_settings(&wal) {
+            // This fails for a mount point, which is then treated like any other directory of the operator.
+            if let Err(error) = self.fs.rename(&wal, &dir.join(to.moving).join(WAL)) {
+                tracing::debug!(%error, "could not move the directory of the log");
+            }
+        }
+
+        // A directory of the operator may have other files, or be on another device. So it stays in place, and the log
+        // is set aside within it.
+        let log_dir = self.settings.wal_dir.as_deref().unwrap_or(&wal);
+        let has_log = !self.entries_to_move(log_dir)?.is_empty();
+        if has_log || self.exists(&log_dir.join(to.moving))? {
+            self.begin_move(log_dir, to)?;
+            self.finish_move(log_dir, to)?;
+        }
+        Ok(())
     }
 
     /// Returns the entries of the data directory, or of the log's directory, that are a part of the store.
     fn entries_to_move(&self, dir: &Path) -> Result<Vec<DirEntry>> {
         let mut entries = list(self.fs, dir)?;
-        entries.retain(|entry| !self.stays(dir, entry));
+        entries.retain(|entry| !self.stays(dir, &entry.name));
         Ok(entries)
     }
 
     /// Returns whether an entry of a directory is not a part of the store.
-    fn stays(&self, dir: &Path, entry: &DirEntry) -> bool {
+    fn stays(&self, dir: &Path, name: &str) -> bool {
         // The log's directory may be shared, for example with the subdirectories for the logs of other nodes.
         if dir != self.settings.data_dir {
-            return !is_log_file(&entry.name);
+            return !is_log_file(name);
         }
+        self.holds_settings(&dir.join(name)) || !is_store_entry(name)
+    }
 
-        let path = dir.join(&entry.name);
-        let holds_settings = self.settings.configuration_files.iter().any(|file| is_within(file, &path));
-        // A listing does not follow symbolic links, so it does not show one as a directory.
-        let is_link_to_log = !entry.is_dir && is_within(&self.log_dir(), &path);
-        holds_settings || is_link_to_log || !is_store_entry(&entry.name)
+    fn holds_settings(&self, entry: &Path) -> bool {
+        self.settings.configuration_files.iter().any(|file| is_within(file, entry))
     }
 
     fn begin_move(&self, dir: &Path, to: &Destination) -> Result<()> {
@@ -171,5 +175,28 @@ impl StoreDirectory<'_> {
 
     fn sync(&self, dir: &Path) -> Result<()> {
         self.fs.sync_dir(dir).map_err(|error| failed("sync", dir, error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kvorum_engine::fs::sim::{Fault, Operation, SimFs};
+
+    /// Regression test: a mount point cannot be renamed, so the node failed at every start.
+    #[test]
+    fn a_log_whose_directory_cannot_be_renamed_is_set_aside_within_it() {
+        let fs = SimFs::new(1);
+        fs.create_dir_all(Path::new("/data/wal")).unwrap();
+        fs.create(Path::new("/data/FORMAT")).unwrap();
+        fs.create(Path::new("/data/wal/OWNER")).unwrap();
+        fs.inject(Fault::once(Operation::Name, "wal"));
+
+        let settings = NodeSettings::new("/data");
+        StoreDirectory { fs: &fs, settings: &settings }.move_to(&DAMAGED).unwrap();
+
+        let exists = |path: &str| fs.exists(Path::new(path)).unwrap();
+        assert!(exists("/data/damaged/FORMAT") && !exists("/data/FORMAT"));
+        assert!(exists("/data/wal/damaged/OWNER") && !exists("/data/wal/OWNER"));
     }
 }
