@@ -6,7 +6,7 @@ use super::{Control, Inner};
 use crate::log_store::{EntryId, LogStore};
 use crate::log_tree::{DIVERGED, LogTree};
 use crate::map::Map;
-use crate::message::{Call, StoreUsage, decode, encode};
+use crate::message::{Append, Call, StoreUsage, decode, encode};
 use kvorum_engine::Batch;
 use kvorum_sync::StoreId;
 use std::sync::atomic::Ordering::Relaxed;
@@ -53,15 +53,23 @@ impl Inner {
         self.diverged.load(Relaxed)
     }
 
-    /// Sets and stores whether this node has committed data that the majority has forgotten. Such a node stops its Raft
-    /// elections and heartbeats, so that its copy survives until an operator decides.
+    /// Sets and stores whether this node has committed data that the majority has forgotten. Such a node takes part in
+    /// nothing, so that its copy survives until an operator decides.
     pub(super) fn set_diverged(&self, diverged: bool) {
         if self.diverged.swap(diverged, Relaxed) == diverged {
             return;
         }
 
-        self.take_part_in_elections(!diverged);
+        self.apply_divergence();
         record(&self.log_tree, diverged);
+    }
+
+    /// Stops this node's elections and its traffic outside the control plane if it has diverged, and otherwise allows
+    /// them. It must not forward commands, because in the other history the id of a namespace may name another one.
+    pub(super) fn apply_divergence(&self) {
+        let is_diverged = self.is_diverged();
+        self.take_part_in_elections(!is_diverged);
+        self.links.set_control_only(is_diverged);
     }
 
     pub(super) fn take_part_in_elections(&self, takes_part: bool) {
@@ -88,16 +96,25 @@ impl Inner {
         Ok(())
     }
 
+    /// Returns whether a leader's request shows that its log lacks an entry that is committed here.
+    fn is_contradicted_by(&self, append: &Append) -> bool {
+        let mut ids = append.prev_log_id.iter().chain(append.entries.iter().map(|entry| &entry.log_id));
+        let has_other_id =
+            ids.any(|id| self.log.contradicts_committed(&append.vote, append.leader_commit, id));
+
+        // A leader that was rolled back can win the same term again, and then gives the same ids to other entries.
+        let mut entries = append.prev_committed.into_iter().chain(append.entries.iter().map(EntryId::of));
+        let has_reused_id = entries.any(|entry| self.log.has_committed_with_id_of(entry));
+
+        has_other_id || has_reused_id
+    }
+
     /// Refuses a call of a leader whose log contradicts an entry that is committed here. Raft assumes that this
     /// cannot happen, and would overwrite the entry. This node then counts as diverged, and refuses all calls
     /// except those of a disaster recovery.
     pub(super) fn check_history(&self, call: &Call) -> Result<(), String> {
         let is_contradicted = match call {
-            Call::Append(request) => request
-                .prev_log_id
-                .iter()
-                .chain(request.entries.iter().map(|entry| &entry.log_id))
-                .any(|id| self.log.contradicts_committed(&request.vote, request.leader_commit, id)),
+            Call::Append(append) => self.is_contradicted_by(append),
             // A snapshot has only committed entries, so its last one also serves as the leader's commit position.
             Call::Snapshot(piece) => piece
                 .meta

@@ -414,8 +414,9 @@ impl Control {
             self.0.check_history(&call)?;
 
             match call {
-                Call::Append(request) => {
-                    encode(&raft.append_entries(request).await.map_err(|error| error.to_string())?)
+                Call::Append(append) => {
+                    let reply = raft.append_entries(append.into_request()).await;
+                    encode(&reply.map_err(|error| error.to_string())?)
                 }
                 Call::Vote(request) => encode(&raft.vote(request).await.map_err(|error| error.to_string())?),
                 Call::Snapshot(piece) => {

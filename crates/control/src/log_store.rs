@@ -50,11 +50,20 @@ impl Log {
 }
 
 /// Identifies a log entry even after a rollback. The log id alone does not, because a leader whose disk was
-/// rolled back can assign the same ids again: a sole voter resumes its term, as does any leader of release 0.4.0.
+/// rolled back can assign the same ids again: it can win the same term again, and a sole voter or a leader of
+/// release 0.4.0 resumes its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EntryId {
     log_id: LogId,
     proposal: Option<RequestId>,
+}
+
+impl EntryId {
+    pub(crate) fn of(entry: &Entry) -> EntryId {
+        let proposal =
+            if let EntryPayload::Normal(proposal) = &entry.payload { Some(proposal.id) } else { None };
+        EntryId { log_id: entry.log_id, proposal }
+    }
 }
 
 impl LogStore {
@@ -116,9 +125,13 @@ impl LogStore {
     pub(crate) fn committed_up_to(&self, index: u64) -> Option<EntryId> {
         let log = self.log.lock();
         let entry = log.entries.get(&index.min(log.last_committed()?.index))?;
-        let proposal =
-            if let EntryPayload::Normal(proposal) = &entry.payload { Some(proposal.id) } else { None };
-        Some(EntryId { log_id: entry.log_id, proposal })
+        Some(EntryId::of(entry))
+    }
+
+    /// Returns whether an entry with the log id of `other`, but with another proposal, is committed.
+    pub(crate) fn has_committed_with_id_of(&self, other: EntryId) -> bool {
+        let local = self.committed_up_to(other.log_id.index);
+        local.is_some_and(|local| local.log_id == other.log_id && local != other)
     }
 
     /// Returns whether another entry is committed at the index of `other`.

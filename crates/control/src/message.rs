@@ -10,7 +10,7 @@ use crate::change::{Answers, Proposal};
 use crate::log_store::EntryId;
 use crate::map::{ClusterId, Map, NodeInfo};
 use crate::network::Links;
-use crate::raft::Types;
+use crate::raft::{Entry, LogId, Types, Vote};
 use bytes::Bytes;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_sync::{Epoch, StoreId};
@@ -25,7 +25,7 @@ use std::time::Duration;
 /// A call from one node of a cluster to another.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Call {
-    Append(AppendEntriesRequest<Types>),
+    Append(Append),
     Vote(VoteRequest<u64>),
     Snapshot(InstallSnapshotRequest<Types>),
     /// Sends a proposal to the node believed to be the Raft leader.
@@ -52,6 +52,30 @@ pub(crate) enum Call {
         #[serde(default)]
         newest: Option<Box<Map>>,
     },
+}
+
+/// The fields of openraft's request to append entries, and one that only Kvorum uses.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Append {
+    pub vote: Vote,
+    pub prev_log_id: Option<LogId>,
+    pub entries: Vec<Entry>,
+    pub leader_commit: Option<LogId>,
+    /// The leader's last committed entry at or before `prev_log_id`. Releases up to 0.4.0 neither send nor use it.
+    #[serde(default)]
+    pub prev_committed: Option<EntryId>,
+}
+
+impl Append {
+    pub(crate) fn new(request: AppendEntriesRequest<Types>, prev_committed: Option<EntryId>) -> Append {
+        let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = request;
+        Append { vote, prev_log_id, entries, leader_commit, prev_committed }
+    }
+
+    pub(crate) fn into_request(self) -> AppendEntriesRequest<Types> {
+        let Append { vote, prev_log_id, entries, leader_commit, .. } = self;
+        AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }
+    }
 }
 
 /// The replies to [`Call::Append`], [`Call::Vote`] and [`Call::Snapshot`].
@@ -304,7 +328,7 @@ pub(crate) fn decode_call(bytes: &[u8]) -> Result<Call, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::{SnapshotMeta, Vote};
+    use crate::raft::SnapshotMeta;
 
     #[test]
     fn entries_whose_predecessors_the_leader_has_purged_are_refused() {
@@ -318,7 +342,7 @@ mod tests {
                 entries,
                 leader_commit: None,
             };
-            decode_call(&encode(&Call::Append(request)).unwrap()).is_ok()
+            decode_call(&encode(&Call::Append(Append::new(request, None))).unwrap()).is_ok()
         };
         assert_eq!([5, 6].map(is_accepted), [true, false]);
     }

@@ -1,8 +1,9 @@
 //! The control plane's networking: a small trait that the transport implements, and openraft's network on top
 //! of it.
 
+use crate::log_store::LogStore;
 use crate::map::{ClusterId, NodeInfo};
-use crate::message::{AppendReply, Call, InstallSnapshotReply, VoteReply, decode, encode_call};
+use crate::message::{Append, AppendReply, Call, InstallSnapshotReply, VoteReply, decode, encode_call};
 use crate::pace;
 use crate::raft::Types;
 use bytes::Bytes;
@@ -68,6 +69,8 @@ pub trait Links: Send + Sync + 'static {
     fn set_names(&self, _names: &[(StoreId, String)]) {}
     /// Sets the permanently removed stores, from which nothing is accepted.
     fn set_left(&self, stores: BTreeSet<StoreId>);
+    /// Stops or resumes sending anything but the messages of the control plane.
+    fn set_control_only(&self, _control_only: bool) {}
     /// Sets the cluster that this node belongs to, and the version of its map.
     fn set_cluster(&self, cluster: ClusterId, map_version: u64);
 }
@@ -79,6 +82,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(150);
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) links: Arc<dyn Links>,
+    pub(crate) log: LogStore,
     /// Whether this node has diverged. It then makes no calls, even if openraft still considers it the leader.
     pub(crate) diverged: Arc<AtomicBool>,
 }
@@ -109,7 +113,7 @@ impl Connection {
         deadline: Duration,
     ) -> Result<T, CallError<E>> {
         let failed = |error: io::Error| RPCError::Unreachable(Unreachable::new(&error));
-        let Network { links, diverged } = &self.network;
+        let Network { links, diverged, .. } = &self.network;
         if diverged.load(Relaxed) {
             return Err(failed(io::Error::other("this node has diverged from its cluster")));
         }
@@ -130,7 +134,8 @@ impl RaftNetwork<Types> for Connection {
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendReply, CallError<openraft::error::Infallible>> {
-        self.call(Call::Append(request), option.hard_ttl()).await
+        let prev_committed = request.prev_log_id.and_then(|id| self.network.log.committed_up_to(id.index));
+        self.call(Call::Append(Append::new(request, prev_committed)), option.hard_ttl()).await
     }
 
     async fn install_snapshot(

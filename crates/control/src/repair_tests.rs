@@ -214,6 +214,42 @@ async fn a_follower_that_was_only_cut_off_notices_that_its_leader_was_rolled_bac
     stop_all(&mut machines).await;
 }
 
+/// Regression test: a leader that was rolled back to before its election won the same term again. It then reused the log
+/// ids of the forgotten entries, so the returning node saw no difference.
+#[tokio::test(start_paused = true)]
+async fn a_follower_notices_a_rollback_though_its_leader_has_won_the_same_term_again() {
+    let network = TestNetwork::new();
+    let mut machines = three(&network).await;
+    let [rolled_back, stale, witness] = [0, 1, 2].map(|role| (leader(&machines) + role) % 3);
+    machines[stale].stop().await;
+    // This entry makes the stale node lose every election.
+    machines[witness].control().change(create("kept")).await.unwrap();
+    machines[rolled_back].stop().await;
+    let snapshot = machines[rolled_back].copy("snapshot");
+
+    machines[witness].control().0.take_part_in_elections(false);
+    machines[rolled_back].start(Bootstrap::Alone).await;
+    machines[witness].control().change(create("forgotten")).await.unwrap();
+    machines[witness].sees("its change", has("forgotten")).await;
+    let forgotten_term = machines[rolled_back].control().status().term;
+
+    network.set_cut(&machines[witness], &[&machines[rolled_back], &machines[stale]], true);
+    machines[rolled_back].stop().await;
+    machines[rolled_back].roll_back(&snapshot);
+    machines[stale].start(Bootstrap::Alone).await;
+    machines[stale].control().0.take_part_in_elections(false);
+    machines[rolled_back].start(Bootstrap::Alone).await;
+    for name in ["one", "two", "three", "four"] {
+        machines[stale].control().change(create(name)).await.unwrap();
+    }
+    assert_eq!(machines[rolled_back].control().status().term, forgotten_term);
+
+    network.set_cut(&machines[witness], &[&machines[rolled_back], &machines[stale]], false);
+    until("it notices", || machines[witness].control().is_diverged()).await;
+    assert!(!has("four")(&machines[witness].control().map()));
+    stop_all(&mut machines).await;
+}
+
 /// Regression test: the node with the lower version fetched the map of the other history, and so dropped its own
 /// namespaces.
 #[tokio::test(start_paused = true)]

@@ -168,7 +168,7 @@ impl LeaderlessService {
 
     /// Returns the number of nodes that store available namespaces, or 0 if this node has no cluster to serve.
     pub fn nodes(&self) -> u32 {
-        if self.control.is_displaced() {
+        if self.control.is_displaced() || self.control.is_diverged() {
             return 0;
         }
         u32::try_from(self.placement().node_count()).unwrap_or(u32::MAX)

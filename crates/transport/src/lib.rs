@@ -45,12 +45,14 @@ pub use {frame::decode_all, handshake::decode_handshake};
 use bytes::Bytes;
 use kvorum_sync::{Lane, StoreId};
 use one_shot::Audience;
+use send_queue::Link;
 use sessions::Sessions;
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::io;
 use std::net::TcpListener;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use threads::{Runtimes, Threads};
 use tls::Tls;
@@ -67,6 +69,7 @@ pub struct StartError(String);
 pub struct Transport {
     sessions: Arc<Sessions>,
     threads: Arc<Threads>,
+    control_only: Arc<AtomicBool>,
 }
 
 impl Transport {
@@ -109,7 +112,7 @@ impl Transport {
         control.spawn(Arc::clone(&sessions).listen(listener));
 
         let threads = runtimes.start(&sessions).map_err(io)?;
-        Ok(Transport { sessions, threads: Arc::new(threads) })
+        Ok(Transport { sessions, threads: Arc::new(threads), control_only: Arc::default() })
     }
 
     /// Updates this node's identity and notifies its peers. The store id must stay the same.
@@ -138,10 +141,23 @@ impl Transport {
         self.sessions.peers.set_left(stores);
     }
 
+    /// Restricts sending to [`Channel::Control`], or lifts that restriction. On the other channels, all peers then seem
+    /// to be down.
+    pub fn set_control_only(&self, control_only: bool) {
+        self.control_only.store(control_only, Relaxed);
+    }
+
+    fn link(&self, to: StoreId, lane: Lane, channel: Channel) -> Result<Arc<Link>, NotSent> {
+        if channel != Channel::Control && self.control_only.load(Relaxed) {
+            return Err(NotSent::Down);
+        }
+        self.sessions.peers.link(to, lane)
+    }
+
     /// Sends a message, if there is a connection with capacity; never waits. An accepted message
     /// may still be lost with the connection: then [`Handler::reachable`] is called.
     pub fn send(&self, to: StoreId, lane: Lane, channel: Channel, body: Bytes) -> Result<(), NotSent> {
-        self.sessions.peers.link(to, lane)?.send(channel, body)
+        self.link(to, lane, channel)?.send(channel, body)
     }
 
     /// Calls a node and waits up to `deadline` for the reply. Must be awaited on a Tokio runtime with timers
@@ -154,7 +170,7 @@ impl Transport {
         body: Bytes,
         deadline: Duration,
     ) -> impl Future<Output = Result<Bytes, CallError>> + Send + use<> {
-        let call = self.sessions.peers.link(to, lane).and_then(|link| link.call(channel, body));
+        let call = self.link(to, lane, channel).and_then(|link| link.call(channel, body));
         async move { call?.wait(deadline).await }
     }
 

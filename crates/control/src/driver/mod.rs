@@ -153,7 +153,7 @@ impl Control {
 
         let begun = log.has_begun();
         let diverged = Arc::new(AtomicBool::new(diverged));
-        let network = Network { links: parts.links.clone(), diverged: diverged.clone() };
+        let network = Network { links: parts.links.clone(), log: log.clone(), diverged: diverged.clone() };
         let raft = Raft::new(parts.me.0, raft::config(parts.stress), network, log.clone(), machine).await;
         let raft = raft.map_err(io::Error::other)?;
 
@@ -218,7 +218,7 @@ impl Inner {
     /// Configures Raft and the transport from the stored state, and starts the background tasks, which run until
     /// shutdown at the latest. `given` has the peer addresses that the node was started with.
     fn spawn_tasks(self: &Arc<Inner>, bootstrap: Bootstrap, given: Vec<String>) {
-        self.take_part_in_elections(!self.is_diverged());
+        self.apply_divergence();
         self.update_raft_timeouts();
         self.follow_map();
 

@@ -73,6 +73,10 @@ impl Links for ControlLinks {
         self.transport.set_left(stores);
     }
 
+    fn set_control_only(&self, control_only: bool) {
+        self.transport.set_control_only(control_only);
+    }
+
     /// Updates the identity that this node presents to its peers, once it has a map of its cluster.
     fn set_cluster(&self, cluster: ClusterId, map_version: u64) {
         let mut identity = self.identity.lock();

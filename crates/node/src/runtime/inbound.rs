@@ -44,11 +44,20 @@ impl<A> Inbound<A> {
     }
 }
 
+/// Returns whether traffic on a channel is accepted. A diverged node accepts only that of the control plane, so that the
+/// writes of the other history do not reach its data.
+fn accepts(cluster: &Cluster, channel: Channel) -> bool {
+    channel == Channel::Control || !cluster.control.is_diverged()
+}
+
 impl<A: NodeHandler> Handler for Inbound<A> {
     /// Passes a one-way message from another node to the part of this node that serves its channel. Drops it while the
-    /// node is starting or has stopped.
+    /// node is starting or has stopped, and if a diverged node must not accept it.
     fn message(&self, from: StoreId, lane: Lane, channel: Channel, body: Bytes) {
         let Some(cluster) = self.cluster() else { return };
+        if !accepts(&cluster, channel) {
+            return;
+        }
 
         match channel {
             Channel::Shard => cluster.deliver(from, lane, &body),
@@ -68,6 +77,9 @@ impl<A: NodeHandler> Handler for Inbound<A> {
     /// meant for a third node is sent on to it.
     fn call(&self, from: StoreId, channel: Channel, body: Bytes) -> Pending<Result<Bytes, String>> {
         let Some(cluster) = self.cluster() else { return refuse("the node is starting") };
+        if !accepts(&cluster, channel) {
+            return refuse("the node has diverged from its cluster");
+        }
 
         match channel {
             Channel::Control => Box::pin(async move { cluster.control.handle_call(from, &body).await }),

@@ -11,6 +11,7 @@ mod clocks;
 mod cluster_fixture;
 mod conflicts;
 mod control_links;
+mod diverged;
 mod dropped;
 mod full;
 mod history;
