@@ -432,6 +432,21 @@ fn the_edit_of_another_line_does_not_hide_the_access_that_the_file_of_another_no
     assert_eq!(site.accepted(1, "app:old other:old"), "other:old");
 }
 
+/// Regression: after the edit of another line, a node overlooked that another one had already added the new user.
+#[test]
+fn a_new_line_is_applied_once_even_after_the_edit_of_another_line() {
+    let mut site = Site::start(3, "secret", "user other on >old");
+    site.configure(0, "secret", "user other on >old\nuser app on >old");
+    site.restart(0);
+    site.call(0, "ACL SETUSER app off");
+
+    site.configure(1, "secret", "user other on >old +get");
+    site.restart(1);
+    site.configure(1, "secret", "user other on >old +get\nuser app on >old");
+    site.restart(1);
+    assert_eq!(site.accepted(1, "app:old other:old"), "other:old");
+}
+
 /// Regression: `ACL LOAD` did not record that it had applied the unchanged lines again, so their later edits were taken
 /// for changes that another node had already applied.
 #[test]

@@ -86,6 +86,9 @@ pub(crate) struct Record {
     /// `None` stands for `version`.
     #[serde(default)]
     password_version: Option<u64>,
+    /// The version of the users when this node last loaded or saved its whole file, which then agreed with them.
+    #[serde(default)]
+    agreed_in: u64,
     password: Option<Entry>,
     users: BTreeMap<Text, Entry>,
     /// The users whose lines were removed, each with the version of the users at that time. The newest is last.
@@ -152,10 +155,16 @@ impl Record {
         }
     }
 
+    /// Records the users of a file that agrees with the stored users in this `version`, such as after `ACL SAVE`.
+    pub(crate) fn note_whole_file(&mut self, users: &FileUsers, version: u64) {
+        self.note_users(users, version, |_| true);
+        self.agreed_in = version;
+    }
+
     /// Records the users of a file that `ACL LOAD` has stored in this `version`. That has also applied the unchanged
     /// lines again, and has undone whatever the files of other nodes had changed before.
     pub(crate) fn note_loaded_users(&mut self, users: &FileUsers, version: u64) {
-        self.note_users(users, version, |_| true);
+        self.note_whole_file(users, version);
         for entry in self.users.values_mut() {
             entry.applied_in = version;
             entry.recorded_in = version;
@@ -222,9 +231,15 @@ impl Record {
     }
 
     /// Returns the version of the stored users at which this node recorded a user's line in the users file. For a user
-    /// without a line, returns the version at which any line last changed.
+    /// without a line, returns the last version in which the operator confirmed its absence, or 0.
     fn version_of_line(&self, name: &Text) -> u64 {
-        self.users.get(name).map_or(self.version, |entry| entry.recorded_in)
+        if let Some(entry) = self.users.get(name) {
+            return entry.recorded_in;
+        }
+
+        let removal = self.removals.iter().find(|(removed, _)| removed == name);
+        let removed_in = removal.map_or(0, |(_, version)| *version);
+        removed_in.max(self.agreed_in)
     }
 
     /// Returns whether a line of the users file must be applied.

@@ -413,7 +413,7 @@ pub(crate) async fn save(shared: &Shared, path: &Path) -> io::Result<()> {
     // Neither a later removal of `requirepass` nor a first import of the saved file may change who can log in.
     store_default_user(shared).await;
     end_first_load(shared).await;
-    update_record(shared, |record, version| record.note_users(&users, version, |_| true)).await;
+    update_record(shared, |record, version| record.note_whole_file(&users, version)).await;
 
     // Two nodes that save at the same time would otherwise wait for each other's lock.
     drop(configuring);
@@ -430,7 +430,7 @@ pub(crate) async fn record_save_of_other(shared: &Shared, saved: &str) {
 
     let has_record = shared.acl.record.lock().is_some();
     if has_record && credentials_of_nodes::hash_of(&users) == saved {
-        update_record(shared, |record, version| record.note_users(&users, version, |_| true)).await;
+        update_record(shared, |record, version| record.note_whole_file(&users, version)).await;
     }
 }
 
@@ -455,7 +455,7 @@ pub(crate) async fn rewrite(shared: &Shared) -> Result<Reply, ErrorReply> {
         store_default_user(shared).await;
         let includes_default = true;
         let users = as_file_users(shared, &table, includes_default);
-        update_record(shared, |record, version| record.note_users(&users, version, |_| true)).await;
+        update_record(shared, |record, version| record.note_whole_file(&users, version)).await;
     }
     if let Some(password) = &password
         && !password.is_empty()
