@@ -232,10 +232,11 @@ fn abandoned_log(own_dir: &Path, log_dir: &Path) -> Error {
 /// that reveals outdated copies of it, and the names of the trees if the whole log is retained. `is_used` says whether
 /// the log has ever had a record.
 fn update_log_metadata(shared: &Shared, log_dir: &Path, is_used: bool) -> Result<()> {
+    // A link or a mount point can lead to an empty directory later, if its device is not mounted.
+    let is_separate = shared.settings.wal_dir.is_some() || shared.parts.fs.is_link_or_mount(log_dir);
+
     // A full disk must not keep the store from opening.
-    if shared.settings.wal_dir.is_some()
-        && let Err(error) = log_owner::claim(&shared.parts, &shared.path, log_dir, is_used)
-    {
+    if is_separate && let Err(error) = log_owner::claim(&shared.parts, &shared.path, log_dir, is_used) {
         tracing::warn!("cannot record which store the log belongs to: {error}");
     }
     if let Err(error) = log_owner::count_opening(&*shared.parts.fs, &shared.path, log_dir) {

@@ -366,3 +366,32 @@ fn a_node_that_replaces_its_store_keeps_a_link_to_the_directory_of_its_log() {
     assert!(link.is_symlink());
     assert!(log.join("damaged").exists());
 }
+
+/// Regression test: only a log in `--wal-dir` was tied to its store. If the device behind a link was not mounted after
+/// a crash, the node started without its acknowledged writes.
+#[test]
+fn a_store_does_not_start_if_the_link_to_its_log_leads_to_an_empty_directory() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("data");
+    let log = folder.path().join("log");
+    let unmounted = folder.path().join("unmounted");
+    DirBuilder::new().mode(0o700).create(&data).unwrap();
+    DirBuilder::new().mode(0o700).create(&log).unwrap();
+    std::os::unix::fs::symlink(&log, data.join("wal")).unwrap();
+
+    let node = Node::start(&data, &[]);
+    assert_eq!(node.connect().call(&["SET", "k", "1"]), Reply::ok());
+    node.kill();
+
+    std::fs::rename(&log, &unmounted).unwrap();
+    DirBuilder::new().mode(0o700).create(&log).unwrap();
+    let check = run(kvorum(&["check"]).arg(&data));
+    assert!(!check.status.success(), "{check:?}");
+    let error = refused(&run(kvorum(&[]).arg("--data").arg(&data).args(ANY_PORTS)));
+    assert!(error.contains("does not hold the log"), "{error}");
+
+    std::fs::remove_dir_all(&log).unwrap();
+    std::fs::rename(&unmounted, &log).unwrap();
+    let node = Node::start(&data, &[]);
+    assert_eq!(node.connect().call(&["INCR", "k"]), Reply::Integer(2));
+}
