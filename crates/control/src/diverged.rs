@@ -7,6 +7,7 @@ use crate::log_store::{EntryId, LogStore};
 use crate::log_tree::{DIVERGED, LogTree};
 use crate::map::Map;
 use crate::message::{Append, Call, StoreUsage, decode, encode};
+use kvorum_catalog::tasks::Boxed;
 use kvorum_engine::Batch;
 use kvorum_sync::StoreId;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,6 +15,12 @@ use std::time::Duration;
 
 /// The protocol version that introduced [`Call::CommittedUpTo`].
 const COMMITTED_UP_TO_SINCE: u16 = 6;
+
+/// How long a new data connection waits for the comparison of the histories.
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The reason for refusing the map or the data of another node.
+pub(super) const OTHER_HISTORY: &str = "the two nodes have different histories, as after a rollback of disks";
 
 /// Returns whether the replies to a starting node show that most voters have committed other entries than it
 /// has. The node must learn this before it takes part, or its own calls would make the majority diverge.
@@ -45,6 +52,19 @@ impl Control {
     /// Records that the other nodes have forgotten committed data. This lasts over restarts.
     pub fn mark_diverged(&self) {
         self.0.set_diverged(true);
+    }
+
+    /// Fails if the node `other` has another history, so that its writes must not reach the replicas of this node.
+    ///
+    /// Only evidence counts: a node that does not reply in time passes, because replication must not depend on a working
+    /// control plane. A diverged node lets every node pass, because it drops their data anyway.
+    pub fn check_same_history(&self, other: StoreId) -> Boxed<'_, Result<(), String>> {
+        Box::pin(async move {
+            if !self.is_diverged() && self.0.has_other_history(other, COMPARISON_TIMEOUT).await == Ok(true) {
+                return Err(OTHER_HISTORY.to_owned());
+            }
+            Ok(())
+        })
     }
 }
 
@@ -78,22 +98,20 @@ impl Inner {
         config.heartbeat(takes_part);
     }
 
-    /// Fails if the node `other` has committed a different entry than this one at the same index, or does not reply.
+    /// Returns whether the node `other` has committed a different entry than this one at the same index. Fails if it
+    /// does not reply.
     ///
     /// Neither node then counts as diverged, because two logs do not show which of them the majority has. The calls
     /// of the Raft leader settle that.
-    pub(super) async fn check_same_history(&self, other: StoreId, timeout: Duration) -> Result<(), String> {
-        let Some(index) = self.log.committed_index() else { return Ok(()) };
+    pub(super) async fn has_other_history(&self, other: StoreId, timeout: Duration) -> Result<bool, String> {
+        let Some(index) = self.log.committed_index() else { return Ok(false) };
         if self.protocol_of(other, &self.map()) < COMMITTED_UP_TO_SINCE {
-            return Ok(());
+            return Ok(false);
         }
 
         let reply = self.links.call(other, encode(&Call::CommittedUpTo(index))?, timeout).await;
         let its_entry: Option<EntryId> = decode(&reply.map_err(|error| error.to_string())?)?;
-        if its_entry.is_some_and(|entry| self.log.has_committed_instead_of(entry)) {
-            return Err("the nodes have different histories, because a disk was rolled back".to_owned());
-        }
-        Ok(())
+        Ok(its_entry.is_some_and(|entry| self.log.has_committed_instead_of(entry)))
     }
 
     /// Returns whether a leader's request shows that its log lacks an entry that is committed here.

@@ -8,6 +8,7 @@
 //! would undo the changes of namespaces and users that the node has made in its store.
 
 use super::Inner;
+use crate::diverged::OTHER_HISTORY;
 use crate::log_tree::{FETCHED, LogTree};
 use crate::map::Map;
 use crate::message::{Call, decode, encode};
@@ -62,7 +63,10 @@ impl Inner {
             return Ok(());
         }
 
-        self.check_same_history(from, timeout).await?;
+        if self.has_other_history(from, timeout).await? {
+            return Err(OTHER_HISTORY.to_owned());
+        }
+
         self.store_and_publish(Arc::new(map)).await;
         Ok(())
     }

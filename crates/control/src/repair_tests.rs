@@ -270,6 +270,12 @@ async fn no_node_adopts_the_map_of_another_history_whichever_has_the_higher_vers
         let of_follower = machines[following].control().map();
         assert!(has("one")(&of_follower) && !has("forgotten")(&of_follower));
 
+        let admits = async |one: usize, other: usize| {
+            machines[one].control().check_same_history(machines[other].store_id).await.is_ok()
+        };
+        assert!(!admits(witness, following).await && !admits(following, witness).await);
+        assert!(admits(leading, following).await && admits(following, leading).await);
+
         network.set_cut(&machines[witness], &[&machines[leading]], false);
         until("it notices", || machines[witness].control().is_diverged()).await;
         stop_all(&mut machines).await;

@@ -267,8 +267,11 @@ impl Sessions {
                 match self.with_connect_timeout(dial(&rules, &address, request)).await {
                     Ok(established) => {
                         self.clear_warning(&about);
-                        backoff.succeeded();
-                        self.run_lane(session.peer, session.number, lane, established.io).await;
+                        let was_used =
+                            self.run_lane(session.peer, session.number, lane, established.io).await;
+                        if was_used {
+                            backoff.succeeded();
+                        }
                     }
                     Err(reason) => self.log_warning(&about, &reason),
                 }
@@ -304,12 +307,16 @@ impl Sessions {
     }
 
     /// Attaches a data or bulk connection to the session with `peer`, and runs it until it ends. A guard then detaches
-    /// it, even if the task is aborted.
-    async fn run_lane(&self, peer: StoreId, session: u64, lane: Lane, io: Box<dyn Io>) {
+    /// it, even if the task is aborted. Returns false if the connection was refused.
+    async fn run_lane(&self, peer: StoreId, session: u64, lane: Lane, io: Box<dyn Io>) -> bool {
         let link = Link::new(lane, self.bounds(), self.peers.counts(peer));
-        if let Err(reason) = self.peers.attach(peer, session, &link) {
-            return self.log_warning(&format!("{}, {}", self.peers.name(peer), lane_name(lane)), &reason);
+        let about = format!("{}, {}", self.peers.name(peer), lane_name(lane));
+        let admitted = self.handler.admit(peer).await;
+        if let Err(reason) = admitted.and_then(|()| self.peers.attach(peer, session, &link)) {
+            self.log_warning(&about, &reason);
+            return false;
         }
+        self.clear_warning(&about);
 
         let on_end = |reason: &str| self.peers.detach(peer, &link, reason);
         let mut end_guard = ConnectionEndGuard { on_end, reason: "closed by this node".to_owned() };
@@ -323,6 +330,7 @@ impl Sessions {
             begun: self.begun,
         };
         end_guard.reason = connection.run(io, (lane == Lane::Bulk).then_some(bulk_pings)).await;
+        true
     }
 
     /// Stores the changed identity that a session's peer has sent. Fails if it is malformed, has another store id, or

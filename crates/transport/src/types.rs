@@ -116,6 +116,12 @@ pub trait Handler: Send + Sync + 'static {
         body: Bytes,
     ) -> Pending<Result<Bytes, String>>;
 
+    /// Decides whether a new data or bulk connection with a peer may be used. Nothing is read from it or sent on it
+    /// meanwhile, but the control connection already works. After an error the connection is closed and dialled again.
+    fn admit(&self, _peer: StoreId) -> Pending<Result<(), String>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Reports that all connections to a node are up, or that one of them broke and messages in flight may be
     /// lost. Every loss is reported, even if the connection has already been restored.
     fn reachable(&self, store: StoreId, up: bool);

@@ -124,6 +124,17 @@ impl<A: NodeHandler> Handler for Inbound<A> {
         }
     }
 
+    /// Compares the histories of the two nodes before they exchange data. After a rollback of disks, the replicas could
+    /// otherwise take the writes of the other history before the control plane notices.
+    fn admit(&self, peer: StoreId) -> Pending<Result<(), String>> {
+        let control = self.cluster().map(|cluster| cluster.control.clone());
+        Box::pin(async move {
+            // A starting node compares its history with that of the others by itself.
+            let Some(control) = control else { return Ok(()) };
+            control.check_same_history(peer).await
+        })
+    }
+
     fn reachable(&self, store: StoreId, up: bool) {
         if let Some(cluster) = self.cluster() {
             cluster.reached.add(store, up);

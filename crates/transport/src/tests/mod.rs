@@ -24,12 +24,15 @@ const LANES: u8 = 2;
 enum Event {
     Message(StoreId, Lane, Channel, Bytes),
     Reachable(StoreId, bool),
+    Refused(StoreId),
 }
 
 struct Recorder {
     events: Sender<Event>,
     /// The node's data connections stop reading while this is true.
     paused: watch::Receiver<bool>,
+    /// The node admits no new data connection while this is true.
+    refuses: watch::Receiver<bool>,
     name: String,
 }
 
@@ -51,6 +54,14 @@ impl Handler for Recorder {
     fn non_peer_call(&self, identity: &Identity, _: Channel, body: Bytes) -> Pending<Result<Bytes, String>> {
         let answer = format!("{} to {}: {}", self.name, identity.name, String::from_utf8_lossy(&body));
         Box::pin(async move { if body == "refuse" { Err(answer) } else { Ok(answer.into()) } })
+    }
+
+    fn admit(&self, peer: StoreId) -> Pending<Result<(), String>> {
+        let is_refused = *self.refuses.borrow();
+        if is_refused {
+            let _ = self.events.send(Event::Refused(peer));
+        }
+        Box::pin(async move { if is_refused { Err("refused by the test".to_owned()) } else { Ok(()) } })
     }
 
     fn reachable(&self, store: StoreId, up: bool) {
@@ -75,6 +86,7 @@ struct Node {
     address: String,
     events: Receiver<Event>,
     paused: watch::Sender<bool>,
+    refuses: watch::Sender<bool>,
 }
 
 type Result<T, E> = std::result::Result<T, E>;
@@ -115,11 +127,13 @@ impl Node {
         let address = listener.local_addr().unwrap().to_string();
         let (sender, events) = channel();
         let paused = watch::Sender::new(false);
+        let refuses = watch::Sender::new(false);
         let name = identity.name.clone();
-        let handler = Recorder { events: sender, paused: paused.subscribe(), name };
+        let handler =
+            Recorder { events: sender, paused: paused.subscribe(), refuses: refuses.subscribe(), name };
         let store = identity.store;
         let transport = Transport::start(settings, listener, identity, Arc::new(handler)).unwrap();
-        Node { transport, store, address, events, paused }
+        Node { transport, store, address, events, paused, refuses }
     }
 
     fn knows(&self, others: &[&Node]) {

@@ -122,3 +122,25 @@ fn a_stopped_transport_refuses_messages_and_calls() {
     let asked = nodes[0].transport.ask(&nodes[1].address, Channel::Control, Bytes::new(), HANG);
     assert!(matches!(run(asked), Err(CallError::NotSent(_))));
 }
+
+#[test]
+fn no_data_arrives_before_the_handler_admits_the_connection() {
+    // The node with the lower id dials, so this covers both ends of a connection.
+    for (refusing, sending) in [(1, 2), (2, 1)] {
+        let refusing = Node::start(refusing);
+        let sending = Node::start(sending);
+        refusing.refuses.send_replace(true);
+        refusing.knows(&[&sending]);
+        sending.knows(&[&refusing]);
+
+        for _ in 0..20 {
+            assert_eq!(refusing.next(), Event::Refused(sending.store));
+            let _ = sending.send(&refusing, Lane::Data(0), "early");
+        }
+        sending.send(&refusing, Lane::Control, "control").unwrap();
+        refusing.sees(&sending.message(Lane::Control, "control"));
+
+        refusing.refuses.send_replace(false);
+        refusing.sees_up(&sending);
+    }
+}
