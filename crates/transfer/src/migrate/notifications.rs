@@ -18,6 +18,9 @@ const POLL_EVERY: Duration = Duration::from_millis(1);
 const KEEP_ALIVE_SECONDS: u64 = 5;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long the start waits for the first subscription. After that, the migration goes on while the thread retries.
+const FIRST_SUBSCRIPTION_WITHIN: Duration = Duration::from_secs(5);
+
 #[derive(Default)]
 pub(super) struct Events {
     /// The databases and keys, each with whether anything but an expiration or eviction has happened to it.
@@ -61,6 +64,12 @@ impl Subscription {
                 ended.map(|()| None)
             })
         })?;
+
+        // A switch is declined while there is no subscription, and it may be requested as soon as this returns.
+        let deadline = clock::now() + FIRST_SUBSCRIPTION_WITHIN;
+        while locked(&inbox).server.is_none() && clock::now() < deadline {
+            clock::pause(POLL_EVERY);
+        }
         Ok(Subscription { inbox, worker })
     }
 

@@ -61,6 +61,21 @@ def hidden_keyspace(rig: Rig) -> None:
     assert_contents(rig.target(), contents(source))
 
 
+def slow_subscription(rig: Rig) -> None:
+    """A migration announced that it was following before it had subscribed, so an immediate switch was declined."""
+
+    def delay_subscription(data: bytes) -> bytes:
+        if b"psubscribe\r\n$16\r\n__keyevent@" in data:
+            time.sleep(1)
+        return data
+
+    source = rig.redis(*NOTIFYING)
+    source("SET", "key", "value")
+    rig.start("migrate", disguised(rig, source, delay_subscription), "--scan")
+    rig.run("migrate", "--switch")
+    assert_contents(rig.target(), contents(source))
+
+
 def failover_of_redis_6(rig: Rig) -> None:
     """A promoted replica was taken for a restarted server, because it lacked a counter."""
     primary = rig.redis(*NOTIFYING)
@@ -191,4 +206,4 @@ def seed_dies_during_import(rig: Rig) -> None:
     assert rig.target()("DBSIZE") == 3000
 
 
-TESTS = [hidden_keyspace, failover_of_redis_6, later_format, without_command, expiring_fields, dead_seed, seed_dies_during_import]
+TESTS = [hidden_keyspace, slow_subscription, failover_of_redis_6, later_format, without_command, expiring_fields, dead_seed, seed_dies_during_import]
