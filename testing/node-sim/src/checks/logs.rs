@@ -65,7 +65,9 @@ fn read_line(cluster: &Cluster, node: Option<&Node>, source: &str, line: &str) {
     let is_refusal_to_start = event == "failed" && message.contains("was removed from its cluster");
     if let Some(node) = node.filter(|node| is_refusal_to_start && node.role.get() == Role::Leaving) {
         node.refuses_to_start.set(true);
-    } else if event.contains("panicked") || event == "assertion_failed" && !message.contains(INJECTED) {
+    } else if event == "assertion_failed" && message.contains(INJECTED) {
+        // Only a fault causes this. A paused node logs the count of its repetitions long after that fault has ended.
+    } else if event.contains("panicked") || event == "assertion_failed" {
         cluster.report.violation("panic", format!("{source}: {message}"));
     } else if level == "error" && !cluster.expectations.allows_error(node, event) {
         cluster.report.violation("log", format!("{source} has logged the error [{event}] {message}"));
