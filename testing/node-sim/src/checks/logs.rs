@@ -11,6 +11,9 @@ use serde_json::Value;
 /// Part of the message of the assertions that a fault makes fail.
 const INJECTED: &str = "the simulation has injected this failure";
 
+/// Part of the line in which a node reports how many repetitions of a message it has suppressed.
+const REPETITIONS: &str = "more like this";
+
 const FREQUENT_POINTS: [&str; 6] = [
     "standby/page-copied",
     "call/waits-for-locks",
@@ -65,9 +68,10 @@ fn read_line(cluster: &Cluster, node: Option<&Node>, source: &str, line: &str) {
     let is_refusal_to_start = event == "failed" && message.contains("was removed from its cluster");
     if let Some(node) = node.filter(|node| is_refusal_to_start && node.role.get() == Role::Leaving) {
         node.refuses_to_start.set(true);
-    } else if event == "assertion_failed" && message.contains(INJECTED) {
-        // Only a fault causes this. A paused node logs the count of its repetitions long after that fault has ended.
-    } else if event.contains("panicked") || event == "assertion_failed" {
+    } else if event == "assertion_failed" && message.contains(INJECTED) && message.contains(REPETITIONS) {
+        // This line only counts earlier injected failures. If the node is paused when the line is due, it appears after
+        // the fault that injected them has ended, when errors are no longer expected.
+    } else if event.contains("panicked") || event == "assertion_failed" && !message.contains(INJECTED) {
         cluster.report.violation("panic", format!("{source}: {message}"));
     } else if level == "error" && !cluster.expectations.allows_error(node, event) {
         cluster.report.violation("log", format!("{source} has logged the error [{event}] {message}"));
