@@ -7,6 +7,7 @@
 use super::admission::Admission;
 use crate::base::request::{Request, TransactionMode, is_composite};
 use crate::local_store::LocalStore;
+use crate::namespaces::PendingCharge;
 use kvorum_catalog::NamespaceId;
 use kvorum_model::{Cause, CommandSpec, Effects, ErrorReply, Flags, Publication, Reply, Run, SessionCommand};
 use std::collections::BTreeMap;
@@ -33,9 +34,8 @@ pub(super) struct AtomicUnit<'n> {
     catchable: Option<ErrorReply>,
     reply_bytes: u64,
     message_bytes: u64,
-    /// The bytes that the writes so far were charged under `max-size`. They are given back on drop, or else a
-    /// transaction that wrote nothing would make the next writes fail.
-    charged: BTreeMap<NamespaceId, u64>,
+    /// What the writes so far were charged under `max-size`.
+    charged: BTreeMap<NamespaceId, PendingCharge<'n>>,
 }
 
 impl<'n> AtomicUnit<'n> {
@@ -86,7 +86,10 @@ impl<'n> AtomicUnit<'n> {
         match self.admission {
             // The namespace has been charged already. This only remembers the amount.
             Admission::Individual if effects.growth_bytes() > 0 => {
-                *self.charged.entry(namespace).or_default() += effects.growth_bytes();
+                if let Some(limited) = self.local.namespaces.limited(namespace) {
+                    let charge = self.charged.entry(namespace).or_insert_with(|| PendingCharge::new(limited));
+                    charge.add(effects.growth_bytes());
+                }
             }
             // A command that needs space was checked only if it has effects.
             Admission::ScriptPending if spec.is_write() && !(spec.needs_space() && effects.is_empty()) => {
@@ -210,17 +213,9 @@ impl<'n> AtomicUnit<'n> {
 
     /// Ends a unit whose writes are kept, so that their size stays charged to the namespace's `max-size`. Dropping the
     /// unit would give it back. This writes nothing: the caller stores the writes.
-    pub(super) fn keep_space_charges(mut self) {
-        self.charged.clear();
-    }
-}
-
-impl Drop for AtomicUnit<'_> {
-    fn drop(&mut self) {
-        for (id, bytes) in &self.charged {
-            if let Some(namespace) = self.local.namespaces.limited(*id) {
-                namespace.release_space(*bytes);
-            }
+    pub(super) fn keep_space_charges(self) {
+        for charge in self.charged.into_values() {
+            charge.keep();
         }
     }
 }

@@ -25,6 +25,7 @@ pub use standalone::{ReplicationMode, StandaloneMode};
 pub use copies::TreeLease;
 pub use databases::Databases;
 pub use eviction::{SPACE_WAIT_MAX, active_eviction};
+pub(crate) use space::PendingCharge;
 pub use table::{Namespace, Table, replaces_namesake};
 pub use usage::LocalShare;
 

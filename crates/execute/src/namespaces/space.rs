@@ -2,7 +2,8 @@
 //!
 //! Every write is charged at once with its full size, also one that another node sends to this one. A
 //! measurement corrects the balance for overwritten and deleted data: once a second, and before a write is
-//! refused. Commands that cannot need more space are always executed.
+//! refused. It leaves the charges of running transactions alone, because it cannot see their writes. Commands that
+//! cannot need more space are always executed.
 //!
 //! In a namespace that evicts, the evictor measures instead, and writes wait for it before they are charged.
 
@@ -30,6 +31,8 @@ pub(super) struct Space {
     /// The balance: the number of bytes that may still be written. Negative if the namespace is over its
     /// limit.
     left: AtomicI64,
+    /// The sum of all [`PendingCharge`]s. They have been subtracted from `left`.
+    pending: AtomicI64,
     /// With eviction: the bytes that other leaders have replicated to this node since the last measurement ended.
     replicated: AtomicI64,
     /// The same for the interval before. The last measurement may have missed those too, because it takes time.
@@ -48,6 +51,7 @@ impl Default for Space {
     fn default() -> Space {
         Space {
             left: AtomicI64::new(UNLIMITED),
+            pending: AtomicI64::default(),
             replicated: AtomicI64::default(),
             replicated_before: AtomicI64::default(),
             is_logged_full: AtomicBool::default(),
@@ -70,6 +74,50 @@ impl Space {
         match former.map(signed) {
             Some(former) => _ = self.left.fetch_add(bytes_max - former, Relaxed),
             None => self.left.store(bytes_max, Relaxed),
+        }
+    }
+
+    /// Returns the balance without the pending charges, which is the part that a measurement can correct.
+    fn settled_balance(&self) -> i64 {
+        self.left.load(Relaxed).saturating_add(self.pending.load(Relaxed))
+    }
+}
+
+/// What a running transaction has been charged in one namespace. It is given back on drop, or else a transaction that
+/// wrote nothing would make the next writes fail.
+pub(crate) struct PendingCharge<'n> {
+    namespace: &'n Namespace,
+    bytes: u64,
+}
+
+impl<'n> PendingCharge<'n> {
+    pub(crate) fn new(namespace: &'n Namespace) -> PendingCharge<'n> {
+        PendingCharge { namespace, bytes: 0 }
+    }
+
+    /// Adds `bytes` that the namespace has been charged already.
+    pub(crate) fn add(&mut self, bytes: u64) {
+        self.bytes += bytes;
+        self.namespace.space.pending.fetch_add(signed(bytes), Relaxed);
+    }
+
+    /// Makes the charge final, because the writes will be stored.
+    pub(crate) fn keep(mut self) {
+        self.settle();
+    }
+
+    /// Ends the pending state of the charge.
+    fn settle(&mut self) {
+        let bytes = std::mem::take(&mut self.bytes);
+        self.namespace.space.pending.fetch_sub(signed(bytes), Relaxed);
+    }
+}
+
+impl Drop for PendingCharge<'_> {
+    fn drop(&mut self) {
+        if self.bytes > 0 {
+            self.namespace.release_space(self.bytes);
+            self.settle();
         }
     }
 }
@@ -209,28 +257,34 @@ impl Namespace {
 
         let mut meter = self.space.meter.lock();
         // Another thread may have measured while this one waited for the lock.
-        let balance = self.space.left.load(Relaxed);
+        let has_space = self.balance() > 0;
         let earlier = meter.last;
-        if balance > 0 || !had_space(earlier) {
-            return balance > 0;
+        if has_space || !had_space(earlier) {
+            return has_space;
         }
 
+        let balance = self.space.settled_balance();
         let usage = meter.measure(self, bytes_max);
         // If the trees have not changed, the writes that used up the space are in a batch that is not applied
         // yet. The measurement misses them, so it must not be used to correct the remaining space.
-        !usage.is_unchanged_since(&earlier) && self.correct_balance(balance, usage, bytes_max)
+        if usage.is_unchanged_since(&earlier) {
+            return false;
+        }
+
+        let free = self.correct_balance(balance, usage, bytes_max);
+        free > self.space.pending.load(Relaxed)
     }
 
-    /// Corrects the remaining space to match `usage`. `balance` is the remaining space as read before the
-    /// measurement; writes that were charged since then stay charged. Returns whether `usage` is below the
-    /// limit.
-    fn correct_balance(&self, balance: i64, usage: Usage, bytes_max: u64) -> bool {
+    /// Corrects the remaining space to match `usage`. `balance` is the settled balance as read before the
+    /// measurement; writes that were charged since then stay charged. Returns by how many bytes `usage` is below
+    /// the limit.
+    fn correct_balance(&self, balance: i64, usage: Usage, bytes_max: u64) -> i64 {
         let free = signed(bytes_max) - signed(usage.charged_bytes());
         if balance != UNLIMITED {
             self.adjust_space(free.saturating_sub(balance));
         }
         *self.space.usage.lock() = usage;
-        free > 0
+        free
     }
 
     /// Adds `bytes` to the space left under the namespace's `max-size`, unless that limit has been lifted.
@@ -280,11 +334,11 @@ impl Namespace {
         let is_available = self.id().mode() == Mode::Available;
         meter.expired_by_ms = is_available.then(|| unix_ms.saturating_sub(1));
 
-        let balance = space.left.load(Relaxed);
+        let balance = space.settled_balance();
         let usage = meter.measure(self, bytes_max);
-        let has_space = self.correct_balance(balance, usage, bytes_max);
+        let free = self.correct_balance(balance, usage, bytes_max);
         drop(meter);
-        let is_full = !has_space;
+        let is_full = free <= 0;
         self.log_if_changed(is_full);
 
         let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);

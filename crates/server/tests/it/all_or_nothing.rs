@@ -17,7 +17,6 @@ fn check_refusals(server: &TestServer, place: &str) {
     let mut client = server.connect();
     client.script(&[("FLUSHDB", "+OK|"), ("NAMESPACE SET 0 max-size 1MiB", "+OK|"), ("SET kept 1", "+OK|")]);
     let put = |(key, value): &(String, String)| json!({ "op": "put", "key": key, "value": value });
-    // Far too much, because a measurement during the transaction forgets what it has written so far.
     let too_much = ('a'..='p').map(|key| (key.to_string(), "v".repeat(400_000)));
     let too_much: Vec<_> = too_much.collect();
     let long_key = ["a".to_owned(), "b".to_owned(), "k".repeat(100_000)].map(|key| (key, "v".to_owned()));
@@ -53,6 +52,36 @@ fn a_refused_write_aborts_a_batch_in_one_group_and_across_groups() {
     (0..sized(1, 3)).for_each(|at| check_refusals(cluster.server(at), &format!("one-group-{at}-")));
     cluster.regroup(4);
     (0..sized(1, 3)).for_each(|at| check_refusals(cluster.server(at), &format!("four-groups-{at}-")));
+}
+
+fn check_transaction_is_charged_until_it_ends(server: &TestServer, place: &str) {
+    let mut client = server.connect();
+    client.script(&[("FLUSHDB", "+OK|"), ("NAMESPACE SET 0 max-size 1MiB", "+OK|")]);
+    let value = "v".repeat(400_000);
+
+    for round in 0..3 {
+        client.script(&[("MULTI", "+OK|")]);
+        for key in 0..5 {
+            assert_eq!(client.call(&format!("SET {key} {value}")), "+QUEUED|");
+        }
+
+        // After this write, the fourth command of the transaction has the namespace measured again.
+        server.connect().script(&[("SET changed 1", "+OK|")]);
+        let reply = client.call("EXEC");
+        assert!(reply.starts_with("-OOM"), "{place}, round {round}: {reply}");
+    }
+}
+
+/// Regression test: a measurement replaced the charges of a running transaction, whose writes it cannot see. If the
+/// transaction was refused later, it gave them back nevertheless, so that each attempt got further beyond the limit.
+#[test]
+fn a_measurement_keeps_the_charges_of_a_running_transaction() {
+    check_transaction_is_charged_until_it_ends(&start(), "standalone");
+
+    let cluster = Cluster::new();
+    for at in 0..3 {
+        check_transaction_is_charged_until_it_ends(cluster.server(at), &format!("node {at}"));
+    }
 }
 
 /// The claim of an idempotency key is a transaction in database 0, whose write may be refused.
