@@ -14,6 +14,7 @@ use crate::spec::argument::{Argument, KEY};
 use crate::spec::flags::Flags;
 use crate::spec::{CommandSpec, DataFn};
 use crate::value_type::ValueType;
+use smallvec::SmallVec;
 
 const MEMBER: Argument = Argument::string("member");
 
@@ -56,7 +57,7 @@ fn zrem<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
     let removed = scores.iter().flatten().count();
 
     // A member whose new score is `None` is removed.
-    named.store(context, smallvec::from_elem(None, scores.len()))?;
+    named.store(context, SmallVec::from_elem(None, scores.len()))?;
     Ok(Reply::count(removed))
 }
 

@@ -8,6 +8,7 @@ use crate::element::{ByName, PerName, read_each};
 use crate::error::Stop;
 use crate::packed::Packed;
 use crate::value_type::ValueType;
+use smallvec::SmallVec;
 
 /// The distinct members that a command names, each with its score if it is in the sorted set.
 pub(crate) struct Named<'r> {
@@ -87,7 +88,7 @@ impl<'r> Named<'r> {
 
 /// Returns the scores of `members`, in a single pass over a packed sorted set.
 fn find_scores(set: &Packed, members: &mut Distinct<'_>) -> PerName<f64> {
-    let mut scores = smallvec::from_elem(None, members.len());
+    let mut scores = SmallVec::from_elem(None, members.len());
     for entry in entries(set) {
         if members.left() == 0 {
             break;
