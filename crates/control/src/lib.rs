@@ -214,6 +214,8 @@ struct Inner {
     map_sender: Mutex<Option<watch::Sender<Arc<Map>>>>,
     /// The version of the last fetched map that this run has stored. The lock is held while one is written.
     stored_fetched_version: Arc<tokio::sync::Mutex<u64>>,
+    /// Held while this node takes over the control plane in a recovery.
+    taking_over: tokio::sync::Mutex<()>,
     reports: Mutex<Reports>,
     detector: Mutex<Detector>,
     /// The nodes that were found at an address other than the one in the map.
@@ -430,7 +432,9 @@ impl Control {
                 }
                 Call::CommittedUpTo(index) => encode(&self.0.log.committed_up_to(index)),
                 Call::LastEntry => encode(&self.0.last_entry()),
-                Call::TakeOver { term, newest } => encode(&self.0.take_over(term, newest).await?),
+                Call::TakeOver { term, newest, survivors } => {
+                    encode(&self.0.take_over(term, newest, survivors.as_ref()).await?)
+                }
             }
         })
     }

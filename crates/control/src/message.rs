@@ -20,6 +20,7 @@ use openraft::raft::{
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A call from one node of a cluster to another.
@@ -51,6 +52,9 @@ pub(crate) enum Call {
         /// The newest map that any survivor has. Releases up to 0.4.0 neither send nor use it.
         #[serde(default)]
         newest: Option<Box<Map>>,
+        /// The nodes that remain. Releases up to 0.4.0 neither send nor use them.
+        #[serde(default)]
+        survivors: Option<BTreeSet<StoreId>>,
     },
 }
 

@@ -194,6 +194,7 @@ impl Control {
             maps,
             map_sender: Mutex::new(Some(map_sender)),
             stored_fetched_version: Arc::default(),
+            taking_over: tokio::sync::Mutex::default(),
             reports: Mutex::new(Reports::default()),
             detector: Mutex::new(Detector::default()),
             moved: Mutex::default(),

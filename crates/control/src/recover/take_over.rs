@@ -6,6 +6,9 @@
 //!
 //! A survivor may have fetched a map that no surviving log leads to, and changed its store accordingly. The
 //! membership then comes with a snapshot of that map, which replaces the log.
+//!
+//! Several survivors may run the recovery at the same time, but only one may take over, or their logs would diverge.
+//! So all choose the same one among equal logs, and a node that already follows a new leader declines.
 
 use crate::Inner;
 use crate::decommission::name_of;
@@ -32,19 +35,28 @@ const TERMS_SKIPPED: u64 = 100;
 /// The leader that the forced entry claims to come from. No store has this id.
 const NO_NODE: u64 = 0;
 
+fn has_majority(survivors: &BTreeSet<StoreId>, voters: &BTreeSet<u64>) -> bool {
+    voters.iter().filter(|id| survivors.contains(&StoreId(**id))).count() > voters.len() / 2
+}
+
+fn has_majority_in_log(survivors: &BTreeSet<StoreId>, membership: &Membership<u64, NodeInfo>) -> bool {
+    membership.get_joint_config().iter().all(|voters| has_majority(survivors, voters))
+}
+
+fn has_majority_in_map(survivors: &BTreeSet<StoreId>, map: &Map) -> bool {
+    has_majority(survivors, &map.voters.iter().map(|store| store.0).collect())
+}
+
 impl Inner {
     /// Returns whether the survivors cannot elect a leader: they lack a majority in some set of voters, of which a
     /// joint configuration has two, or this node has diverged and so takes no part in elections.
     pub(super) fn needs_take_over(&self, survivors: &BTreeSet<StoreId>) -> bool {
         let membership = self.raft.metrics().borrow().membership_config.clone();
-        let has_majority = |voters: &BTreeSet<u64>| {
-            voters.iter().filter(|id| survivors.contains(&StoreId(**id))).count() > voters.len() / 2
-        };
-        let has_majority_in_log = membership.membership().get_joint_config().iter().all(has_majority);
-        // A map that was fetched from another node can have newer voters than the log.
-        let has_majority_in_map = has_majority(&self.map().voters.iter().map(|store| store.0).collect());
 
-        self.is_diverged() || !has_majority_in_log || !has_majority_in_map
+        // A map that was fetched from another node can have newer voters than the log.
+        self.is_diverged()
+            || !has_majority_in_log(survivors, membership.membership())
+            || !has_majority_in_map(survivors, &self.map())
     }
 
     /// Makes the survivor with the newest log the only voter, and gives it the newest map of all survivors.
@@ -55,7 +67,7 @@ impl Inner {
         for store in survivors.iter().copied().filter(|store| *store != self.me) {
             let (its_term, its_last): (u64, Option<LogId>) = self.call(store, &Call::LastEntry).await?;
             term = term.max(its_term);
-            if its_last > best_entry {
+            if (its_last, store) > (best_entry, best_store) {
                 best_entry = its_last;
                 best_store = store;
             }
@@ -70,9 +82,10 @@ impl Inner {
         let term = term + TERMS_SKIPPED;
         let newest = Some(Box::new(newest));
         if best_store == self.me {
-            self.take_over(term, newest).await
+            self.take_over(term, newest, Some(survivors)).await
         } else {
-            self.call(best_store, &Call::TakeOver { term, newest }).await
+            let survivors = Some(survivors.clone());
+            self.call(best_store, &Call::TakeOver { term, newest, survivors }).await
         }
     }
 
@@ -91,21 +104,43 @@ impl Inner {
 
     /// Makes this node the only voter, as if a leader of `term` had sent that membership. Raft uses a membership
     /// before it is committed, so this node then wins the next election. The other nodes become learners. `newest`
-    /// is the newest map of all survivors, if the caller has named it.
-    pub(crate) async fn take_over(&self, term: u64, newest: Option<Box<Map>>) -> Result<(), String> {
+    /// is the newest map of all survivors, if the caller has named it. Does nothing if the `survivors` can elect a
+    /// leader by now.
+    pub(crate) async fn take_over(
+        &self,
+        term: u64,
+        newest: Option<Box<Map>>,
+        survivors: Option<&BTreeSet<StoreId>>,
+    ) -> Result<(), String> {
+        let _taking_over = self.taking_over.lock().await;
+
+        // The metrics may not show yet what another recovery has just appended.
+        let current =
+            self.raft.with_raft_state(|state| state.membership_state.effective().membership().clone());
+        let current = current.await.map_err(|error| error.to_string())?;
+        let last = self.log.last_id();
+        let newest = newest.map_or_else(|| self.map(), Arc::from);
+        let leads_to_newest = self.log_leads_to(Arc::clone(&newest)).await?;
+
+        // If the log leads to the map, its voters are at least as new as those of the map.
+        if let Some(survivors) = survivors
+            && !self.is_diverged()
+            && has_majority_in_log(survivors, &current)
+            && (leads_to_newest || has_majority_in_map(survivors, &newest))
+        {
+            return Ok(());
+        }
+
         reach!("recover/control-plane-taken-over");
-        let current = self.raft.metrics().borrow().membership_config.clone();
         let mut nodes: BTreeMap<u64, NodeInfo> =
             current.nodes().map(|(id, info)| (*id, info.clone())).collect();
         nodes.insert(self.me.0, self.info.clone());
         let membership = Membership::new(vec![BTreeSet::from([self.me.0])], nodes);
 
         let vote = Vote::new_committed(term, NO_NODE);
-        let last = self.log.last_id();
         let log_id = LogId::new(CommittedLeaderId::new(term, NO_NODE), last.map_or(0, |last| last.index + 1));
 
-        let newest = newest.map_or_else(|| self.map(), Arc::from);
-        let is_accepted = if self.log_leads_to(Arc::clone(&newest)).await? {
+        let is_accepted = if leads_to_newest {
             let entry = Entry { log_id, payload: EntryPayload::Membership(membership) };
             let request =
                 AppendEntriesRequest { vote, prev_log_id: last, entries: vec![entry], leader_commit: None };

@@ -5,6 +5,8 @@ use crate::tests::{all_led, create, has, leader, work_until};
 use crate::voters::VoterStep;
 use crate::{ControlError, Recovery, Report};
 use kvorum_sync::Ask;
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 async fn cluster(network: &TestNetwork, nodes: usize) -> Vec<Machine> {
     let names = ["a", "b", "c", "d", "e"].into_iter().zip(1..).take(nodes);
@@ -73,6 +75,56 @@ async fn the_survivor_with_the_newest_log_takes_over() {
     }
     lose_and_recover(&mut machines, 2).await;
     assert!(has("jobs")(&machines[0].control().map()));
+    stop_all(&mut machines).await;
+}
+
+/// Regression test: if their logs were equal, each survivor made itself the only voter, and they diverged. A recovery
+/// that began a little later could also take over from the new leader.
+#[tokio::test(start_paused = true)]
+async fn two_survivors_may_run_the_recovery_at_the_same_time() {
+    for (early, delay_ms) in [(0, 0), (1, 0), (0, 5), (1, 5), (0, 500), (1, 500)] {
+        let network = TestNetwork::new();
+        let mut machines = cluster(&network, 5).await;
+        stop_all(&mut machines[2..]).await;
+        let lost = ["c", "d", "e"].map(str::to_owned);
+        let controls = [machines[early].control(), machines[1 - early].control()];
+        let can_recover = || controls.iter().all(|control| control.plan_recovery(&lost).is_ok());
+        until("the nodes count as lost", can_recover).await;
+
+        let later = async {
+            tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+            controls[1].recover(&lost).await
+        };
+        let (first, second) = tokio::join!(controls[0].recover(&lost), later);
+        assert!(first.is_ok() || second.is_ok(), "{first:?}, {second:?}");
+
+        work_until(&machines, "the survivors hold everything", all_led(2)).await;
+        controls[0].change(create("after")).await.unwrap();
+        for survivor in &machines[..2] {
+            survivor.sees("the change after the recovery", has("after")).await;
+            assert!(!survivor.control().is_diverged());
+        }
+        stop_all(&mut machines).await;
+    }
+}
+
+/// A recovery that has read the logs while another one took over can choose a follower of the new leader.
+#[tokio::test(start_paused = true)]
+async fn a_late_request_to_take_over_changes_nothing() {
+    let network = TestNetwork::new();
+    let mut machines = cluster(&network, 5).await;
+    let before = machines[0].control().map();
+    lose_and_recover(&mut machines, 2).await;
+
+    let survivors = BTreeSet::from([machines[0].store_id, machines[1].store_id]);
+    for survivor in &machines[..2] {
+        survivor.sees("the change after the recovery", has("after")).await;
+        let inner = &survivor.control().0;
+        let (term, _) = inner.last_entry();
+        let newest = Some(Box::new(Map::clone(&before)));
+        inner.take_over(term + 100, newest, Some(&survivors)).await.unwrap();
+        assert_eq!(inner.log.last_id().map(|last| last.leader_id.term), Some(term));
+    }
     stop_all(&mut machines).await;
 }
 
