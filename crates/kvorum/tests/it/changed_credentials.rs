@@ -447,6 +447,94 @@ fn a_new_line_is_applied_once_even_after_the_edit_of_another_line() {
     assert_eq!(site.accepted(1, "app:old other:old"), "other:old");
 }
 
+/// Regression: `ACL SAVE` left the version of an unchanged line as it was, so its later edit or removal was taken for the
+/// one that another node had applied before the save.
+#[test]
+fn a_revocation_that_was_undone_and_saved_is_applied_when_that_file_gets_it() {
+    let revoked = "user a off >old";
+    let mut site = Site::start(3, "secret", "user a on >old\nuser b on >old");
+    site.call(1, "ACL SAVE");
+    site.configure(0, "secret", revoked);
+    site.restart(0);
+    assert_eq!(site.accepted(1, "a:old b:old"), "");
+
+    site.call(1, "ACL SETUSER a on");
+    site.call(1, "ACL SETUSER b on >old");
+    site.call(1, "ACL SAVE");
+    assert_eq!(site.accepted(1, "a:old b:old"), "a:old b:old");
+
+    site.configure(1, "secret", revoked);
+    site.restart(1);
+    assert_eq!(site.accepted(1, "a:old b:old"), "");
+}
+
+/// Regression: removals were compared with the last edit of any line, so the user was deleted a second time.
+#[test]
+fn a_removal_is_applied_once_even_after_the_edit_of_another_line() {
+    let mut site = Site::start(3, "secret", "user other on >old\nuser app on >old");
+    site.configure(0, "secret", "user other on >old");
+    site.restart(0);
+    site.call(0, "ACL SETUSER app on >new");
+
+    site.configure(1, "secret", "user other on >old +get\nuser app on >old");
+    site.restart(1);
+    site.configure(1, "secret", "user other on >old +get");
+    site.restart(1);
+    assert_eq!(site.accepted(1, "app:old app:new"), "app:new");
+}
+
+/// Regression: a removal that a node had skipped counted as applied, so the user stayed although no file had it.
+#[test]
+fn a_skipped_removal_does_not_keep_another_node_from_applying_it() {
+    let without_app = "user other on >old";
+    let mut site = Site::start(3, "secret", "user other on >old\nuser app on >old");
+    site.configure(0, "secret", without_app);
+    site.restart(0);
+    site.call(1, "ACL LOAD");
+    site.call(1, "ACL SETUSER other +get");
+
+    for at in [2, 1] {
+        site.configure(at, "secret", without_app);
+        site.restart(at);
+    }
+    assert_eq!(site.accepted(1, "app:old other:old"), "other:old");
+}
+
+/// Regression: a removal that another node had applied still counted after the line had been loaded again.
+#[test]
+fn a_line_that_was_removed_and_loaded_again_can_be_removed_at_a_third_node() {
+    let without_app = "user other on >old";
+    let mut site = Site::start(3, "secret", "user other on >old\nuser app on >old");
+    site.configure(0, "secret", without_app);
+    site.restart(0);
+    site.call(1, "ACL LOAD");
+    assert_eq!(site.accepted(1, "app:old"), "app:old");
+
+    site.configure(2, "secret", without_app);
+    site.restart(2);
+    assert_eq!(site.accepted(2, "app:old other:old"), "other:old");
+}
+
+/// Regression: a node forgot a line whose user a command had deleted, without recording a removal. When the line was
+/// added again, the node took it for the one that another node had applied at first.
+#[test]
+fn a_line_whose_user_was_deleted_by_a_command_can_be_added_again() {
+    let with_app = "user other on >old\nuser app on >old";
+    let mut site = Site::start(3, "secret", "user other on >old");
+    for at in [0, 1] {
+        site.configure(at, "secret", with_app);
+        site.restart(at);
+    }
+
+    site.configure(1, "secret", "user other on >old");
+    site.call(1, "ACL DELUSER app");
+    site.restart(1);
+
+    site.configure(1, "secret", with_app);
+    site.restart(1);
+    assert_eq!(site.accepted(1, "app:old"), "app:old");
+}
+
 /// Regression: `ACL LOAD` did not record that it had applied the unchanged lines again, so their later edits were taken
 /// for changes that another node had already applied.
 #[test]

@@ -80,7 +80,7 @@ impl Edit {
 /// The credentials that a node has last read from its settings. It is stored and sent to other nodes as JSON.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// The version of the users when the recorded lines of the file last changed, or were loaded by `ACL LOAD`.
+    /// The version of the users when the recorded lines of the file last changed, or were loaded or saved as a whole.
     version: u64,
     /// The same for the password. It is separate, because `ACL LOAD` and `ACL SAVE` do not read `requirepass`.
     /// `None` stands for `version`.
@@ -143,28 +143,29 @@ impl Record {
             entries.insert(name, entry);
         }
 
+        if entries != self.users {
+            self.replace_lines(entries, version);
+            self.set_version_of_lines(version);
+        }
+    }
+
+    /// Replaces the recorded lines, and remembers those that are gone as removals in this `version`.
+    fn replace_lines(&mut self, entries: BTreeMap<Text, Entry>, version: u64) {
         self.removals.retain(|(name, _)| !entries.contains_key(name));
         for name in self.users.keys().filter(|name| !entries.contains_key(*name)) {
             self.removals.push((name.clone(), version));
         }
         self.removals.drain(..self.removals.len().saturating_sub(REMOVALS_MAX));
 
-        if entries != self.users {
-            self.users = entries;
-            self.set_version_of_lines(version);
-        }
+        self.users = entries;
     }
 
-    /// Records the users of a file that agrees with the stored users in this `version`, such as after `ACL SAVE`.
+    /// Records the users of a file that agrees with the stored users in this `version`, as after `ACL LOAD` or
+    /// `ACL SAVE`. Even its unchanged lines are then newer than whatever the files of other nodes have changed before.
     pub(crate) fn note_whole_file(&mut self, users: &FileUsers, version: u64) {
         self.note_users(users, version, |_| true);
         self.agreed_in = version;
-    }
 
-    /// Records the users of a file that `ACL LOAD` has stored in this `version`. That has also applied the unchanged
-    /// lines again, and has undone whatever the files of other nodes had changed before.
-    pub(crate) fn note_loaded_users(&mut self, users: &FileUsers, version: u64) {
-        self.note_whole_file(users, version);
         for entry in self.users.values_mut() {
             entry.applied_in = version;
             entry.recorded_in = version;
@@ -186,17 +187,20 @@ impl Record {
     /// Records those changes of the users file that the stored users in `table` already have, so that this node does
     /// not apply them again.
     pub(crate) fn note_users_in_force(&mut self, users: &FileUsers, table: &UserTable) {
-        // A user who is neither in the file nor stored needs no removal any more.
-        self.users.retain(|name, _| users.contains_key(&name.0) || table.stored(&name.0).is_some());
+        // The removal of a user who is neither in the file nor stored is complete.
+        let mut entries = self.users.clone();
+        entries.retain(|name, _| users.contains_key(&name.0) || table.stored(&name.0).is_some());
 
         for (name, rules) in users {
             let name = Text(name.clone());
             let is_recorded = self.users.get(&name).is_some_and(|entry| entry.hash == hash(rules));
             if !is_recorded && table.stored(&name.0).is_some_and(|user| user.text() == *rules) {
                 // The version 0 says that it was not this node that applied the line.
-                self.users.insert(name, Entry::of_line(rules, 0, self.version));
+                entries.insert(name, Entry::of_line(rules, 0, table.version));
             }
         }
+
+        self.replace_lines(entries, table.version);
     }
 
     /// Returns the rules that a changed line of the users file gives its user. The passwords and the state `on` or
@@ -377,13 +381,20 @@ impl Configured {
         Some(Text::of(&User::stored(&renewed).text()))
     }
 
-    /// Returns whether the line of a user has been removed from the file, unless another node has applied that.
+    /// Returns whether the line of a user has been removed from the file, unless another node has applied that, and
+    /// no node has applied a line for the user since.
     fn is_removal_due(&self, own: &Record, others: &[Record], name: &Text) -> bool {
         let is_absent = self.users.as_ref().is_some_and(|users| !users.contains_key(&name.0));
+        if !is_absent || !own.users.contains_key(name) {
+            return false;
+        }
+
+        let lines_of_others = others.iter().filter_map(|other| other.users.get(name));
+        let last_applied = lines_of_others.map(|entry| entry.applied_in).max().unwrap_or(0);
+        let last_line = last_applied.max(own.version_of_line(name));
+
         let mut removals = others.iter().flat_map(|other| &other.removals);
-        is_absent
-            && own.users.contains_key(name)
-            && !removals.any(|(removed, version)| removed == name && *version > own.version)
+        !removals.any(|(removed, version)| removed == name && *version > last_line)
     }
 
     /// Returns the user `default` with the passwords that a change of the settings gives it, or `None` without a

@@ -349,7 +349,7 @@ pub(crate) async fn load(shared: &Shared, path: &Path) -> Result<(), String> {
     };
     change(shared, replace).await.map_err(|error| error.text().to_owned())?;
 
-    update_record(shared, |record, version| record.note_loaded_users(&users, version)).await;
+    update_record(shared, |record, version| record.note_whole_file(&users, version)).await;
     Ok(())
 }
 
