@@ -90,7 +90,10 @@ impl StoreDirectory<'_> {
         let wal = dir.join(WAL);
         // A listing does not follow symbolic links, so it does not show one as a directory.
         let is_directory = list(self.fs, dir)?.iter().any(|entry| entry.name == WAL && entry.is_dir);
-        if is_directory && !self.holds_settings(&wal) {
+        let log_dir = self.settings.wal_dir.as_deref().unwrap_or(&wal);
+        // A mount point between the two would move with `wal`.
+        let has_log_below = log_dir.parent().is_some_and(|parent| is_within(parent, &wal));
+        if is_directory && !has_log_below && !self.holds_settings(&wal) {
             // This fails for a mount point, which is then treated like any other directory of the operator.
             if let Err(error) = self.fs.rename(&wal, &dir.join(to.moving).join(WAL)) {
                 tracing::debug!(%error, "could not move the directory of the log");
@@ -99,7 +102,6 @@ impl StoreDirectory<'_> {
 
         // A directory of the operator may have other files, or be on another device. So it stays in place, and the log
         // is set aside within it.
-        let log_dir = self.settings.wal_dir.as_deref().unwrap_or(&wal);
         let has_log = !self.entries_to_move(log_dir)?.is_empty();
         if has_log || self.exists(&log_dir.join(to.moving))? {
             self.begin_move(log_dir, to)?;
@@ -198,5 +200,20 @@ mod tests {
         let exists = |path: &str| fs.exists(Path::new(path)).unwrap();
         assert!(exists("/data/damaged/FORMAT") && !exists("/data/FORMAT"));
         assert!(exists("/data/wal/damaged/OWNER") && !exists("/data/wal/OWNER"));
+    }
+
+    /// Regression test: a mount point below `wal` moved with it, so the next log was written to another device, and
+    /// the next repair could not delete the former store.
+    #[test]
+    fn a_log_directory_below_wal_stays_in_place() {
+        let fs = SimFs::new(1);
+        fs.create_dir_all(Path::new("/data/wal/device/log")).unwrap();
+        fs.create(Path::new("/data/wal/device/log/OWNER")).unwrap();
+
+        let mut settings = NodeSettings::new("/data");
+        settings.wal_dir = Some("/data/wal/device/log".into());
+        StoreDirectory { fs: &fs, settings: &settings }.move_to(&DAMAGED).unwrap();
+
+        assert!(fs.exists(Path::new("/data/wal/device/log/damaged/OWNER")).unwrap());
     }
 }
