@@ -76,8 +76,8 @@ pub(crate) fn check_default_dir(fs: &dyn Fs, path: &Path) -> Result<()> {
     }
 
     Err(Error::Invalid(format!(
-        "{} does not hold the log with which the store was last opened: set wal_dir to the directory of that log. If \
-         that log is lost, or if you are sure that this one is complete, delete {}",
+        "{} does not hold the log with which the store was last opened: mount its device, or set wal_dir to the \
+         directory of that log. If that log is lost, or if you are sure that this one is complete, delete {}",
         log_dir.display(),
         path.join(OPENINGS_IN_STORE).display()
     )))
