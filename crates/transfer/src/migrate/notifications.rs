@@ -67,7 +67,7 @@ impl Subscription {
 
         // A switch is declined while there is no subscription, and it may be requested as soon as this returns.
         let deadline = clock::now() + FIRST_SUBSCRIPTION_WITHIN;
-        while locked(&inbox).server.is_none() && clock::now() < deadline {
+        while locked(&inbox).server.is_none() && worker.is_running() && clock::now() < deadline {
             clock::pause(POLL_EVERY);
         }
         Ok(Subscription { inbox, worker })

@@ -79,6 +79,11 @@ impl<T: Send + 'static> Worker<T> {
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
+    /// Returns whether the thread is still working.
+    pub(super) fn is_running(&self) -> bool {
+        self.thread.as_ref().is_some_and(|thread| !thread.is_finished())
+    }
+
     /// Returns whether [`Worker::poll`] has seen the end of the thread.
     pub(super) fn has_ended(&self) -> bool {
         self.thread.is_none()
