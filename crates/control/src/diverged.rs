@@ -7,6 +7,7 @@ use crate::log_store::{EntryId, LogStore};
 use crate::log_tree::{DIVERGED, LogTree};
 use crate::map::Map;
 use crate::message::{Append, Call, StoreUsage, decode, encode};
+use crate::raft::{ELECTION_MS, Vote};
 use kvorum_catalog::tasks::Boxed;
 use kvorum_engine::Batch;
 use kvorum_sync::StoreId;
@@ -127,18 +128,37 @@ impl Inner {
         has_other_id || has_reused_id
     }
 
+    /// Returns whether this node has a working leader with a later vote than `vote`.
+    ///
+    /// The calls of an earlier leader then do not make this node diverge, whatever its log has. Raft refuses them, which
+    /// deposes that leader, and it is that node which diverges once the present leader reaches it.
+    fn has_later_leader_than(&self, vote: &Vote) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        let has_leader = match metrics.current_leader {
+            // A leader that is cut off does not step down by itself.
+            Some(leader) if leader == self.me.0 => {
+                metrics.millis_since_quorum_ack.is_some_and(|elapsed| elapsed <= ELECTION_MS.end)
+            }
+            Some(_) => true,
+            None => false,
+        };
+        has_leader && metrics.vote > *vote
+    }
+
     /// Refuses a call of a leader whose log contradicts an entry that is committed here. Raft assumes that this
     /// cannot happen, and would overwrite the entry. This node then counts as diverged, and refuses all calls
     /// except those of a disaster recovery.
     pub(super) fn check_history(&self, call: &Call) -> Result<(), String> {
         let is_contradicted = match call {
-            Call::Append(append) => self.is_contradicted_by(append),
+            Call::Append(append) => {
+                self.is_contradicted_by(append) && !self.has_later_leader_than(&append.vote)
+            }
             // A snapshot has only committed entries, so its last one also serves as the leader's commit position.
-            Call::Snapshot(piece) => piece
-                .meta
-                .last_log_id
-                .iter()
-                .any(|id| self.log.contradicts_committed(&piece.vote, Some(*id), id)),
+            Call::Snapshot(piece) => {
+                let contradicts = |id| self.log.contradicts_committed(&piece.vote, Some(id), &id);
+                piece.meta.last_log_id.is_some_and(contradicts) && !self.has_later_leader_than(&piece.vote)
+            }
             // These are the calls of a disaster recovery.
             Call::LastEntry | Call::TakeOver { .. } => return Ok(()),
             _ => false,

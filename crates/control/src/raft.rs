@@ -32,7 +32,7 @@ const HEARTBEAT_MS: u64 = 100;
 
 /// A follower waits for the leader lease (the end of this range), and then for a random time in this range,
 /// before it becomes a candidate.
-const ELECTION_MS: std::ops::Range<u64> = 300..450;
+pub(crate) const ELECTION_MS: std::ops::Range<u64> = 300..450;
 
 /// The number of entries between two snapshots.
 const SNAPSHOT_EVERY_ENTRIES: u64 = 512;

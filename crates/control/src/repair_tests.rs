@@ -179,7 +179,19 @@ async fn only_the_returning_node_diverges_whichever_node_was_the_leader() {
 /// is cut off. The other two have lost them in a rollback, and have created four others, including `one`. Returns the
 /// positions of the node that is cut off, of the majority's leader, and of its follower.
 async fn fork_history(network: &TestNetwork, machines: &mut [Machine], forgotten_count: usize) -> [usize; 3] {
-    let [rolled_back, stale, witness] = [0, 1, 2].map(|role| (leader(machines) + role) % 3);
+    let witness = (leader(machines) + 2) % 3;
+    fork_history_at(network, machines, witness, forgotten_count).await
+}
+
+/// Like [`fork_history`], with the position of the node that is cut off.
+async fn fork_history_at(
+    network: &TestNetwork,
+    machines: &mut [Machine],
+    witness: usize,
+    forgotten_count: usize,
+) -> [usize; 3] {
+    let rolled_back = (witness + 1) % 3;
+    let stale = (witness + 2) % 3;
     machines[stale].stop().await;
     let snapshot = machines[rolled_back].copy("snapshot");
     for number in 1..forgotten_count {
@@ -212,6 +224,32 @@ async fn a_follower_that_was_only_cut_off_notices_that_its_leader_was_rolled_bac
     until("it notices", || machines[witness].control().is_diverged()).await;
     assert!(has("forgotten")(&machines[witness].control().map()));
     stop_all(&mut machines).await;
+}
+
+/// Regression test: the calls of the former leader made the majority diverge if they arrived first, although they had an
+/// outdated term.
+#[tokio::test(start_paused = true)]
+async fn a_former_leader_that_was_only_cut_off_does_not_make_the_majority_diverge() {
+    for reaches_leader_first in [false, true] {
+        let network = TestNetwork::new();
+        let mut machines = three(&network).await;
+        let former_leader = leader(&machines);
+        let [witness, leading, following] = fork_history_at(&network, &mut machines, former_leader, 1).await;
+        assert!(machines[witness].control().0.leads());
+
+        let order = if reaches_leader_first { [leading, following] } else { [following, leading] };
+        for node in order {
+            network.set_cut(&machines[witness], &[&machines[node]], false);
+            // The time is simulated. It gives the calls of the former leader the chance to arrive.
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            assert!(!machines[node].control().is_diverged());
+        }
+
+        until("it notices", || machines[witness].control().is_diverged()).await;
+        assert!(has("forgotten")(&machines[witness].control().map()));
+        machines[following].control().change(create("later")).await.unwrap();
+        stop_all(&mut machines).await;
+    }
 }
 
 /// Regression test: a leader that was rolled back to before its election won the same term again. It then reused the log
