@@ -9,6 +9,7 @@ mod changed_credentials;
 mod cluster;
 mod command_names;
 mod credentials;
+mod credentials_site;
 mod damaged_backup;
 mod doors;
 mod eviction;
