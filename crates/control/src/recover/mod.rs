@@ -121,9 +121,11 @@ impl Control {
             return changes;
         }
 
-        // A node that has joined meanwhile may already be a member of a recovered group.
-        let running = map.nodes.keys().filter(|store| !map.has_left(**store) && view.is_alive(**store));
-        let survivors: BTreeSet<StoreId> = survivors.iter().chain(running).copied().collect();
+        // A node that has joined meanwhile may already be a member of a recovered group. A survivor that had already
+        // handed off its data may have left before its removal could be cancelled.
+        let running = map.nodes.keys().filter(|store| view.is_alive(**store));
+        let survivors: BTreeSet<StoreId> =
+            survivors.iter().chain(running).copied().filter(|store| !map.has_left(*store)).collect();
         for (shard, row) in &map.groups {
             if changes.len() >= PROPOSAL_CHANGES_MAX {
                 break;

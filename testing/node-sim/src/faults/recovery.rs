@@ -4,7 +4,7 @@ use super::membership::{request_removal, start_newcomer};
 use super::processes::switch_off;
 use super::targets::{Reservation, view};
 use super::traps::await_notice;
-use crate::checks::health::{await_clean, await_whole};
+use crate::checks::health::{await_clean, await_whole, rows};
 use crate::clients::{Client, words};
 use crate::cluster::{BOUND, Cluster};
 use crate::dice::Dice;
@@ -46,8 +46,19 @@ pub(super) async fn recover(cluster: &Cluster, mut rng: Rng) {
         switch_off(&mut rng, node);
         cluster.retire(node);
     }
+    // Unless it is the last survivor, the node may finish leaving before the recovery cancels its removal.
+    let may_leave = removes && survivors.len() > 1;
+    if may_leave {
+        survivors[0].role.set(Role::Leaving);
+    }
+
     cluster.world.sleep(SILENCE).await;
-    run_recovery(cluster, &mut rng, survivors, lost).await;
+    let through = rng.pick(&cluster.staying());
+    run_recovery(cluster, &mut rng, through, lost).await;
+    if may_leave && !cluster.is_below_version(5) && is_listed(cluster, through, survivors[0]).await {
+        survivors[0].role.set(Role::Member);
+    }
+
     for node in lost {
         node.machine.switch_on();
     }
@@ -56,8 +67,7 @@ pub(super) async fn recover(cluster: &Cluster, mut rng: Rng) {
     }
     // Below cluster version 5, a recovery cancels only the removal of its last survivor. The request is
     // repeated because it may have been lost.
-    if removes && cluster.is_below_version(5) && survivors.len() > 1 {
-        survivors[0].role.set(Role::Leaving);
+    if may_leave && cluster.is_below_version(5) {
         request_removal(cluster, &mut rng, survivors[0], "").await;
     }
     await_whole(cluster).await;
@@ -71,10 +81,17 @@ pub(super) async fn recover(cluster: &Cluster, mut rng: Rng) {
     await_clean(cluster).await;
 }
 
+/// Returns whether `node` is part of the cluster according to `through`.
+async fn is_listed(cluster: &Cluster, through: &Node, node: &Node) -> bool {
+    let ask = async || through.get("/v1/cluster").await;
+    let view =
+        cluster.report.until("the recovered node replies", BOUND, Duration::from_millis(100), ask).await;
+    rows(&view["nodes"]).any(|row| row["name"] == node.name)
+}
+
 /// Runs the command. It must succeed at once, unless a survivor crashes meanwhile.
-async fn run_recovery(cluster: &Cluster, rng: &mut Rng, survivors: &[&Node], lost: &[&Node]) {
+async fn run_recovery(cluster: &Cluster, rng: &mut Rng, through: &Node, lost: &[&Node]) {
     let line = format!("cluster recover {}", names(lost).replace(',', " "));
-    let through = rng.pick(survivors);
     if rng.chance(0.5) {
         if let Err(reason) = cluster.operate(through, &line).await {
             cluster.report.fail::<()>("recover", reason).await;
