@@ -3,7 +3,8 @@
 use clap::Parser;
 use kvorum_sim_machines::{Host, usable_cores};
 use kvorum_trial::{
-    Choices, Extent, Outcome, PATH_PREFIX, Plan, Programs, Summary, catalogue, run, search, shrink,
+    Choices, Extent, Outcome, PATH_PREFIX, Plan, Programs, Summary, catalogue, run, run_temporarily, search,
+    shrink,
 };
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -118,13 +119,15 @@ fn list(programs: &Programs) -> io::Result<()> {
 fn replay(arguments: &Arguments, programs: &Programs, seed: u64) -> io::Result<bool> {
     let plan = Plan::new(seed, &arguments.choices).map_err(io::Error::other)?;
     Host::prepare(fastrand::choice(usable_cores()));
-    let temporary = tempfile::tempdir()?;
-    if let Some(path) = &arguments.directory {
-        std::fs::create_dir(path)
-            .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;
-    }
-    let directory = arguments.directory.as_deref().unwrap_or(temporary.path()).canonicalize()?;
-    let Outcome { violation, trace, paths, .. } = run(&plan, programs, &directory)?;
+    let Outcome { violation, trace, paths, .. } = match &arguments.directory {
+        Some(path) => {
+            std::fs::create_dir(path)
+                .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;
+            run(&plan, programs, &path.canonicalize()?)?
+        }
+        // This uses the same file system as a search, because a few runs take another course on another one.
+        None => run_temporarily(&plan, programs)?,
+    };
     let verdict =
         violation.as_ref().map_or_else(|| "passed".to_owned(), |violation| format!("FAILED: {violation}"));
     let (text, turns, digest) = (trace.text(), trace.turns(), trace.digest());

@@ -26,6 +26,6 @@ mod workloads;
 pub use plan::{Choices, Plan, catalogue};
 pub use programs::Programs;
 pub use report::{PATH_PREFIX, Violation};
-pub use search::{Extent, Summary, search};
+pub use search::{Extent, Summary, run_temporarily, search};
 pub use shrink::shrink;
 pub use trial::{Outcome, run, world_settings};

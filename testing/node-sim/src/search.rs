@@ -50,7 +50,10 @@ pub struct Summary {
 }
 
 /// Runs a plan in a temporary directory.
-pub(crate) fn run_temporarily(plan: &Plan, programs: &Programs) -> io::Result<Outcome> {
+///
+/// # Errors
+/// Fails if the directory cannot be created or used.
+pub fn run_temporarily(plan: &Plan, programs: &Programs) -> io::Result<Outcome> {
     let in_memory = std::env::var_os("TMPDIR").is_none() && Path::new(MEMORY_DIRECTORY).is_dir();
     let parent = if in_memory { MEMORY_DIRECTORY.into() } else { std::env::temp_dir() };
     let directory = tempfile::Builder::new().prefix("kvorum-trial-").tempdir_in(parent)?;
