@@ -16,7 +16,7 @@ from kvtools.ci.regions.rig import bring_back, kvorum, linked, lose, run_in, sta
 from kvtools.harness.cluster import Cluster, leader_first
 from kvtools.harness.groups import set_groups
 from kvtools.harness.regions import Site
-from kvtools.harness.resp import Word
+from kvtools.harness.resp import Error, Word
 from kvtools.harness.usage import peak_mib
 from kvtools.harness.wait import until
 
@@ -335,10 +335,15 @@ def test_large_documents_take_turns(cluster: Cluster, count: int) -> None:
     site.call("JSON.SET", "large", "$", json.dumps({"tag": "a", "numbers": [1] * 1_000_000}, separators=(",", ":")))
     site.call("FT.CREATE", "all", "ON", "JSON", "SCHEMA", "$.tag", "AS", "tag", "TAG", "$.numbers[*]", "AS", "number", "NUMERIC")
 
+    def search() -> Any:
+        reply = site.node.attempt("FT.SEARCH", "all", "@tag:{other}", "TIMEOUT", 0, timeout=120)
+        # In a cluster, a search is refused after waiting five seconds for its turn, which happens on a slow machine.
+        is_refused = count > 1 and isinstance(reply, Error) and reply.code == "TRYAGAIN"
+        return None if is_refused else reply
+
     with ThreadPoolExecutor(12) as pool:
-        search: list[Word] = ["FT.SEARCH", "all", "@tag:{other}", "TIMEOUT", 0]
-        replies = [pool.submit(site.node.attempt, *search, timeout=120) for _ in range(12)]
-        assert all(reply.result() == [0] for reply in replies)
+        replies = [pool.submit(until, "the search has had its turn", 120, search) for _ in range(12)]
+        assert [reply.result() for reply in replies] == [[0]] * 12
     assert peak_mib(site.nodes) < 256
 
 
