@@ -130,8 +130,8 @@ impl Inner {
 
     /// Returns whether this node has a working leader with a later vote than `vote`.
     ///
-    /// The calls of an earlier leader then do not make this node diverge, whatever its log has. Raft refuses them, which
-    /// deposes that leader, and it is that node which diverges once the present leader reaches it.
+    /// If so, a caller with `vote` is a stale leader, and its conflicting log must not mark this node as diverged. Raft
+    /// rejects the call, so the stale leader steps down. It marks itself as diverged when the current leader reaches it.
     fn has_later_leader_than(&self, vote: &Vote) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();

@@ -52,7 +52,7 @@ pub(crate) enum Call {
         /// The newest map that any survivor has. Releases up to 0.4.0 neither send nor use it.
         #[serde(default)]
         newest: Option<Box<Map>>,
-        /// The nodes that remain. Releases up to 0.4.0 neither send nor use them.
+        /// The nodes that survive the recovery. Releases up to 0.4.0 neither send nor use this field.
         #[serde(default)]
         survivors: Option<BTreeSet<StoreId>>,
     },

@@ -183,7 +183,7 @@ async fn fork_history(network: &TestNetwork, machines: &mut [Machine], forgotten
     fork_history_at(network, machines, witness, forgotten_count).await
 }
 
-/// Like [`fork_history`], with the position of the node that is cut off.
+/// Like [`fork_history`], but the caller chooses the node that is cut off: `witness` is its index in `machines`.
 async fn fork_history_at(
     network: &TestNetwork,
     machines: &mut [Machine],

@@ -125,7 +125,7 @@ fn replay(arguments: &Arguments, programs: &Programs, seed: u64) -> io::Result<b
                 .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;
             run(&plan, programs, &path.canonicalize()?)?
         }
-        // This uses the same file system as a search, because a few runs take another course on another one.
+        // Some seeds behave differently on tmpfs and ext4, so a replay must use the file system that the search used.
         None => run_temporarily(&plan, programs)?,
     };
     let verdict =

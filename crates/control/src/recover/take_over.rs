@@ -8,7 +8,8 @@
 //! membership then comes with a snapshot of that map, which replaces the log.
 //!
 //! Several survivors may run the recovery at the same time, but only one may take over, or their logs would diverge.
-//! So all choose the same one among equal logs, and a node that already follows a new leader declines.
+//! Ties between equal logs are therefore broken by store id, and a node ignores a request to take over if its log shows
+//! that the survivors can already elect a leader.
 
 use crate::Inner;
 use crate::decommission::name_of;
@@ -114,7 +115,7 @@ impl Inner {
     ) -> Result<(), String> {
         let _taking_over = self.taking_over.lock().await;
 
-        // The metrics may not show yet what another recovery has just appended.
+        // Ask Raft directly, because its metrics may not yet show a membership that another recovery has appended.
         let current =
             self.raft.with_raft_state(|state| state.membership_state.effective().membership().clone());
         let current = current.await.map_err(|error| error.to_string())?;
@@ -122,7 +123,8 @@ impl Inner {
         let newest = newest.map_or_else(|| self.map(), Arc::from);
         let leads_to_newest = self.log_leads_to(Arc::clone(&newest)).await?;
 
-        // If the log leads to the map, its voters are at least as new as those of the map.
+        // Another recovery may already have restored a majority. The voters in the `newest` map matter only if this
+        // node's log lacks changes of that map; otherwise the membership in the log is at least as recent.
         if let Some(survivors) = survivors
             && !self.is_diverged()
             && has_majority_in_log(survivors, &current)

@@ -92,6 +92,7 @@ async fn two_survivors_may_run_the_recovery_at_the_same_time() {
         until("the nodes count as lost", can_recover).await;
 
         let later = async {
+            // The time is simulated. The delay selects the step of the first recovery at which the second one begins.
             tokio::time::sleep(Duration::from_millis(delay_ms)).await;
             controls[1].recover(&lost).await
         };

@@ -34,7 +34,7 @@ pub(super) struct AtomicUnit<'n> {
     catchable: Option<ErrorReply>,
     reply_bytes: u64,
     message_bytes: u64,
-    /// What the writes so far were charged under `max-size`.
+    /// The bytes that the unit's writes have been charged against the `max-size` of each namespace.
     charged: BTreeMap<NamespaceId, PendingCharge<'n>>,
 }
 

@@ -77,7 +77,7 @@ impl Space {
         }
     }
 
-    /// Returns the balance without the pending charges, which is the part that a measurement can correct.
+    /// Returns the balance as it would be if no running transaction had been charged. A measurement corrects only this.
     fn settled_balance(&self) -> i64 {
         self.left.load(Relaxed).saturating_add(self.pending.load(Relaxed))
     }

@@ -381,8 +381,8 @@ impl Configured {
         Some(Text::of(&User::stored(&renewed).text()))
     }
 
-    /// Returns whether the line of a user has been removed from the file, unless another node has applied that, and
-    /// no node has applied a line for the user since.
+    /// Returns whether this node must apply the removal of a user's line from the file. It skips the removal if another
+    /// node has recorded one that is newer than every line for that user.
     fn is_removal_due(&self, own: &Record, others: &[Record], name: &Text) -> bool {
         let is_absent = self.users.as_ref().is_some_and(|users| !users.contains_key(&name.0));
         if !is_absent || !own.users.contains_key(name) {
