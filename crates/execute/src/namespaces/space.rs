@@ -77,7 +77,8 @@ impl Space {
         }
     }
 
-    /// Returns the balance as it would be if no running transaction had been charged. A measurement corrects only this.
+    /// Returns the bytes left under `max-size`, ignoring the charges of running transactions. A measurement of the
+    /// namespace's size must not replace those charges, because it does not see their uncommitted writes.
     fn settled_balance(&self) -> i64 {
         self.left.load(Relaxed).saturating_add(self.pending.load(Relaxed))
     }

@@ -91,7 +91,8 @@ impl StoreDirectory<'_> {
         // A listing does not follow symbolic links, so it does not show one as a directory.
         let is_directory = list(self.fs, dir)?.iter().any(|entry| entry.name == WAL && entry.is_dir);
         let log_dir = self.settings.wal_dir.as_deref().unwrap_or(&wal);
-        // If `wal_dir` is below `wal`, it may be on a device that is mounted there. Renaming `wal` would move that mount.
+        // If `--wal-dir` names a path inside the `wal` directory, a separate device may be mounted along that path.
+        // Renaming the `wal` directory would move the mount point with it.
         let has_log_below = log_dir.parent().is_some_and(|parent| is_within(parent, &wal));
         if is_directory && !has_log_below && !self.holds_settings(&wal) {
             // This fails for a mount point, which is then treated like any other directory of the operator.

@@ -381,8 +381,8 @@ impl Configured {
         Some(Text::of(&User::stored(&renewed).text()))
     }
 
-    /// Returns whether this node must apply the removal of a user's line from the file. It skips the removal if another
-    /// node has recorded one that is newer than every line for that user.
+    /// Returns whether the user's line was removed from this node's users file, and that change still has to be applied.
+    /// It does not if another node has already applied the removal, and no node has applied a line for the user since.
     fn is_removal_due(&self, own: &Record, others: &[Record], name: &Text) -> bool {
         let is_absent = self.users.as_ref().is_some_and(|users| !users.contains_key(&name.0));
         if !is_absent || !own.users.contains_key(name) {
