@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 pub const OLDEST: u16 = 3;
 
 /// The newest cluster version that this build can run. The cluster version decides what a node may store.
-pub const NEWEST: u16 = 6;
+pub const NEWEST: u16 = 7;
 
 /// Something that is stored in a form that earlier releases cannot read. Features are ordered by their version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,6 +87,18 @@ pub enum Feature {
     LiveDigests,
     /// First replicas that avoid the nodes which are down. All nodes must derive the same placement from the log.
     PlacementOnLiveNodes,
+    /// The records with which a cluster keeps one set of users.
+    OneSetOfUsers,
+    /// The record that a cluster has been founded.
+    RecordedFounding,
+    /// New replicas for a group that has never had a leader.
+    RepeatedPlacement,
+    /// Versions that keep rising when a namespace is dropped and created again.
+    RisingEpochs,
+    /// Changes of `replication` in an available namespace that copy the entries before the new replicas serve.
+    StagedReplication,
+    /// Standbys that also copy the keys of caches, and the indexes of a single namespace.
+    WholeStandbys,
 }
 
 impl Feature {
@@ -128,6 +140,12 @@ impl Feature {
             Feature::Search => (6, "a search index"),
             Feature::LiveDigests => (6, "comparing replicas without their tombstones"),
             Feature::PlacementOnLiveNodes => (6, "placing a new namespace on live nodes"),
+            Feature::OneSetOfUsers => (7, "one set of users"),
+            Feature::RecordedFounding => (7, "recording the founding of a cluster"),
+            Feature::RepeatedPlacement => (7, "placing a replica group again"),
+            Feature::RisingEpochs => (7, "keeping versions rising in a recreated namespace"),
+            Feature::StagedReplication => (7, "changing the replication of an available namespace"),
+            Feature::WholeStandbys => (7, "the standby of a cache"),
         }
     }
 

@@ -486,9 +486,9 @@ pub(crate) const TABLE: &[Setting] = &[
     Setting {
         name: "initial_version",
         value: "N",
-        default: "6",
-        help: "Cluster version of a cluster or standalone node that starts without data. To be able to go back to an older release, choose 5 for\n\
-               0.4.0, 4 for 0.3.0, or 3 for 0.2.0.",
+        default: "7",
+        help: "Cluster version of a cluster or standalone node that starts without data. To be able to go back to an older release, choose 6 for\n\
+               0.5.0, 5 for 0.4.0, 4 for 0.3.0, or 3 for 0.2.0.",
         set: |settings, text| {
             count(text, OLDEST.into(), NEWEST.into()).map(|version| settings.initial_version = version)
         },
