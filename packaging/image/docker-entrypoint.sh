@@ -1,17 +1,35 @@
 #!/bin/sh
-# Accepts the commands that are written for the images of Redis and Valkey.
-set -eu
+# Accepts the commands and variables that are written for the images of Redis, Redis Stack and Valkey.
+set -euf
 
 case ${1:-} in
 '' | -* | *.conf) set -- redis-server "$@" ;;
 esac
 
-case $(id -u):$1 in
-0:redis-server | 0:valkey-server)
+# As in those images, other users of a volume's host cannot read the files, unless the container has a mask of its own.
+if [ "$(umask)" = 0022 ]; then
+  umask 0077
+fi
+
+case ${1##*/} in
+redis-server | valkey-server) ;;
+*) exec "$@" ;;
+esac
+
+# shellcheck disable=SC2086 # Each variable holds several arguments.
+set -- "$@" ${REDIS_ARGS:-} ${VALKEY_EXTRA_FLAGS:-}
+
+# Bitnami's images take the password from these variables. With arguments, they may be meant for something else.
+if [ $# -eq 1 ] && [ -n "${REDIS_PASSWORD:-}${REDIS_PASSWORD_FILE:-}${VALKEY_PASSWORD:-}${VALKEY_PASSWORD_FILE:-}" ]; then
+  echo "This image does not read REDIS_PASSWORD, VALKEY_PASSWORD or their _FILE forms, so the server would have no password." >&2
+  echo "Give the container the command 'redis-server --requirepass PASSWORD', or unset the variable." >&2
+  exit 1
+fi
+
+if [ "$(id -u)" -eq 0 ]; then
   # A volume may belong to root. A file that is mounted read-only cannot be changed, and is no reason to stop.
   find /data ! -user redis -exec chown -h redis {} + || true
   exec /usr/bin/setpriv --reuid redis --regid redis --clear-groups "$@"
-  ;;
-esac
+fi
 
 exec "$@"

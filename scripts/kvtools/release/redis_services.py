@@ -11,7 +11,7 @@ PASSWORD = "secret"
 
 @dataclass
 class Service:
-    # The repository on GitHub, and the commit at which its Compose file was read.
+    # The repository on GitHub, and the commit at which its Compose file or entry point was read.
     source: str
     command: str = ""
     # This is the project's own health check, if it has one.
@@ -48,6 +48,7 @@ SERVICES = [
         keeps_data=False,
     ),
     Service("twentyhq/twenty 003535f", "--maxmemory-policy noeviction"),
+    Service("valkey-io/valkey-container 2a80026", variables=(f"VALKEY_EXTRA_FLAGS=--requirepass {PASSWORD}",), needs_password=True),
 ]
 
 
