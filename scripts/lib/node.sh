@@ -27,27 +27,47 @@ python_environment() {
 # run_scenarios DIRECTORY [--list | NAME…]: runs scenarios of scripts/kvtools/ci/DIRECTORY with `python`, and exits.
 run_scenarios() { KVORUM=$kvorum exec "$python" -m kvtools.harness.scenarios "$root/scripts/kvtools/ci/$1" "${@:2}"; }
 
+# alone COMMAND…: runs a command of a package manager, which parallel stages would otherwise disturb.
+alone() { flock --close "${TMPDIR:-/tmp}/kvorum-install-$UID.lock" "$@"; }
+
+# install_debian PACKAGE…: installs those of Debian's packages that are missing.
+install_debian() {
+  local package missing=()
+  command -v dpkg-query >/dev/null || { echo "this system is not Debian, so these must be installed already: $*"; return; }
+  for package in "$@"; do
+    [ "$(dpkg-query --show --showformat '${db:Status-Status}' "$package" 2>/dev/null)" = installed ] || missing+=("$package")
+  done
+  [ ${#missing[@]} -eq 0 ] && return
+  alone apt-get update -qq && alone env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
+}
+
 # install_peer PACKAGE=VERSION [PROGRAM]: installs a program from conda-forge in $target/peers/PACKAGE, or exits.
 install_peer() {
   local server=${1%=*}
-  [ -x "$target/peers/$server/bin/${2:-$server}" ] && return
-  command -v micromamba >/dev/null || { echo "NOT RUN: micromamba is needed to install $server"; exit 77; }
-  micromamba create --yes --quiet --prefix "$target/peers/$server" --channel conda-forge "$1" || exit 1
+  mkdir -p "$target/peers" && (
+    # Parallel stages can need the same program.
+    flock 9
+    [ -x "$target/peers/$server/bin/${2:-$server}" ] && exit
+    command -v micromamba >/dev/null || { echo "NOT RUN: micromamba is needed to install $server"; exit 77; }
+    alone micromamba create --yes --quiet --prefix "$target/peers/$server" --channel conda-forge "$1" || exit 1
+  ) 9>"$target/peers/$server.lock" || exit
 }
 
 # install_prometheus: unpacks Debian's package in $target/prometheus, or exits. Installing it would start a service.
 install_prometheus() {
-  [ -x "$target/prometheus/usr/bin/promtool" ] || (
-    mkdir -p "$target/prometheus" && cd "$target/prometheus" || exit 1
-    apt-get download -qq prometheus 2>/dev/null || { apt-get update -qq && apt-get download -qq prometheus 2>/dev/null; } || exit 1
+  mkdir -p "$target/prometheus" && (
+    flock 9
+    cd "$target/prometheus" || exit 1
+    [ -x usr/bin/promtool ] && exit
+    alone apt-get update -qq && alone apt-get download -qq prometheus 2>/dev/null || exit 1
     dpkg -x prometheus_*.deb . && rm prometheus_*.deb
-  ) || { echo "cannot get Debian's package prometheus"; exit 1; }
+  ) 9>"$target/prometheus/lock" || { echo "cannot get Debian's package prometheus"; exit 1; }
 }
 
 # require_network_namespaces: exits with 77 unless network namespaces and bridges can be created.
 require_network_namespaces() {
   [ "$(id -u)" -eq 0 ] || { echo "NOT RUN: network namespaces and mounts need root"; exit 77; }
-  command -v ip >/dev/null || { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq iproute2 >/dev/null; } || exit 1
+  install_debian iproute2 || exit 1
   local probe=kvprobe$$
   if ! { ip netns add "$probe" && ip link add "$probe" type bridge && ip link del "$probe" && ip netns del "$probe"; } 2>/tmp/"$probe"; then
     echo "NOT RUN: this machine cannot create network namespaces or bridges: $(cat /tmp/"$probe")"
@@ -102,5 +122,5 @@ install_old_glibc() {
   sysroot=$prefix/$machine-conda-linux-gnu/sysroot
   [ -d "$sysroot" ] && return
   command -v micromamba >/dev/null || { echo "micromamba is needed to install glibc 2.17"; return 1; }
-  micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "sysroot_linux-${machine#x86_}=2.17" libgcc
+  alone micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "sysroot_linux-${machine#x86_}=2.17" libgcc
 }
