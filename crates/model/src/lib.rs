@@ -73,9 +73,9 @@ pub use element::edits::Edit;
 pub use element::patch::{Patch, PatchBuilder, PatchKind, entry_name, incarnation_of_value};
 pub use element::{
     ELEMENT_KIND, ElementChange, ElementChanges, ElementKey, ElementRange, Incarnation, LongReply,
-    LongReplyFn, OWNER_KIND, PURGE_KIND, TreeKey, Visit, count_in, covered, earliest_field_expiry,
-    incarnation_in, incarnation_of, is_by_score, is_named_by_key, key_expiry, merge_changes, rest_of,
-    string_bytes,
+    LongReplyFn, OWNER_KIND, PURGE_KIND, TreeKey, Visit, compact_element_bytes, compact_value_bytes,
+    count_in, covered, earliest_field_expiry, incarnation_in, incarnation_of, is_by_score, is_named_by_key,
+    key_expiry, merge_changes, rest_of, string_bytes,
 };
 pub use element_value::ElementValue;
 pub use error::{Cause, ErrorReply, Origin, Outcome, Stop};

@@ -1,7 +1,7 @@
 //! Keeps the sizes of a shard's largest collections up to date, by reading only the elements that have changed.
 
 use super::element_sizes::ElementSizes;
-use super::walk::Budget;
+use super::walk::{Budget, element_bytes};
 use bytes::Bytes;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::{KeyKind, PURGE_KEYS};
@@ -71,7 +71,7 @@ impl ChangedElements {
                     budget.spend_lookup();
                     let live =
                         tree.get_with_size(&key, view)?.filter(|(found, _)| !purged.has(&key, found.version));
-                    Ok(live.map_or(0, |(_, bytes)| bytes))
+                    Ok(live.map_or(0, |(found, bytes)| element_bytes(&key, &found, bytes)))
                 };
 
                 sizes.replace_element(collection, size_in(former)?, size_in(current)?);

@@ -38,7 +38,7 @@ pub enum EvictionStep {
     End,
 }
 
-/// Keeps one namespace below its `max-size`, as far as this node is responsible for that.
+/// Keeps one namespace within its `max-size`, as far as this node is responsible for that.
 pub struct Evictor {
     local: Arc<LocalStore>,
     namespace: NamespaceId,
@@ -211,7 +211,7 @@ impl State {
             if self.plan.excess > 0 { self.fruitless_rounds.saturating_add(1) } else { 0 };
 
         // With space to spare, the next measurement can credit the writes that have only replaced other data.
-        let has_space = self.plan.total < scope.target_bytes();
+        let has_space = self.plan.total < scope.bytes_max;
         let can_make_room = has_space || sizes.evictable + sizes.led_oversized > 0;
         namespace.eviction.note_progress(can_make_room);
         namespace.eviction.set_wake_below(self.plan.measure_below);

@@ -1,4 +1,4 @@
-//! Eviction: keeps a namespace below its `max-size` by deleting keys that have not been used recently.
+//! Eviction: keeps a namespace within its `max-size` by deleting keys that have not been used recently.
 //!
 //! Each evicting namespace has an [`Evictor`], which the server drives. It counts the live keys, and chooses
 //! victims in the shards that this node leads. It takes no latches for that and deletes nothing itself: the

@@ -11,6 +11,10 @@ use super::scope::Scope;
 /// one would follow the order of use more closely, but the search would read more keys for each victim.
 const CANDIDATES_FRACTION_MIN: f64 = 0.25;
 
+/// Nothing is evicted while the data fits into `max-size`. So that writers need not wait for each eviction, they may
+/// exceed it by this fraction, as far as evictions can make up for that.
+const HEADROOM_FRACTION: f64 = 0.1;
+
 /// The consequences of a measurement for this node. All sizes are in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(super) struct Plan {
@@ -28,7 +32,7 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Derives this node's plan from the `sizes` of its own shards. It extrapolates the size of the whole namespace,
-    /// and takes a share of the free space, and of the excess over the target size, that corresponds to the shards that
+    /// and takes a share of the free space, and of the excess over `max-size`, that corresponds to the shards that
     /// it leads.
     pub(super) fn of(scope: &Scope, sizes: Sizes) -> Plan {
         let ratio = |part: f64, whole: f64| if whole > 0.0 { part / whole } else { 0.0 };
@@ -36,7 +40,9 @@ impl Plan {
         // The shards that this node does not store are assumed to be like those that it does.
         let stored_part = ratio(scope.shards.len() as f64, f64::from(scope.all_shards));
         let total = ratio(sizes.all as f64, stored_part);
-        let limit = scope.bytes_max as f64;
+        let bytes_max = scope.bytes_max as f64;
+        let headroom = (bytes_max * HEADROOM_FRACTION).min(ratio(sizes.evictable as f64, stored_part));
+        let limit = bytes_max + headroom;
 
         // `evicted_part` is this node's share of all evictions, and `written_part` its share of all writes.
         let evicted_part = ratio(sizes.led_evictable as f64, sizes.evictable as f64) * stored_part;
@@ -50,7 +56,7 @@ impl Plan {
         // evictions can make up for.
         let is_own_debt = total > limit && sizes.evictable > 0;
         let balance = (limit - total) * if is_own_debt { evicted_part } else { written_part };
-        let excess = (total - scope.target_bytes() as f64).max(0.0) * evicted_part;
+        let excess = (total - bytes_max).max(0.0) * evicted_part;
 
         Plan {
             // Oversized keys would not fit even into the empty cache. They take space until they are evicted, but no
@@ -99,19 +105,19 @@ mod tests {
     }
 
     #[test]
-    fn a_single_leader_evicts_down_to_nine_tenths() {
-        assert_eq!(plan(4, 4, 900, 900), (100, 0));
-        assert_eq!(plan(4, 4, 960, 960), (40, 60));
-        assert_eq!(plan(4, 4, 3000, 3000), (-2000, 2100));
+    fn a_single_leader_evicts_down_to_the_limit() {
+        assert_eq!(plan(4, 4, 1000, 1000), (100, 0));
+        assert_eq!(plan(4, 4, 1060, 1060), (40, 60));
+        assert_eq!(plan(4, 4, 3100, 3100), (-2000, 2100));
     }
 
     #[test]
     fn leaders_divide_the_free_space_and_the_excess() {
-        assert_eq!(plan(4, 1, 960, 240), (10, 15));
-        assert_eq!(plan(2, 1, 480, 240), (10, 15), "half of the shards are on other nodes");
-        assert_eq!(plan(4, 1, 960, 960), (40, 60), "all keys are in this leader's shard");
+        assert_eq!(plan(4, 1, 1060, 265), (10, 15));
+        assert_eq!(plan(2, 1, 530, 265), (10, 15), "half of the shards are on other nodes");
+        assert_eq!(plan(4, 1, 1060, 1060), (40, 60), "all keys are in this leader's shard");
         assert_eq!(plan(4, 3, 1200, 0), (0, 0), "all keys are in another leader's shard");
-        assert_eq!(plan(4, 0, 960, 0), (40, 0), "a follower");
+        assert_eq!(plan(4, 0, 1060, 0), (40, 0), "a follower");
         assert_eq!(plan(0, 0, 0, 0), (1000, 0), "a node without replicas");
     }
 }

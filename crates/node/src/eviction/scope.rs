@@ -5,9 +5,6 @@ use kvorum_catalog::{NamespaceId, ShardId};
 use kvorum_execute::LocalStore;
 use kvorum_execute::namespaces::{Namespace, active_eviction};
 
-/// Eviction keeps this fraction of `max-size` free.
-const FREE_FRACTION: f64 = 0.1;
-
 /// The conditions that a measurement is valid for. When they change, the evictor measures again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Scope {
@@ -56,11 +53,6 @@ impl Scope {
             all_shards: namespace.id().shards(),
             shards: shards.collect(),
         })
-    }
-
-    /// Returns the size to which eviction reduces the namespace.
-    pub(super) fn target_bytes(&self) -> u64 {
-        (self.bytes_max as f64 * (1.0 - FREE_FRACTION)) as u64
     }
 
     /// Returns whether the policy may evict a key.

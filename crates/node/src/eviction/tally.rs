@@ -174,5 +174,5 @@ impl Tally {
 /// Returns the size of a key, or `None` if it is oversized.
 fn size_unless_oversized(scope: &Scope, info: KeyInfo) -> Option<Size> {
     let evictable = if scope.may_evict(info.has_expiry) { info.bytes } else { 0 };
-    (evictable <= scope.target_bytes()).then_some(Size { all: info.bytes, evictable })
+    (evictable <= scope.bytes_max).then_some(Size { all: info.bytes, evictable })
 }

@@ -8,7 +8,10 @@ use kvorum_catalog::Result;
 use kvorum_catalog::keys::{KeyKind, USER_KEYS_END, end_of_prefix, user_key};
 use kvorum_catalog::purged::PurgeFilter;
 use kvorum_engine::{Direction, Found, ScanLimit, Tree, View, Visited};
-use kvorum_model::{Incarnation, Invariant, ValueType, expired_since, incarnation_in, key_expiry};
+use kvorum_model::{
+    Incarnation, Invariant, ValueType, compact_element_bytes, compact_value_bytes, expired_since,
+    incarnation_in, key_expiry,
+};
 use std::ops::{Bound, ControlFlow};
 
 /// The work that one step may do, in entries. Tests take many small steps.
@@ -19,6 +22,9 @@ const BYTES_PER_ENTRY: u64 = 256;
 
 /// The lookup of a key counts as this many entries.
 const LOOKUP_ENTRIES: u64 = 4;
+
+/// What the engine adds to the key and value of an entry when it reports its size.
+const ENTRY_OVERHEAD_BYTES: u64 = 16;
 
 /// The work that is left in a step, in entries.
 pub(super) struct Budget(u64);
@@ -50,18 +56,29 @@ pub(super) struct KeyInfo {
     pub(super) has_expiry: bool,
     /// The last millisecond in which the key exists.
     pub(super) expires_at: Option<u64>,
-    /// The uncompressed size of the key, its value and its elements.
+    /// The size with which the key, its value and its elements count towards the limit.
     pub(super) bytes: u64,
 }
 
 impl KeyInfo {
     /// Describes the entry of a key, without any elements. Returns `None` if the key has expired at `now_ms`.
-    fn of(found: &Found, bytes: u64, now_ms: u64) -> Option<KeyInfo> {
+    fn of(found: &Found, stored_bytes: u64, now_ms: u64) -> Option<KeyInfo> {
         let Found { version, expires_at, tag, .. } = *found;
-        let has_expiry = key_expiry(ValueType::from_tag(tag), &found.value, expires_at).is_some();
+        let value_type = ValueType::from_tag(tag);
+        let has_expiry = key_expiry(value_type, &found.value, expires_at).is_some();
+        let bytes = stored_bytes - found.value.len() as u64 + compact_value_bytes(value_type, &found.value);
+
         let is_live = expired_since(expires_at, now_ms).is_none();
         is_live.then_some(KeyInfo { version, has_expiry, expires_at, bytes })
     }
+}
+
+/// Returns the size with which an element counts towards the limit, given the size that the engine reports.
+pub(super) fn element_bytes(tree_key: &[u8], found: &Found, stored_bytes: u64) -> u64 {
+    // The engine passes a value that is in a blob file empty, but includes it in the size.
+    let passed_bytes = (tree_key.len() + found.value.len()) as u64;
+    let blob_bytes = stored_bytes.saturating_sub(passed_bytes + ENTRY_OVERHEAD_BYTES);
+    compact_element_bytes(tree_key, &found.value).map_or(0, |bytes| bytes + blob_bytes)
 }
 
 /// The receiver of a walk's keys.
@@ -242,7 +259,7 @@ impl Collection {
 
         let visited = scan.visit_sizes(&mut |key, found, bytes| {
             if !purged.has(key, found.version) {
-                self.element_bytes += bytes;
+                self.element_bytes += element_bytes(key, found, bytes);
             }
             let flow = budget.spend(found);
             if flow.is_break() {

@@ -17,6 +17,9 @@ pub(crate) const VALUE_BYTES: usize = 2 << 10;
 /// The number of values that reach the limit.
 pub(crate) const CAPACITY: usize = LIMIT / VALUE_BYTES;
 
+/// The number of values at which writers wait for eviction.
+const CEILING: usize = CAPACITY * 11 / 10;
+
 const PIPELINE: usize = 32;
 
 /// Connects to a server, and makes database 0 a cache with this policy.
@@ -108,18 +111,18 @@ fn a_cache_takes_ten_times_its_size_and_keeps_the_keys_that_are_read() {
         pipeline(client, &["EXISTS", "TTL", "TYPE"].map(|command| format!("{command} inspected")));
         rounds += 1;
         let keys = number(client, "DBSIZE");
-        let least = if rounds * PIPELINE > CAPACITY { CAPACITY * 7 / 10 } else { 0 };
-        assert!((least..=CAPACITY + PIPELINE).contains(&keys), "{keys} keys after {rounds} pipelines");
+        let least = if rounds * PIPELINE > CAPACITY { CAPACITY * 8 / 10 } else { 0 };
+        assert!((least..=CEILING + PIPELINE).contains(&keys), "{keys} keys after {rounds} pipelines");
     });
     client.script(&[("EXISTS inspected", ":0|"), (&format!("EXISTS key:{}", 10 * CAPACITY - 1), ":1|")]);
     until("all evictions are counted", || {
         info(&mut client, "evicted_keys") + number(&mut client, "DBSIZE") == 10 * CAPACITY + 6
     });
-    assert!((LIMIT * 7 / 10..LIMIT * 11 / 10).contains(&info(&mut client, "maxmemory_used")));
+    assert!((LIMIT * 8 / 10..LIMIT * 12 / 10).contains(&info(&mut client, "maxmemory_used")));
     let metrics = String::from_utf8(ask(&server, "GET /metrics", "", b"").2).unwrap();
     let evicted =
         metrics.lines().find_map(|line| line.strip_prefix("kvorum_evicted_keys_total{namespace=\"0\"} "));
-    assert!(evicted.unwrap().parse::<usize>().unwrap() >= 9 * CAPACITY - PIPELINE);
+    assert!(evicted.unwrap().parse::<usize>().unwrap() >= 10 * CAPACITY - CEILING - PIPELINE);
     other.script(&[("GET job", "$1|1|"), ("DBSIZE", ":1|")]);
 }
 
@@ -142,7 +145,7 @@ fn transactions_scripts_and_http_wait_for_eviction() {
     for key in 0..32 {
         assert_eq!(ask(&server, &format!("PUT /v1/ns/0/keys/http{key}"), "", value.as_bytes()).0, 200);
     }
-    assert!(number(&mut client, "DBSIZE") <= 9);
+    assert!(number(&mut client, "DBSIZE") <= 10);
 }
 
 #[test]
@@ -195,7 +198,7 @@ fn large_collections_are_evicted_whole_and_free_their_space_at_once() {
     for key in 0..60 {
         assert_eq!(client.call(&format!("HSET hash:{key}{fields}")), ":500|");
         let keys = number(&mut client, "DBSIZE");
-        assert!((key.min(12)..=19).contains(&keys), "{keys} hashes of 120 KB after {key} were written");
+        assert!((key.min(15)..=24).contains(&keys), "{keys} hashes of 106 KB after {key} were written");
     }
     for key in 0..60 {
         assert!([0, 500].contains(&number(&mut client, &format!("HLEN hash:{key}"))));
@@ -227,7 +230,7 @@ fn a_cache_keeps_evicting_after_a_restart_and_shrinks_to_a_lower_limit() {
     assert!(client.call("CONFIG GET maxmemory*").ends_with("|2097152|$16|maxmemory-policy|$11|allkeys-lru|"));
     until("the size is measured", || info(&mut client, "maxmemory_used") != 0);
     write(&mut client, 2 * CAPACITY..4 * CAPACITY, "", |_| {});
-    assert!((CAPACITY * 7 / 10..=CAPACITY + PIPELINE).contains(&number(&mut client, "DBSIZE")));
+    assert!((CAPACITY * 8 / 10..=CEILING + PIPELINE).contains(&number(&mut client, "DBSIZE")));
     assert_eq!(client.call("CONFIG SET maxmemory 1mb"), "+OK|");
     until("keys are evicted", || number(&mut client, "DBSIZE") <= CAPACITY / 2);
 }
