@@ -14,8 +14,8 @@ from kvtools.harness.node import Node
 from kvtools.harness.shim import preload
 
 # The release that scripts/ci/previous-release builds, and the newest cluster version that it can run.
-PREVIOUS_RELEASE = "0.4.0"
-PREVIOUS_VERSION = 5
+PREVIOUS_RELEASE = "0.5.0"
+PREVIOUS_VERSION = 6
 
 
 @dataclass(frozen=True)

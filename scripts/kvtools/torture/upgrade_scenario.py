@@ -140,9 +140,9 @@ class Scenario:
         status, output = self._operate(first, "cluster", "upgrade", "--finalize")
         self._expect("finalizing is accepted", status == 0, output)
         await_newest_version(cluster)
-        # No new feature is in use yet, so only the recorded version, or the format that the node raises with it, can cause this refusal.
+        # No new feature is in use yet, so only the recorded version can cause this refusal.
         with stopped(cluster, third):
-            self._expect_start_refused(f"release {PREVIOUS_RELEASE} refuses a finalized directory", third, "version", "has format 3")
+            self._expect_start_refused(f"release {PREVIOUS_RELEASE} refuses a finalized directory", third, "version")
         await_whole(cluster, groups=MIXED_GROUPS)
         self._pass("finalizing keeps the groups")
 
@@ -152,7 +152,7 @@ class Scenario:
         self._check_features(f"in {groups} groups {when}")
 
     def _check_features(self, when: str) -> None:
-        """Checks that every node offers what needs cluster version 4 or 5. The workloads also read the history."""
+        """Checks that every node offers what needs cluster version 4, 5 or 6. The workloads also read the history."""
         for node in self.cluster.nodes:
             value = f"{node.name} {when}"
             self.client.retry(["MSET", *(word for key in SCATTERED for word in (key, value))])
@@ -161,9 +161,11 @@ class Scenario:
                 ["MGET", *SCATTERED],
                 ["NAMESPACE", "SET", SPARE_DATABASE, "eviction", "allkeys-lru", "pipelines", "unordered", "expiry", "active"],
                 ["NAMESPACE", "SET", SPARE_DATABASE, "history-size", "16MiB"],
+                ["JSON.SET", "document", "$", "{}"],
+                ["JSON.DEL", "document"],
             ]
             replies = [_call(node, command) for command in commands]
-            expected = [len(SCATTERED), [f"{value}!"] * len(SCATTERED), "OK", "OK"]
+            expected = [len(SCATTERED), [f"{value}!"] * len(SCATTERED), "OK", "OK", "OK", 1]
             self._expect(f"{node.name} offers the features of version {PREVIOUS_VERSION} {when}", replies == expected, replies)
 
     def _check_abandoned_pops(self, gateway: TortureNode, leaders: list[TortureNode]) -> None:

@@ -39,6 +39,7 @@ mod recorded;
 mod redis_server;
 mod release_0_3;
 mod release_0_4;
+mod release_0_5;
 mod released;
 mod repair;
 mod restored_cluster;

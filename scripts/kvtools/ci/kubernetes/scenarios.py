@@ -15,8 +15,8 @@ from kvtools.harness.cluster import Cluster
 from kvtools.harness.paths import ROOT
 from kvtools.harness.processes import run
 
-# The last commit of release 0.4.0.
-PREVIOUS = "f4b9cc4"
+# The last commit of release 0.5.0.
+PREVIOUS = "5c8b6563"
 
 
 def installed(owner: Cluster) -> Release:
@@ -73,7 +73,7 @@ def upgrade(owner: Cluster) -> None:
     release = Release(owner)
     release.add_image(run(ROOT / "scripts/ci/previous-release", timeout=3600).strip())
     release.helm("install", chart=previous_chart(owner.directory))
-    release.settle("installing 0.4.0")
+    release.settle("installing the previous release")
 
     release.helm("upgrade", "--reuse-values")
     release.settle("the upgrade")

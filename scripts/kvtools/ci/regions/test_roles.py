@@ -409,7 +409,7 @@ def test_retry_across_switch(cluster: Cluster, count: int, is_whole: bool) -> No
 
 
 def test_previous_release(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A namespace is linked with one of release 0.4.0, in both directions. KVORUM_PREVIOUS names its program."""
+    """A namespace is linked with one of the previous release, in both directions. KVORUM_PREVIOUS names its program."""
     if not (previous := os.environ.get("KVORUM_PREVIOUS")):
         pytest.skip("KVORUM_PREVIOUS is not set")
     # A node refuses to start with a variable that resembles one of its settings.
@@ -418,7 +418,6 @@ def test_previous_release(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> 
     node.program = previous
     old, new = Site([node.start()]), start(cluster, 3)
     old.call("SET", "first", 1)
-    assert "upgrade it" in new.node.attempt("STANDBY", "CLUSTER", "ADD", f"redis://{node.resp}").text
     new.follow(old)
 
     for source, standby in ((old, new), (new, old)):
