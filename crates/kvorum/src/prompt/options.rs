@@ -57,7 +57,7 @@ impl Options {
             if has_url { locate::without_server(sources)? } else { locate::over_resp(sources)? };
 
         // The login in the URL of `server` is only meant for that server.
-        if settings.server.is_some() && names_other_server(matches, &configured_url(matches, &settings)?) {
+        if settings.server.is_some() && names_other_server(matches, &configured_url(&settings)?) {
             let without_server = locate::without_server(sources)?;
             settings.user = without_server.user;
             settings.requirepass = without_server.requirepass;
@@ -99,7 +99,7 @@ fn target(matches: &ArgMatches, settings: &Settings) -> Result<Target, String> {
         matches.get_many::<String>("url").into_iter().flatten().cloned().partition(|text| is_url(text));
     let url = match urls.pop() {
         Some(url) => Url::parse(&url)?,
-        None => configured_url(matches, settings)?,
+        None => configured_url(settings)?,
     };
 
     let password = text("password").or(url.password).or_else(|| std::env::var("REDISCLI_AUTH").ok());
@@ -146,11 +146,11 @@ fn names_other_server(matches: &ArgMatches, url: &Url) -> bool {
     is_other_host || is_other_port || matches.contains_id("socket")
 }
 
-/// Returns the URL of the node that the settings name. Configured certificates imply TLS only for that node.
-fn configured_url(matches: &ArgMatches, settings: &Settings) -> Result<Url, String> {
+/// Returns the URL of the node that the settings name. Its use of TLS also holds for the address in `-h` and `-p`, because
+/// the configured password goes there too.
+fn configured_url(settings: &Settings) -> Result<Url, String> {
     let (scheme, address) = split(&settings.resp);
-    let is_other_server = matches.contains_id("host") || matches.contains_id("port");
-    let is_implied = !is_other_server && is_own_node_secured(address, settings);
+    let is_implied = is_own_node_secured(address, settings);
     Ok(Url { is_secured: scheme.unwrap_or(is_implied), ..Url::parse(&format!("redis://{address}"))? })
 }
 

@@ -74,6 +74,16 @@ fn tls_verifies_the_server_and_presents_a_certificate() {
     }
     assert!(cli("--cacert other/authority.pem").unwrap_err().contains("invalid peer certificate"));
     assert!(cli("--cacert authority.pem --sni wrong").unwrap_err().contains("subjectAltName"));
+
+    // Regression: `-h` and `-p` switched off the TLS of the settings, so the configured password was sent in plaintext.
+    let settings = "tls_certificate = 'n.pem'\ntls_key = 'n.key'\ntls_authority = 'authority.pem'\n";
+    fs::write(dir.join("kvorum.toml"), settings).unwrap();
+    for flag in [format!("-p{}", node.resp.port()), format!("-h{}", node.resp.ip())] {
+        let mut command = program();
+        command.env("KVORUM_CONFIG", "kvorum.toml").env("KVORUM_RESP", node.resp.to_string());
+        let output = command.current_dir(dir).args(["cli", &flag, "PING"]).output().unwrap();
+        assert_eq!(output.stdout, b"PONG\n", "{output:?}");
+    }
 }
 
 /// Regression test: flags were sent as commands, and a byte-order mark became part of the first command.
