@@ -130,6 +130,18 @@ fn a_users_file_never_switches_off_a_password_silently() {
     }
 }
 
+/// Regression test: a further rule `db=` added to the namespaces, whereas it replaces them in Valkey.
+#[test]
+fn a_user_who_is_moved_to_another_database_loses_the_first() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::start(&folder.path().join("data"), &[]);
+    let mut client = node.connect();
+    for line in ["ACL SETUSER u on >pw ~* +@all db=3", "ACL SETUSER u db=4", "AUTH u pw", "SELECT 4"] {
+        ok(&mut client, line);
+    }
+    assert!(error(&mut client, "SELECT 3").starts_with("NOPERM"));
+}
+
 /// Appends the contents of all files below a directory to `found`, except for `BALLAST`, which only reserves
 /// disk space.
 fn files(folder: &Path, found: &mut Vec<u8>) {

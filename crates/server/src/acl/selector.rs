@@ -103,7 +103,7 @@ impl Selector {
             _ if is("nocommands") || is("-@all") => self.commands.set_all(false),
             _ if is("alldbs") => self.databases = None,
             _ if is("resetdbs") => self.databases = Some(Vec::new()),
-            [b'd' | b'D', b'b' | b'B', b'=', names @ ..] => self.add_databases(names)?,
+            [b'd' | b'D', b'b' | b'B', b'=', names @ ..] => self.set_databases(names)?,
             [b'~', pattern @ ..] => self.add_keys(BOTH, pattern)?,
             // A key pattern with an explicit access: `%R~pattern`, `%W~pattern` or `%RW~pattern`.
             [b'%', rest @ ..] => {
@@ -171,10 +171,10 @@ impl Selector {
         Ok(())
     }
 
-    /// Adds the comma-separated namespaces of a rule such as `db=0,users` to the allowed ones. A selector that allowed
-    /// all namespaces is thereby restricted to these. On an error nothing changes.
-    fn add_databases(&mut self, names: &[u8]) -> Result<(), BadRule> {
-        let mut all = self.databases.clone().unwrap_or_default();
+    /// Restricts the selector to the comma-separated namespaces of a rule such as `db=0,users`. As in Valkey, they replace
+    /// those of earlier rules. On an error nothing changes.
+    fn set_databases(&mut self, names: &[u8]) -> Result<(), BadRule> {
+        let mut all: Vec<Bytes> = Vec::new();
         for name in names.split(|byte| *byte == b',') {
             if name.is_empty() || has_spaces(name) {
                 return Err(BadRule::Syntax);

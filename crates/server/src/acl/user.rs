@@ -378,7 +378,9 @@ mod tests {
                 "off resetchannels -@all (~p:* resetchannels -@all +get) (%W~w resetchannels -@all +set)",
             ),
             ("~? %RW~*", "off ~? %RW~* resetchannels -@all"),
-            ("db=0,users db=1", "off resetchannels db=0,users,1 -@all"),
+            ("db=0,users,0", "off resetchannels db=0,users -@all"),
+            // As in Valkey 9.1, the last rule replaces the others.
+            ("db=0,users db=1", "off resetchannels db=1 -@all"),
             ("resetdbs", "off resetchannels resetdbs -@all"),
             ("db=0 alldbs on reset", "off resetchannels -@all"),
         ] {
