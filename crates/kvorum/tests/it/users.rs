@@ -142,6 +142,31 @@ fn a_user_who_is_moved_to_another_database_loses_the_first() {
     assert!(error(&mut client, "SELECT 3").starts_with("NOPERM"));
 }
 
+/// Regression test: a login in a transaction took effect only after its other commands had run as the former user.
+#[test]
+fn no_command_of_a_transaction_follows_a_login() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::start(&folder.path().join("data"), &[]);
+    ok(&mut node.connect(), "ACL SETUSER reader on >pw ~* +@read +@transaction");
+    ok(&mut node.connect(), "SET k v");
+
+    let transaction = |commands: &[&str]| {
+        let mut client = node.connect();
+        ok(&mut client, "MULTI");
+        for line in commands {
+            assert_eq!(client.call(&Vec::from_iter(line.split(' '))), Reply::Simple("QUEUED".into()));
+        }
+        client.call(&["EXEC"])
+    };
+    for login in ["AUTH reader pw", "AUTH reader wrong", "HELLO 2 AUTH reader pw"] {
+        let reply = transaction(&[login, "DEL k"]);
+        assert!(matches!(&reply, Reply::Error(text) if text.starts_with("EXECABORT")), "{login}: {reply:?}");
+    }
+
+    let replies = Reply::Array(vec![Reply::bulk("v"), Reply::ok()]);
+    assert_eq!(transaction(&["GET k", "AUTH reader pw"]), replies);
+}
+
 /// Appends the contents of all files below a directory to `found`, except for `BALLAST`, which only reserves
 /// disk space.
 fn files(folder: &Path, found: &mut Vec<u8>) {

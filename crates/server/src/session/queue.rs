@@ -27,6 +27,19 @@ pub(super) struct Queued {
     pub(super) denied: Option<ErrorReply>,
 }
 
+impl Queued {
+    /// Returns whether this is `AUTH`, or `HELLO` with the option `AUTH` and its two arguments.
+    fn is_login(&self) -> bool {
+        match self.spec.run {
+            Run::Session(SessionCommand::Auth) => true,
+            Run::Session(SessionCommand::Hello) => {
+                self.words.iter().rev().skip(2).any(|word| word.eq_ignore_ascii_case(b"AUTH"))
+            }
+            _ => false,
+        }
+    }
+}
+
 /// Estimated overhead of a queued argument in bytes.
 const WORD_OVERHEAD_BYTES: u64 = 64;
 
@@ -77,6 +90,16 @@ impl Queue {
     pub(super) fn refused_publish(&self) -> Option<ErrorReply> {
         let mut publishes = self.commands.iter().filter(|queued| queued.spec.is_publish());
         publishes.find_map(|queued| check_channel(queued.words.get(1)?).err())
+    }
+
+    /// Returns an error if another command follows a login. A login runs after the commit, so that command would have
+    /// the permissions of the former user.
+    pub(super) fn refused_login(&self) -> Option<ErrorReply> {
+        let mut from_first_login = self.commands.iter().skip_while(|queued| !queued.is_login());
+        let is_followed = from_first_login.any(|queued| !queued.is_login());
+        is_followed.then(|| {
+            ErrorReply::new("ERR no command can follow a login in a transaction: log in before MULTI")
+        })
     }
 
     /// Returns the scripts that an `EVALSHA` in this transaction may need: the text of each `SCRIPT LOAD` that is followed

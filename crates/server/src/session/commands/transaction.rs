@@ -166,8 +166,8 @@ impl Session {
     }
 
     /// Returns the error for `EXEC` if the transaction must not run: its `WATCH` was refused, a command was refused
-    /// while it was queued, it was meant for another context, or a queued `SELECT` or `PUBLISH` would fail. Commands
-    /// that the user may no longer run are only marked as denied.
+    /// while it was queued, it was meant for another context, a queued `SELECT` or `PUBLISH` would fail, or a command
+    /// follows a login. Commands that the user may no longer run are only marked as denied.
     ///
     /// The context is the state that an earlier command of the pipeline, such as `SELECT`, has failed to change.
     fn check_executable(&mut self, queue: &mut Queue) -> Result<(), ErrorReply> {
@@ -187,7 +187,8 @@ impl Session {
             self.check_queue(queue);
         }
 
-        if let Some(error) = self.failing_select(queue).or_else(|| queue.refused_publish()) {
+        let refusal = queue.refused_login().or_else(|| self.failing_select(queue));
+        if let Some(error) = refusal.or_else(|| queue.refused_publish()) {
             return Err(self.abort_transaction(&error));
         }
         Ok(())
