@@ -8,6 +8,12 @@ use kvorum_catalog::users::UsersChange;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Control {
+    /// Returns whether this node has started without a cluster map but with users, which only the founder of a cluster
+    /// can.
+    pub fn has_brought_users(&self) -> bool {
+        !self.0.had_map && !self.0.users.is_untouched()
+    }
+
     /// Changes the users. Returns their new version, or `None` if they have changed since the version that
     /// `change` is based on.
     ///

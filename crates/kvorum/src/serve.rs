@@ -150,7 +150,7 @@ fn open_node(
 
     match redis {
         Some(redis) => redis.configure(settings, &node)?,
-        None => check_users(settings, &node)?,
+        None => check_users(settings)?,
     }
     Ok(node)
 }
@@ -183,14 +183,9 @@ fn install_stop_handler(delay: Duration) -> Result<Arc<OnceLock<(ShutdownHandle,
     Ok(running)
 }
 
-/// Checks the users file if it is the only source of users, so that an error precedes the startup message.
-fn check_users(settings: &Settings, node: &Node) -> Result<(), String> {
-    match &settings.users_file {
-        // An empty node of a cluster needs no file if the other nodes already have users.
-        Some(file) if node.is_clustered() && !file.exists() => Ok(()),
-        Some(file) if node.users().version == 0 => kvorum_server::check_users_file(file),
-        _ => Ok(()),
-    }
+/// Checks the users file, so that an error precedes the startup message.
+fn check_users(settings: &Settings) -> Result<(), String> {
+    settings.users_file.as_deref().map_or(Ok(()), kvorum_server::check_users_file)
 }
 
 /// Re-executes the program in this process, so that the node replaces its store at startup.

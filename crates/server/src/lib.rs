@@ -26,7 +26,7 @@ mod shared;
 mod status;
 
 pub use acl::audit::{AUDIT_CHANGE, AuditReopen, AuditTarget};
-pub use acl::file::check_users_file;
+pub use acl::file::{check_users_file, check_users_of_redis};
 pub use base::process::{host_name, machine_bytes, resident_bytes};
 pub use base::snapshots::Snapshots;
 pub use kvorum_standby::{Credentials, Login};

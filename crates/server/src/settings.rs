@@ -88,8 +88,10 @@ pub struct ServerSettings {
     pub requirepass: Option<String>,
     /// The number of changes of `requirepass` since the start.
     pub(crate) password_changes: u64,
-    /// The ACL file. Its users are imported if no users exist yet.
+    /// The ACL file, which is applied whenever it has changed.
     pub users_file: Option<PathBuf>,
+    /// Whether each start replaces the stored users with those of `requirepass` and `users_file`, as in Redis.
+    pub starts_with_configured_users: bool,
     /// Whether to reset the user `default` to full permissions and the password in these settings.
     pub reset_default_user: bool,
     /// Whether the store is a temporary copy, whose changes do not concern the operator.
@@ -196,6 +198,7 @@ impl Default for ServerSettings {
             requirepass: None,
             password_changes: 0,
             users_file: None,
+            starts_with_configured_users: false,
             reset_default_user: false,
             serves_temporary_copy: false,
             audit: AuditTarget::Log,

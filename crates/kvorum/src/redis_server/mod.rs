@@ -139,6 +139,7 @@ impl RedisServer {
         settings.listens_at_resp = false;
         settings.limits_all_databases = true;
         settings.has_users_in_configuration = self.has_users_in_configuration;
+        settings.starts_with_configured_users = true;
         settings.is_store_temporary = self.temporary.is_some();
         settings
     }
@@ -185,9 +186,8 @@ impl RedisServer {
             replace_settings_file(&users, self.translation.users.as_bytes(), None)
                 .map_err(|error| error.to_string())?;
         }
-        // Redis does not start with invalid users, whereas a node would go on with the stored ones.
         if let Some(file) = &settings.users_file {
-            kvorum_server::check_users_file(file)?;
+            kvorum_server::check_users_of_redis(file, settings.requirepass.is_some())?;
         }
 
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();

@@ -45,13 +45,6 @@ impl Site {
         std::fs::rename(new, file).expect("a new name");
     }
 
-    /// Gives a node a password and the users file of node 0.
-    pub(crate) fn share_file(&self, number: usize, password: &str) {
-        let settings =
-            format!("requirepass = '{password}'\nusers_file = '{}'\n", self.file(0, "acl").display());
-        std::fs::write(self.file(number, "toml"), settings).expect("a file");
-    }
-
     pub(crate) fn launch(&self, number: usize) -> Node {
         let config = format!("--config={}", self.file(number, "toml").display());
         if self.cluster.peers.len() == 1 {

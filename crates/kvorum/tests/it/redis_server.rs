@@ -120,10 +120,9 @@ fn a_dump_is_loaded_once_and_stays_unchanged() {
     assert_eq!(fs::read(directory.path("dump.rdb")).unwrap(), dump);
 }
 
-/// Regression test: the password that `CONFIG REWRITE` had written for the stored user `default` counted as an edit of the
-/// file, so the next start brought it back after it had been replaced.
+/// Regression test: unsaved changes of users outlasted a restart, so `nopass` switched `requirepass` off for good.
 #[test]
-fn a_rewritten_password_is_not_applied_again() {
+fn each_start_has_exactly_the_configured_users() {
     let directory = Directory::new();
     fs::write(directory.path("redis.conf"), "port 0\nunixsocket s\nmemory 256MiB\nrequirepass first\n")
         .unwrap();
@@ -134,14 +133,19 @@ fn a_rewritten_password_is_not_applied_again() {
         ("first", "acl setuser default on"),
         ("first", "config set requirepass second"),
         ("second", "config rewrite"),
-        ("second", "config set requirepass third"),
+        ("second", "acl setuser unsaved on >pw"),
+        ("second", "acl setuser default nopass"),
     ] {
         assert_eq!(directory.cli(&format!("-a {password} {command}")), "OK");
     }
     drop(server);
 
-    let _server = start();
-    assert_eq!(directory.cli("-a third ping"), "PONG");
+    let server = start();
+    assert!(directory.cli_fails("-e ping"));
+    assert_eq!(directory.cli("-a second acl users"), "default");
+    drop(server);
+
+    directory.assert_refused("--requirepass s --user default on nopass", "switches `requirepass` off");
 }
 
 /// Regression test: loading a dump makes the store's epoch jump, which was taken for the sign of a restore.

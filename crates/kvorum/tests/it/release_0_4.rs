@@ -103,18 +103,18 @@ fn a_standby_in_another_region_catches_up_and_takes_over() {
     until("east follows", || call(&mut east, "LINDEX orders 3") == Reply::bulk("switched"));
 }
 
-/// The release did not record its settings, which may be older than the stored users.
+/// The release did not record its settings. The file is applied, and deletes no user that it may never have had.
 #[test]
-fn the_users_file_changes_stored_users_only_after_the_first_start() {
-    let dir = TempDir::new().unwrap();
-    let data = dir.path().join("data");
-    let file = dir.path().join("users");
-    unpack_from(&RELEASE.fixture("node"), &data);
+fn the_users_file_is_applied_at_the_first_start() {
+    for (line, password) in [("user app on >changed", "changed"), ("user other on", "secret")] {
+        let dir = TempDir::new().unwrap();
+        let data = dir.path().join("data");
+        let file = dir.path().join("users");
+        unpack_from(&RELEASE.fixture("node"), &data);
 
-    for (configured, accepted) in [("outdated", "secret"), ("outdated", "secret"), ("changed", "changed")] {
-        std::fs::write(&file, format!("user app on >{configured}")).unwrap();
+        std::fs::write(&file, line).unwrap();
         let node = Node::start(&data, &["--users-file", file.to_str().unwrap()]);
-        assert_eq!(node.connect().call(&["AUTH", "app", accepted]), Reply::ok());
+        assert_eq!(node.connect().call(&["AUTH", "app", password]), Reply::ok());
     }
 }
 

@@ -65,20 +65,22 @@ fn an_acl_file_is_read_at_the_first_start_and_by_command() {
     let names = Reply::Array(vec![Reply::bulk("c"), Reply::bulk("default")]);
     assert_eq!(client.call(&["ACL", "USERS"]), names);
     node.kill();
-    // A restart keeps the stored users if the file has become invalid.
-    std::fs::write(&file, "user default on nopass +@all\nnonsense\n").unwrap();
-    let node = Node::start(&data, &flags);
-    assert!(error(&mut node.connect(), "PING").starts_with("NOAUTH"));
-    node.kill();
     let node = Node::start(&data, &["--reset-default-user", "--requirepass", "new"]);
     ok(&mut node.connect(), "AUTH new");
     node.kill();
-    // With an invalid ACL file the node must refuse to start rather than run unprotected.
+
+    // Regression: with stored users, a node started in spite of an invalid file, and kept the users that it revoked.
     std::fs::write(&file, "user default on nopass +@all\nnonsense\n").unwrap();
-    let fresh = folder.path().join("fresh");
-    let output = crate::process::run(&mut command(&fresh, &flags));
-    let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(!output.status.success() && text.contains("users.acl:2"), "{text}");
+    for data in [data, folder.path().join("fresh")] {
+        assert_refused(&data, &flags, "users.acl:2");
+    }
+}
+
+/// Asserts that a node ends by itself, with this reason.
+fn assert_refused(data: &Path, flags: &[&str], reason: &str) {
+    let output = run(&mut command(data, flags));
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && text.contains(reason), "{text}");
 }
 
 /// Regression test: the reset was only in the normal log.
@@ -120,13 +122,10 @@ fn a_users_file_never_switches_off_a_password_silently() {
         node.kill();
         needs(&Node::start(&data, &flags), "stored");
     }
-    // An explicit `nopass` in the ACL file takes effect, as does one that an earlier build stored, but the
-    // node warns about it at every start.
-    std::fs::write(&file, "user default on nopass ~* +@all\n").unwrap();
-    for _ in 0..2 {
-        let (node, mut log) = Node::start_that_logs(&folder.path().join("open"), &flags);
-        log.wait_for(&["WARN", "clients need no password"]);
-        node.kill();
+
+    for password in ["nopass", ">other"] {
+        std::fs::write(&file, format!("user default on {password} ~* +@all\n")).unwrap();
+        assert_refused(&folder.path().join("open"), &flags, "lacks the password in `requirepass`");
     }
 }
 

@@ -6,6 +6,7 @@ use crate::node::Node;
 use bytes::Bytes;
 use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::users::{Users, UsersChange};
+use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, NamespaceId, Result};
 use kvorum_control::{Control, ControlError};
 use kvorum_engine::{Batch, Durability};
@@ -43,6 +44,17 @@ impl Node {
     /// node that joins a cluster has none.
     pub fn started_with_users(&self) -> bool {
         self.control().is_none_or(Control::was_member_at_start)
+    }
+
+    /// Returns whether the cluster has got its users from the store with which this node started, as after a restore.
+    pub fn has_brought_users(&self) -> bool {
+        self.control().is_some_and(Control::has_brought_users)
+    }
+
+    /// Returns whether every node stores its `requirepass`. Nodes of earlier releases rely on their own until the user
+    /// `default` is stored.
+    pub fn has_one_set_of_users(&self) -> bool {
+        self.control().is_none_or(|control| Feature::OneSetOfUsers.is_in(control.map().cluster_version()))
     }
 
     /// Returns whether the node has every change to users that the nodes in its reach have announced, and

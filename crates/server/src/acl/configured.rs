@@ -1,8 +1,10 @@
 //! Decides what `requirepass` and the users file change in the stored users.
 //!
-//! Each node records the credentials that it last read from its settings. One that differs from the record has been
-//! changed by the operator, and is applied. The others leave the stored users as `ACL` commands have made them.
+//! A node applies a setting, as a whole, if it differs both from what this node last read (its [`Record`]) and from what
+//! the cluster last applied (the [`Origin`] of `default`). A node that has just joined cannot tell whether its settings are
+//! newer than the cluster's, so they must agree with the cluster.
 
+use super::origin::Origin;
 use super::table::UserTable;
 use super::user::{DEFAULT, User, hash};
 use bytes::Bytes;
@@ -10,8 +12,12 @@ use kvorum_node::Text;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The number of removed lines that a record remembers.
-const REMOVALS_MAX: usize = 1024;
+const OTHER_PASSWORD: &str = "`requirepass` is not the cluster's. Give this node the cluster's password, or first run \
+     CONFIG SET requirepass at a node that serves";
+const OTHER_FILE: &str = "the users file is not the cluster's. Give this node the cluster's file, or first give this file \
+     to a node that serves and run ACL LOAD there";
+const TWO_PASSWORDS: &str = "the line for `default` in the users file lacks the password in `requirepass`. Add it there, or \
+     remove one of the two";
 
 /// Changes to users: the new rules by user name, or `None` to delete the user.
 pub(crate) type Rows = BTreeMap<Text, Option<Text>>;
@@ -21,403 +27,321 @@ pub(crate) type FileUsers = BTreeMap<Bytes, Vec<u8>>;
 
 /// The credentials in the settings of a node.
 pub(crate) struct Configured {
+    /// The hash of `requirepass`.
     pub(crate) password: Option<String>,
-    /// The value of `requirepass` that is in force, which `CONFIG SET` may have changed.
-    pub(crate) running_password: Option<String>,
-    /// `None` if there is no users file, or if it cannot be read.
     pub(crate) users: Option<FileUsers>,
 }
 
-/// The password, or one user of the file, as a node has last read it.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// What decides whether a node may apply its credentials.
+pub(crate) struct Reader {
+    /// What the node last read. `None` if it has never reconciled its settings with the users.
+    pub(crate) record: Option<Record>,
+    /// Whether no other node can have applied newer settings: the node is standalone, or founds a cluster with its users.
+    pub(crate) is_alone: bool,
+    pub(crate) is_clustered: bool,
+    /// Whether `default` may be stored without a password. That would open the nodes of earlier releases, which use their
+    /// own `requirepass` until then.
+    pub(crate) may_store_open_default: bool,
+}
+
+/// The hash of the password or of one user's rules.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Entry {
     hash: String,
-    /// The hashes of the passwords in a user's line, and whether it has the rule `on`.
-    passwords: String,
-    is_on: bool,
-    /// The version of the users with which this node applied it, or 0 if it did not.
-    applied_in: u64,
-    /// The version of the stored users at which this node recorded this line of the users file. Edits of other lines
-    /// do not change it. It is unused for the password.
-    #[serde(default)]
-    recorded_in: u64,
 }
 
-impl Entry {
-    /// Creates the entry for a line of the users file with these rules.
-    fn of_line(rules: &[u8], applied_in: u64, recorded_in: u64) -> Entry {
-        let user = User::stored(rules);
-        Entry {
-            hash: hash(rules),
-            passwords: user.password_hashes(),
-            is_on: user.on,
-            applied_in,
-            recorded_in,
-        }
-    }
-}
-
-/// Whether the operator has edited one part of a user's line in the users file, such as its passwords.
-enum Edit {
-    Unchanged,
-    Changed,
-    /// The part differs from only one of the lines that the operator may have edited.
-    Unknown,
-}
-
-impl Edit {
-    /// `equalities` says for each of the possible former lines whether its part equals that of the new line.
-    fn of(equalities: impl Iterator<Item = bool>) -> Edit {
-        let equalities = Vec::from_iter(equalities);
-        match (equalities.contains(&true), equalities.contains(&false)) {
-            (true, false) => Edit::Unchanged,
-            (true, true) => Edit::Unknown,
-            (false, _) => Edit::Changed,
-        }
-    }
-}
-
-/// The credentials that a node has last read from its settings. It is stored and sent to other nodes as JSON.
+/// The credentials that a node last read from its settings. It is stored as JSON, to which release 0.5.0 added more fields.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// The version of the users when the recorded lines of the file last changed, or were loaded or saved as a whole.
-    version: u64,
-    /// The same for the password. It is separate, because `ACL LOAD` and `ACL SAVE` do not read `requirepass`.
-    /// `None` stands for `version`.
-    #[serde(default)]
-    password_version: Option<u64>,
-    /// The version of the users when this node last loaded or saved its whole file, which then agreed with them.
-    #[serde(default)]
-    agreed_in: u64,
     password: Option<Entry>,
     users: BTreeMap<Text, Entry>,
-    /// The users whose lines were removed, each with the version of the users at that time. The newest is last.
-    removals: Vec<(Text, u64)>,
 }
 
 impl Record {
-    /// Returns the hash of `requirepass`.
-    pub(crate) fn password_hash(&self) -> Option<&str> {
-        self.password.as_ref().map(|entry| entry.hash.as_str())
-    }
-
-    pub(crate) fn has_password(&self, password: Option<&str>) -> bool {
-        self.password_hash() == password.map(|password| hash(password.as_bytes())).as_deref()
-    }
-
-    /// Returns whether exactly these users are recorded.
-    pub(crate) fn has_users(&self, users: Option<&FileUsers>) -> bool {
-        let recorded = self.users.iter().map(|(name, entry)| (&name.0, entry.hash.clone()));
-        users.is_some_and(|users| recorded.eq(users.iter().map(|(name, rules)| (name, hash(rules)))))
-    }
-
-    /// Records the hash of `requirepass` if it has changed. `version` is the current version of the stored users, and
-    /// `is_applied` says that this node has stored the password in it.
-    pub(crate) fn note_password(&mut self, password: Option<&str>, version: u64, is_applied: bool) {
-        if self.has_password(password) {
-            return;
-        }
-
-        let applied_in = if is_applied { version } else { 0 };
-        self.password = password.map(|password| Entry {
-            hash: hash(password.as_bytes()),
-            applied_in,
-            ..Entry::default()
-        });
-        self.password_version = Some(version);
-    }
-
-    /// Records the users of the file. `is_applied` selects those that this node has stored, in this `version`. Lines
-    /// that are unchanged keep their versions, and users whose lines are gone are remembered as
-    /// removals.
-    pub(crate) fn note_users(&mut self, users: &FileUsers, version: u64, is_applied: impl Fn(&Text) -> bool) {
-        let mut entries = BTreeMap::new();
-        for (name, rules) in users {
-            let name = Text(name.clone());
-            let hash = hash(rules);
-            let entry = match self.users.get(&name) {
-                Some(known) if known.hash == hash => known.clone(),
-                _ if is_applied(&name) => Entry::of_line(rules, version, version),
-                _ => Entry::of_line(rules, 0, version),
-            };
-            entries.insert(name, entry);
-        }
-
-        if entries != self.users {
-            self.replace_lines(entries, version);
-            self.set_version_of_lines(version);
+    /// Records `requirepass`, and the users file if there is one.
+    pub(crate) fn note(&mut self, configured: &Configured) {
+        self.password = configured.password.clone().map(|hash| Entry { hash });
+        if let Some(users) = &configured.users {
+            self.note_file(users);
         }
     }
 
-    /// Replaces the recorded lines, and remembers those that are gone as removals in this `version`.
-    fn replace_lines(&mut self, entries: BTreeMap<Text, Entry>, version: u64) {
-        self.removals.retain(|(name, _)| !entries.contains_key(name));
-        for name in self.users.keys().filter(|name| !entries.contains_key(*name)) {
-            self.removals.push((name.clone(), version));
+    pub(crate) fn note_file(&mut self, users: &FileUsers) {
+        let entry = |(name, rules): (&Bytes, &Vec<u8>)| (Text(name.clone()), Entry { hash: hash(rules) });
+        self.users = users.iter().map(entry).collect();
+    }
+
+    fn password_hash(&self) -> Option<String> {
+        self.password.as_ref().map(|entry| entry.hash.clone())
+    }
+
+    fn file_hash(&self) -> String {
+        let mut text = Vec::new();
+        for (name, entry) in &self.users {
+            text.extend([&name.0[..], b" ", entry.hash.as_bytes(), b"\n"].concat());
         }
-        self.removals.drain(..self.removals.len().saturating_sub(REMOVALS_MAX));
-
-        self.users = entries;
-    }
-
-    /// Records the users of a file that agrees with the stored users in this `version`, as after `ACL LOAD` or
-    /// `ACL SAVE`. Even its unchanged lines are then newer than whatever the files of other nodes have changed before.
-    pub(crate) fn note_whole_file(&mut self, users: &FileUsers, version: u64) {
-        self.note_users(users, version, |_| true);
-        self.agreed_in = version;
-
-        for entry in self.users.values_mut() {
-            entry.applied_in = version;
-            entry.recorded_in = version;
-        }
-        self.set_version_of_lines(version);
-    }
-
-    fn set_version_of_lines(&mut self, version: u64) {
-        // Without a version of its own, the password shares that of the lines. It must keep the old one.
-        self.password_version.get_or_insert(self.version);
-        self.version = version;
-    }
-
-    /// Returns whether `ACL SAVE` has written this line before any user was stored. Nothing else records a line then.
-    fn was_saved_before_first_load(&self, name: &Text, rules: &[u8]) -> bool {
-        self.version == 0 && self.users.get(name).is_some_and(|entry| entry.hash == hash(rules))
-    }
-
-    /// Records those changes of the users file that the stored users in `table` already have, so that this node does
-    /// not apply them again.
-    pub(crate) fn note_users_in_force(&mut self, users: &FileUsers, table: &UserTable) {
-        // The removal of a user who is neither in the file nor stored is complete.
-        let mut entries = self.users.clone();
-        entries.retain(|name, _| users.contains_key(&name.0) || table.stored(&name.0).is_some());
-
-        for (name, rules) in users {
-            let name = Text(name.clone());
-            let is_recorded = self.users.get(&name).is_some_and(|entry| entry.hash == hash(rules));
-            if !is_recorded && table.stored(&name.0).is_some_and(|user| user.text() == *rules) {
-                // The version 0 says that it was not this node that applied the line.
-                entries.insert(name, Entry::of_line(rules, 0, table.version));
-            }
-        }
-
-        self.replace_lines(entries, table.version);
-    }
-
-    /// Returns the rules that a changed line of the users file gives its user. The passwords and the state `on` or
-    /// `off` of the `current` stored user stay, unless the line has changed in them. An edit of permissions therefore
-    /// cannot undo a revocation by an `ACL` command.
-    ///
-    /// The operator has edited either the line that this record has, or one that another node has saved or applied since.
-    /// If it is unknown which, the user gets only the access that both the line and the stored user allow, but keeps the
-    /// stored passwords if the two have none in common.
-    fn rules_to_store(&self, name: &Text, rules: &[u8], current: Option<&User>, others: &[Record]) -> Text {
-        let of_others = others.iter().filter_map(|other| other.users.get(name));
-        let recorded_in = self.version_of_line(name);
-        let newer =
-            of_others.filter(|entry| entry.applied_in > recorded_in).max_by_key(|entry| entry.applied_in);
-        let former_lines = || self.users.get(name).into_iter().chain(newer);
-
-        let mut user = User::stored(rules);
-        let Some(current) = current else { return Text::of(&user.text()) };
-
-        let passwords = user.password_hashes();
-        match Edit::of(former_lines().map(|former| former.passwords == passwords)) {
-            Edit::Unchanged => user.copy_passwords(current),
-            Edit::Unknown => user.keep_common_passwords(current),
-            Edit::Changed => {}
-        }
-        match Edit::of(former_lines().map(|former| former.is_on == user.on)) {
-            Edit::Unchanged => user.on = current.on,
-            Edit::Unknown => user.on &= current.on,
-            Edit::Changed => {}
-        }
-        Text::of(&user.text())
-    }
-
-    /// Returns the version of the stored users at which this node recorded a user's line in the users file. For a user
-    /// without a line, returns the last version in which the operator confirmed its absence, or 0.
-    fn version_of_line(&self, name: &Text) -> u64 {
-        if let Some(entry) = self.users.get(name) {
-            return entry.recorded_in;
-        }
-
-        let removal = self.removals.iter().find(|(removed, _)| removed == name);
-        let removed_in = removal.map_or(0, |(_, version)| *version);
-        removed_in.max(self.agreed_in)
-    }
-
-    /// Returns whether a line of the users file must be applied.
-    fn is_line_due(&self, name: &Text, rules: &[u8], others: &[Record]) -> bool {
-        let of_others = others.iter().filter_map(|other| other.users.get(name));
-        is_due(rules, self.users.get(name), self.version_of_line(name), of_others)
-    }
-
-    /// Returns whether `requirepass` must be applied.
-    fn is_password_due(&self, password: &[u8], others: &[Record]) -> bool {
-        let of_others = others.iter().filter_map(|other| other.password.as_ref());
-        is_due(password, self.password.as_ref(), self.password_version.unwrap_or(self.version), of_others)
+        hash(&text)
     }
 }
 
-/// Returns whether a credential of the settings must be applied: its `value` differs from the `own` entry, which is as of
-/// `version`, and no other node has applied the same change in the meantime. Applying it again in a rolling restart would
-/// undo the `ACL` commands since then.
-fn is_due<'e>(
-    value: &[u8],
-    own: Option<&Entry>,
-    version: u64,
-    others: impl Iterator<Item = &'e Entry>,
-) -> bool {
-    let hash = hash(value);
-    if own.is_some_and(|entry| entry.hash == hash) {
-        return false;
-    }
-
-    let latest = others.max_by_key(|entry| entry.applied_in);
-    !latest.is_some_and(|entry| entry.hash == hash && entry.applied_in > version)
+/// Returns a hash of the users in a file, which comments and the order of its lines do not affect.
+fn hash_of_file(users: &FileUsers) -> String {
+    let mut record = Record::default();
+    record.note_file(users);
+    record.file_hash()
 }
 
-impl Configured {
-    /// Returns the changes that bring the stored users up to date, given the records of this node and of the others. A
-    /// record holds the credentials that a node last read from its settings, so only what differs from `own` counts as
-    /// changed. If no users have ever been stored, all users of the file are imported.
-    pub(crate) fn changes(&self, table: &UserTable, own: Option<&Record>, others: &[Record]) -> Rows {
-        let is_first_load = table.version == 0;
+/// What a node does with `requirepass` or with its users file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    /// The cluster has this value, or has replaced it.
+    Skip,
+    /// The value is in effect, but the stored users do not say so yet.
+    Note,
+    Apply,
+    /// The value may be outdated, so it must not contradict the stored users.
+    Verify,
+}
+
+impl Reader {
+    /// Chooses the step for a setting, from the hashes of its value `now`, of the value that this node has `recorded`, and
+    /// of the one that was last `applied` to the stored users.
+    fn step(&self, now: &str, recorded: Option<&str>, applied: Option<&str>) -> Step {
+        let is_unchanged = recorded == Some(now);
+        match applied {
+            Some(applied) if applied == now => Step::Skip,
+            None if is_unchanged => Step::Note,
+            Some(_) if is_unchanged && !self.is_alone => Step::Skip,
+            _ if self.record.is_some() || self.is_alone => Step::Apply,
+            _ => Step::Verify,
+        }
+    }
+}
+
+/// The users as they are going to be stored.
+struct Draft<'t> {
+    table: &'t UserTable,
+    /// The new rules of users of the file, or `None` for a deletion. `default` is not among them.
+    file_users: BTreeMap<Bytes, Option<Vec<u8>>>,
+    /// `None` if `default` is not stored, and so has all permissions and the node's `requirepass`.
+    default: Option<User>,
+    origin_of_default: Origin,
+}
+
+impl Draft<'_> {
+    fn of(table: &UserTable) -> Draft<'_> {
+        Draft {
+            table,
+            file_users: BTreeMap::new(),
+            default: table.stored(DEFAULT).cloned(),
+            origin_of_default: table.origin(DEFAULT),
+        }
+    }
+
+    /// Gives the users of a file exactly its rules, and deletes those of the other users that `is_deleted` selects.
+    /// `default` stays as it is if the file has no line for it: resetting it, as Redis does, would remove its password.
+    fn load(&mut self, users: &FileUsers, is_deleted: impl Fn(&Bytes) -> bool) {
+        for name in self.table.names().into_iter().filter(is_deleted) {
+            self.file_users.insert(name, None);
+        }
+        for (name, rules) in users {
+            self.file_users.insert(name.clone(), Some(rules.clone()));
+        }
+
+        if let Some(Some(rules)) = self.file_users.remove(DEFAULT) {
+            self.default = Some(User::stored(&rules));
+        }
+        self.origin_of_default.file = Some(hash_of_file(users));
+    }
+
+    /// Notes which users come from a file, without changing their rules.
+    fn note(&mut self, users: &FileUsers) {
+        for name in users.keys().filter(|name| *name != DEFAULT) {
+            self.file_users.insert(name.clone(), self.table.stored(name).map(User::text));
+        }
+        self.origin_of_default.file = Some(hash_of_file(users));
+    }
+
+    /// Returns the rows that differ from the stored ones.
+    fn rows(&self) -> Rows {
+        let default = (Bytes::from_static(DEFAULT), self.default.as_ref().map(User::text));
         let mut rows = Rows::new();
-        for (name, rules) in self.users.iter().flatten() {
-            let name = Text(name.clone());
-            if is_first_load {
-                // A line that `ACL SAVE` has written is no change by the operator.
-                let mut records = own.into_iter().chain(others);
-                if !records.any(|record| record.was_saved_before_first_load(&name, rules)) {
-                    rows.insert(name, Some(Text::of(rules)));
-                }
-            } else if let Some(own) = own
-                && own.is_line_due(&name, rules, others)
-            {
-                // The user `default` exists even while it is not stored.
-                let implicit =
-                    if name.0 == DEFAULT { self.implicit_default(own, others, rules) } else { None };
-                let current = table.stored(&name.0).or(implicit.as_ref());
-                let rules = own.rules_to_store(&name, rules, current, others);
-                rows.insert(name, Some(rules));
+        for (name, rules) in self.file_users.clone().into_iter().chain([default]) {
+            let origin = if name == DEFAULT { &self.origin_of_default } else { &Origin::FILE_USER };
+            let new = rules.map(|rules| origin.added_to(&rules));
+            let stored = self.table.stored(&name).map(|user| self.table.origin(&name).added_to(&user.text()));
+            if new != stored {
+                rows.insert(Text(name), new.map(|rules| Text(rules.into())));
             }
-        }
-
-        // A node without a record cannot tell whether its settings are newer than the stored users.
-        let Some(own) = own else { return rows };
-        // Removing `requirepass` must not leave `default` without a password if its line in the file has one.
-        if let Some(rules) = self.line_that_replaces_password(table, own) {
-            rows.entry(Text::of(DEFAULT)).or_insert(Some(rules));
-        }
-        if is_first_load {
-            return rows;
-        }
-
-        // Delete the users whose lines have been removed from the file.
-        for name in own.users.keys() {
-            if name.0 != DEFAULT && self.is_removal_due(own, others, name) && table.stored(&name.0).is_some()
-            {
-                rows.insert(name.clone(), None);
-            }
-        }
-
-        // Apply a change of `requirepass` to the user `default`. While it is not stored, it follows the setting by
-        // itself.
-        let name = Text::of(DEFAULT);
-        let default = match rows.get(&name) {
-            Some(Some(rules)) => Some(User::stored(&rules.0)),
-            _ => table.stored(DEFAULT).cloned(),
-        };
-        if let Some(user) = default.and_then(|user| self.with_changed_password(user, own, others)) {
-            rows.insert(name, Some(Text::of(&user.text())));
         }
         rows
     }
+}
 
-    /// Returns the user `default` as it is while it is not stored, for its passwords to replace those in `line`, its rules
-    /// in the users file.
-    ///
-    /// The result is stored for the whole cluster, so a node without a password must not leave it open. It then gets the
-    /// `requirepass` that this node has last recorded, or else that of another node. If there is none either, a line with
-    /// passwords keeps them, and the result is `None`.
-    fn implicit_default(&self, own: &Record, others: &[Record], line: &[u8]) -> Option<User> {
-        if let Some(password) = self.running_password.as_ref().or(self.password.as_ref()) {
-            return Some(User::with_all_rights(Some(password)));
-        }
+/// Returns the users whose rules `rows` change. The other rows only change the origin of their user.
+pub(crate) fn changed_users(table: &UserTable, rows: &Rows) -> Rows {
+    let mut changed = rows.clone();
+    changed.retain(|name, rules| {
+        let new = rules.as_ref().map(|rules| User::stored(&rules.0).text());
+        new != table.stored(&name.0).map(User::text)
+    });
+    changed
+}
 
-        let recorded_hash = own.password_hash().or_else(|| others.iter().find_map(Record::password_hash));
-        match recorded_hash {
-            Some(hash) => Some(User::stored(format!("on #{hash}").as_bytes())),
-            None if User::stored(line).has_passwords() => None,
-            None => Some(User::with_all_rights(None)),
-        }
+/// Returns the changes of `ACL LOAD`, which replaces all users with those of a file.
+pub(crate) fn rows_of_load(table: &UserTable, users: &FileUsers) -> Rows {
+    let mut draft = Draft::of(table);
+    draft.load(users, |_| true);
+    draft.rows()
+}
+
+/// Returns the changes that mark the users which `ACL SAVE` has written as those of the file, so that no node takes the
+/// file for an edit.
+pub(crate) fn rows_of_save(table: &UserTable, users: &FileUsers, may_store_open_default: bool) -> Rows {
+    let mut draft = Draft::of(table);
+    draft.note(users);
+
+    let line = users.get(DEFAULT).map(|rules| User::stored(rules));
+    draft.default = draft.default.or(line.filter(|line| may_store_open_default || !line.is_open()));
+    draft.rows()
+}
+
+/// Returns whether the stored users were last given this file.
+pub(crate) fn is_applied(table: &UserTable, users: &FileUsers) -> bool {
+    table.origin(DEFAULT).file == Some(hash_of_file(users))
+}
+
+/// Returns the names of the settings in `record` that the cluster has replaced with other values.
+pub(crate) fn replaced_settings(table: &UserTable, record: &Record, has_file: bool) -> Vec<String> {
+    let applied = table.origin(DEFAULT);
+    let mut settings = Vec::new();
+    if let (Some(own), Some(applied)) = (record.password_hash(), applied.password)
+        && own != applied
+        && table.stored(DEFAULT).is_some_and(|user| !user.has_password_hash(&own))
+    {
+        settings.push("`requirepass`".to_owned());
     }
 
-    /// Returns the rules to store for `default` when `requirepass` has been removed from the settings while that user is
-    /// not stored, and would therefore need no password any more. They are those of its line in the users file. Returns
-    /// `None` in any other situation, and if there is no such line with a password.
-    ///
-    /// `own` has the credentials that this node last read from its settings. The line may be unchanged since then
-    /// although the user is not stored, for example after `ACL SAVE`.
-    fn line_that_replaces_password(&self, table: &UserTable, own: &Record) -> Option<Text> {
-        let is_removed = self.password.is_none() && own.password.is_some();
-        if !is_removed || !table.default_follows_settings() {
-            return None;
+    if has_file && applied.file.is_some_and(|applied| applied != record.file_hash()) {
+        settings.push("the users file".to_owned());
+    }
+    settings
+}
+
+impl Configured {
+    /// Returns the changes that reconcile the stored users with these credentials. The error says why that is impossible,
+    /// and what the operator can do.
+    pub(crate) fn changes(&self, table: &UserTable, reader: &Reader) -> Result<Rows, String> {
+        let mut draft = Draft::of(table);
+        self.add_file(&mut draft, reader)?;
+        self.add_password(&mut draft, reader)?;
+
+        // `default` is open if it is stored so, or if it is not stored and there is no `requirepass`.
+        let is_open = draft.default.as_ref().map_or(self.password.is_none(), User::is_open);
+        if is_open && let Some(line) = self.protected_default() {
+            draft.default = Some(line);
         }
 
-        let rules = self.users.as_ref()?.get(DEFAULT)?;
-        let user = User::stored(rules);
-        let last_hash = own.password_hash()?;
-        if !user.has_passwords() {
-            return None;
+        // The cluster needs a stored `default` to remember the file.
+        if reader.is_clustered && reader.may_store_open_default && self.users.is_some() {
+            draft.default.get_or_insert_with(|| User::with_all_rights(None));
         }
-        if user.has_password_hash(last_hash) {
-            return Some(Text::of(rules));
-        }
-
-        // The line was saved before `requirepass` was changed, so its passwords have been revoked.
-        let renewed = [rules.as_slice(), b" resetpass #", last_hash.as_bytes()].concat();
-        Some(Text::of(&User::stored(&renewed).text()))
+        Ok(draft.rows())
     }
 
-    /// Returns whether the user's line was removed from this node's users file, and that change still has to be applied.
-    /// It does not if another node has already applied the removal, and no node has applied a line for the user since.
-    fn is_removal_due(&self, own: &Record, others: &[Record], name: &Text) -> bool {
-        let is_absent = self.users.as_ref().is_some_and(|users| !users.contains_key(&name.0));
-        if !is_absent || !own.users.contains_key(name) {
-            return false;
-        }
-
-        let lines_of_others = others.iter().filter_map(|other| other.users.get(name));
-        let last_applied = lines_of_others.map(|entry| entry.applied_in).max().unwrap_or(0);
-        let last_line = last_applied.max(own.version_of_line(name));
-
-        let mut removals = others.iter().flat_map(|other| &other.removals);
-        !removals.any(|(removed, version)| removed == name && *version > last_line)
+    /// Returns the changes after which the users are exactly those of the configuration, as at a start of Redis.
+    pub(crate) fn replacement(&self, table: &UserTable) -> Rows {
+        let mut draft = Draft::of(table);
+        draft.default = None;
+        draft.origin_of_default.password.clone_from(&self.password);
+        draft.load(self.users.as_ref().unwrap_or(&FileUsers::new()), |_| true);
+        draft.rows()
     }
 
-    /// Returns the user `default` with the passwords that a change of the settings gives it, or `None` without a
-    /// change. `own` and `others` are the credentials that this node and the other nodes last read from their settings.
-    /// If `requirepass` is no longer set, its former value is removed from the user, unless it is the only password.
-    fn with_changed_password(&self, mut user: User, own: &Record, others: &[Record]) -> Option<User> {
-        let Some(password) = &self.password else {
-            // The last password stays, so that one node with incomplete settings cannot open a whole cluster.
-            user.remove_password(own.password_hash()?).ok()?;
-            return user.has_passwords().then_some(user);
+    pub(crate) fn is_empty(&self) -> bool {
+        self.password.is_none() && self.users.is_none()
+    }
+
+    /// Returns whether these credentials forbid logins without a password.
+    pub(crate) fn needs_password(&self) -> bool {
+        self.password.is_some() || self.protected_default().is_some()
+    }
+
+    /// Returns the user `default` of the file, unless it needs no password.
+    fn protected_default(&self) -> Option<User> {
+        let line = User::stored(self.users.as_ref()?.get(DEFAULT)?);
+        (!line.is_open()).then_some(line)
+    }
+
+    fn add_file(&self, draft: &mut Draft<'_>, reader: &Reader) -> Result<(), String> {
+        let Some(users) = &self.users else { return Ok(()) };
+        let table = draft.table;
+        let applied = table.origin(DEFAULT).file;
+        let recorded = reader.record.as_ref().map(Record::file_hash);
+
+        let step = reader.step(&hash_of_file(users), recorded.as_deref(), applied.as_deref());
+        match step {
+            Step::Skip => return Ok(()),
+            Step::Note => {
+                draft.note(users);
+                return Ok(());
+            }
+            Step::Apply | Step::Verify => {}
+        }
+
+        // Release 0.5.0 noted only in the node's record which users come from the file.
+        let former = reader.record.as_ref().filter(|_| applied.is_none());
+        let is_recorded =
+            |name: &Bytes| former.is_some_and(|former| former.users.contains_key(&Text(name.clone())));
+        draft.load(users, |name| table.origin(name).is_from_file || is_recorded(name));
+
+        let changed = changed_users(table, &draft.rows());
+        let is_first_file = applied.is_none() && changed.keys().all(|name| table.stored(&name.0).is_none());
+        if step == Step::Verify && !changed.is_empty() && !is_first_file {
+            return Err(OTHER_FILE.to_owned());
+        }
+
+        // Either of the two passwords may be the one that was meant to be revoked.
+        if let (Some(password), Some(line)) = (&self.password, &draft.default)
+            && changed.contains_key(&Text::of(DEFAULT))
+            && line.on
+            && !line.has_password_hash(password)
+        {
+            return Err(TWO_PASSWORDS.to_owned());
+        }
+        Ok(())
+    }
+
+    fn add_password(&self, draft: &mut Draft<'_>, reader: &Reader) -> Result<(), String> {
+        let recorded = reader.record.as_ref().and_then(Record::password_hash);
+        // Removing the setting must not open a cluster in which an earlier release has not stored the password.
+        let is_unstored = reader.is_clustered && draft.default.is_none();
+        let Some(password) = self.password.as_ref().or(recorded.as_ref().filter(|_| is_unstored)) else {
+            return Ok(());
         };
-
-        let password = password.as_bytes();
-        // If the line for `default` has been removed from the users file, `requirepass` applies again.
-        let has_lost_line = self.is_removal_due(own, others, &Text::of(DEFAULT));
-        if !has_lost_line && !own.is_password_due(password, others) {
-            return None;
+        if is_unstored {
+            draft.default = Some(User::with_all_rights(None));
         }
 
-        // An administrator who has added the new password beside the old one is still moving clients to it.
-        if has_lost_line || !user.has_password_hash(&hash(password)) {
-            user.set_password(password);
+        // At a standalone node, `default` follows the setting by itself until it is stored.
+        let Some(default) = &mut draft.default else { return Ok(()) };
+        let step = reader.step(password, recorded.as_deref(), draft.origin_of_default.password.as_deref());
+        if step == Step::Skip && !default.is_open() {
+            return Ok(());
         }
-        Some(user)
+
+        // If `default` has the password already, its others stay: an administrator is still moving clients to it.
+        if (step != Step::Note || default.is_open()) && !default.has_password_hash(password) {
+            let is_protected = draft.table.stored(DEFAULT).is_some_and(|stored| !stored.is_open());
+            if step == Step::Verify && is_protected {
+                return Err(OTHER_PASSWORD.to_owned());
+            }
+            default.set_password_hash(password);
+        }
+        draft.origin_of_default.password = Some(password.clone());
+        Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -3,7 +3,7 @@
 
 use super::selector::BadRule;
 use super::table::UserTable;
-use super::user::{User, is_valid_user_name, merge_selectors, shown, words};
+use super::user::{DEFAULT, User, is_valid_user_name, merge_selectors, shown, words};
 use crate::settings::ServerSettings;
 use bytes::Bytes;
 use kvorum_node::{replace_settings_file, text_file};
@@ -13,6 +13,17 @@ use std::path::Path;
 /// Checks that an ACL file can be read and is valid. The error describes all invalid lines.
 pub fn check_users_file(file: &Path) -> Result<(), String> {
     read(file).map(drop)
+}
+
+/// Checks the users with which `kvorum redis-server` starts. As in Redis, their rules for `default` take precedence over
+/// `requirepass`, so rules that would switch that password off are refused.
+pub fn check_users_of_redis(file: &Path, has_requirepass: bool) -> Result<(), String> {
+    let default = read(file)?.get(DEFAULT).map(|rules| User::stored(rules));
+    if has_requirepass && default.is_some_and(|default| default.is_open()) {
+        return Err("the user `default` has the rule `nopass`, which switches `requirepass` off: remove one of the two"
+            .to_owned());
+    }
+    Ok(())
 }
 
 /// Reads the users of a file, as a map from name to rules in stored form. The error describes all invalid

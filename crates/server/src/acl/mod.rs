@@ -18,6 +18,7 @@ pub(crate) mod limits;
 mod log;
 pub(crate) mod logins;
 mod namespaces;
+mod origin;
 mod patterns;
 mod quick_check;
 mod rights;
@@ -63,8 +64,10 @@ pub(crate) struct Acl {
     pub(crate) record: Mutex<Option<configured::Record>>,
     /// Held from reading or writing the users file until the record agrees with it.
     pub(crate) configuring: tokio::sync::Mutex<()>,
-    /// Notified when the credentials in the settings may have changed.
+    /// Notified when the record has changed.
     pub(crate) reconfigured: tokio::sync::Notify,
+    /// Whether `CONFIG REWRITE` has written the users since the start.
+    pub(crate) has_rewritten_users: AtomicBool,
     pub(crate) log: AclLog,
     pub(crate) usages: limits::Usages,
     /// Set while the credentials with which the node has started are still to be applied. No client may do anything

@@ -1,6 +1,7 @@
 //! An immutable snapshot of all users with their compiled rights.
 
 use super::identity::{Identity, stored_rules};
+use super::origin::Origin;
 use super::rights::Rights;
 use super::user::{DEFAULT, User, constant_time_eq};
 use crate::settings::ServerSettings;
@@ -17,10 +18,11 @@ static ALL: LazyLock<Arc<Rights>> =
 struct CompiledUser {
     user: User,
     rights: Arc<Rights>,
+    origin: Origin,
 }
 
-/// All users. `default` is included only if `ACL` has changed it; until then the password in the settings
-/// applies.
+/// All users. Until `default` is stored, it has all permissions and the password in the settings. In a cluster, a node
+/// with such a password stores that user.
 #[derive(Default)]
 pub(crate) struct UserTable {
     pub(crate) version: u64,
@@ -33,7 +35,7 @@ impl UserTable {
         let known = users.rows.iter().map(|(name, rules)| {
             let user = User::stored(&rules.0);
             let rights = Arc::new(Rights::of(Identity::stored(&name.0, &rules.0), &user));
-            (name.0.clone(), CompiledUser { user, rights })
+            (name.0.clone(), CompiledUser { user, rights, origin: Origin::stored(&rules.0) })
         });
         UserTable { version: users.version, users: known.collect() }
     }
@@ -46,7 +48,7 @@ impl UserTable {
     /// Whether a user needs no password.
     pub(crate) fn is_open_for(&self, settings: &ServerSettings, name: &[u8]) -> bool {
         match self.users.get(name) {
-            Some(known) => known.user.on && known.user.nopass,
+            Some(known) => known.user.is_open(),
             None => name == DEFAULT && settings.requirepass.is_none(),
         }
     }
@@ -71,9 +73,13 @@ impl UserTable {
     }
 
     /// Returns the form in which the next version of the users stores these rules of a user. It ends with the version
-    /// that created the user, which for a new user is that next one.
+    /// that created the user, which for a new user is that next one. The user keeps its origin unless `rules` have one.
     pub(crate) fn stored_rules(&self, name: &[u8], rules: &[u8]) -> Vec<u8> {
-        let stored_form = super::limits::stored_form(rules);
+        let mut stored_form = super::limits::stored_form(rules);
+        if Origin::stored(rules) == Origin::default() {
+            stored_form = self.origin(name).added_to(&stored_form);
+        }
+
         let created = self.rights(name).map_or(self.version + 1, |rights| rights.identity().created);
         stored_rules(&stored_form, created)
     }
@@ -86,6 +92,11 @@ impl UserTable {
     /// Returns a stored user, which `default` is not while it follows the settings.
     pub(crate) fn stored(&self, name: &[u8]) -> Option<&User> {
         self.users.get(name).map(|known| &known.user)
+    }
+
+    /// Returns what the settings have contributed to a user.
+    pub(super) fn origin(&self, name: &[u8]) -> Origin {
+        self.users.get(name).map(|known| known.origin.clone()).unwrap_or_default()
     }
 
     /// The user with this name.

@@ -1,10 +1,11 @@
 //! The period for which a node may use its local copy of the cluster's ACL users.
 //!
 //! A node that has just started or resumed from a pause may have missed a new password. Its clients wait
-//! until it has compared its users with those of its cluster, or has found that it cannot.
+//! until it has compared its users with those of its cluster, or has found that it cannot. They also wait until it has reconciled
+//! the users with new credentials in its settings.
 
 use crate::base::time;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -25,17 +26,39 @@ pub(crate) struct Trust {
     /// The time until which the node may use its copy of the ACL users, in milliseconds since this struct was
     /// created. `u64::MAX` on a standalone node, whose users are always current.
     until_ms: AtomicU64,
+    /// Set until the users have been reconciled with the settings with which the node has started.
+    is_withheld: AtomicBool,
 }
 
 impl Default for Trust {
     fn default() -> Trust {
-        Trust { origin: time::now(), until_ms: AtomicU64::new(u64::MAX) }
+        Trust { origin: time::now(), until_ms: AtomicU64::new(u64::MAX), is_withheld: AtomicBool::new(false) }
     }
 }
 
 impl Trust {
-    /// Returns whether the node may use its copy of the users now.
+    /// Returns whether the node may use its copy of the users for clients now.
     pub(crate) fn holds(&self) -> bool {
+        self.is_checked() && !self.is_withheld()
+    }
+
+    pub(crate) fn is_withheld(&self) -> bool {
+        self.is_withheld.load(SeqCst)
+    }
+
+    pub(crate) fn set_withheld(&self, is_withheld: bool) {
+        self.is_withheld.store(is_withheld, SeqCst);
+    }
+
+    /// Waits, without a time limit, until the node has checked its copy of the users.
+    pub(crate) async fn checked(&self) {
+        while !self.is_checked() {
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+    }
+
+    /// Returns whether the last check of the node's copy of the users is still valid.
+    pub(crate) fn is_checked(&self) -> bool {
         let until_ms = self.until_ms.load(SeqCst);
         until_ms == u64::MAX || self.ms_from_now(Duration::ZERO) < until_ms
     }

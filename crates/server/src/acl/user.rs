@@ -128,21 +128,22 @@ impl User {
         }
     }
 
-    /// Makes `password` the only one.
-    pub(super) fn set_password(&mut self, password: &[u8]) {
+    /// Makes the password with this hash the only one.
+    pub(super) fn set_password_hash(&mut self, hash: &str) {
         self.passwords.clear();
-        self.add_password(hash(password));
+        self.add_password(hash.to_owned());
     }
 
-    pub(super) fn has_passwords(&self) -> bool {
-        !self.passwords.is_empty()
+    /// Returns whether this user can log in without a password.
+    pub(super) fn is_open(&self) -> bool {
+        self.on && self.nopass
     }
 
     pub(crate) fn has_password_hash(&self, hash: &str) -> bool {
         self.passwords.iter().any(|known| known == hash)
     }
 
-    pub(super) fn remove_password(&mut self, hash: &str) -> Result<(), BadRule> {
+    fn remove_password(&mut self, hash: &str) -> Result<(), BadRule> {
         let index = self.passwords.iter().position(|known| known == hash).ok_or(BadRule::NoSuchPassword)?;
         self.passwords.remove(index);
         Ok(())
@@ -150,29 +151,7 @@ impl User {
 
     /// Returns a string that changes whenever the user's credentials do, or `None` if the user is disabled.
     pub(super) fn passwords(&self) -> Option<String> {
-        self.on.then(|| self.password_hashes())
-    }
-
-    pub(super) fn password_hashes(&self) -> String {
-        if self.nopass { "nopass".to_owned() } else { self.passwords.join(" ") }
-    }
-
-    pub(super) fn copy_passwords(&mut self, from: &User) {
-        self.nopass = from.nopass;
-        self.passwords.clone_from(&from.passwords);
-    }
-
-    /// Keeps only the passwords that `stored` accepts too. If there are none, it takes those of `stored`, so that the user
-    /// is not locked out.
-    pub(super) fn keep_common_passwords(&mut self, stored: &User) {
-        if stored.nopass {
-            return;
-        }
-
-        self.passwords.retain(|hash| stored.has_password_hash(hash));
-        if !self.has_passwords() {
-            self.copy_passwords(stored);
-        }
+        self.on.then(|| if self.nopass { "nopass".to_owned() } else { self.passwords.join(" ") })
     }
 
     /// Returns whether the user may log in with this password.
@@ -219,7 +198,7 @@ impl User {
     }
 
     /// The rules as `ACL LIST` shows them and as they are stored: applied to a new user, they give this one.
-    /// Nodes record a hash of this text, so another spelling would make all lines of a users file count as changed.
+    /// Nodes record a hash of this text, so another spelling would make every users file count as changed.
     pub(crate) fn text(&self) -> Vec<u8> {
         let mut parts = vec![if self.on { b"on".to_vec() } else { b"off".to_vec() }];
         if self.nopass {

@@ -14,6 +14,7 @@ pub(crate) mod renewal;
 pub(crate) mod staleness;
 pub(crate) mod standbys;
 pub(crate) mod tracking_table;
+pub(crate) mod users_file;
 
 use crate::acl::{DEFAULT, Identity, Rights, UserTable};
 use crate::base::endpoint::Endpoint;

@@ -69,7 +69,10 @@ pub(crate) fn reload_users(shared: &Shared) {
         (std::mem::replace(&mut *present, Arc::clone(&table)), table)
     };
 
-    warn_if_opened(&shared.settings(), &before, &table);
+    // Until clients are admitted, the settings may still give `default` a password.
+    if !shared.acl.trust.is_withheld() {
+        warn_if_opened(&shared.settings(), &before, &table);
+    }
     shared.invalidate_sessions();
     shared.end_revoked_logins();
 
@@ -98,15 +101,13 @@ pub(crate) fn reload_users(shared: &Shared) {
 
 /// Warns if a change of the users lets clients in without a password.
 fn warn_if_opened(settings: &ServerSettings, before: &UserTable, now: &UserTable) {
-    // The first users that are loaded at the start do not stay in force if `default` is then reset.
-    let is_about_to_be_reset = settings.reset_default_user && before.version == 0;
-    if !now.is_open(settings) || before.is_open(settings) || is_about_to_be_reset {
+    if !now.is_open(settings) || before.is_open(settings) {
         return;
     }
     let reason = if now.default_follows_settings() {
         "`requirepass` is not set"
     } else {
-        "the user `default` has the rule `nopass`, which takes precedence over `requirepass`"
+        "the user `default` has the rule `nopass`"
     };
     tracing::warn!(
         event = "password_off",
@@ -116,8 +117,7 @@ fn warn_if_opened(settings: &ServerSettings, before: &UserTable, now: &UserTable
 
 /// Applies the changes to ACL users that are made on other nodes. Runs until the server stops.
 pub(crate) async fn follow(shared: Arc<Shared>) {
-    // Wait, without a time limit, until the node may use its copy of the users.
-    while !shared.acl.trust.wait().await {}
+    shared.acl.trust.checked().await;
 
     loop {
         shared.node.users_after(shared.acl.table().version).await;

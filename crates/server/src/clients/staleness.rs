@@ -58,7 +58,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
     let mut current_at = time::now();
     let mut awaited: Option<AwaitedMap> = None;
     loop {
-        let has_lapsed = !trust.holds();
+        let has_lapsed = !trust.is_checked();
         if has_lapsed {
             let deadline = time::now() + CATCH_UP_WITHIN;
             while !node.has_current_users() && time::now() < deadline {
@@ -88,7 +88,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
         trust.set(CHECK_VALID_FOR);
         sleep(CHECK_EVERY).await;
         // If the trust has lapsed, the process was paused. It must first read the heartbeats that are outdated by now.
-        if !trust.holds() {
+        if !trust.is_checked() {
             sleep(BACKLOG_READ_WITHIN).await;
         }
     }

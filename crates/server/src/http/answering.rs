@@ -2,12 +2,11 @@
 
 use super::routes::{clients, history, log, slow_log, status};
 use super::routes::{diagnostics, operations};
-use crate::clients::{credentials, credentials_of_nodes};
+use crate::clients::credentials_of_nodes;
 use crate::execute::scripts_of_nodes;
 use crate::shared::Shared;
 use serde_json::Value;
 use std::sync::Arc;
-use tokio::runtime::Handle;
 
 /// Registers the handler for queries from the servers of other nodes.
 pub(crate) fn register_peer_query_handler(shared: &Arc<Shared>) {
@@ -22,7 +21,7 @@ pub(crate) fn register_peer_query_handler(shared: &Arc<Shared>) {
 }
 
 /// Answers a query from the server of another node with this node's part. The field `ask` names the query. Some queries
-/// have an effect: `cancel` cancels long operations, `users_saved` notes that the other node has saved its users file,
+/// have an effect: `cancel` cancels long operations,
 /// `script` repeats `SCRIPT LOAD` or `SCRIPT FLUSH`, `kill` stops a long script, and `disconnect` closes a connection.
 fn answer(shared: &Shared, question: &Value) -> Result<Value, String> {
     let number = |name: &str| question[name].as_u64().unwrap_or_default();
@@ -39,12 +38,7 @@ fn answer(shared: &Shared, question: &Value) -> Result<Value, String> {
             Ok(shared.node.cancel_operations(kind).into())
         }
         Some("clients") => Ok(clients::own(shared, limit)),
-        Some("credentials") => credentials_of_nodes::answer(shared),
-        Some("users_saved") => {
-            let saved = question["file"].as_str().unwrap_or_default();
-            Handle::current().block_on(credentials::record_save_of_other(shared, saved));
-            Ok(Value::Null)
-        }
+        Some("credentials") => Ok(credentials_of_nodes::answer(shared)),
         Some("script") => scripts_of_nodes::answer(shared, question),
         Some("kill") => Ok(shared.node.kill_script(question["function"] == true).is_ok().into()),
         Some("disconnect") => Ok(clients::disconnect_here(shared, number("id")).into()),

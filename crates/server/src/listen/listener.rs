@@ -5,7 +5,7 @@ use crate::acl::audit::{Audit, AuditReopen};
 use crate::base::endpoint::Endpoint;
 use crate::base::snapshots::Snapshots;
 use crate::base::time;
-use crate::clients::{credentials, credentials_of_nodes, problems, renewal, staleness, standbys};
+use crate::clients::{credentials, problems, renewal, staleness, standbys};
 use crate::execute::{databases, eviction, expiry};
 use crate::http;
 use crate::listen::sockets::{Acceptor, listen_only_at};
@@ -309,7 +309,6 @@ async fn accept_all(
     let _history = AbortOnDrop(spawn(history::run(Arc::clone(shared))).abort_handle());
     let _staleness = AbortOnDrop(spawn(staleness::watch(Arc::clone(shared))).abort_handle());
     let _users = AbortOnDrop(spawn(renewal::follow(Arc::clone(shared))).abort_handle());
-    let _compared = AbortOnDrop(spawn(credentials_of_nodes::watch(Arc::clone(shared))).abort_handle());
     let _primaries = AbortOnDrop(spawn(crate::sentinel::watch(Arc::clone(shared))).abort_handle());
     let followed = shared.certificates.clone().map(|certificates| spawn(certificates.follow()));
     let _followed = followed.map(|task| AbortOnDrop(task.abort_handle()));

@@ -4,7 +4,7 @@ use super::Session;
 use super::commands::config::is_blocking_config_set;
 use super::commands::{cluster, function, move_copy, namespace, save};
 use super::kinds::is_waiting;
-use crate::clients::credentials;
+use crate::clients::users_file;
 use crate::execute::permitted_scan::PermittedScan;
 use crate::execute::scripts_of_nodes;
 use crate::status::info;
@@ -96,7 +96,7 @@ impl Session {
             SessionCommand::ConfigSet => self.config_set_blocking(args).await.unwrap_or_else(Reply::Error),
             SessionCommand::ClientTracking => self.track(args).await.unwrap_or_else(Reply::Error),
             SessionCommand::ConfigRewrite => {
-                credentials::rewrite(&self.shared).await.unwrap_or_else(Reply::Error)
+                users_file::rewrite(&self.shared).await.unwrap_or_else(Reply::Error)
             }
             SessionCommand::ScriptKill | SessionCommand::FunctionKill => {
                 self.kill_script_anywhere(command == SessionCommand::FunctionKill).await

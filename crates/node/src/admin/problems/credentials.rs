@@ -8,11 +8,11 @@ use kvorum_catalog::problem::Severity;
 pub(crate) struct CredentialsStatus {
     /// The reason why they could not be applied.
     pub(super) failure: Option<String>,
-    /// The settings of other nodes that differ from them.
+    /// The settings for which the cluster has applied other values since.
     pub(super) differences: Vec<String>,
 }
 
-/// Reports that the credentials in this node's settings could not be applied, or differ from those of other nodes.
+/// Reports that the credentials in this node's settings could not be applied, or have been replaced in the cluster.
 pub(super) fn look(status: &CredentialsStatus) -> Vec<Finding> {
     let mut found = Vec::new();
     if let Some(failure) = &status.failure {
@@ -22,7 +22,10 @@ pub(super) fn look(status: &CredentialsStatus) -> Vec<Finding> {
     }
 
     if !status.differences.is_empty() {
-        let text = format!("other nodes have different credentials: {}", status.differences.join(", "));
+        let text = format!(
+            "the cluster has applied other credentials than this node has read: {}",
+            status.differences.join(", ")
+        );
         let remedy =
             "give all nodes the same requirepass and users file, and send them SIGHUP or restart them";
         found.push(Finding::new("credentials_differ", Severity::Warning, text, remedy));

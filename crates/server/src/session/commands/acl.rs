@@ -1,7 +1,7 @@
 //! The `ACL` commands, which manage users.
 
 use crate::acl::{self, Namespace, User, UserTable, has_short_password, is_valid_user_name, merge_selectors};
-use crate::clients::{credentials, renewal};
+use crate::clients::{renewal, users_file};
 use crate::session::Session;
 use bytes::Bytes;
 use kvorum_model::{Args, ErrorReply, Reply, SessionCommand, find, lookup, parse_i64, resolve};
@@ -179,14 +179,14 @@ impl Session {
 
         if command == SessionCommand::AclLoad {
             self.client.postpone_acl_disconnect();
-            let loaded = credentials::load(&self.shared, &file).await;
+            let loaded = users_file::load(&self.shared, &file).await;
             self.closing |= self.client.take_acl_disconnect();
             loaded.map_err(|error| ErrorReply::new(format!("ERR {error}")))?;
             self.shared.audit.add(self.event("user_changed").with("object", "*"));
             return Ok(Reply::Ok);
         }
 
-        match credentials::save(&self.shared, &file).await {
+        match users_file::save(&self.shared, &file).await {
             Ok(()) => Ok(Reply::Ok),
             Err(error) => {
                 tracing::warn!("cannot write the users to the ACL file: {error}");
