@@ -34,7 +34,7 @@ pub(crate) fn backup_command() -> Command {
             "Back up the reachable data even if shards have no leader or replicas are missing, and list what is left out",
         ))
         .arg(keep.help("After a successful backup to a bucket, delete the backups that are older, such as 14d"))
-        .arg(switch("verify", "First read all files of the earlier backups back, and replace the damaged ones"))
+        .arg(switch("verify", "First read all earlier files in a bucket back, and replace the damaged ones, as always happens in a directory"))
         .arg(switch("list", "List the backups in a bucket instead of taking one").conflicts_with_all(["keep", "verify"]))
         .args_override_self(true)
 }

@@ -44,7 +44,7 @@ pub(crate) fn backup(settings: &Settings, matches: &ArgMatches) -> Result<(), St
             Err("--keep and --list need s3://…: a directory or a pipe holds only one backup".to_owned())
         }
         _ if matches.contains_id("backup_verify_every") => {
-            Err("--backup-verify-every needs s3://…: for a directory, use --verify".to_owned())
+            Err("--backup-verify-every needs s3://…: a directory is verified by each backup".to_owned())
         }
         Location::Pipe if verify_all => {
             Err("--verify needs a directory or a bucket with earlier backups".to_owned())
@@ -53,7 +53,7 @@ pub(crate) fn backup(settings: &Settings, matches: &ArgMatches) -> Result<(), St
         Location::Directory(_) if !settings.backup.recipients.is_empty() => {
             Err("a directory cannot hold an encrypted backup: use kvorum backup - > FILE".to_owned())
         }
-        Location::Directory(target) => to_directory(&node()?, &target, partial, verify_all),
+        Location::Directory(target) => to_directory(&node()?, &target, partial),
     }
 }
 
@@ -68,22 +68,24 @@ fn request(
     Ok(BufReader::new(node.ask(path, &request)?.into_with_config().limit(u64::MAX).reader()))
 }
 
-/// Backs up into a directory, and transfers only the files that an earlier backup there lacks. With `verify_all`, the
-/// earlier files are read first, so that damaged ones are replaced.
-fn to_directory(node: &NodeClient<'_>, target: &Path, partial: bool, verify_all: bool) -> Result<(), String> {
+/// Backs up into a directory, and transfers only the files that an earlier backup there lacks or has damaged.
+fn to_directory(node: &NodeClient<'_>, target: &Path, partial: bool) -> Result<(), String> {
     // Check the target first, so that the node does not prepare a backup in vain.
     let directory = follow_link(target)?;
-    // These are the files of an earlier backup in the directory, which the node need not send.
-    let mut held = backup::held(&StdFs, &directory).map_err(|error| error.to_string())?;
-    if partial && !held.text().is_empty() {
+    if partial && backup::is_backup(&StdFs, &directory).map_err(|error| error.to_string())? {
         return Err(format!(
             "{} contains a backup, and a partial one could replace it with less data: choose a new directory",
             target.display()
         ));
     }
-    if verify_all {
-        // Damaged files are removed from `held`, so that the node sends them again.
-        print_line!("damaged files in the earlier backup: {}", held.forget_damaged(&StdFs));
+
+    // These are the files of an earlier backup in the directory, which the node need not send.
+    let held = backup::held(&StdFs, &directory).map_err(|error| error.to_string())?;
+    if held.damaged_files > 0 {
+        print_line!(
+            "damaged files in the earlier backup: {}; the new one does not use them, but copies made with hard links do",
+            held.damaged_files
+        );
     }
 
     let mut body = request(node, held.text(), partial)?;

@@ -112,7 +112,9 @@ fn check_damaged_backup(cluster: &Cluster, node: &Node) {
     copy("orders").expect("a restore");
     assert_eq!(key_count(&omitted, "copy"), KEYS);
 
-    kvorum(node, &format!("backup {} --verify", backup.display())).expect("a backup");
+    // Regression: without `--verify`, every later backup shared the damaged file.
+    let report = kvorum(node, &format!("backup {}", backup.display())).expect("a backup");
+    assert!(report.contains("damaged files in the earlier backup: 1"), "{report}");
     restore(13, "refuse").expect("a restore");
 }
 

@@ -11,8 +11,8 @@ use super::options::RestoreOptions;
 use super::page::{BackupFile, FILES, Page};
 use super::restore::{DOWNLOADS, Restored, build, ensure_empty, is_backup, read_page, restore_with};
 use kvorum_catalog::files::{
-    Hasher, Output, PIECE_BYTES, copy, create_durably, failed, hash_file, join, list, parent_of,
-    remove_quietly, sync_tree,
+    Hasher, Output, PIECE_BYTES, copy, create_durably, failed, join, list, parent_of, remove_quietly,
+    sync_tree,
 };
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::fs::Fs;
@@ -31,20 +31,14 @@ pub struct Held {
     store_id: Option<String>,
     /// The path and length of each file, by hash.
     files: HashMap<u128, (PathBuf, u64)>,
+    /// The number of files that are damaged or missing, and therefore left out.
+    pub damaged_files: usize,
 }
 
 impl Held {
     /// Returns the hashes for [`Node::backup_without`](crate::Node::backup_without) as text, one per line.
     pub fn text(&self) -> String {
         Held::text_of(self.files.iter().map(|(hash, (_, bytes))| (*bytes, *hash)).collect())
-    }
-
-    /// Reads all files, and forgets those that are damaged, so that they are transferred again. Returns their number.
-    pub fn forget_damaged(&mut self, fs: &dyn Fs) -> usize {
-        let before = self.files.len();
-        self.files
-            .retain(|hash, (path, bytes)| hash_file(fs, path).is_ok_and(|found| found == (*bytes, *hash)));
-        before - self.files.len()
     }
 
     /// Like [`Held::text`], for files that are stored elsewhere and are given by length and hash.
@@ -66,8 +60,8 @@ impl Held {
     }
 }
 
-/// Returns the files of the earlier backup in `target`, which the next backup need not transfer. Only their lengths are
-/// checked. Fails unless the directory is missing, empty or holds an earlier backup.
+/// Reads the files of the earlier backup in `target`, and returns the intact ones, which the next backup need not
+/// transfer. Fails unless the directory is missing, empty or holds an earlier backup. Blocks.
 pub fn held(fs: &dyn Fs, target: &Path) -> Result<Held> {
     if !is_backup(fs, target)? {
         ensure_empty(fs, target)?;
@@ -76,17 +70,16 @@ pub fn held(fs: &dyn Fs, target: &Path) -> Result<Held> {
 
     let page = read_page(fs, target)?;
     let dir = files_dir(fs, target, &page)?;
-    let mut files = HashMap::with_capacity(page.files.len());
+    let mut held = Held { store_id: Some(page.store_id), ..Held::default() };
     for file in page.files {
-        let path = join(&dir, &file.name);
-        // A file that is truncated or missing is transferred again.
-        let length = fs.open(&path, false).and_then(|file| file.len());
-        if length.is_ok_and(|bytes| bytes == file.bytes) {
-            files.insert(file.hash, (path, file.bytes));
+        // Every later backup would inherit the damage of a file that it shares without reading it.
+        if verify_file(fs, &dir, &file, &mut |_| Ok(())).is_ok() {
+            held.files.insert(file.hash, (join(&dir, &file.name), file.bytes));
+        } else {
+            held.damaged_files += 1;
         }
     }
-
-    Ok(Held { store_id: Some(page.store_id), files })
+    Ok(held)
 }
 
 /// Writes the stream of a [`Backup`](super::Backup) into `target`, which must be missing, empty, or hold the
