@@ -7,8 +7,6 @@ use crate::redis_server::RedisServer;
 use crate::settings::{Settings, Sources};
 use crate::start_lines::StartLines;
 use crate::{allocator, certificates, cluster, log, notify, open_files, probe, reload, rewrite};
-use kvorum_engine::fs::StdFs;
-use kvorum_node::backup::is_unused;
 use kvorum_node::{Node, NodeSettings};
 use kvorum_server::{BindError, Bound, Server, ServerSettings, ShutdownHandle};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -139,14 +137,13 @@ fn open_node(
         redis.check_store_is_free()?;
     }
 
-    let began_empty = is_unused(&StdFs, &settings.data).is_ok_and(|is_unused| is_unused);
     crate::backup::restore_at_start(settings, node.cluster.as_ref().map(|cluster| &*cluster.name))?;
     files.load_or_check(settings, node.cluster.is_some())?;
 
     let node =
         Node::open(node).map_err(|error| format!("cannot open {}: {error}", settings.data.display()))?;
     // The node reports a problem if its data does not come from the backup that `restore_from` names.
-    crate::backup::expect_restore(settings, &node, began_empty)?;
+    crate::backup::expect_restore(settings, &node)?;
 
     match redis {
         Some(redis) => redis.configure(settings, &node)?,

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 /// counts as a new request.
 const RECORD: &str = "RESTORED_FROM";
 
-/// The end of the record of a node that had no store when it first got the request.
+/// Release 0.5.0 has appended this to the record of a node that had no store.
 const WAS_EMPTY: &str = "\nwas empty\n";
 
 /// Describes a request, with one spelling for each location.
@@ -50,8 +50,7 @@ fn recorded(data: &Path) -> Result<Option<String>, String> {
 
 /// Tells a node that has just been opened which restore `restore_from` asks for, and whether the data directory records
 /// another one. Records the request if nothing is recorded yet, and empties the record if the setting is absent.
-/// `began_empty` means that the node had no store.
-pub(crate) fn expect_restore(settings: &Settings, node: &Node, began_empty: bool) -> Result<(), String> {
+pub(crate) fn expect_restore(settings: &Settings, node: &Node) -> Result<(), String> {
     let earlier = recorded(&settings.data)?;
     let update = |request: &str| {
         // A node must start on a full disk.
@@ -69,14 +68,11 @@ pub(crate) fn expect_restore(settings: &Settings, node: &Node, began_empty: bool
 
     let source = describe(&Location::parse(location)?, settings.backup.restore_to_ms);
     let request = earlier.unwrap_or_else(|| {
-        let request = format!("{source}{}", if began_empty { WAS_EMPTY } else { "" });
-        update(&request);
-        request
+        update(&source);
+        source.clone()
     });
 
-    // The record ends with `WAS_EMPTY` if the node had no store when it first got the request, so that later starts know.
     let differs_from_earlier = request.strip_suffix(WAS_EMPTY).unwrap_or(&request) != source;
-    let began_empty = request.ends_with(WAS_EMPTY) && !differs_from_earlier;
-    node.expect_restore(RequestedRestore { source, differs_from_earlier, began_empty });
+    node.expect_restore(RequestedRestore { source, differs_from_earlier });
     Ok(())
 }

@@ -337,7 +337,11 @@ fn a_partial_backup_lists_what_it_lacks_and_restores_the_rest() {
     let taken = succeeded(&backup(&nodes[0], &target, &["--partial"]));
     assert!(taken.contains("of 1 node, partial"), "{taken}");
     assert!(!backup(&nodes[0], &target, &["--partial"]).status.success(), "it replaced a backup");
-    for text in [taken, succeeded(&restore(&target, &data))] {
+    let refusal = crate::backup::refused(&restore(&target, &data));
+    assert!(refusal.contains("--restore-damaged omit") && !data.exists(), "{refusal}");
+    let mut accepting = crate::backup::kvorum(&["restore", "--restore-damaged", "omit"]);
+    let accepted = crate::process::run(accepting.arg(&target).arg("--data").arg(&data));
+    for text in [taken, refusal, succeeded(&accepted)] {
         for missing in [
             "namespace 0 (no leader, or damaged)",
             "namespace single (no leader, or damaged)",

@@ -127,6 +127,7 @@ fn a_partial_backup_without_any_shard_fails_its_check_but_restores() {
     };
     assert!(String::from_utf8_lossy(&run(&["check", "-"]).stderr).contains("no data at all"));
 
-    assert!(succeeded(&run(&["restore", "-", "--data", "data"])).contains("this backup is partial"));
+    let restored = run(&["restore", "-", "--data", "data", "--restore-damaged", "omit"]);
+    assert!(succeeded(&restored).contains("this backup is partial"));
     assert_eq!(Node::start(&dir.path().join("data"), &[]).connect().call(&["GET", "key"]), Reply::Nil);
 }

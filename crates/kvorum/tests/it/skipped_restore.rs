@@ -1,8 +1,9 @@
-//! Restores and backups that would end well without having done their job.
+//! Restores, backups and migrations that would end well without having done their job.
 
 use crate::administration::{kvorum, problem, stop};
+use crate::backup::{self, refused, restore, succeeded};
 use crate::cluster::{Cluster, call_with_retry, wait_formed};
-use crate::process::{Node, Reply};
+use crate::process::{Node, Reply, run};
 use kvorum_testkit::{until, until_some};
 
 /// Creates a backup in the directory with this number, and returns the flag that restores it.
@@ -42,8 +43,8 @@ fn a_restored_node_reports_only_a_request_for_another_restore() {
     }
 
     let node = start(&[&second]);
-    until("the problem is reported", || severity(&node).as_deref() == Some("error"));
-    assert_eq!(node.http("GET /readyz", b"").status, 200);
+    until("the problem is reported", || severity(&node).is_some());
+    assert_eq!(node.http("GET /readyz", b"").status, 503);
     stop(node);
 
     stop(start(&[]));
@@ -75,6 +76,26 @@ fn nodes_are_not_ready_if_their_founder_has_not_restored_the_backup() {
     wait_formed(&nodes);
     assert_eq!(call_with_retry(&mut nodes[2].connect(), &["GET", "key"]), Reply::bulk("value"));
     assert!(nodes.iter().all(|node| severity(node).is_none()));
+}
+
+/// Regression test: the checkpoint became a node that was ready, without the shards of the other nodes.
+#[test]
+fn the_checkpoint_of_one_node_of_a_cluster_is_restored_only_on_request() {
+    let cluster = Cluster::new(2);
+    let nodes = cluster.start_all();
+    let mut client = nodes[0].connect();
+    assert_eq!(call_with_retry(&mut client, &["SET", "key", "value"]), Reply::ok());
+    assert_eq!(client.call(&["SAVE"]), Reply::ok());
+    let mut checkpoints = std::fs::read_dir(cluster.data(0).join("checkpoints")).unwrap();
+    let checkpoint = checkpoints.next().unwrap().unwrap().path();
+
+    let data = cluster.data(9);
+    let refusal = refused(&restore(&checkpoint, &data));
+    assert!(refusal.contains("only one node of a cluster") && !data.exists(), "{refusal}");
+
+    let mut accepting = backup::kvorum(&["restore", "--restore-damaged", "omit"]);
+    succeeded(&run(accepting.arg(&checkpoint).arg("--data").arg(&data)));
+    assert_eq!(Node::start(&data, &[]).connect().call(&["GET", "key"]), Reply::bulk("value"));
 }
 
 /// Regression test: `backup --partial` exited with status 0 although it had reached no shard.

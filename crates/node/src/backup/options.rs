@@ -1,6 +1,7 @@
 //! The choices of a restore.
 
-/// What a restore does with the shards that have a damaged or missing file in the backup.
+/// What a restore does with the shards that have a damaged or missing file in the backup. Any choice but `Refuse` also
+/// accepts a partial backup, and the checkpoint of one node of a cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum OnDamage {
     /// The restore fails.
@@ -41,6 +42,4 @@ pub struct RequestedRestore {
     pub source: String,
     /// Whether the store has been started with a request for another backup or moment.
     pub differs_from_earlier: bool,
-    /// Whether the node has had no data at this start.
-    pub began_empty: bool,
 }

@@ -126,6 +126,9 @@ pub(super) fn restore_with(
             ));
         }
 
+        if options.on_damage == OnDamage::Refuse {
+            require_complete(parts, copy, &page)?;
+        }
         let losses = describe_losses(parts, copy, &damage, options)?;
         let turn_back = |time_ms| go_back(parts, copy, page.taken_ms, time_ms, options, &damage.shards);
         let without_history = options.time_ms.map(turn_back).transpose()?;
@@ -153,6 +156,31 @@ pub(super) fn restore_with(
         damaged_files,
         losses,
     })
+}
+
+/// Fails if a backup has never held all data: because it is partial, or is the store of one node of a cluster, which
+/// can lack shards or lag behind in them. `copy` has the backup's store.
+fn require_complete(parts: &NodeParts, copy: &Path, page: &Page) -> Result<()> {
+    let refuse =
+        |why: &str| Err(Error::Invalid(format!("{why}; --restore-damaged omit restores what it has")));
+    if !page.missing().is_empty() {
+        return refuse(&format!("the backup is partial, and lacks {}", page.missing().join("; ")));
+    }
+    if page.parts.is_some() {
+        return Ok(());
+    }
+
+    let store = open_store(parts, copy)?;
+    let (system, _) = System::open(&store)?;
+    let was_member = system.is_replicated()?;
+    store.close()?;
+
+    if was_member {
+        return refuse(
+            "it holds only one node of a cluster, which may lack whole namespaces and the latest writes: restore a backup from `kvorum backup` instead",
+        );
+    }
+    Ok(())
 }
 
 /// Describes the requested shards, and the settings, that have lost data because of damaged files. Fails if there are

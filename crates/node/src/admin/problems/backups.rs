@@ -3,16 +3,13 @@
 use super::Finding;
 use crate::backup::RequestedRestore;
 use crate::node::{Inner, Node};
-use kvorum_catalog::keys::shard_of_tree;
 use kvorum_catalog::problem::Severity;
 use kvorum_catalog::system::RESTORE_GAP_MIN;
 
 impl Node {
-    /// Records that the settings ask for a restore, and whether the store has no shards yet. A problem is then listed
-    /// for as long as the data does not come from that restore.
-    pub fn expect_restore(&self, mut request: RequestedRestore) {
-        let has_shards = self.inner.store.tree_names().iter().any(|name| shard_of_tree(name).is_some());
-        request.began_empty |= !has_shards;
+    /// Records that the settings ask for a restore. The node is then not ready for as long as its data does not come from
+    /// that restore.
+    pub fn expect_restore(&self, request: RequestedRestore) {
         *self.inner.requested_restore.lock() = Some(request);
     }
 }
@@ -39,11 +36,10 @@ pub(super) fn restore_skipped(node: &Inner) -> Option<Finding> {
         return None;
     }
 
-    // Clients must not take an empty database for the restored one, but one that has been in use goes on serving.
-    let severity = if request.began_empty { Severity::Critical } else { Severity::Error };
     let text = format!("restore_from asks for {}, but the data does not come from there", request.source);
     let remedy = "to restore it, stop all nodes, and start all of them with that setting and with empty data directories; to keep the present data, remove the setting";
-    Some(Finding::new("restore_skipped", severity, text, remedy))
+    // Clients must not take other data for the restored one.
+    Some(Finding::new("restore_skipped", Severity::Critical, text, remedy))
 }
 
 /// Returns whether the store, or the founder of its cluster, was created by a restore; `None` until the cluster is known.
