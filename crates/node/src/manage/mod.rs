@@ -3,6 +3,7 @@
 mod agreed_namespaces;
 mod cluster_link;
 mod epochs;
+mod flush;
 mod functions;
 mod indexes;
 pub(crate) mod links;

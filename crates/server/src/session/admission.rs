@@ -94,14 +94,14 @@ impl Session {
         }
 
         // The session itself executes a `COPY` to another database, a `SCAN` that must hide keys, and a flush that must
-        // drop indexes.
+        // drop indexes or release expiry.
         let spec = cross_database_spec(spec, args).unwrap_or(spec);
         match spec.run {
             Run::Keyspace(Keyspace::Scan) if self.scans_hidden_keys(spec, args) => {
                 Admitted::Own(as_permitted_scan(spec), args)
             }
             Run::Keyspace(Keyspace::FlushDb | Keyspace::FlushAll)
-                if !self.flushed_with_indexes(spec).is_empty() =>
+                if !self.flushed_with_settings(spec).is_empty() =>
             {
                 Admitted::Own(as_flush_with_indexes(spec), args)
             }

@@ -1,4 +1,4 @@
-//! Deletes the documents of an index, and the indexes of a flushed namespace.
+//! Deletes the documents of an index, and ends the indexes and the held expiry of a flushed namespace.
 
 use crate::execute::caller::{Execution, lost_invalidations};
 use crate::execute::permitted_scan::pattern_of_prefix;
@@ -76,18 +76,19 @@ impl Session {
         self.run_alone(&unlink, kvorum_node::Session::new()).await.map(drop)
     }
 
-    /// Returns the namespaces with indexes among those that a command flushes.
-    pub(in crate::session) fn flushed_with_indexes(&self, spec: &CommandSpec) -> Vec<NamespaceId> {
+    /// Returns the namespaces that a command flushes, and whose settings refer to their keys: by indexes or held expiry.
+    pub(in crate::session) fn flushed_with_settings(&self, spec: &CommandSpec) -> Vec<NamespaceId> {
         let namespaces = self.shared.node.namespaces();
         let mut flushed = match spec.run {
             Run::Keyspace(Keyspace::FlushAll) => namespaces.databases(),
             _ => vec![self.namespace],
         };
-        flushed.retain(|namespace| !namespaces.indexes(*namespace).is_empty());
+        flushed.retain(|id| !namespaces.indexes(*id).is_empty() || namespaces.holds_expiry(*id));
         flushed
     }
 
-    /// Executes `FLUSHDB` or `FLUSHALL`, and then drops the indexes, as Redis does.
+    /// Executes `FLUSHDB` or `FLUSHALL`, and then drops the indexes, as Redis does. It also ends a hold on expiry, which
+    /// would otherwise outlast the abandoned transfer whose keys it protected.
     pub(crate) async fn flush_with_indexes(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let mut session = kvorum_node::Session::new();
         session.request_id = self.node.request_id.take();
@@ -95,10 +96,10 @@ impl Session {
         session.own_shards = self.node.own_shards;
         self.run_alone(args.words(), session).await?;
 
-        for namespace in self.flushed_with_indexes(resolve(args)?) {
-            let dropped = self.shared.node.namespaces().drop_indexes(namespace).await;
-            dropped.map_err(|error| {
-                Error::Unknown(format!("the keys were deleted, but not the indexes: {error}"))
+        for namespace in self.flushed_with_settings(resolve(args)?) {
+            let forgotten = self.shared.node.namespaces().forget_keys(namespace).await;
+            forgotten.map_err(|error| {
+                Error::Unknown(format!("the keys were deleted, but indexes or held expiry remain: {error}"))
             })?;
         }
         Ok(Reply::Ok)
