@@ -24,7 +24,8 @@ fn shortest_width(bytes: usize) -> usize {
 }
 
 /// Returns the number of bytes that Redis 7 uses for the length of an element of `bytes` bytes. For three lengths, that is
-/// one more than needed. Redis and Valkey have since corrected this, without a new version of the format.
+/// one more than needed. Redis 8.8.0 to 8.8.4 and 8.10.0 to 8.10.3, and Valkey 9.1.0 to 9.1.2, read only the shortest
+/// width. Earlier releases read only this one, and later ones have returned to it.
 fn width_in_redis_7(bytes: usize) -> usize {
     shortest_width(bytes) + usize::from(matches!(bytes, 16_383 | 2_097_151 | 268_435_455))
 }
