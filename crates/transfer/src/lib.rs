@@ -34,7 +34,7 @@ pub use import::options::{ImportOptions, Source};
 pub use input_limit::within_memory;
 pub use migrate::control::request_switch;
 pub use migrate::migrate;
-pub use migrate::options::MigrateOptions;
+pub use migrate::options::{MigrateOptions, SwitchOptions};
 pub use moment::{Moment, When};
 pub use namespaces::{NamespaceState, call_once, create_namespace, is_ready, namespace_state, server_info};
 pub use remote::connection::{Endpoint, Handshake, Stream};

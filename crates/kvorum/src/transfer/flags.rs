@@ -151,10 +151,7 @@ fn migrate() -> Command {
                 .value_name("URL")
                 .required_unless_present("switch")
                 .help("Source as redis[s]://[[USER:]PASSWORD@]HOST[:PORT]"),
-            flag("switch", "Make the running migration verify the copy, pause the source and switch")
-                .conflicts_with("source"),
-            value("pause", "SECONDS", "Time for which --switch blocks writes at the source [default: 30]")
-                .value_parser(value_parser!(u16).range(1..))
+            flag("switch", "Make the running migration verify the copy, close the source and switch")
                 .conflicts_with("source"),
             path(value("work-dir", "DIR", "Directory for the snapshot, the stream and the state"))
                 .default_value("kvorum-migrate"),
@@ -164,6 +161,8 @@ fn migrate() -> Command {
                 "Start although the source's clients have used commands that Kvorum lacks",
             ),
         ])
+        .next_help_heading("With --switch")
+        .args(switch_flags().map(|arg| arg.conflicts_with("source")))
         .next_help_heading("Source server")
         .args(
             [
@@ -188,6 +187,17 @@ fn migrate() -> Command {
             .map(|arg| arg.conflicts_with("switch")),
         )
         .args(source_flags())
+}
+
+fn switch_flags() -> [Arg; 4] {
+    [
+        value("pause", "SECONDS", "Longest time for which writes wait at the source [default: 30]")
+            .value_parser(value_parser!(u16).range(1..)),
+        flag("leave-open", "Let the source accept writes again after the pause; they are not copied"),
+        flag("close-all", "Make the source refuse writes also in the databases that --from leaves out")
+            .conflicts_with("leave-open"),
+        flag("allow-empty", "Switch although the source has no keys"),
+    ]
 }
 
 fn rewind() -> Command {

@@ -134,8 +134,13 @@ fn migrate(matches: &ArgMatches, settings: &Settings) -> Missed {
     let work_dir = matches.get_one::<PathBuf>("work-dir").cloned().unwrap_or_default();
     let Some(url) = matches.get_one::<String>("source") else {
         // The source can be absent only with `--switch`.
-        let pause = matches.get_one("pause").copied().unwrap_or(PAUSE_SECONDS_DEFAULT);
-        let (report, is_complete) = kvorum_transfer::request_switch(&work_dir, pause)?;
+        let options = kvorum_transfer::SwitchOptions {
+            pause_seconds: matches.get_one("pause").copied().unwrap_or(PAUSE_SECONDS_DEFAULT),
+            leave_open: matches.get_flag("leave-open"),
+            close_all: matches.get_flag("close-all"),
+            allow_empty: matches.get_flag("allow-empty"),
+        };
+        let (report, is_complete) = kvorum_transfer::request_switch(&work_dir, options)?;
         print_line!("{report}");
         return Ok(u64::from(!is_complete));
     };

@@ -1,5 +1,7 @@
 //! Restores, backups and migrations that would end well without having done their job.
 
+mod migration;
+
 use crate::administration::{kvorum, problem, stop};
 use crate::backup::{self, refused, restore, succeeded};
 use crate::cluster::{Cluster, call_with_retry, wait_formed};

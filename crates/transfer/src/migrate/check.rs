@@ -2,7 +2,7 @@
 
 use super::options::MigrateOptions;
 use crate::error::{Error, Result, fail};
-use crate::remote::client::Client;
+use crate::remote::client::{Client, Info};
 use crate::remote::connection::refusable;
 use crate::remote::hold::require_empty;
 use crate::report::Observer;
@@ -23,15 +23,16 @@ pub(super) fn check(
     observer: &dyn Observer,
 ) -> Result<()> {
     let info = source.info("default")?;
-    let version: Vec<u32> =
-        info.get("redis_version").split('.').filter_map(|part| part.parse().ok()).collect();
-    if version < vec![6, 2] && !options.no_pause {
+    if version_of(&info) < vec![6, 2] && !options.no_pause {
         fail!(
             "the source must be Redis 6.2 or later, which can pause writes: pass --no-pause, or use `kvorum import`"
         );
     }
 
     check_permissions(source, options)?;
+    if options.from.is_none() && !info.get("kvorum_version").is_empty() {
+        require_only_databases(source)?;
+    }
     if options.scan {
         check_notifications(source, observer)?;
     }
@@ -96,6 +97,24 @@ pub(super) fn check(
         _ => fail!(
             "the source's clients have used commands that Kvorum lacks: {missing}; pass --ignore-commands if they no longer do"
         ),
+    }
+    Ok(())
+}
+
+/// Returns the numbers in the version of Redis that a server is or imitates.
+pub(super) fn version_of(info: &Info) -> Vec<u32> {
+    info.get("redis_version").split('.').filter_map(|part| part.parse().ok()).collect()
+}
+
+/// Fails if a source that is a Kvorum has keys in a named namespace, because only numbered databases are migrated.
+fn require_only_databases(source: &mut Client) -> Result<()> {
+    for row in source.ask(&[b"NAMESPACE", b"LIST"])?.items() {
+        let name = row.field("name").text();
+        if name.parse::<u16>().is_err() && source.has_data(&name)? {
+            fail!(
+                "the namespace {name} of the source has keys, but a migration copies only numbered databases: choose one with --from, or use `kvorum standby`"
+            );
+        }
     }
     Ok(())
 }

@@ -1,8 +1,9 @@
 //! The socket in the work directory through which `--switch` reaches the running migration.
 //!
-//! The request is the length of the pause in seconds. The reply is `+`, `?` if some keys were not compared, or `-`,
-//! followed by a report.
+//! The request has the options of the switch. The reply is `+`, `?` if some keys were not compared, or `-`, followed by
+//! a report.
 
+use super::options::SwitchOptions;
 use super::state::State;
 use crate::clock;
 use crate::error::{Context as _, Result, fail};
@@ -18,12 +19,28 @@ const REPORT_BYTES_MAX: u64 = 64 << 10;
 /// How long a migration that was started just before the switch may take to create its socket.
 const STARTS_WITHIN: Duration = Duration::from_secs(10);
 
+type EncodedOptions = [u8; 5];
+
+fn encode(options: SwitchOptions) -> EncodedOptions {
+    let [low, high] = options.pause_seconds.to_le_bytes();
+    [low, high, options.leave_open.into(), options.close_all.into(), options.allow_empty.into()]
+}
+
+fn decode([low, high, leave_open, close_all, allow_empty]: EncodedOptions) -> SwitchOptions {
+    SwitchOptions {
+        pause_seconds: u16::from_le_bytes([low, high]),
+        leave_open: leave_open != 0,
+        close_all: close_all != 0,
+        allow_empty: allow_empty != 0,
+    }
+}
+
 /// Asks the migration that uses `directory` to switch as soon as it follows its source. Returns its report, and
 /// whether all keys were compared.
 ///
 /// # Errors
 /// Fails if no migration is running, or if it does not switch.
-pub fn request_switch(directory: &Path, pause_seconds: u16) -> Result<(String, bool)> {
+pub fn request_switch(directory: &Path, options: SwitchOptions) -> Result<(String, bool)> {
     let began = clock::now();
     let mut stream = loop {
         match UnixStream::connect(directory.join(SOCKET)) {
@@ -40,7 +57,7 @@ pub fn request_switch(directory: &Path, pause_seconds: u16) -> Result<(String, b
     let mut reply = String::new();
     // A broken connection leaves the reply empty.
     let _ = stream
-        .write_all(&pause_seconds.to_le_bytes())
+        .write_all(&encode(options))
         .and_then(|()| stream.take(REPORT_BYTES_MAX).read_to_string(&mut reply));
 
     // The reply begins with `+` for a switch, `?` for a switch that has not compared all keys, or `-` for none.
@@ -48,7 +65,7 @@ pub fn request_switch(directory: &Path, pause_seconds: u16) -> Result<(String, b
         Some((mark @ ("+" | "?"), report)) => Ok((report.to_owned(), mark == "+")),
         Some((_, why)) => fail!("{why}"),
         None => fail!(
-            "the migration has stopped: see its output, and start it again to learn whether it has switched; if not, CLIENT UNPAUSE ends any pause of the source"
+            "the migration has stopped: see its output, and start it again to learn whether it has switched; if not, that reopens the source, and CLIENT UNPAUSE ends any pause"
         ),
     }
 }
@@ -57,7 +74,7 @@ pub(super) struct Control(UnixListener);
 
 pub(super) struct Request {
     stream: UnixStream,
-    pub(super) pause: Duration,
+    pub(super) options: SwitchOptions,
 }
 
 impl Control {
@@ -76,13 +93,12 @@ impl Control {
     /// Returns a waiting request. Broken and cancelled ones are dropped.
     pub(super) fn poll(&self) -> Option<Request> {
         let (mut stream, _) = self.0.accept().ok()?;
-        // The request is the length of the pause. After it, the stream must not block, so that `is_waiting` can probe it.
-        let mut seconds = [0; 2];
+        // After the request, the stream must not block, so that `is_waiting` can probe it.
+        let mut options = EncodedOptions::default();
         stream.set_nonblocking(false).and_then(|()| stream.set_read_timeout(Some(STARTS_WITHIN))).ok()?;
-        stream.read_exact(&mut seconds).and_then(|()| stream.set_nonblocking(true)).ok()?;
+        stream.read_exact(&mut options).and_then(|()| stream.set_nonblocking(true)).ok()?;
 
-        let pause = Duration::from_secs(u16::from_le_bytes(seconds).into());
-        let request = Request { stream, pause };
+        let request = Request { stream, options: decode(options) };
         request.is_waiting().then_some(request)
     }
 }

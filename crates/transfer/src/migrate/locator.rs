@@ -100,17 +100,11 @@ impl Locator {
             return Err(Error::Transient(format!("{address} is not a primary")));
         }
 
-        // Each replica is listed as `ip=HOST,port=PORT,…`. A migration appears as one with the port 0, and is left out.
-        let replicas = info.0.values().filter_map(|row| {
-            let (host, rest) = row.strip_prefix("ip=")?.split_once(",port=")?;
-            rest.split(',').next().filter(|port| *port != "0").map(|port| join_address(host, port))
-        });
-
         let mut servers = locked(&self.servers);
         if servers.len() > SERVERS_MAX {
             servers.clear();
         }
-        servers.extend(replicas.take(SERVERS_MAX).chain([address]));
+        servers.extend(replicas_of(&info).take(SERVERS_MAX).chain([address]));
         Ok(info)
     }
 
@@ -119,6 +113,15 @@ impl Locator {
         let servers = locked(&self.servers).clone();
         self.is_switched.load(SeqCst) && servers.iter().all(|address| self.connect(address).is_err())
     }
+}
+
+/// Returns the addresses of the direct replicas of the server with this `INFO`.
+pub(super) fn replicas_of(info: &Info) -> impl Iterator<Item = String> {
+    // Each replica is listed as `ip=HOST,port=PORT,…`. A migration appears as one with the port 0, and is left out.
+    info.0.values().filter_map(|row| {
+        let (host, rest) = row.strip_prefix("ip=")?.split_once(",port=")?;
+        rest.split(',').next().filter(|port| *port != "0").map(|port| join_address(host, port))
+    })
 }
 
 /// Returns whether a server has, or has taken over, the history with this replication id.

@@ -4,8 +4,10 @@
 //! cannot be replayed, or turns out to differ, is copied again key by key.
 
 mod check;
+mod closing;
 pub(crate) mod control;
 mod follower;
+mod indexes;
 mod lag;
 mod late_writes;
 mod link;
@@ -67,6 +69,8 @@ pub fn migrate(
     let control = Control::listen(directory)?;
     let sentinels = Sentinels::of(source, &options.sentinels);
     if !target.state.is_switched() {
+        // An earlier run may have been killed after it had closed the source.
+        closing::reopen(&mut target, &Locator::new(source, &options.sentinels, None))?;
         prepare(source, &mut target)?;
     }
 
@@ -97,7 +101,7 @@ pub fn migrate(
     }
     let late = late_writes::record(&mut target, witnesses, &|target| {
         if let Some(request) = control.poll() {
-            request.reply(&target.state, "the migration has already switched");
+            request.reply(&target.state, &already_switched(target));
         }
         let has_source_stopped = false;
         pause::release_sentinels(target, sentinels.as_ref(), has_source_stopped)
@@ -167,7 +171,7 @@ fn prepare(source: &Endpoint, target: &mut Target<'_>) -> Result<()> {
 /// the runs.
 fn resume_after_switch(target: &mut Target<'_>, locators: &[Arc<Locator>]) -> Result<Vec<Witness>> {
     target.release()?;
-    target.observer.note("the migration has already switched");
+    target.observer.note(&already_switched(target));
     if target.options.scan {
         fail!("{}", late_writes::UNKNOWN);
     }
@@ -179,6 +183,12 @@ fn resume_after_switch(target: &mut Target<'_>, locators: &[Arc<Locator>]) -> Re
         ))
     };
     target.state.copies.iter().zip(locators).enumerate().map(resume).collect()
+}
+
+fn already_switched(target: &Target<'_>) -> String {
+    format!("the migration has already switched\n{}", closing::describe(&target.state.closed))
+        .trim_end()
+        .to_owned()
 }
 
 /// Keeps the target up to date with the source, and attempts a switch for each request on the control socket. Returns

@@ -4,6 +4,7 @@ use crate::data::record::{Namespace, Words};
 use crate::data::translate::other_namespace;
 use crate::remote::connection::Endpoint;
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// The options of [`migrate`](super::migrate).
 #[derive(Clone, Default)]
@@ -28,6 +29,25 @@ pub struct MigrateOptions {
     pub sentinels: Vec<Endpoint>,
     /// The highest average rate at which keys are read from a primary while it is not paused.
     pub bytes_per_second: Option<u64>,
+}
+
+/// The options of [`request_switch`](super::control::request_switch).
+#[derive(Clone, Copy)]
+pub struct SwitchOptions {
+    /// The longest time for which writes wait at the source.
+    pub pause_seconds: u16,
+    /// Whether the source accepts writes again after the pause.
+    pub leave_open: bool,
+    /// Whether to close the source although databases that are not migrated have keys.
+    pub close_all: bool,
+    /// Whether to switch although the source has no keys.
+    pub allow_empty: bool,
+}
+
+impl SwitchOptions {
+    pub(super) fn pause(self) -> Duration {
+        Duration::from_secs(self.pause_seconds.into())
+    }
 }
 
 impl MigrateOptions {

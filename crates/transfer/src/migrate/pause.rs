@@ -89,8 +89,14 @@ pub(super) fn cancel(migration: &mut Migration<'_>) {
         has_ended &= !is_shared && primary.ask(|client| client.ask(&[b"CLIENT", b"UNPAUSE"])).is_ok();
     }
 
-    // The pause has ended early, so the sentinels can get their timeouts back sooner.
-    if has_ended && let Ok(now_ms) = migration.target.loader.client.time_ms() {
-        migration.target.state.paused_until_ms = now_ms + MARGIN_MS;
+    if has_ended {
+        note_early_end(&mut migration.target);
+    }
+}
+
+/// Records that the pause has ended, so that the sentinels get their timeouts back sooner.
+pub(super) fn note_early_end(target: &mut Target<'_>) {
+    if let Ok(now_ms) = target.loader.client.time_ms() {
+        target.state.paused_until_ms = now_ms + MARGIN_MS;
     }
 }

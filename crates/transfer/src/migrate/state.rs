@@ -35,6 +35,24 @@ impl CopyState {
     }
 }
 
+/// A primary or replica of the source that the switch keeps from accepting writes.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ClosedServer {
+    pub(super) address: String,
+    pub(super) closure: Closure,
+    /// Whether it stays closed after a restart.
+    pub(super) is_persistent: bool,
+}
+
+/// The way in which a server is closed.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Closure {
+    /// It demands more replicas than it has, so writes get `NOREPLICAS`. The fields describe its earlier settings.
+    Refusal { replicas_min: String, ignores_replicas: bool },
+    /// Its pause does not end, so writes get no reply.
+    Pause,
+}
+
 /// The only copy in the state of release 0.3.0.
 #[derive(Deserialize)]
 struct OnlyCopy {
@@ -66,6 +84,8 @@ pub(super) struct State {
     pub(super) sentinel_timeouts: BTreeMap<String, u64>,
     /// The Unix time in milliseconds, by the target's clock, at which the last pause ends.
     pub(super) paused_until_ms: u64,
+    /// The servers that the switch, or an attempt at it, may have closed.
+    pub(super) closed: Vec<ClosedServer>,
     /// The number of keys that the switch has not compared.
     pub(super) uncompared: u64,
     #[serde(skip_serializing)]

@@ -1,15 +1,16 @@
-//! Compares all keys, pauses the source, copies the rest, and releases the target for clients.
+//! Compares all keys, pauses the source, copies the rest, closes the source, and releases the target for clients.
 
 use super::check::{may_hide_new_filters, notifies_of_all_writes};
+use super::closing;
 use super::control::Request;
-use super::migration::{Check, Migration};
+use super::indexes::copy_search_indexes;
+use super::migration::Migration;
 use super::pause;
 use super::primary::{Attempt, Feed, decline};
 use super::sentinels::Sentinels;
 use crate::clock;
 use crate::data::record::describe_key;
 use crate::error::Result;
-use crate::remote::indexes::copy_indexes;
 use crate::remote::scan::{libraries, merge_libraries};
 use crate::state::open_at;
 use std::io::Write as _;
@@ -26,26 +27,63 @@ const COMPARED_BYTES_PER_SECOND: u64 = 1 << 20;
 const UNLIMITED: Duration = Duration::from_secs(30 * 86_400);
 
 /// Switches to the target: compares all keys, reduces the pending ones while the source still takes writes, then pauses
-/// it (except with `--no-pause`) and copies the rest. Returns the report for the operator. If it declines, the migration
-/// goes on following the source.
+/// it (except with `--no-pause`), copies the rest and closes it. Returns the report for the operator. If it declines,
+/// the migration goes on following the source.
 pub(super) fn switch(
     migration: &mut Migration<'_>,
     sentinels: Option<&Sentinels>,
     request: &Request,
 ) -> Attempt<String> {
-    let is_wanted = || if request.is_waiting() { Ok(()) } else { decline("the request was cancelled") };
-    let options = migration.target.options;
-    let address = migration.target.loader.client.endpoint.address.clone();
-    if options.no_pause {
+    let (summary, paused) = if migration.target.options.no_pause {
         let compares_all = true;
-        let summary = conclude(migration, UNLIMITED, compares_all, &is_wanted)?;
-        return Ok(format!("{summary}switched: point the clients to {address} now"));
+        (conclude_or_reopen(migration, UNLIMITED, compares_all, request)?, None)
+    } else {
+        let (summary, paused) = switch_in_pause(migration, sentinels, request)?;
+        (summary, Some(paused))
+    };
+
+    if closing::finish(&mut migration.target, &migration.primaries[0].locator)? {
+        pause::note_early_end(&mut migration.target);
     }
 
+    let closed = &migration.target.state.closed;
+    let source = match paused {
+        _ if !closed.is_empty() => closing::describe(closed),
+        Some(paused) => {
+            let seconds = request.options.pause().saturating_sub(paused).as_secs();
+            format!("the source accepts writes again in {seconds} s; they will not be copied")
+        }
+        None => "the source still accepts writes; they will not be copied".to_owned(),
+    };
+
+    let pause =
+        paused.map(|paused| format!(" after a pause of {} ms", paused.as_millis())).unwrap_or_default();
+    let address = &migration.target.loader.client.endpoint.address;
+    Ok(format!("{summary}switched{pause}: point the clients to {address} now\n{source}"))
+}
+
+fn require_wanted(request: &Request) -> Attempt<()> {
+    if request.is_waiting() { Ok(()) } else { decline("the request was cancelled") }
+}
+
+/// Prepares the switch, and concludes it in a pause of the source. Returns the summary, and how long the pause has lasted.
+fn switch_in_pause(
+    migration: &mut Migration<'_>,
+    sentinels: Option<&Sentinels>,
+    request: &Request,
+) -> Attempt<(String, Duration)> {
+    let is_wanted = || require_wanted(request);
+    let options = migration.target.options;
+    let pause = request.options.pause();
+
+    // Both decline before the long comparison if the source could not be paused or closed.
     pause::require_sentinels(migration)?;
+    closing::plan(migration, request.options)?;
+
     let comparison_began = clock::now();
     migration.compare_all(&is_wanted)?;
-    let fits_in_pause = comparison_began.elapsed() < request.pause / 4;
+    let fits_in_pause = comparison_began.elapsed() < pause / 4;
+    require_keys(migration, request)?;
 
     // Shorten the list of pending keys, until a round is quick or no longer helps, so that the pause can be short.
     for _ in 0..ROUNDS_MAX {
@@ -73,13 +111,13 @@ pub(super) fn switch(
 
     is_wanted()?;
     if let Some(sentinels) = sentinels {
-        pause::hold_sentinels(&mut migration.target, sentinels, request.pause)?;
+        pause::hold_sentinels(&mut migration.target, sentinels, pause)?;
     }
 
     let paused = clock::now();
-    let summary = pause::begin(migration, request.pause)
+    let summary = pause::begin(migration, pause)
         .and_then(|()| {
-            migration.final_deadline = Some(paused + request.pause / 2);
+            migration.final_deadline = Some(paused + pause / 2);
             migration.catch_up()?;
             if options.scan {
                 for primary in &mut migration.primaries {
@@ -90,35 +128,55 @@ pub(super) fn switch(
             // A gap means that unlisted keys may differ. A source that keeps flushing a database always leaves one, so
             // all keys are compared again during the pause if that is quick enough.
             let compares_all = is_blind || fits_in_pause && migration.has_gap();
-            conclude(migration, request.pause.saturating_sub(paused.elapsed()), compares_all, &is_wanted)
+            conclude_or_reopen(migration, pause.saturating_sub(paused.elapsed()), compares_all, request)
         })
         .inspect_err(|_| {
             if !migration.target.state.is_switched() {
                 pause::cancel(migration);
             }
         })?;
+    Ok((summary, paused.elapsed()))
+}
 
-    Ok(format!(
-        "{summary}switched after a pause of {} ms: point the clients to {address} now\nthe source accepts writes again in {} s; they will not be copied",
-        paused.elapsed().as_millis(),
-        request.pause.saturating_sub(paused.elapsed()).as_secs()
-    ))
+/// Declines if the comparison has found no key, which more often means a wrong source than an empty one.
+fn require_keys(migration: &Migration<'_>, request: &Request) -> Attempt<()> {
+    if migration.findings.keys == 0 && !request.options.allow_empty {
+        return decline(
+            "the source has no keys to copy: check its address and --from, or pass --allow-empty",
+        );
+    }
+    Ok(())
+}
+
+/// Runs [`conclude`], and reopens the source unless that has switched. This precedes the end of the pause, so that the
+/// waiting writes succeed.
+fn conclude_or_reopen(
+    migration: &mut Migration<'_>,
+    pause: Duration,
+    compares_all: bool,
+    request: &Request,
+) -> Attempt<String> {
+    let summary = conclude(migration, pause, compares_all, request);
+    if !migration.target.state.is_switched() {
+        closing::reopen(&mut migration.target, &migration.primaries[0].locator)?;
+    }
+    summary
 }
 
 /// Completes the switch while the source takes no writes: copies the pending keys (after comparing all, if
-/// `compares_all`), the libraries and the search indexes, and releases the target for clients. Returns the summary.
-/// Declines if the target may still differ, or after half of the pause, because the other half is left for moving the
-/// clients.
+/// `compares_all`), the libraries and the search indexes, closes the source, and releases the target for clients.
+/// Returns the summary. Declines if the target may still differ, or after half of the pause, because with `--leave-open`
+/// the other half is left for moving the clients.
 fn conclude(
     migration: &mut Migration<'_>,
     pause: Duration,
     compares_all: bool,
-    is_wanted: Check<'_>,
+    request: &Request,
 ) -> Attempt<String> {
     let began = clock::now();
     let is_in_time = || {
         if began.elapsed() < pause / 2 {
-            is_wanted()
+            require_wanted(request)
         } else {
             decline("the last keys took more than half of the pause: pass a longer --pause")
         }
@@ -134,6 +192,7 @@ fn conclude(
     let writes_before = writes(migration);
     if compares_all {
         migration.compare_all(&is_in_time)?;
+        require_keys(migration, request)?;
     }
 
     copy_libraries(migration)?;
@@ -152,6 +211,9 @@ fn conclude(
         migration.reconcile_pending(None, &|| is_in_time().map(|()| bytes_max()))?;
     }
 
+    // The source is closed first, so that the check of its writes covers the last one that it will ever accept.
+    let servers = closing::plan(migration, request.options)?;
+    closing::close(migration, servers)?;
     migration.catch_up()?;
     if writes(migration) != writes_before {
         return decline("the source has accepted writes during the switch");
@@ -211,35 +273,6 @@ fn copy_libraries(migration: &mut Migration<'_>) -> Attempt<()> {
     Ok(())
 }
 
-/// Copies the definitions of the source's search indexes to the migration's namespaces, and records those that the target
-/// refuses as unsupported.
-fn copy_search_indexes(migration: &mut Migration<'_>) -> Attempt<()> {
-    let Migration { target, primaries, findings, .. } = migration;
-    // Redis has indexes only in database 0, but lists them in the others too.
-    let server = primaries[0].ask(|source| source.info("server"))?;
-    let is_redis = server.get("kvorum_version").is_empty() && server.get("valkey_version").is_empty();
-
-    for namespace in target.state.claimed.clone() {
-        let database = target.options.database_of(&namespace);
-        if is_redis && &*database != "0" {
-            continue;
-        }
-
-        let client = &mut target.loader.client;
-        match primaries[0].ask(|source| copy_indexes(source, &database, client, &namespace))? {
-            Ok(refused) => {
-                for text in refused {
-                    findings.note_unsupported(text);
-                }
-            }
-            Err(why) => {
-                target.observer.note(&format!("warning: the source does not list its search indexes: {why}"));
-            }
-        }
-    }
-    Ok(())
-}
-
 /// Returns the operator's summary of the comparison, with the keys that were skipped or not compared. Declines if
 /// unsupported data would be left out without `--skip-unsupported`.
 fn summarize(migration: &Migration<'_>, uncompared: &[String]) -> Attempt<String> {
@@ -249,9 +282,6 @@ fn summarize(migration: &Migration<'_>, uncompared: &[String]) -> Attempt<String
     let mut text =
         format!("compared {keys} {noun}, and corrected {differences}\n{}", describe_unsupported(migration)?);
 
-    if keys == 0 {
-        text += "warning: no keys were copied; check the source's address and --from before you move the clients\n";
-    }
     if !uncompared.is_empty() {
         text += &format!(
             "too large and busy to compare: {}\n",

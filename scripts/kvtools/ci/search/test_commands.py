@@ -156,7 +156,7 @@ def test_copies(cluster: Cluster, count: int) -> None:
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as migration:
         try:
             until("the keys are copied", 60, lambda: migrated.call("DBSIZE") >= ITEMS)
-            kvorum(migrated, "migrate", "--switch", *work)
+            kvorum(migrated, "migrate", "--switch", "--leave-open", *work)
         finally:
             migration.kill()
 

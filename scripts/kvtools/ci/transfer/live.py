@@ -77,7 +77,8 @@ def migration(rig: Rig) -> None:
     print(rig.run("migrate", "--switch", "--pause", "120"), end="")
     assert_contents(target, expected)
     assert not any(b"held" in row for row in target("NAMESPACE", "LIST"))
-    source.pipeline([("CLIENT", "UNPAUSE"), ("SET", "late", "lost")])
+    assert source.refusal("SET", "late", "lost").startswith("NOREPLICAS")
+    source.pipeline([("CONFIG", "SET", "min-replicas-to-write", 0), ("SET", "late", "lost")])
     until("the late write is reported", 60, lambda: "1 late writes" in rig.log())
     with contextlib.suppress(ConnectionError):
         source("SHUTDOWN", "NOSAVE")

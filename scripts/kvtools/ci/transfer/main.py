@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from kvtools.ci.transfer import odd_sources, switches
+from kvtools.ci.transfer import closing, odd_sources, switches
 from kvtools.ci.transfer.files import append_only, kills, many_keys, payloads, round_trips, unsupported, unusual_files
 from kvtools.ci.transfer.in_place import in_place
 from kvtools.ci.transfer.live import divergence, emptied_target, migration
@@ -46,7 +46,7 @@ def tests_for(peer: str, layout: str, options: argparse.Namespace) -> dict[str, 
     if peer == "redis-8" or options.full or options.only:
         tests |= {test.__name__: test for test in (round_trips, append_only, divergence, emptied_target, expiring_keys, full_cache, redis_cluster)}
         tests |= {test.__name__: test for test in (unusual_files, repairs, permissions, two_servers, old_snapshot, planned_failover, *switches.TESTS)}
-        tests |= {test.__name__: test for test in odd_sources.TESTS}
+        tests |= {test.__name__: test for test in (*odd_sources.TESTS, *closing.TESTS)}
     topologies: list[tuple[str, Callable[[Rig], None]]] = [("redis-7", under_sentinel), ("redis-7", without_psync), ("redis-8", promoted), ("valkey-9", from_cluster)]
     topologies.append(("valkey-9", odd_sources.deletion_by_expiry))
     tests |= {test.__name__: test for usual_peer, test in topologies if peer == usual_peer or options.full or options.only}

@@ -147,7 +147,8 @@ def deletion_by_expiry(rig: Rig) -> None:
     until("the keys are copied", 120, lambda: "compared all" in rig.log())
 
     def delete_keys() -> None:
-        with contextlib.suppress(OSError):
+        # The source refuses the commands after the switch.
+        with contextlib.suppress(AssertionError, OSError):
             client = Client(source.address)
             for number in range(20_000):
                 client("EXPIRE", number, 0)

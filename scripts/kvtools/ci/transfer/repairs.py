@@ -50,7 +50,7 @@ def two_servers(rig: Rig) -> None:
         until("the key is copied", 120, lambda: target("EXISTS", "flushed"))
     for name, source in sources.items():
         source.pipeline([("FLUSHALL",), ("INCR", name), ("SELECT", 0), ("MSET", "other", 2, "moved", 2), ("MOVE", "moved", 3)])
-        rig.run("migrate", "--switch", "--work-dir", name)
+        rig.run("migrate", "--switch", "--work-dir", name, "--close-all")
     for name in sources:
         assert sorted(target.pipeline([("SELECT", name), ("KEYS", "*")])[1]) == sorted([name.encode(), b"moved"])
     assert Client(target.address)("DBSIZE") == 0

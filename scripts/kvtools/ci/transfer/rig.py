@@ -40,6 +40,12 @@ class Client:
     def __call__(self, *words: Word) -> Any:
         return self.pipeline([words])[0]
 
+    def refusal(self, *words: Word) -> str:
+        """Returns the error of a command that must fail."""
+        [reply] = self._connection.pipeline(words)
+        assert isinstance(reply, Error), f"{words} was accepted: {reply}"
+        return reply.text
+
     def now_ms(self) -> int:
         seconds, micros = self("TIME")
         return int(seconds) * 1000 + int(micros) // 1000

@@ -18,7 +18,8 @@ def keep_sending(rig: Rig, server: Client, *commands: Command) -> None:
     stop, client = threading.Event(), Client(server.address)
 
     def run() -> None:
-        with contextlib.suppress(OSError):
+        # The source refuses the commands after the switch.
+        with contextlib.suppress(AssertionError, OSError):
             while not stop.wait(0.001):
                 client.pipeline(commands)
     threading.Thread(target=run, daemon=True).start()

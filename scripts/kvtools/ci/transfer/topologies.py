@@ -84,8 +84,8 @@ def await_progress(rig: Rig, process: subprocess.Popen[bytes]) -> None:
     until("all queues advance at the target", 180, lambda: all(now > then + 20 for now, then in zip(counts(), before)), every=0.2)
 
 
-def survive(rig: Rig, servers: list[Client], words: list[str], fail_over: Callable[[], list[str]]) -> subprocess.Popen[bytes]:
-    """Migrates, and leaves the source paused. `fail_over` kills the first server, and returns the command from then on."""
+def survive(rig: Rig, servers: list[Client], words: list[str], fail_over: Callable[[], list[str]], *switch: str) -> subprocess.Popen[bytes]:
+    """Migrates, and switches with the flags `switch`. `fail_over` kills the first server, and returns the command from then on."""
     with job_queue(servers):
         await_progress(rig, process := rig.start(*words))
         later_words = fail_over()
@@ -100,7 +100,7 @@ def survive(rig: Rig, servers: list[Client], words: list[str], fail_over: Callab
         leader.kill()
         leader.start()
         await_progress(rig, process)
-        report = rig.run("migrate", "--switch", "--pause", "120")
+        report = rig.run("migrate", "--switch", "--pause", "120", *switch)
     print(report, end="")
     assert "and corrected 0" in report, "the comparison has hidden a fault of the replay"
     # Sentinels close all connections of a server that they reconfigure.
@@ -156,7 +156,8 @@ def under_sentinel(rig: Rig) -> None:
     def fail_over() -> list[str]:
         crash(primary)
         return words
-    process = survive(rig, servers, words, fail_over)
+    # Only an open source stays paused for long, and has late writes.
+    process = survive(rig, servers, words, fail_over, "--leave-open")
     until("the pause has outlasted the usual timeout", 60, lambda: min(map(int, reported(b"last-ok-ping-reply"))) > 5000 or b"s_down" in reported(b"flags")[0])
     assert reported(b"flags") == [b"master"] * 3
     # A replica that takes over after the switch is watched too.
@@ -200,6 +201,8 @@ def from_cluster(rig: Rig) -> None:
         crash(servers[0])
         return words
     survive(rig, servers, words, fail_over)
+    for server, queue in zip((servers[3], servers[1], servers[2]), QUEUES):
+        assert server.refusal("INCR", queue).startswith("NOREPLICAS")
 
 
 def old_snapshot(rig: Rig) -> None:
