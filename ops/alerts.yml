@@ -180,8 +180,8 @@ groups:
           severity: warning
           problem: no_cluster_secret
         annotations:
-          summary: "the peer port is not bound to a loopback address and has neither a cluster secret nor TLS"
-          remedy: "give all nodes the same `--cluster-secret-file`"
+          summary: "the peer port is not bound to a loopback address, and still accepts nodes without a cluster secret"
+          remedy: "once all nodes have the secret, restart each without `cluster_previous_secret_file`"
       - alert: KvorumCertificateExpires
         expr: "kvorum_problem{code=~\"(client_)?certificate_(expires|refused)\"} == 1"
         for: 0s

@@ -412,8 +412,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: no_cluster_secret, job: kvorum, instance: 'n1:8379', code: no_cluster_secret}
             exp_annotations:
-              summary: "the peer port is not bound to a loopback address and has neither a cluster secret nor TLS"
-              remedy: "give all nodes the same `--cluster-secret-file`"
+              summary: "the peer port is not bound to a loopback address, and still accepts nodes without a cluster secret"
+              remedy: "once all nodes have the secret, restart each without `cluster_previous_secret_file`"
   - interval: 15s
     input_series:
       - series: 'kvorum_problem{job="kvorum",instance="n1:8379",code="certificate_refused"}'

@@ -26,6 +26,7 @@ pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<Clust
         (None, None) => PEER_ADDRESS,
     };
     let address = crate::serve::resolve(address)?;
+    require_credentials(settings, address)?;
     let listener = PeerListener::bind(address).map_err(|error| explain(address, &error))?;
     let peer = listener.address();
 
@@ -82,6 +83,23 @@ pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<Clust
         file => file.as_deref().map(secrets::read_cluster_secret).transpose()?,
     };
     Ok(Some(cluster))
+}
+
+/// Fails if other machines could reach the peer port at `address` without credentials. Whoever is accepted there can
+/// read and change all data and all users, whatever the passwords of clients are.
+fn require_credentials(settings: &Settings, address: SocketAddr) -> Result<(), String> {
+    let has_secret = settings.cluster_secret.is_some() || settings.cluster_secret_file.is_some();
+    let requires_tls =
+        settings.cluster_tls_certificate.is_some() && settings.cluster_tls_required != Some(false);
+    if has_secret || requires_tls || address.ip().to_canonical().is_loopback() {
+        return Ok(());
+    }
+
+    Err(format!(
+        "the peer port {address} needs a cluster secret, or anyone who reaches it could read and change all data. \
+         Create one with `openssl rand -hex 32 > FILE`, and start every node with --cluster-secret-file FILE. \
+         While other nodes still run without it, also pass --cluster-previous-secret-file none"
+    ))
 }
 
 /// Finds this node's entry in `peers`, by its name or by its address. A node that advertises a host which is not
@@ -170,4 +188,32 @@ fn explain(address: SocketAddr, error: &std::io::Error) -> String {
     }
     let free = crate::probe::next_free_address(address);
     format!("cannot listen on {address} for other nodes: in use. Start with: kvorum --peer {free}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_port_outside_loopback_needs_a_secret_or_required_tls() {
+        let accepts = |address: &str, change: fn(&mut Settings)| {
+            let mut settings = Settings::defaults();
+            change(&mut settings);
+            require_credentials(&settings, address.parse().unwrap()).is_ok()
+        };
+
+        for address in ["127.0.0.2:7379", "[::1]:7379", "[::ffff:127.0.0.1]:7379"] {
+            assert!(accepts(address, |_| {}), "{address}");
+        }
+        for address in ["0.0.0.0:7379", "[::]:7379", "10.0.0.1:7379"] {
+            assert!(!accepts(address, |_| {}), "{address}");
+            assert!(accepts(address, |settings| settings.cluster_secret_file = Some("secret".into())));
+            assert!(accepts(address, |settings| settings.cluster_secret = Some("secret".into())));
+            assert!(accepts(address, |settings| settings.cluster_tls_certificate = Some("node.pem".into())));
+            assert!(!accepts(address, |settings| {
+                settings.cluster_tls_certificate = Some("node.pem".into());
+                settings.cluster_tls_required = Some(false);
+            }));
+        }
+    }
 }

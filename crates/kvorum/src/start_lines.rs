@@ -31,7 +31,7 @@ impl StartLines {
         let has_tls = settings.tls_certificate.is_some();
         let mut facts = vec![(format!("kvorum {}", env!("CARGO_PKG_VERSION")), String::new())];
         facts.extend(client_addresses(bound, has_tls, settings.console));
-        facts.extend(cluster.into_iter().flat_map(peers));
+        facts.extend(cluster.map(peers));
 
         let mut add = |fact: String| facts.push((fact, String::new()));
         if max_clients < settings.max_clients {
@@ -164,8 +164,8 @@ fn client_addresses(bound: &Bound, has_tls: bool, console: ConsoleAccess) -> Vec
     client_addresses
 }
 
-/// Returns the lines of the startup message about the address at which other nodes reach this one.
-fn peers(cluster: &ClusterSettings) -> Vec<(String, String)> {
+/// Returns the line of the startup message about the address at which other nodes reach this one.
+fn peers(cluster: &ClusterSettings) -> (String, String) {
     let peer = cluster.listener.address();
     let name = &cluster.name;
     let membership = match &cluster.bootstrap {
@@ -173,15 +173,7 @@ fn peers(cluster: &ClusterSettings) -> Vec<(String, String)> {
         Bootstrap::Peers(peers) => format!("of {} nodes", peers.len()),
         Bootstrap::Join(address) => format!("of the cluster of {address}"),
     };
-    let mut lines = vec![(format!("peer {peer}"), format!("node {name} {membership}"))];
-
-    if cluster.secret.is_none() && cluster.tls.is_none() && !peer.ip().is_loopback() {
-        let text = format!(
-            "WARNING: no cluster secret: any client that reaches {peer} can read and change everything (--cluster-secret-file FILE)"
-        );
-        lines.push((text, String::new()));
-    }
-    lines
+    (format!("peer {peer}"), format!("node {name} {membership}"))
 }
 
 /// The address by which a browser on this machine reaches a listener.

@@ -6,6 +6,9 @@ use kvorum_sim_machines::NetworkSettings;
 use kvorum_sim_machines::protocol::{Conditions, Scheduling};
 use std::time::Duration;
 
+/// A peer port outside loopback needs a secret.
+const SECRET: [&str; 2] = ["--cluster-secret", "the secret of a simulated cluster"];
+
 /// The settings of the cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct Setup {
@@ -56,6 +59,7 @@ pub(crate) fn draw_standalone_setup(seed: u64) -> Setup {
     let mut flags = vec!["--durability", "synced"];
     flags.extend(["--memory", rng.pick(&["64MiB", "256MiB"])]);
     flags.extend(["--threads", rng.pick(&["1", "2", "0"])]);
+    flags.extend(SECRET);
     if rng.chance(0.7) {
         flags.push("--stress");
     }
@@ -84,7 +88,7 @@ pub(crate) fn draw_setup(seed: u64) -> Setup {
     ]);
     let switches = [
         (0.7, &["--stress"][..]),
-        (0.5, &["--cluster-secret", "the secret of a simulated cluster"]),
+        (1.0, &SECRET),
         (if groups == "auto" { 0.8 } else { 0.0 }, &["--eager-planner"]),
     ];
     flags.extend(

@@ -80,8 +80,8 @@ pub(super) const SECRET_FILE: Setting = Setting {
     name: "cluster_secret_file",
     value: "FILE",
     default: "",
-    help: "File with the secret shared by all nodes of the cluster, at least 16 bytes long. Without a secret or TLS, any client that can reach the peer port\n\
-           can read and change all data.",
+    help: "File with the secret shared by all nodes of the cluster, at least 16 bytes long. A node whose peer port is not on a loopback address\n\
+           starts only with a secret, or with TLS that is required.",
     set: |settings, text| optional(text, path).map(|path| settings.cluster_secret_file = path),
     get: |settings| shown(settings.cluster_secret_file.as_ref()),
     quoted: true,

@@ -421,7 +421,6 @@ fn foreign_nodes_are_refused_and_both_sides_say_why() {
     let own = ["--name", "n0", "--peer", &cluster.peers[0].to_string()];
     let flags: Vec<&str> = own.into_iter().chain(cluster.flags.iter().map(String::as_str)).collect();
     let (inside, mut log) = Node::start_that_logs(&cluster.data(0), &flags);
-    assert!(!inside.lines.iter().any(|line| line.starts_with("WARNING")), "{:?}", inside.lines);
     // An empty node founds its cluster only after it has waited for a call from an existing one.
     assert_eq!(call_with_retry(&mut inside.connect(), &["SET", "k", "before"]), Reply::ok());
     let foreign: [(&[String], &[&str], &[&str]); 3] = [
@@ -467,6 +466,19 @@ fn certificates(dir: &Path) -> Vec<String> {
         [format!("--cluster-tls-{what}"), file.display().to_string()]
     });
     flags.concat()
+}
+
+/// Regression test: the node only warned, and any process that reached the port could join and read all data.
+#[test]
+fn a_peer_port_on_all_addresses_is_refused_without_credentials() {
+    let cluster = Cluster::new(1);
+    // Without `--advertise`, no mistake in the check can leave the port open.
+    let flags = ["--peer", "0.0.0.0:0", "--requirepass", "secret"];
+    let output = crate::process::run(&mut crate::process::command(&cluster.data(0), &flags));
+
+    let error = crate::backup::refused(&output);
+    assert!(error.contains("--cluster-secret-file FILE"), "{error}");
+    assert!(!cluster.data(0).exists());
 }
 
 /// Regression test: the status asked whether the node has a cluster, and so called a cluster of one replicated.

@@ -73,8 +73,7 @@ async fn check_whole(cluster: &Cluster) -> Result<(), String> {
         let problems = node.get("/v1/status").await?["problems"].take();
         let is_chosen = |problem: &&Value| {
             // `replica_failed` stays listed for an hour. The check of the log reports unexpected failures.
-            problem["code"] == "no_cluster_secret"
-                || problem["code"] == "replica_failed"
+            problem["code"] == "replica_failed"
                 || problem["code"] == "zone_holds_majority" && !can_spread_over_zones(cluster, &members)
         };
         if let Some(problem) = rows(&problems).find(|problem| !is_chosen(problem)) {

@@ -44,14 +44,18 @@ pub(super) fn look(status: &ClusterStatus, has_served: bool, electing: &BTreeSet
     found
 }
 
-/// Reports a peer port without authentication, through which any client can read and change everything.
+/// Reports a peer port that accepts nodes without credentials, as it does while the first secret is introduced.
 pub(super) fn no_secret(settings: &ClusterSettings) -> Option<Finding> {
     let address = settings.listener.address();
-    let is_open = settings.secret.is_none() && settings.tls.is_none() && !address.ip().is_loopback();
+    let requires_secret =
+        settings.secret.is_some() && !settings.previous_secret.as_ref().is_some_and(Vec::is_empty);
+    let requires_tls = settings.tls.is_some() && !settings.is_tls_optional;
+    let is_open = !requires_secret && !requires_tls && !address.ip().to_canonical().is_loopback();
+
     let text = format!(
-        "there is no cluster secret: any client that reaches {address} can read and change everything"
+        "the cluster secret is not required yet: any client that reaches {address} can read and change everything"
     );
-    let remedy = "give all nodes the same --cluster-secret-file";
+    let remedy = "once all nodes have the secret, restart each without cluster_previous_secret_file";
     is_open.then(|| Finding::new("no_cluster_secret", Severity::Warning, text, remedy))
 }
 

@@ -190,8 +190,8 @@ pub(super) const ALERTS: &[Alert] = &[
         "warning",
         "kvorum_problem{code=\"no_cluster_secret\"} == 1",
         "0s",
-        "the peer port is not bound to a loopback address and has neither a cluster secret nor TLS",
-        "give all nodes the same `--cluster-secret-file`",
+        "the peer port is not bound to a loopback address, and still accepts nodes without a cluster secret",
+        "once all nodes have the secret, restart each without `cluster_previous_secret_file`",
     ),
     alert(
         "certificate_expires",
