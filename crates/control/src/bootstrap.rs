@@ -5,6 +5,7 @@
 //! already has a log ──► continues, regardless of its bootstrap settings
 //! already admitted ───► like Join, through any node that it knows
 //! Alone ──────────────► initializes the log with itself, unless it is empty and a cluster claims it
+//! AwaitClaim ─────────► waits until a cluster claims it, and then is like Join
 //! Peers ─ asks all ───► all new, with the same list ─ the first one ─► initializes the log with the founders
 //!            ▲        │                             └ the others ────► wait for the log, and ask again
 //!            └────────┴ some are members ── asks them in turn for admission
@@ -51,6 +52,9 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(12);
 pub enum Bootstrap {
     /// Found a new cluster with only this node, which may have data. Others may join later.
     Alone,
+    /// Join the cluster that calls this empty node, because it expects one of this name at this address. Never founds a
+    /// cluster.
+    AwaitClaim,
     /// Found a new cluster of these nodes (names and addresses), including this one. At most one of them has data.
     Peers(Vec<(String, String)>),
     /// Join the cluster of the node at this address. The joining node has no data.
@@ -64,7 +68,7 @@ impl Bootstrap {
     /// Returns the addresses at which other nodes may be found.
     pub(super) fn addresses(&self) -> Vec<String> {
         match self {
-            Bootstrap::Alone => Vec::new(),
+            Bootstrap::Alone | Bootstrap::AwaitClaim => Vec::new(),
             Bootstrap::Peers(peers) => peers.iter().map(|(_, address)| address.clone()).collect(),
             Bootstrap::Join(address) => vec![address.clone()],
             Bootstrap::Rejoin(addresses) => addresses.clone(),
@@ -130,10 +134,7 @@ impl Inner {
                 self.adopt_cluster(&joined);
                 let others = joined.nodes.into_iter().filter(|(store, _)| *store != self.me);
                 let recorded = others.map(|(_, address)| address);
-                let given = match bootstrap {
-                    Bootstrap::Join(address) => Some(address),
-                    Bootstrap::Alone | Bootstrap::Peers(_) | Bootstrap::Rejoin(_) => None,
-                };
+                let given = if let Bootstrap::Join(address) = bootstrap { Some(address) } else { None };
                 let addresses: Vec<String> = given.into_iter().chain(recorded).collect();
                 return self.join(&addresses).await;
             }
@@ -147,6 +148,7 @@ impl Inner {
                     self.initialize_log([(self.me.0, self.info.clone())].into()).await;
                     std::future::pending::<()>().await;
                 }
+                Bootstrap::AwaitClaim => self.await_claim().await,
                 Bootstrap::Peers(peers) => self.found_or_join(&peers).await,
                 Bootstrap::Join(address) => self.join(&[address]).await,
                 Bootstrap::Rejoin(addresses) => self.join(&addresses).await,
@@ -159,6 +161,18 @@ impl Inner {
         }
         if self.map().is_founded() {
             self.trouble.send_replace(None);
+        }
+    }
+
+    /// Waits until a cluster claims this empty node, and joins it.
+    async fn await_claim(&self) {
+        let NodeInfo { name, peer, .. } = &self.info;
+        self.report_waiting(&format!(
+            "the data directory is empty, so this node waits for a cluster that expects it: start the other nodes, or mount its volume. To found a new cluster, restart it with --name {name} --peers {name}={peer}"
+        ));
+
+        if let Some(claim) = self.claims.wait().await {
+            self.follow_claim(&claim).await;
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long an empty node waits for a claim before it founds a cluster by itself.
+/// How long an empty node that was told to found a cluster by itself waits for a claim first.
 const FOUNDING_DELAY: Duration = Duration::from_secs(1);
 
 /// The claims that this node has received.
@@ -39,8 +39,13 @@ impl ReceivedClaims {
             return None;
         }
 
+        tokio::time::timeout(FOUNDING_DELAY, self.wait()).await.ok()?
+    }
+
+    /// Waits without a timeout until a cluster has claimed this node, and returns that claim.
+    pub(super) async fn wait(&self) -> Option<Claim> {
         let mut claims = self.last.subscribe();
-        let last = tokio::time::timeout(FOUNDING_DELAY, claims.wait_for(Option::is_some)).await.ok()?.ok()?;
+        let last = claims.wait_for(Option::is_some).await.ok()?;
         last.clone().map(|(claim, _)| claim)
     }
 }

@@ -216,8 +216,11 @@ impl ClusterSettings {
 /// node stays in that cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Bootstrap {
-    /// Bootstraps a new cluster with the node's existing data.
+    /// Founds a cluster by itself, even if its store is empty.
     Alone,
+    /// Founds a cluster only if its store has data. An empty store may stand for a missing volume, so the node then
+    /// serves nothing until a cluster that expects it calls.
+    FromStore,
     /// All nodes get the same list of names and addresses (`host:port`), including their own, and bootstrap a
     /// cluster if each reports that it is new.
     Peers(Vec<(String, String)>),

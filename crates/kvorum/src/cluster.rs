@@ -57,12 +57,13 @@ pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<Clust
 
     cluster.bootstrap = match &settings.join {
         Some(address) => Bootstrap::Join(address.clone()),
-        None if settings.peers.is_empty() => Bootstrap::Alone,
+        None if settings.peers.is_empty() => Bootstrap::FromStore,
         // A node that `peers` does not list is a later addition, and joins through the first listed node.
         None if listed_entry.is_none() => {
             let (_, address) = &settings.peers[0];
             Bootstrap::Join(address.clone())
         }
+        None if settings.peers.len() == 1 => Bootstrap::Alone,
         None => Bootstrap::Peers(settings.peers.clone()),
     };
     cluster.zone = settings.zone.clone().unwrap_or_default();

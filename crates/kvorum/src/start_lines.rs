@@ -169,7 +169,7 @@ fn peers(cluster: &ClusterSettings) -> (String, String) {
     let peer = cluster.listener.address();
     let name = &cluster.name;
     let membership = match &cluster.bootstrap {
-        Bootstrap::Alone => "of a cluster that others may join".to_owned(),
+        Bootstrap::Alone | Bootstrap::FromStore => "of a cluster that others may join".to_owned(),
         Bootstrap::Peers(peers) => format!("of {} nodes", peers.len()),
         Bootstrap::Join(address) => format!("of the cluster of {address}"),
     };

@@ -41,6 +41,11 @@ class Node(Server):
             return ["ip", "netns", "exec", self._net.space(self.number), *words, "--memory", "64MiB", "--protected-mode", "no"]
         return words
 
+    def launch(self, *flags: str) -> None:
+        names_others = any(flag.startswith(("--peers", "--join")) for flag in (*self.bootstrap, *self.flags, *flags))
+        founding = [] if self.is_standalone or names_others else ["--peers", f"{self.name}={self.peer}"]
+        super().launch(*founding, *flags)
+
     def is_ready(self) -> bool:
         return "\nstop with" in self.output()
 

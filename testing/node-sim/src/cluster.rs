@@ -190,6 +190,8 @@ impl Cluster {
         if node.is_member() {
             words.extend(setup.flags.iter().map(|&flag| flag.to_owned()));
             words.extend(["--threshold-seed".to_owned(), setup.threshold_seed.to_string()]);
+        }
+        if node.is_member() && setup.has_peer_port {
             words.extend(node.bootstrap.borrow().iter().cloned());
         }
         let process = node.machine.start(&self.programs.kvorum, &words).expect("the program can be started");

@@ -103,7 +103,7 @@ async fn found(cluster: &Cluster) -> Option<&Node> {
     let nodes: Vec<_> =
         (0..if setup.grows { 1 } else { setup.nodes }).map(|_| cluster.take_spare(Role::Member)).collect();
     for node in &nodes {
-        node.bootstrap.replace(if nodes.len() == 1 { Vec::new() } else { cluster.peers_flags() });
+        node.bootstrap.replace(cluster.peers_flags());
         cluster.start(node);
     }
     let mut client = Client::new(cluster, "setup", "0");

@@ -34,7 +34,8 @@ pub(super) const PEER: Setting = Setting {
     value: "ADDR",
     default: "",
     help: "Listen address for the other nodes of a cluster; setting it enables cluster mode. If unset, the address listed for `name` in\n\
-           `peers`, or 127.0.0.1:7379 with `join`. Without `peer`, `peers` or `join`, the node is standalone, and refuses the data directory of a cluster node.",
+           `peers`, or 127.0.0.1:7379 with `join`. Without `peers` or `join`, a node with data continues its cluster or founds one, and an\n\
+           empty node waits for a cluster that expects it. Without all three, the node is standalone, and refuses the data directory of a cluster node.",
     set: |settings, text| optional(text, address).map(|address| settings.peer = address),
     get: |settings| settings.peer.clone().unwrap_or_default(),
     quoted: true,
@@ -44,7 +45,8 @@ pub(super) const PEERS: Setting = Setting {
     name: "peers",
     value: "NAME=ADDR,…",
     default: "",
-    help: "All nodes of a new cluster, including this one; start each node with the same list. After bootstrap the cluster tracks its own\n\
+    help: "All nodes of a new cluster, including this one; start each node with the same list. If it names only this node, that\n\
+           founds a cluster by itself. After bootstrap the cluster tracks its own\n\
            members, and the addresses of the others only help to find them.",
     set: |settings, text| peers(text).map(|peers| settings.peers = peers),
     get: |settings| {

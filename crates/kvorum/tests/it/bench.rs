@@ -1,5 +1,6 @@
 //! `kvorum bench` against a running node.
 
+use crate::cluster::Cluster;
 use crate::process::{Node, Reply};
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Command, Output, Stdio};
@@ -53,9 +54,8 @@ fn an_unsustainable_rate_is_reported_as_the_breaking_point() {
 
 #[test]
 fn clients_are_spread_over_nodes_and_set_the_read_mode() {
-    let dir = tempfile::TempDir::new().unwrap();
-    let start = |name: &str| Node::start(&dir.path().join(name), &["--peer", "127.0.0.1:0"]);
-    let (one, other) = (start("one"), start("other"));
+    let clusters = [Cluster::new(1), Cluster::new(1)];
+    let [one, other] = clusters.each_ref().map(|cluster| cluster.start(0));
     let nodes = format!("{},{}", one.resp, other.resp);
     let words = ["--clients", "4", "--keys", "1", "--requests", "64", "--nodes", &nodes];
     let written = bench(&one, &[&words[..], &["--get", "0"]].concat());

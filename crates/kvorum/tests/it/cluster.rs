@@ -71,7 +71,22 @@ impl Cluster {
         self.start_with(number, &["--join", &self.peers[through].to_string()])
     }
 
+    /// Starts a node with these flags. Unless they name other nodes, it is told to found a cluster by itself.
     pub(crate) fn start_with(&self, number: usize, how: &[&str]) -> Node {
+        let mut given = how.iter().copied().chain(self.flags.iter().map(String::as_str));
+        let names_others = given.any(|flag| flag.starts_with("--peers") || flag.starts_with("--join"));
+        let founding = self.founding_flag(number);
+        let founding: &[&str] = if names_others { &[] } else { &[&founding] };
+        self.start_exactly(number, &[founding, how].concat())
+    }
+
+    /// Returns the flag that tells a node to found a cluster by itself.
+    pub(crate) fn founding_flag(&self, number: usize) -> String {
+        format!("--peers=n{number}={}", self.peers[number])
+    }
+
+    /// Starts a node with only its name, its peer address, and these flags.
+    pub(crate) fn start_exactly(&self, number: usize, how: &[&str]) -> Node {
         let (name, peer) = (format!("n{number}"), self.peers[number].to_string());
         let own = ["--name", &name, "--peer", &peer];
         let flags: Vec<&str> =
@@ -418,7 +433,7 @@ fn foreign_nodes_are_refused_and_both_sides_say_why() {
     let mut half = theirs.clone();
     half[5].clone_from(&ours[5]);
     cluster.flags = ours;
-    let own = ["--name", "n0", "--peer", &cluster.peers[0].to_string()];
+    let own = ["--name", "n0", &cluster.founding_flag(0)];
     let flags: Vec<&str> = own.into_iter().chain(cluster.flags.iter().map(String::as_str)).collect();
     let (inside, mut log) = Node::start_that_logs(&cluster.data(0), &flags);
     // An empty node founds its cluster only after it has waited for a call from an existing one.

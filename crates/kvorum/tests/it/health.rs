@@ -130,7 +130,7 @@ fn a_standalone_node_has_a_status() {
 fn an_address_that_another_node_has_is_refused() {
     let cluster = Cluster::new(1);
     let address = cluster.peers[0];
-    let _first = Node::start(&cluster.data(0), &["--name", "n0", "--peer", &address.to_string()]);
+    let _first = cluster.start(0);
     let own = format!("127.0.0.2:{}", address.port());
     let flags = ["--name", "n1", "--peer", &own, "--advertise", "127.0.0.1", "--join", &address.to_string()];
     let second = Node::start(&cluster.data(1), &flags);

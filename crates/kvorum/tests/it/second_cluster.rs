@@ -1,4 +1,4 @@
-//! A founder that has only `--peer` and loses its disk must not serve a second cluster.
+//! A founder that loses its disk must not serve a second cluster.
 
 use crate::administration::{get, kvorum, problem, wait_healthy};
 use crate::cluster::{Cluster, call_with_retry};
@@ -42,6 +42,30 @@ fn a_founder_with_an_empty_disk_joins_the_cluster_that_expects_it() {
     assert_eq!(read_at(&wait_for_rejoin(&others[0]), "old"), Reply::bulk("1"));
 }
 
+/// Regression test: the node founded a cluster after a second, and acknowledged a write that vanished when the others
+/// returned.
+#[test]
+fn an_empty_node_that_was_not_told_to_found_a_cluster_waits_for_its_own() {
+    let (cluster, others) = without_founder();
+    others.into_iter().for_each(Node::kill);
+
+    let empty = cluster.start_exactly(0, &[]);
+    let reply = empty.connect().call(&["SET", "meanwhile", "1"]);
+    assert!(matches!(reply, Reply::Error(_)), "{reply:?}");
+    let readiness = empty.http("GET /readyz", b"");
+    let reason = String::from_utf8_lossy(&readiness.raw);
+    let remedy = format!("--peers n0={}", cluster.peers[0]);
+    assert!(readiness.status == 503 && reason.contains(&remedy), "{reason}");
+
+    // What the first start has left in the directory is no reason to found a cluster either.
+    empty.kill();
+    let empty = cluster.start_exactly(0, &[]);
+    until("it waits again", || String::from_utf8_lossy(&empty.http("GET /readyz", b"").raw).contains(&remedy));
+
+    let _others = [cluster.join(1, 0), cluster.join(2, 0)];
+    assert_eq!(call_with_retry(&mut empty.connect(), &["GET", "old"]), Reply::bulk("1"));
+}
+
 /// Regression test: the empty node replaced its former store, which could then not return with its keys.
 #[test]
 fn a_founder_without_its_volume_does_not_replace_a_store_that_has_the_only_copy() {
@@ -73,7 +97,7 @@ fn a_founder_without_its_volume_does_not_replace_a_store_that_has_the_only_copy(
     original.kill();
     std::fs::remove_dir_all(cluster.data(0)).expect("its data");
     let former = get(&nodes[0], "/v1/cluster")["nodes"][0]["id"].clone();
-    let _replacement = cluster.start_with(0, &["--replace"]);
+    let _replacement = cluster.start_exactly(0, &["--replace"]);
     until("it is replaced", || get(&nodes[0], "/v1/cluster")["nodes"][0]["id"] != former);
 }
 
@@ -134,7 +158,7 @@ fn a_claimed_node_with_data_of_its_own_serves_nothing_and_keeps_that_data() {
     let standalone = Node::start(&cluster.data(0), &[]);
     assert_eq!(standalone.connect().call(&["SET", "restored", "1"]), Reply::ok());
     standalone.kill();
-    let claimed = cluster.start_with(0, &["--sentinel", "127.0.0.1:0"]);
+    let claimed = cluster.start_exactly(0, &["--sentinel", "127.0.0.1:0"]);
     until("it is displaced", || {
         problem(&claimed, "second_cluster").is_some_and(|it| it["severity"] == "critical")
     });
@@ -151,7 +175,7 @@ fn a_claimed_node_with_data_of_its_own_serves_nothing_and_keeps_that_data() {
     assert!(crate::sentinel::closes_when_asked(&claimed));
 
     others.into_iter().chain([claimed]).for_each(Node::kill);
-    let kept = cluster.start_with(0, &[]);
+    let kept = cluster.start_exactly(0, &[]);
     assert_eq!(call_with_retry(&mut kept.connect(), &["GET", "restored"]), Reply::bulk("1"));
 }
 
@@ -160,11 +184,8 @@ fn neither_a_forgotten_node_nor_one_without_the_secret_stops_a_working_cluster()
     let (cluster, mut others) = without_founder();
     others.remove(0).kill();
     std::fs::remove_dir_all(cluster.data(1)).expect("its data");
-    let secret = ["--cluster-secret", "the secret of another cluster"];
-    let (unrelated, mut log) = {
-        let peer = cluster.peers[0].to_string();
-        Node::start_that_logs(&cluster.data(98), &[&["--name", "n0", "--peer", &peer], &secret[..]].concat())
-    };
+    let flags = ["--name=n0", &cluster.founding_flag(0), "--cluster-secret=the secret of another cluster"];
+    let (unrelated, mut log) = Node::start_that_logs(&cluster.data(98), &flags);
     log.wait_for(&["cluster secret"]);
     assert_eq!(call_with_retry(&mut unrelated.connect(), &["SET", "new", "1"]), Reply::ok());
     assert_eq!(problem(&unrelated, "second_cluster"), None);

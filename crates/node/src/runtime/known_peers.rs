@@ -18,7 +18,7 @@ const BYTES_MAX: usize = 256 << 10;
 pub(crate) fn read(fs: &dyn Fs, dir: &Path, settings: &ClusterSettings) -> Vec<String> {
     let Some(mut addresses) = read_from(fs, &dir.join(FILE)) else { return Vec::new() };
     match &settings.bootstrap {
-        Bootstrap::Alone => {}
+        Bootstrap::Alone | Bootstrap::FromStore => {}
         Bootstrap::Join(address) => {
             addresses.insert(address.clone());
         }

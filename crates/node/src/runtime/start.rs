@@ -39,9 +39,21 @@ pub(crate) fn store_id(id: [u8; 16]) -> StoreId {
     StoreId(u64::from_le_bytes(*first))
 }
 
-/// Returns whether the store already has cluster state, and whether it has data. Fails if the store cannot
-/// join this cluster.
-fn inspect_store(local: &LocalStore, settings: &ClusterSettings) -> Result<(bool, bool)> {
+/// What the store holds when the node starts.
+#[derive(Clone, Copy)]
+struct StoreContents {
+    has_cluster_state: bool,
+    has_data: bool,
+}
+
+impl StoreContents {
+    fn is_empty(self) -> bool {
+        !self.has_cluster_state && !self.has_data
+    }
+}
+
+/// Returns what the store holds. Fails if the store cannot join this cluster.
+fn inspect_store(local: &LocalStore, settings: &ClusterSettings) -> Result<StoreContents> {
     refuse_removed(local)?;
     let has_cluster_state = kvorum_control::has_cluster_state(&local.store)?;
 
@@ -56,7 +68,7 @@ fn inspect_store(local: &LocalStore, settings: &ClusterSettings) -> Result<(bool
             local.settings.data_dir.display()
         )));
     }
-    Ok((has_cluster_state, has_data))
+    Ok(StoreContents { has_cluster_state, has_data })
 }
 
 /// Returns the number of data lanes: one per thread, so that requests and their replies involve no other
@@ -90,8 +102,7 @@ impl Cluster {
         synced_at_open: u64,
         answering: impl NodeHandler,
     ) -> Result<Arc<Cluster>> {
-        let (has_cluster_state, has_data) = inspect_store(local, settings)?;
-        let is_empty = !has_cluster_state && !has_data;
+        let contents = inspect_store(local, settings)?;
 
         let me = store_id(local.store_id);
         let mut random = [0; 16];
@@ -105,7 +116,7 @@ impl Cluster {
             store: me,
             name: settings.name.clone(),
             cluster: None,
-            empty: is_empty,
+            empty: contents.is_empty(),
             map_version: 0,
             life: boot,
         };
@@ -116,8 +127,7 @@ impl Cluster {
 
         let stopped = watch::Sender::new(false);
         let control_links = ControlLinks::new(transport.clone(), identity);
-        let parts =
-            control_parts(local, settings, control_links, has_cluster_state, is_empty, boot, synced_at_open);
+        let parts = control_parts(local, settings, control_links, contents, boot, synced_at_open);
         let started = start_control(parts, transport.control_thread(), stopped.subscribe());
         let (control, control_ended) = started.map_err(|error| {
             transport.stop();
@@ -308,11 +318,12 @@ fn replica_config(local: &LocalStore) -> ReplicaConfig {
 
 /// Chooses the bootstrap mode. A new store that finds a file of known peers is the replacement for a damaged
 /// or rolled-back store, so it must rejoin those peers and never create a cluster of its own.
-fn bootstrap(local: &LocalStore, settings: &ClusterSettings, has_cluster_state: bool) -> ControlBootstrap {
+fn bootstrap(local: &LocalStore, settings: &ClusterSettings, contents: StoreContents) -> ControlBootstrap {
     let peers = super::known_peers::read(&*local.fs, &local.settings.data_dir, settings);
     match &settings.bootstrap {
-        _ if !has_cluster_state && !peers.is_empty() => ControlBootstrap::Rejoin(peers),
-        Bootstrap::Alone => ControlBootstrap::Alone,
+        _ if !contents.has_cluster_state && !peers.is_empty() => ControlBootstrap::Rejoin(peers),
+        Bootstrap::FromStore if !contents.has_data => ControlBootstrap::AwaitClaim,
+        Bootstrap::Alone | Bootstrap::FromStore => ControlBootstrap::Alone,
         Bootstrap::Peers(peers) => ControlBootstrap::Peers(peers.clone()),
         Bootstrap::Join(address) => ControlBootstrap::Join(address.clone()),
     }
@@ -334,13 +345,13 @@ fn control_parts(
     local: &LocalStore,
     settings: &ClusterSettings,
     control_links: ControlLinks,
-    has_cluster_state: bool,
-    is_empty: bool,
+    contents: StoreContents,
     boot: u64,
     synced_at_open: u64,
 ) -> ControlParts {
     // Only an empty store takes the configured number of shards; existing data keeps its layout.
-    let bootstrap = bootstrap(local, settings, has_cluster_state);
+    let is_empty = contents.is_empty();
+    let bootstrap = bootstrap(local, settings, contents);
     let is_founder = is_empty && matches!(bootstrap, ControlBootstrap::Alone | ControlBootstrap::Peers(_));
     let namespaces = founding_rows(&local.namespaces, is_founder.then_some(local.settings.database_shards));
 
@@ -367,7 +378,7 @@ fn control_parts(
         info,
         bootstrap,
         is_empty,
-        has_own_data: !has_cluster_state && !is_empty,
+        has_own_data: !contents.has_cluster_state && contents.has_data,
         sentinel: settings.sentinel.clone(),
         resp_replica: settings.resp_replica.clone(),
         synced_at_open,

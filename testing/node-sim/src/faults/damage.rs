@@ -49,10 +49,15 @@ pub(super) async fn failed_transfer(cluster: &Cluster, mut rng: Rng) {
     await_whole(cluster).await;
 }
 
+/// Returns the flags that tell a node to found a cluster by itself.
+pub(super) fn founding_flags(node: &Node) -> Vec<String> {
+    vec!["--peers".to_owned(), format!("{}={}", node.name, node.peer_address())]
+}
+
 pub(super) async fn wipe_founder(cluster: &Cluster, mut rng: Rng) {
     let node = targets(cluster, &mut rng).await[0];
     let _impaired = cluster.expectations.impair(&[node]);
-    replace_disk(cluster, &mut rng, node, Vec::new()).await;
+    replace_disk(cluster, &mut rng, node, founding_flags(node)).await;
     await_whole(cluster).await;
 }
 

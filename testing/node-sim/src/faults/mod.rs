@@ -139,7 +139,7 @@ pub(crate) const FAULTS: &[Fault] = faults! {
     "flip" Structural [OUTAGE], damage::flip, "Flips a bit in a table file.";
     "truncate" Structural [OUTAGE], damage::truncate, "Cuts off the end of a node's log.";
     "rollback" Exclusive [OUTAGE, STALL], damage::rollback, "Restarts a node from an old snapshot of its disk.";
-    "wipe-founder" Exclusive [OUTAGE], damage::wipe_founder, "Restarts a node with an empty disk and only --peer.";
+    "wipe-founder" Exclusive [OUTAGE], damage::wipe_founder, "Restarts a node with an empty disk, and tells it to found a cluster.";
     "rolling-wipe" Exclusive [OUTAGE], damage::rolling_wipe, "Gives each node an empty disk in turn, and waits only for /readyz.";
     "two-broken-links" Exclusive [OUTAGE], network::two_broken_links, "Cuts two links between four nodes, which must all go on serving.";
     "cancelled-removal" Structural [OUTAGE], membership::cancelled_removal, "Begins to remove a node, and cancels that.";

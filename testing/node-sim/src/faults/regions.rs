@@ -54,7 +54,7 @@ async fn link_and_change_roles(cluster: &Cluster, mut rng: Rng, cluster_load: Op
     other.nodes.iter().for_each(|node| node.role.set(Role::Member));
     for node in &other.nodes {
         cluster.nodes.iter().for_each(|far| node.machine.set_distance(&far.machine, distance));
-        node.bootstrap.replace(if other.nodes.len() > 1 { other.peers_flags() } else { Vec::new() });
+        node.bootstrap.replace(other.peers_flags());
         other.start(node);
     }
     let regions = Regions {

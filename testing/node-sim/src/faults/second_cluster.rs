@@ -1,6 +1,6 @@
 //! A node that founds a second cluster, because its disk is empty and the first one cannot reach it.
 
-use super::damage::replace_disk;
+use super::damage::{founding_flags, replace_disk};
 use super::network::{Cut, all_but};
 use super::targets::targets;
 use super::traps::crash_at_step;
@@ -23,7 +23,7 @@ pub(super) async fn isolated_founder(cluster: &Cluster, mut rng: Rng) {
     let node = targets(cluster, &mut rng).await[0];
     let _impaired = cluster.expectations.impair(&[node]);
     let cut = Cut::between(&[node], &all_but(cluster, &[node]));
-    replace_disk(cluster, &mut rng, node, Vec::new()).await;
+    replace_disk(cluster, &mut rng, node, founding_flags(node)).await;
     client.only_node = Some(node);
     cluster.world.timeout(BOUND, client.retry(&[words!["SET", "founder:second", "set aside"]])).await;
     drop(cut);
