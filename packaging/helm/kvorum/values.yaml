@@ -17,10 +17,11 @@ image:
   pullSecrets: []
 
 replicas: 3
-# The number of nodes that the cluster began with. Further pods join them, so that scaling restarts no pod.
+# The number of nodes that the cluster began with. Further pods join them, so that scaling a cluster of several restarts no pod.
 founders: 3
 
-# A Secret with the keys `password` and `cluster-secret`. The default is the name of the StatefulSet.
+# A Secret with the key `password`. The default is the name of the StatefulSet. If it exists at the installation and lacks
+# the key `cluster-secret`, Helm generates that secret.
 secret: ""
 
 # The memory of a node. The rest of the container's memory is left to the page cache and to subcommands.

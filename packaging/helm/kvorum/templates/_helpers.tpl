@@ -4,6 +4,18 @@
 {{ .Values.secret | default (include "kvorum.fullname" .) }}
 {{- end }}
 
+{{/*
+The name of the Secret in which the chart keeps a cluster secret, if the user's Secret has none. Is empty otherwise, and
+if the chart is only rendered: each rendering would produce another secret, and split the cluster.
+*/}}
+{{- define "kvorum.generatedSecret" -}}
+{{- $name := print (include "kvorum.fullname" .) "-generated" }}
+{{- $given := lookup "v1" "Secret" .Release.Namespace (include "kvorum.secret" .) }}
+{{- $isNeeded := and $given (not (dig "data" "cluster-secret" "" $given)) }}
+{{- $isInUse := lookup "v1" "Secret" .Release.Namespace $name | dig "metadata" "annotations" "meta.helm.sh/release-name" "" | eq .Release.Name }}
+{{- if or $isNeeded $isInUse }}{{ $name }}{{ end }}
+{{- end }}
+
 {{- define "kvorum.serviceAccount" -}}
 {{ .Values.serviceAccount.name | default (include "kvorum.fullname" .) }}
 {{- end }}
@@ -62,7 +74,8 @@ podAntiAffinity:
 {{- $name := include "kvorum.fullname" . }}
 {{- $domain := printf "%s-nodes.$(POD_NAMESPACE).svc" $name }}
 {{- $peers := list }}
-{{- range until (int .Values.founders) }}
+{{- /* A pod that is alone in the list would found a second cluster after losing its volume. */}}
+{{- range until (int (max .Values.founders (min .Values.replicas 2))) }}
 {{- $peers = append $peers (printf "%s-%d=%s-%d.%s:7379" $name . $name . $domain) }}
 {{- end }}
 peers: {{ join "," $peers | quote }}
@@ -79,7 +92,7 @@ log_format: json
 # The Services need a moment to stop sending connections.
 shutdown_delay: "5"
 requirepass_file: /secrets/password
-cluster_secret_file: /secrets/cluster-secret
+cluster_secret_file: /{{ if include "kvorum.generatedSecret" . }}generated{{ else }}secrets{{ end }}/cluster-secret
 {{- if .Values.sentinel.enabled }}
 sentinel: "{{ $any }}:26379"
 {{- end }}

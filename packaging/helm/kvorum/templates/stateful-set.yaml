@@ -113,7 +113,7 @@ spec:
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
-            {{- $secrets := dict "secrets" (include "kvorum.secret" .) "tls" .Values.tls.secret "identity" .Values.restore.identitySecret }}
+            {{- $secrets := dict "secrets" (include "kvorum.secret" .) "generated" (include "kvorum.generatedSecret" .) "tls" .Values.tls.secret "identity" .Values.restore.identitySecret }}
             {{- range $name, $secret := $secrets }}{{ if $secret }}
             - { name: {{ $name }}, mountPath: /{{ $name }}, readOnly: true }
             {{- end }}{{ end }}

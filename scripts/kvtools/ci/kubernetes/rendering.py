@@ -90,8 +90,18 @@ def check_dependency(parent: Path) -> None:
     assert render(parent, "--set", "kvorum.enabled=false").keys() == {("Service", "shop"), ("Pod", "shop")}
 
 
+def check_founders() -> None:
+    """Regression test: a first pod that was alone in its list founded a second cluster after losing its volume."""
+    for replicas, listed in [(1, 1), (2, 2), (5, 2)]:
+        pod = render(CHART, "--set", f"founders=1,replicas={replicas}")["StatefulSet", "shop"]["spec"]["template"]
+        [peers] = [variable["value"] for variable in pod["spec"]["containers"][0]["env"] if variable["name"] == "KVORUM_PEERS"]
+        assert len(peers.split(",")) == listed, peers
+
+
 def main() -> None:
     check_everything()
+    check_founders()
+    assert all(kind != "Secret" for kind, _ in render(CHART)), "each rendering would have another secret"
     check_references(render(CHART, "--set", "naming=standard"), "shop-kvorum")
 
     assigned = render(CHART, "--set", "fullnameOverride=store,userId=auto")

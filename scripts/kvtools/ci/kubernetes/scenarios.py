@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from kvtools.ci.kubernetes.control_plane import NAMESPACE
+from kvtools.ci.kubernetes.load import PASSWORD
 from kvtools.ci.kubernetes.release import Release
 from kvtools.ci.kubernetes.rendering import parent_chart
 from kvtools.harness.checks import Checks
@@ -95,6 +96,20 @@ def wrong_secret(owner: Cluster) -> None:
     release.settle("the rollback")
 
 
+def generated_secret(owner: Cluster) -> None:
+    release = Release(owner)
+    release.kubectl(f"create secret generic password --from-literal=password={PASSWORD}")
+    release.helm("install", "--set", "secret=password")
+    release.settle("the installation")
+
+    read = partial(release.kubectl, "get secret shop-generated --output jsonpath={.data.cluster-secret}")
+    generated = read()
+    # This Secret has a cluster secret of its own, which the running pods do not know.
+    release.upgrade("secret=shop")
+    release.settle("the upgrade")
+    assert generated and read() == generated
+
+
 def failed_installation(owner: Cluster) -> None:
     """Regression test: the pods that were deleted after the correction came back with the mistake."""
     release = Release(owner)
@@ -178,7 +193,7 @@ def earlier_dependency(owner: Cluster) -> None:
     release.settle("the upgrade")
 
 
-SCENARIOS = [membership, larger_volumes, upgrade, wrong_secret, failed_installation, rollback_of_replicas, uninstallation, dependency, earlier_dependency]
+SCENARIOS = [membership, larger_volumes, upgrade, wrong_secret, generated_secret, failed_installation, rollback_of_replicas, uninstallation, dependency, earlier_dependency]
 
 
 def main() -> None:
