@@ -1,15 +1,18 @@
-//! Ties a log in a separate directory to its store.
+//! Ties a log to its store. Even the default directory may be a mount point, which no system call reliably shows.
 //!
 //! The records of a log do not name their store, so a store would replay another one's log, or start without its
 //! own. Both directories therefore have a file with the same id. A copy of the log has that id too, so they also count
-//! how often the store has been opened, which shows that a copy has fallen behind. Releases up to 0.4.0 ignore these
-//! files.
+//! how often the store has been opened, which shows that a copy has fallen behind. A file that fails its own check
+//! counts as missing.
+//!
+//! Releases up to 0.4.0 ignore these files. Release 0.5.0 creates them only for a log that it knows to be separate, and
+//! without checks, but keeps them up to date wherever they exist.
 
 use crate::error::{Error, Result};
 use crate::fs::{Fs, replace_file};
 use crate::options::{Parts, Settings};
 use crate::version::{is_manifest_file, read_whole};
-use crate::wal::segment_id;
+use crate::wal::{recorded_id, segment_id};
 use std::path::Path;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -24,10 +27,18 @@ const OPENINGS_IN_LOG: &str = "OPENINGS";
 
 const FILE_BYTES_MAX: u64 = 1 << 10;
 
+/// The number of hexadecimal digits in an id, without its checksum.
+const ID_DIGITS: usize = 16;
+
+/// A count is written as a multiple of this prime, so that it is still a plain number, but a wrong digit shows.
+const COUNT_STEP: u64 = 97;
+/// The width to which such a count is padded with zeros, which tells it from a count without a check.
+const COUNT_DIGITS: usize = 20;
+
 /// Fails if the log belongs to another store, or if the store's log is elsewhere. `is_used` says whether the log has
 /// ever had a record.
 ///
-/// A store and a log in a separate directory each have a file with the same id. An older copy of the store's own log
+/// A store and its log each have a file with the same id. An older copy of the store's own log
 /// has that id too, but a lower count of openings, and is reported as damage.
 pub(crate) fn check(fs: &dyn Fs, path: &Path, log_dir: &Path, is_used: bool) -> Result<()> {
     let id_file = path.join(IN_STORE);
@@ -37,10 +48,10 @@ pub(crate) fn check(fs: &dyn Fs, path: &Path, log_dir: &Path, is_used: bool) -> 
         (Some(id), Some(owner)) => id != owner,
         // A crash while the ids were first written leaves one of them missing: the store's if the log was still empty,
         // and the log's if it already had records.
-        (None, Some(_)) => is_used,
+        // A store that has counted an opening has had an id, and has only lost that file.
+        (None, Some(_)) => is_used && read_count(fs, &path.join(OPENINGS_IN_STORE))? == 0,
         (Some(_), None) if !is_used => {
-            let expected =
-                "the log that this store has written to a separate directory (see the setting wal_dir)";
+            let expected = "the log that this store has written (see the setting wal_dir)";
             return Err(Error::damaged(log_dir, 0, expected, "an empty log"));
         }
         (_, None) if is_default_log_of_other_store(fs, path, log_dir)? => {
@@ -71,7 +82,7 @@ pub(crate) fn check(fs: &dyn Fs, path: &Path, log_dir: &Path, is_used: bool) -> 
 /// settings, and must not be reported as damage, after which a node of a cluster would replace its intact store.
 pub(crate) fn check_default_dir(fs: &dyn Fs, path: &Path) -> Result<()> {
     let log_dir = Settings::default().log_dir(path);
-    if !is_outdated(fs, path, &log_dir)? {
+    if !is_superseded(fs, path, &log_dir)? {
         return Ok(());
     }
 
@@ -83,9 +94,9 @@ pub(crate) fn check_default_dir(fs: &dyn Fs, path: &Path) -> Result<()> {
     )))
 }
 
-/// Fails if `log_dir` is the store's own directory. Also fails if the store has used a separate log directory, and `log_dir`
-/// does not exist, has only other files, or has an older log. A wrong path is more likely than a lost log, so this is not
-/// reported as damage either.
+/// Fails if `log_dir` is the store's own directory. Also fails if the store has had a log, and that is still in the
+/// default directory, or `log_dir` does not exist, has only other files, or has an older log. A wrong path is more likely
+/// than a lost log, so this is not reported as damage either.
 pub(crate) fn check_separate_dir(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Result<()> {
     // Both directories have a lock file and a manifest with the same names.
     if fs.is_same_dir(path, log_dir) {
@@ -96,6 +107,13 @@ pub(crate) fn check_separate_dir(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Re
     }
 
     let Some(id) = read_id(fs, &path.join(IN_STORE))? else { return Ok(()) };
+
+    let own_dir = Settings::default().log_dir(path);
+    let is_in_own_dir =
+        read_id(fs, &own_dir.join(IN_LOG))?.as_ref() == Some(&id) && !is_outdated(fs, path, &own_dir)?;
+    if is_in_own_dir && !has_owner(fs, log_dir)? {
+        return Err(abandoned_log(&own_dir, log_dir));
+    }
 
     let mistake = |finding: &str| {
         Err(Error::Invalid(format!(
@@ -116,7 +134,7 @@ pub(crate) fn check_separate_dir(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Re
         return mistake("holds no log, but other files");
     }
 
-    if !has_log || !is_outdated(fs, path, log_dir)? {
+    if !has_log || !is_superseded(fs, path, log_dir)? {
         return Ok(());
     }
     match read_id(fs, &log_dir.join(IN_LOG))? {
@@ -127,11 +145,13 @@ pub(crate) fn check_separate_dir(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Re
     }
 }
 
-/// Returns whether a file in a log directory is a part of the log: a segment, the catalog of its trees, or a file that ties
-/// it to its store. That includes their temporary files.
+/// Returns whether a file in a log directory is a part of the log: a segment, the record of the newest one, the catalog
+/// of its trees, or a file that ties it to its store. That includes their temporary files.
 pub fn is_log_file(name: &str) -> bool {
     let name = name.strip_suffix(".tmp").unwrap_or(name);
-    segment_id(name).is_some() || is_manifest_file(name) || [IN_LOG, OPENINGS_IN_LOG].contains(&name)
+    segment_id(name).or(recorded_id(name)).is_some()
+        || is_manifest_file(name)
+        || [IN_LOG, OPENINGS_IN_LOG].contains(&name)
 }
 
 /// Returns whether the store has been opened with a later log than the one in `log_dir`.
@@ -142,13 +162,22 @@ fn is_outdated(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Result<bool> {
     Ok(in_log < in_store)
 }
 
+/// Like [`is_outdated`], but is false for a log that has an owner and no count. That is damage, not a wrong directory.
+fn is_superseded(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Result<bool> {
+    let in_log = read_count(fs, &log_dir.join(OPENINGS_IN_LOG))?;
+    if in_log == 0 && has_owner(fs, log_dir)? {
+        return Ok(false);
+    }
+    Ok(in_log < read_count(fs, &path.join(OPENINGS_IN_STORE))?)
+}
+
 /// Returns whether some store has claimed the log. [`check`] then finds out whether it is the right one.
 pub(crate) fn has_owner(fs: &dyn Fs, log_dir: &Path) -> Result<bool> {
     Ok(read_id(fs, &log_dir.join(IN_LOG))?.is_some())
 }
 
-/// Returns whether `log_dir` is where another store than the one in `path` keeps its log by default. Such a log has no
-/// owner file.
+/// Returns whether `log_dir` is where another store than the one in `path` keeps its log by default. Up to release
+/// 0.5.0, such a log has no owner file.
 fn is_default_log_of_other_store(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Result<bool> {
     let Some(parent) = log_dir.parent() else { return Ok(false) };
     let defaults = Settings::default();
@@ -171,55 +200,85 @@ fn foreign_log(path: &Path, log_dir: &Path, objection: &Path) -> Error {
     ))
 }
 
+/// Returns the error for a log that is still in the store's default directory, although the settings name another one.
+pub(crate) fn abandoned_log(own_dir: &Path, log_dir: &Path) -> Error {
+    Error::Invalid(format!(
+        "the log is still in {}: move its files to {}, or do not set wal_dir",
+        own_dir.display(),
+        log_dir.display()
+    ))
+}
+
 /// Records that the log belongs to the store, by writing the same id into both directories, unless it is already there.
-/// `is_used` says whether the log has ever had a record.
+/// `is_used` says whether the log has ever had a record. If it has not, it must get none until this has succeeded.
 pub(crate) fn claim(parts: &Parts, path: &Path, log_dir: &Path, is_used: bool) -> Result<()> {
     let fs = &*parts.fs;
     let id_file = path.join(IN_STORE);
     let owner_file = log_dir.join(IN_LOG);
-    let id = read_id(fs, &id_file)?.unwrap_or_else(|| new_id(parts, path));
+    let id = match (read_id(fs, &id_file)?, read_id(fs, &owner_file)?) {
+        (Some(id), _) => id,
+        (None, Some(owner)) if is_used => owner,
+        (None, _) => new_id(parts, path),
+    };
 
+    // Until the first opening has been counted, a file may be left by an attempt that could not make it durable.
+    let is_durable = read_count(fs, &path.join(OPENINGS_IN_STORE))? > 0;
     // In this order, `check` accepts the state that a crash between the two writes leaves.
     let files = if is_used { [id_file, owner_file] } else { [owner_file, id_file] };
     for file in files {
-        if read_id(fs, &file)?.as_ref() != Some(&id) {
-            replace_file(fs, &file, &id)?;
+        if !is_durable || read_id(fs, &file)?.as_ref() != Some(&id) {
+            replace_file(fs, &file, id.as_bytes())?;
         }
     }
     Ok(())
 }
 
-/// Increments the count of openings in both directories, if the store has ever claimed a log. From then on, [`check`]
+/// Raises the count of openings in both directories of a store that has claimed its log. From then on, [`check`]
 /// refuses copies of the log that were made before this opening.
 pub(crate) fn count_opening(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Result<()> {
-    if read_id(fs, &path.join(IN_STORE))?.is_none() {
-        return Ok(());
-    }
-
     let in_log = log_dir.join(OPENINGS_IN_LOG);
-    let count = read_count(fs, &in_log)?.saturating_add(1);
+    let in_store = path.join(OPENINGS_IN_STORE);
+    let last = read_count(fs, &in_log)?.max(read_count(fs, &in_store)?);
+    let count = (last / COUNT_STEP + 1).saturating_mul(COUNT_STEP);
+
     // The log's count is written first, so that a crash in between does not make the log look like an older copy.
-    for file in [in_log, path.join(OPENINGS_IN_STORE)] {
-        replace_file(fs, &file, format!("{count}\n").as_bytes())?;
+    for file in [in_log, in_store] {
+        replace_file(fs, &file, format!("{count:0COUNT_DIGITS$}\n").as_bytes())?;
     }
     Ok(())
 }
 
-/// Returns the number in a file, or 0 if there is none.
+/// Returns the count in a file, or 0 if there is no intact one.
 fn read_count(fs: &dyn Fs, file: &Path) -> Result<u64> {
-    let text = read_id(fs, file)?.unwrap_or_default();
-    Ok(String::from_utf8_lossy(&text).trim().parse().unwrap_or(0))
+    let text = read_text(fs, file)?;
+    let digits = text.strip_suffix('\n').unwrap_or_default();
+    let is_intact = |count: &u64| digits.len() < COUNT_DIGITS || count.is_multiple_of(COUNT_STEP);
+    Ok(digits.parse().ok().filter(is_intact).unwrap_or(0))
 }
 
 /// Returns an id that differs between stores. It only has to detect mistakes, so it need not be unpredictable.
-fn new_id(parts: &Parts, path: &Path) -> Vec<u8> {
+fn new_id(parts: &Parts, path: &Path) -> String {
     let origin = format!("{} {:?} {}", parts.clock.unix_ms(), parts.clock.boot(), path.display());
-    format!("{:016x}\n", xxh3_64(origin.as_bytes())).into_bytes()
+    with_checksum(&format!("{:0ID_DIGITS$x}", xxh3_64(origin.as_bytes())))
 }
 
-fn read_id(fs: &dyn Fs, file: &Path) -> Result<Option<Vec<u8>>> {
+fn with_checksum(digits: &str) -> String {
+    format!("{digits} {:08x}\n", crc32c::crc32c(digits.as_bytes()))
+}
+
+/// Returns the id in a file, which is all of its text, or `None` if there is no intact one.
+fn read_id(fs: &dyn Fs, file: &Path) -> Result<Option<String>> {
+    let text = read_text(fs, file)?;
+    let is_intact = text
+        .split_at_checked(ID_DIGITS)
+        .is_some_and(|(digits, rest)| rest == "\n" || text == with_checksum(digits));
+    Ok(is_intact.then_some(text))
+}
+
+/// Returns the text of a file, which is empty if the file does not exist.
+fn read_text(fs: &dyn Fs, file: &Path) -> Result<String> {
     if !fs.exists(file).map_err(|e| Error::io("look for", file, e))? {
-        return Ok(None);
+        return Ok(String::new());
     }
-    read_whole(fs, file, FILE_BYTES_MAX).map(Some)
+    Ok(String::from_utf8_lossy(&read_whole(fs, file, FILE_BYTES_MAX)?).into_owned())
 }

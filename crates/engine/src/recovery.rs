@@ -6,7 +6,7 @@ use crate::cache::{Cache, CacheSettings};
 use crate::closed;
 use crate::error::{Error, Result};
 use crate::fs::{Fs, replace_file};
-use crate::log_owner;
+use crate::log_owner::{self, abandoned_log};
 use crate::make_dir::make_dir;
 use crate::mutations::{Mutation, has_test_mutation};
 use crate::options::{Parts, Settings, WalRetention};
@@ -116,9 +116,9 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
         log_torn_tail(torn, replayed.next_sequence - 1);
     }
 
+    update_log_metadata(&shared, &log_dir, is_log_used)?;
     ballast::allocate_ballast_from_free_space(&*fs, path, shared.settings.disk_reserve_bytes);
     shared.disk.measure();
-    update_log_metadata(&shared, &log_dir, is_log_used)?;
     Ok(shared)
 }
 
@@ -220,27 +220,18 @@ pub(crate) fn refuse_abandoned_log(
     wal::inspect(fs, &own_dir, log_settings, &mut |_, _| Err(abandoned_log(&own_dir, log_dir))).map(drop)
 }
 
-fn abandoned_log(own_dir: &Path, log_dir: &Path) -> Error {
-    Error::Invalid(format!(
-        "the log is still in {}: move its files to {}, or do not set wal_dir",
-        own_dir.display(),
-        log_dir.display()
-    ))
-}
-
-/// Brings the files beside the log's segments up to date: the store that owns a separate log, the count of openings
-/// that reveals outdated copies of it, and the names of the trees if the whole log is retained. `is_used` says whether
-/// the log has ever had a record.
+/// Brings the files beside the log's segments up to date: the store that owns the log, the count of openings that
+/// reveals outdated copies of it, and the names of the trees if the whole log is retained. `is_used` says whether the log
+/// has ever had a record.
 fn update_log_metadata(shared: &Shared, log_dir: &Path, is_used: bool) -> Result<()> {
-    // A link or a mount point can lead to an empty directory later, if its device is not mounted.
-    let is_separate = shared.settings.wal_dir.is_some() || shared.parts.fs.is_link_or_mount(log_dir);
-
-    // A full disk must not keep the store from opening.
-    if is_separate && let Err(error) = log_owner::claim(&shared.parts, &shared.path, log_dir, is_used) {
-        tracing::warn!("cannot record which store the log belongs to: {error}");
-    }
-    if let Err(error) = log_owner::count_opening(&*shared.parts.fs, &shared.path, log_dir) {
-        tracing::warn!("cannot record which copy of the log is the current one: {error}");
+    let recorded = match log_owner::claim(&shared.parts, &shared.path, log_dir, is_used) {
+        Ok(()) => log_owner::count_opening(&*shared.parts.fs, &shared.path, log_dir),
+        Err(error) if is_used => Err(error),
+        Err(error) => return Err(error),
+    };
+    // A full disk must not keep a store from opening. The next opening tries again.
+    if let Err(error) = recorded {
+        tracing::warn!("cannot record which log belongs to the store: {error}");
     }
 
     if shared.settings.wal_retention == WalRetention::All {

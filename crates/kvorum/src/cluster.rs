@@ -86,7 +86,7 @@ pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<Clust
     Ok(Some(cluster))
 }
 
-/// Fails if other machines could reach the peer port at `address` without credentials. Whoever is accepted there can
+/// Fails if other machines could reach the peer port at `address` without credentials. A node that is accepted there can
 /// read and change all data and all users, whatever the passwords of clients are.
 fn require_credentials(settings: &Settings, address: SocketAddr) -> Result<(), String> {
     let has_secret = settings.cluster_secret.is_some() || settings.cluster_secret_file.is_some();

@@ -43,10 +43,6 @@ pub trait Fs: Send + Sync + 'static {
     fn is_same_dir(&self, one: &Path, other: &Path) -> bool {
         one == other
     }
-    /// Returns whether a directory is a symbolic link, or is on another device than its parent. The default is false.
-    fn is_link_or_mount(&self, _dir: &Path) -> bool {
-        false
-    }
     /// Makes the entries of a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
     /// Takes an exclusive lock on the file (created if missing); `WouldBlock` if another holder has it. Released on drop.

@@ -81,11 +81,6 @@ impl Fs for StdFs {
         }
     }
 
-    fn is_link_or_mount(&self, dir: &Path) -> bool {
-        let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
-        dir.is_symlink() || device(dir) != device(&dir.join(".."))
-    }
-
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let directory = std::fs::File::open(dir)?;
         directory.sync_all().or_else(|error| sync_without_full_flush(&directory, error))

@@ -5,6 +5,7 @@ mod sizing;
 
 use super::commit::Commit;
 use super::core::{Core, GROUP_BYTES_MAX, PollOutcome, Pushed};
+use super::newest::Newest;
 use super::recovery::UnreplayedLog;
 use super::segments;
 use super::waiters::Ticket;
@@ -155,7 +156,7 @@ impl Log {
             core: Mutex::new(Core::new(settings.buffer_bytes_max.min(GROUP_BYTES_MAX / 2), last + 1)),
             finished: Condvar::new(),
             signals: OnceLock::new(),
-            writer: Mutex::new(Writer::new(fs.clone(), previous)),
+            writer: Mutex::new(Writer::new(fs.clone(), previous, Newest::new(dir, chain.recorded_id))),
             reserve_bytes: settings.reserve_bytes,
             segments: Mutex::new(Segments { sealed, next_id: chain.highest_id + 1, ..Segments::default() }),
             written: AtomicU64::new(last),

@@ -19,7 +19,8 @@
 //!
 //! **Order of durability.** A segment's header is written only after all earlier segments are synced, and is
 //! synced before its first group is written. A header therefore fixes the end of the previous segment, and
-//! only the newest segment can have a torn tail.
+//! only the newest segment can have a torn tail. Between its header and its first group, a segment is durably recorded
+//! as the [newest], so no segment with a record can vanish unnoticed.
 //!
 //! **Recovery.** A bad group starting at sequence *s* in the newest segment is damage if any later valid
 //! group has `durable_seq ≥ s`, which proves that it had been synced. Otherwise it is a tail torn by a crash,
@@ -34,6 +35,7 @@ mod crash_tests;
 mod format;
 mod lenient;
 mod log;
+mod newest;
 mod reader;
 mod recovery;
 #[cfg(test)]
@@ -50,5 +52,6 @@ pub(crate) use catalog::{read_catalog, write_catalog};
 pub use commit::Commit;
 pub(crate) use lenient::read_intact_records;
 pub(crate) use log::{Log, LogSettings, LogUsage};
+pub(crate) use newest::recorded_id;
 pub(crate) use recovery::{Recovered, Replay, Torn, UnreplayedLog, inspect};
 pub(crate) use segments::segment_id;

@@ -1,6 +1,7 @@
 //! The log directory: names and creates segments, and finds those that recovery needs.
 
 use super::format::{FORMAT, HEADER_BYTES, HeaderPage, SegmentHeader};
+use super::newest::recorded_id;
 use crate::error::{Error, Result};
 use crate::fs::{File, Fs};
 use crate::mutations::{Mutation, has_test_mutation};
@@ -33,8 +34,10 @@ pub(super) struct Chain {
     pub(super) void: Vec<PathBuf>,
     /// Segments that are not needed, and have data behind an unusable header.
     pub(super) unreadable: Vec<PathBuf>,
-    /// The highest id in any file name.
+    /// The highest id in the name of any segment.
     pub(super) highest_id: u64,
+    /// The id of the segment that is recorded as the newest, or 0.
+    pub(super) recorded_id: u64,
 }
 
 /// Returns the path of segment `id`.
@@ -58,6 +61,7 @@ pub(super) fn resolve(fs: &dyn Fs, dir: &Path, needed_from: Sequence) -> Result<
     let mut unusable = Vec::new();
 
     for entry in fs.list(dir).map_err(|error| Error::io("list", dir, error))? {
+        chain.recorded_id = chain.recorded_id.max(recorded_id(&entry.name).unwrap_or(0));
         let Some(id) = segment_id(&entry.name) else { continue };
         let path = dir.join(&entry.name);
         chain.highest_id = chain.highest_id.max(id);
@@ -83,6 +87,11 @@ pub(super) fn resolve(fs: &dyn Fs, dir: &Path, needed_from: Sequence) -> Result<
         } else {
             chain.void.push(path);
         }
+    }
+
+    if newest < chain.recorded_id {
+        let path = segment_path(dir, chain.recorded_id);
+        return Err(Error::damaged(&path, 0, "the newest log segment", "no file, or one without its header"));
     }
 
     chain.live = link(dir, &mut valid, newest, needed_from)?;
@@ -247,10 +256,7 @@ impl Prepared {
         }
 
         self.file.sync().map_err(|error| failure(fs, "sync", &self.path, self.bytes, error))?;
-        if !has_test_mutation(Mutation::SegmentFolderNotSynced) {
-            let dir = directory_of(&self.path);
-            fs.sync_dir(dir).map_err(|error| Error::io("sync", dir, error))?;
-        }
+        sync_names(fs, directory_of(&self.path))?;
         self.is_durable = true;
         Ok(())
     }
@@ -266,6 +272,14 @@ impl std::fmt::Debug for Prepared {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Prepared").field("id", &self.id).field("bytes", &self.bytes).finish_non_exhaustive()
     }
+}
+
+/// Makes the names in the log's directory durable.
+pub(super) fn sync_names(fs: &dyn Fs, dir: &Path) -> Result<()> {
+    if has_test_mutation(Mutation::SegmentFolderNotSynced) {
+        return Ok(());
+    }
+    fs.sync_dir(dir).map_err(|error| Error::io("sync", dir, error))
 }
 
 fn directory_of(segment: &Path) -> &Path {

@@ -2,6 +2,7 @@
 
 use super::core::GroupWrite;
 use super::format::{self, SegmentHeader};
+use super::newest::Newest;
 use super::reader::FIRST_GROUP_AT;
 use super::segments::{Prepared, Segment};
 use crate::error::{Error, Result};
@@ -67,6 +68,7 @@ pub(super) struct Writer {
     current: Option<Current>,
     /// The id and end offset of the previous segment, for the header of the next one.
     previous: (u64, u64),
+    newest: Newest,
 }
 
 struct Current {
@@ -103,8 +105,8 @@ impl Current {
 
 impl Writer {
     /// Creates a writer whose first segment follows the one with the given id and end offset.
-    pub(super) fn new(fs: Arc<dyn Fs>, previous: (u64, u64)) -> Writer {
-        Writer { fs, current: None, previous }
+    pub(super) fn new(fs: Arc<dyn Fs>, previous: (u64, u64), newest: Newest) -> Writer {
+        Writer { fs, current: None, previous, newest }
     }
 
     /// Fills in the header of a group of records, and appends the group to the current segment without a sync.
@@ -140,7 +142,7 @@ impl Writer {
 
     /// Switches to the prepared segment, whose first sequence is `first`, and returns the previous segment.
     /// Syncs the previous segment first, so that the new header can record its end. Then syncs the new
-    /// header, so that no group follows a header that could be lost.
+    /// header and records the segment as the newest, so that no group is in a segment that could be lost unnoticed.
     pub(super) fn switch(
         &mut self,
         mut prepared: Prepared,
@@ -172,6 +174,7 @@ impl Writer {
             SegmentHeader { id, previous_id, previous_end, first_sequence: first, salt, reserved_bytes };
         file.write_at(&header.encode(), 0).map_err(|error| Error::io("write", &path, error))?;
         file.sync().map_err(|error| Error::io("sync", &path, error))?;
+        self.newest.record(&*self.fs, id)?;
 
         self.current = Some(Current {
             file,
@@ -198,7 +201,7 @@ mod tests {
         let segment = Prepared::create(&StdFs, dir.path(), 1, file_bytes).unwrap();
         let file = Arc::clone(&segment.file);
         file.write_at(&vec![1; file_bytes as usize], 0).unwrap();
-        let mut writer = Writer::new(Arc::new(StdFs), (0, 0));
+        let mut writer = Writer::new(Arc::new(StdFs), (0, 0), Newest::new(dir.path(), 0));
         writer.switch(segment, 1).unwrap();
         let current = writer.current.as_mut().unwrap();
         for _ in 0..syncs {

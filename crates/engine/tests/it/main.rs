@@ -12,6 +12,7 @@ mod found;
 mod ingest_model;
 mod jobs;
 mod limits;
+mod lost_log;
 mod metadata;
 mod model;
 mod mutations;

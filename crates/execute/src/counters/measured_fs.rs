@@ -150,10 +150,6 @@ impl Fs for MeasuredFs {
         self.below.is_same_dir(one, other)
     }
 
-    fn is_link_or_mount(&self, dir: &Path) -> bool {
-        self.below.is_link_or_mount(dir)
-    }
-
     fn is_open_to_others(&self, dir: &Path) -> Result<bool> {
         self.below.is_open_to_others(dir)
     }

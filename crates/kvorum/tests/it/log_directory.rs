@@ -264,7 +264,6 @@ fn a_store_does_not_leave_its_log_behind_for_a_separate_one() {
     let error = refused(&run(kvorum(&[]).arg("--data").arg(&data).args(flags).args(ANY_PORTS)));
     assert!(error.contains("move its files"), "{error}");
 
-    std::fs::remove_dir_all(&log).unwrap();
     std::fs::rename(data.join("wal"), &log).unwrap();
     assert_eq!(Node::start(&data, &flags).connect().call(&["GET", "k"]), Reply::bulk("v"));
 }

@@ -58,7 +58,8 @@ fn a_node_with_a_truncated_log_waits_for_the_others_and_is_rebuilt() {
     nodes.pop().expect("a node").kill();
     let acknowledged = write_all(nodes[0].resp);
     nodes.into_iter().for_each(Node::kill);
-    for segment in files(&cluster.data(1).join("wal")) {
+    let is_segment = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "wal");
+    for segment in files(&cluster.data(1).join("wal")).into_iter().filter(is_segment) {
         std::fs::OpenOptions::new()
             .write(true)
             .open(segment)

@@ -60,7 +60,9 @@ fn an_empty_node_that_was_not_told_to_found_a_cluster_waits_for_its_own() {
     // What the first start has left in the directory is no reason to found a cluster either.
     empty.kill();
     let empty = cluster.start_exactly(0, &[]);
-    until("it waits again", || String::from_utf8_lossy(&empty.http("GET /readyz", b"").raw).contains(&remedy));
+    until("it waits again", || {
+        String::from_utf8_lossy(&empty.http("GET /readyz", b"").raw).contains(&remedy)
+    });
 
     let _others = [cluster.join(1, 0), cluster.join(2, 0)];
     assert_eq!(call_with_retry(&mut empty.connect(), &["GET", "old"]), Reply::bulk("1"));

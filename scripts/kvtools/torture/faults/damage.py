@@ -71,7 +71,7 @@ def truncate(cluster: TortureCluster, rng: Random) -> None:
             cluster.report.note(f"truncate {node.name}: skipped, because its log is empty")
             return
         used = len(segment.read_bytes().rstrip(b"\0"))
-        # A segment without its header cannot be told from an unused one.
+        # Earlier releases cannot tell a segment without its header from an unused one.
         length = SEGMENT_HEADER_BYTES + int(rng.random() * max(0, used - SEGMENT_HEADER_BYTES))
         with segment.open("r+b") as file:
             file.truncate(length)

@@ -133,7 +133,8 @@ pub(super) async fn truncate(cluster: &Cluster, mut rng: Rng) {
     let _impaired = cluster.expectations.impair(&[node]);
     cluster.expectations.allow_errors(Some(node), DAMAGE);
     node.kill();
-    let segments = files_in(&node.synced_data().join("wal")).into_iter().rev();
+    let is_segment = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "wal");
+    let segments = files_in(&node.synced_data().join("wal")).into_iter().rev().filter(is_segment);
     let mut used =
         segments.filter_map(|path| Some((fs::read(&path).ok()?.iter().rposition(|&byte| byte != 0)?, path)));
     if let Some((last, path)) = used.next() {

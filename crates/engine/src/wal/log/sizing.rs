@@ -1,7 +1,7 @@
 //! Creates segments whose size follows the rate of writes and the free space, and returns the space that the log
 //! has allocated in vain.
 //!
-//! A segment holds about four seconds of writes. The four syncs that a segment costs are therefore rare at any rate.
+//! A segment holds about four seconds of writes. The five syncs that a segment costs are therefore rare at any rate.
 
 use super::Log;
 use crate::error::Result;
