@@ -69,6 +69,10 @@ impl Row {
                     format!("indexes={}\n", serde_json::json!(settings.indexes)).as_bytes(),
                 );
             }
+            if !settings.flushed_indexes.is_empty() {
+                let flushed = serde_json::json!(settings.flushed_indexes);
+                row.extend_from_slice(format!("flushed-indexes={flushed}\n").as_bytes());
+            }
         }
         row
     }
@@ -101,11 +105,14 @@ impl Row {
         let mut changes = vec![NamespaceChange::Mode(mode), NamespaceChange::Shards(shards)];
         for line in text.lines() {
             let (word, value) = line.split_once('=').ok_or("a setting and its value")?;
-            // `parse` handles the values that users can give, which these three stored values are not.
+            // `parse` handles the values that users can give, which these stored values are not.
             changes.push(match word {
                 "expiry" => NamespaceChange::ExpiryHeldSince(Some(value.parse().map_err(|_| "a time")?)),
                 "link" => NamespaceChange::Link(serde_json::from_str(value).map_err(|_| "a link")?),
                 "indexes" => NamespaceChange::Indexes(serde_json::from_str(value).map_err(|_| "indexes")?),
+                "flushed-indexes" => {
+                    NamespaceChange::FlushedIndexes(serde_json::from_str(value).map_err(|_| "indexes")?)
+                }
                 _ => NamespaceChange::parse(word, value).map_err(|_| "known settings")?,
             });
         }

@@ -97,8 +97,10 @@ pub enum Feature {
     RisingEpochs,
     /// Changes of `replication` in an available namespace that copy the entries before the new replicas serve.
     StagedReplication,
-    /// Standbys that also copy the keys of caches, and the indexes of a single namespace.
+    /// A history and a standby for a namespace with `volatile-lru`, and indexes at the standby of a single namespace.
     WholeStandbys,
+    /// The definitions of the indexes that a flush has dropped, for a rewind.
+    FlushedIndexes,
 }
 
 impl Feature {
@@ -145,7 +147,8 @@ impl Feature {
             Feature::RepeatedPlacement => (7, "placing a replica group again"),
             Feature::RisingEpochs => (7, "keeping versions rising in a recreated namespace"),
             Feature::StagedReplication => (7, "changing the replication of an available namespace"),
-            Feature::WholeStandbys => (7, "the standby of a cache"),
+            Feature::WholeStandbys => (7, "a history or a standby with volatile-lru"),
+            Feature::FlushedIndexes => (7, "rewinding the indexes of a flushed namespace"),
         }
     }
 

@@ -82,6 +82,12 @@ pub struct Wanted {
 }
 
 impl Change {
+    /// Returns whether the change has written a value that the feed returns whole: a string or a JSON document.
+    pub fn has_value(&self) -> bool {
+        self.kind == ChangeKind::Write
+            && matches!(self.value_type, ValueType::String | ValueType::PagedString | ValueType::Json)
+    }
+
     /// Returns the approximate size in bytes.
     pub fn bytes(&self) -> usize {
         let words = self.details.edits.iter().flatten().flatten();
@@ -111,7 +117,7 @@ pub struct FeedQuery {
     pub count: u64,
     /// The size at which the page ends, in bytes. A value that is larger by itself is left out.
     pub bytes_max: u64,
-    /// The tag of the values that are returned with their changes, or `None` to return no values.
+    /// `None` to return no values. Releases before 0.6.0 return only the values of this type.
     pub values_of: Option<ValueType>,
     /// Further conditions and details. Without this, changes have no details.
     pub wanted: Option<Wanted>,
@@ -195,7 +201,7 @@ impl ShardHistory<'_> {
     }
 
     /// Describes the change that has left `key` as `view` shows it. `versions` are those of its commit, if known. `query`
-    /// selects what is included: a patch, the value of a string, or the cause and the edits of other changes. With a
+    /// selects what is included: a patch, the value of a string or a document, and the cause and the edits of other changes. With a
     /// patch, even a deletion has the kind `Write`. A patch repeats the change on a standby's stored data, and edits
     /// are the commands that repeat it.
     pub(crate) fn describe(
@@ -236,13 +242,12 @@ impl ShardHistory<'_> {
             found => change.version = found.map_or(view.at, |found| found.version),
         }
 
-        let is_string = matches!(change.value_type, ValueType::String | ValueType::PagedString);
-        if change.kind == ChangeKind::Write && is_string {
+        if change.has_value() {
             if query.values_of.is_some()
                 && let Some(record) = read()?
             {
                 let length = string_bytes(&record.value, record.value_type);
-                if query.values_of == Some(record.value_type) && length <= query.bytes_max {
+                if record.value_type != ValueType::PagedString && length <= query.bytes_max {
                     change.value = Some(Bytes::copy_from_slice(&record.value));
                 } else if query.wanted.is_some() {
                     change.details.value_bytes = Some(length);

@@ -15,6 +15,7 @@ mod bloom;
 mod catalogue;
 mod command;
 pub mod containment;
+mod content;
 mod context;
 mod duration;
 mod effects;
@@ -65,6 +66,7 @@ pub use command::replicate::{CHECK_POSITION, FLUSH, PATCH, PUBLISH_STAGED, READ_
 pub use command::script::{
     script_command_by_digest, script_command_by_text, script_name, script_words, with_caller_rules,
 };
+pub use content::Content;
 pub use context::{Context, evaluate, evaluate_at};
 pub use duration::duration_ms;
 pub use effects::{Effect, Effects, SpaceUse, Value};

@@ -28,6 +28,9 @@ impl Site {
                 if let Err(obstacle) = self.check_successor(&holder, standby).await? {
                     findings.push(format!("a switch would be refused, because {obstacle}"));
                 }
+                if let Some(loss) = self.loss_of_switch(&holder).await? {
+                    findings.push(format!("a switch would be refused, because {loss}"));
+                }
                 Some(standby.as_str())
             } else {
                 findings.push(self.loss_of_promotion(&holder).await?);

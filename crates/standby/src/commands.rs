@@ -146,7 +146,7 @@ impl Site {
             self.node.namespaces().set_link(&info, link, HISTORY_MS_DEFAULT).await?;
 
             if known.covers_cluster && known.role == Role::Primary {
-                self.give_members_histories().await?;
+                self.give_members_histories(other.follows_caches).await?;
             }
             Ok(())
         })
@@ -256,7 +256,13 @@ impl Site {
     /// Executes `STANDBY SWITCH`.
     ///
     /// Exchanges the roles of this primary and its standby without losing a write, and waits until that is done.
-    pub fn switch<'f>(&'f self, namespace: NamespaceId, standby: Option<&'f str>) -> Boxed<'f, Result<()>> {
+    /// `is_forced` accepts that the standby of a cluster lacks the keys of namespaces that are not replicated.
+    pub fn switch<'f>(
+        &'f self,
+        namespace: NamespaceId,
+        standby: Option<&'f str>,
+        is_forced: bool,
+    ) -> Boxed<'f, Result<()>> {
         Box::pin(async move {
             let info = self.latest(namespace).await?;
             let link = info.settings.link();
@@ -265,6 +271,9 @@ impl Site {
             }
             let to = chosen_standby(&info, standby)?;
             self.check_new_link(&info, to)?;
+            if !is_forced && let Some(loss) = self.loss_of_switch(&info).await? {
+                return Err(failure(format!("nothing was switched, because {loss}")));
+            }
             let successor = self
                 .check_successor(&info, to)
                 .await?

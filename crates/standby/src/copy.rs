@@ -47,6 +47,7 @@ impl Task<'_> {
             return Err(error);
         }
 
+        self.copy_indexes(&source).await?;
         reach!("standby/copied");
         let link = self.link().next(Role::Standby { source: address.to_owned() });
         Ok(self.site.namespaces().replace(self.info, &copy, link).await?)

@@ -12,7 +12,7 @@ use crate::target::Target;
 use crate::task::Task;
 use kvorum_catalog::link::{Point, Role};
 use kvorum_history::{Position, Stamp};
-use kvorum_model::{Cause, Code, ErrorReply};
+use kvorum_model::{Cause, Code, Content, ErrorReply};
 use kvorum_node::{has_test_mutation, reach};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -56,7 +56,7 @@ impl Task<'_> {
     async fn follow_history(&self, address: &str) -> Result<()> {
         let mut target = self.claim().await?;
         if self.link().covers_cluster {
-            // Caches are not replicated, so the primary would never invalidate the entries that they have here.
+            // Some caches are not replicated, so the primary would never invalidate the entries that they have here.
             Box::pin(target.empty_caches()).await?;
         }
 
@@ -116,6 +116,7 @@ impl Task<'_> {
         target.position.source.revision = source.link.revision;
         self.drop_retired(target, &mut members.roster).await?;
         self.site.raise_epochs_above(members.namespaces(), source.epoch).await?;
+        self.copy_indexes(&source).await?;
 
         if !has_last_write_of_switch(target, &source) {
             self.stream(target, &mut members, peers, backlog, &source).await?;
@@ -126,7 +127,20 @@ impl Task<'_> {
         }
 
         reach!("standby/caught-up-for-switch");
-        self.site.copy_request_ids(&mut peers.fetcher, &members, &source).await?;
+        for content in Content::ALL {
+            match content {
+                // The source has stopped changing these before it gave this description, so the standby has them all.
+                Content::Keys | Content::Indexes => {}
+                // A standby cluster has copied them with the keys. The standby of a namespace has its own, or takes
+                // those of the namespace that it replaces.
+                Content::Settings => {}
+                // The standby has recorded its own while it applied the changes.
+                Content::History => {}
+                Content::RequestIds => {
+                    self.site.copy_request_ids(&mut peers.fetcher, &members, &source).await?
+                }
+            }
+        }
         self.take_over(address, &source, &target.position).await.map(|()| Outcome::TookOver)
     }
 
@@ -187,6 +201,7 @@ impl Task<'_> {
             target.position.source.last_change = Some(stamp.0);
             fetcher.seen_definitions = Some(target.position.source);
         }
+        self.renew_indexes(fetcher).await?;
 
         for index in &cut.read {
             let member = members.list.get_mut(usize::from(*index)).ok_or_else(unreadable)?;

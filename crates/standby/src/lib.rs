@@ -27,6 +27,7 @@ mod concurrency;
 mod connection;
 mod copy;
 mod follow;
+mod indexes;
 mod members;
 mod messages;
 mod observations;

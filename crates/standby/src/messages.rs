@@ -2,6 +2,7 @@
 //! added. Requests and descriptions are JSON, and pages of data are sequences of fields.
 
 use bytes::{Bytes, BytesMut};
+use kvorum_catalog::indexes::Indexes;
 use kvorum_catalog::link::{Link, Point};
 use kvorum_execute::codec::{DecodeError, Field, Reader, fields};
 use kvorum_history::{Position, Stamp, StoredPage, StoredPlace};
@@ -96,6 +97,12 @@ pub(crate) struct Description {
     /// Why a standby cluster lacks the users of its source.
     #[serde(default)]
     pub(crate) users_error: Option<String>,
+    /// Whether the cluster can store a history of a namespace with `volatile-lru`.
+    #[serde(default)]
+    pub(crate) follows_caches: bool,
+    /// The indexes of a single namespace, if its cluster keeps them unchanged during a switch.
+    #[serde(default)]
+    pub(crate) indexes: Option<Indexes>,
 }
 
 /// Keys of consecutive shards. Only the last page can be incomplete.

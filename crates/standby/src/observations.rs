@@ -1,5 +1,6 @@
 //! What a node has last heard from the other side of each link.
 
+use kvorum_catalog::indexes::Indexes;
 use kvorum_catalog::link::Point;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -29,6 +30,8 @@ pub(crate) struct Observed {
     pub(crate) primary: Option<String>,
     pub(crate) term: u64,
     pub(crate) users_error: Option<String>,
+    pub(crate) follows_caches: bool,
+    pub(crate) indexes: Option<Indexes>,
 }
 
 impl Observed {

@@ -122,6 +122,8 @@ impl Site {
             primary: if is_primary { address } else { None },
             term: other.link.term,
             users_error: other.users_error,
+            follows_caches: other.follows_caches,
+            indexes: other.indexes,
         }
     }
 

@@ -111,7 +111,8 @@ impl Task<'_> {
             self.site.node.past_moment(self.info.id, HistoryPoint::Now).await?;
         }
         if self.link().covers_cluster {
-            self.site.give_members_histories().await?;
+            let includes_caches = false;
+            self.site.give_members_histories(includes_caches).await?;
         }
 
         // Writes must wait, because a replica with an older map could serve the former namespace and miss them.

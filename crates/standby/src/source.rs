@@ -274,6 +274,7 @@ impl Site {
 
         let position = self.position_of_standby(&info).await?;
         let has_roster = link.covers_cluster && position.is_some();
+        let is_whole = self.node.has_feature(Feature::WholeStandbys);
         Ok(Description {
             history: self.point(&info, 0),
             shards: info.id.shards(),
@@ -284,6 +285,8 @@ impl Site {
             address: self.address_for_clients(&info),
             has_request_ids: self.node.has_feature(Feature::CopiedRequestIds),
             users_error: if has_roster { self.users_error(&info) } else { None },
+            follows_caches: is_whole,
+            indexes: (is_whole && !link.covers_cluster).then(|| info.settings.indexes.clone()),
             link,
         })
     }

@@ -155,7 +155,7 @@ impl Task<'_> {
             Role::Primary if self.link().covers_cluster => tokio::select! {
                 biased;
                 result = self.watch() => result,
-                result = self.site.keep_histories_of_members() => result,
+                result = self.site.keep_histories_of_members(self.info) => result,
             },
             // A primary polls its standbys, and steps down if one has been promoted. That also ends a switch.
             Role::Primary | Role::HandingOver { .. } => self.watch().await,

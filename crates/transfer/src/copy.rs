@@ -1,11 +1,10 @@
 //! Copies a namespace from one running server to another.
 
-use crate::data::record::{Item, Namespace, Record, describe_unsupported};
+use crate::data::record::{Index, Item, Namespace, Record, describe_index, describe_unsupported};
 use crate::error::{Error, Result, fail};
 use crate::remote::bookmark::{Bookmark, describe_loss};
-use crate::remote::client::Client;
-use crate::remote::connection::Endpoint;
-use crate::remote::indexes::copy_indexes;
+use crate::remote::connection::{Endpoint, refusable};
+use crate::remote::indexes::put_index;
 use crate::remote::load_large::discard;
 use crate::remote::loader::Loader;
 use crate::remote::scan::{ScanOptions, Scanner};
@@ -15,7 +14,7 @@ use crate::report::{Counts, Observer, Progress};
 /// same name. Each key is written atomically, so the copy can be repeated after a failure.
 ///
 /// # Errors
-/// Fails if a server stays unavailable, or with [`Error::Refused`] if the target cannot store a key.
+/// Fails if a server stays unavailable, or with [`Error::Refused`] if the target cannot store a key or an index.
 pub fn copy_namespace(
     source: &Endpoint,
     from: &str,
@@ -34,16 +33,18 @@ pub fn copy_namespace(
     bookmark.may_be_evicted = true;
     bookmark.place(&mut loader.client, into)?;
 
-    let result = copy_keys(&mut scanner, &mut loader, into, observer).and_then(|counts| {
+    let result = copy_keys(&mut scanner, &mut loader, into, observer).and_then(|(counts, indexes)| {
         if let Some(emptied_namespace) = bookmark.advance(&mut loader.client)? {
             fail!("{}", describe_loss(&emptied_namespace));
         }
         bookmark.remove(&mut loader.client)?;
 
-        // The inner result is a reason for each index that was refused, or one reason why none could be copied.
-        let refused = copy_indexes(&mut Client::connect(source)?, from, &mut loader.client, into)?;
-        for why in refused.unwrap_or_else(|why| vec![why]) {
-            observer.note(&format!("warning: not copied: {why}"));
+        // The indexes come last, so that the keys can be had even if the target refuses one.
+        for index in indexes {
+            if let Err(why) = refusable(put_index(&mut loader.client, &index))? {
+                let index = describe_index(into, &index.name);
+                return Err(Error::Refused(format!("all keys were copied, but not the {index}: {why}")));
+            }
         }
         Ok(counts)
     });
@@ -53,18 +54,24 @@ pub fn copy_namespace(
 }
 
 /// Writes all keys of the scan to namespace `into`, and fails if one cannot be read or stored. A key that has disappeared
-/// since the scan listed it counts as expired.
+/// since the scan listed it counts as expired. Also returns the indexes for that namespace.
 fn copy_keys(
     scanner: &mut Scanner,
     loader: &mut Loader,
     into: &str,
     observer: &dyn Observer,
-) -> Result<Counts> {
+) -> Result<(Counts, Vec<Index>)> {
     let into = Namespace::from(into);
+    let mut indexes = Vec::new();
     let mut counts = Counts::default();
     let mut progress = Progress::new("copying", scanner.total);
     loop {
         let has_more = scanner.next_page(&mut |item| {
+            if let Item::Index(index) = item {
+                indexes.push(Index { namespace: into.clone(), ..index });
+                return Ok(());
+            }
+
             counts.read += 1;
             progress.advance(item.bytes(), observer);
             match item {
@@ -89,7 +96,7 @@ fn copy_keys(
             return Err(Error::Refused(format!("the copy is incomplete: the target refused the {first}")));
         }
         if !has_more {
-            return Ok(counts);
+            return Ok((counts, indexes));
         }
     }
 }

@@ -1,8 +1,10 @@
-//! Exports the keys of a running server. The file gets its name only when it is complete.
+//! Exports what a scan finds at a running server. That is one moment only if the server is a private copy, or if the scan
+//! reads the history. The file gets its name only when it is complete.
 
 use crate::clock::Interval;
 use crate::data::record::{Item, Namespace, Record, describe_unsupported};
 use crate::error::{Context as _, Result, fail};
+use crate::export_marks;
 use crate::format::{Format, csv_export, jsonl_export, rdb, resp};
 use crate::moment::When;
 use crate::remote::connection::Endpoint;
@@ -38,6 +40,37 @@ pub struct ExportOptions {
     pub restart: bool,
     /// The highest average rate at which the server is read.
     pub bytes_per_second: Option<u64>,
+}
+
+impl ExportOptions {
+    /// Returns the format to write.
+    ///
+    /// # Errors
+    /// Fails if the format is unknown, or the output is not one that the export may write.
+    pub fn checked_format(&self) -> Result<Format> {
+        let format = match self.format.or_else(|| Format::of_path(self.file.as_ref()?)) {
+            None | Some(Format::Aof) => fail!("choose the format with --format: rdb, jsonl, resp or csv"),
+            Some(format) => format,
+        };
+
+        let Some(path) = &self.file else {
+            if is_for_redis(format) && io::stdout().is_terminal() {
+                fail!("this format is binary: name a file, or redirect the output");
+            }
+            return Ok(format);
+        };
+        match path.symlink_metadata() {
+            Ok(found) if !found.is_file() => {
+                fail!("{} is not a regular file; use - for standard output", path.display())
+            }
+            Ok(_) if !self.overwrite => fail!("{} exists: pass --overwrite to replace it", path.display()),
+            _ => Ok(format),
+        }
+    }
+}
+
+fn is_for_redis(format: Format) -> bool {
+    matches!(format, Format::Rdb | Format::Resp)
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -79,20 +112,12 @@ fn hash_file(path: &Path, length: u64, format: Format) -> Result<Xxh3> {
     Ok(hasher)
 }
 
-/// Writes the keys of `source` to a file, or continues an interrupted export.
+/// Writes the keys, indexes and libraries of `source` to a file, or continues an interrupted export.
 ///
 /// # Errors
 /// Fails if the server stays unavailable, the file cannot be written, or the format cannot hold the data.
 pub fn export(source: &Endpoint, options: &ExportOptions, observer: &dyn Observer) -> Result<Counts> {
-    let format = match options.format.or_else(|| Format::of_path(options.file.as_ref()?)) {
-        None | Some(Format::Aof) => fail!("choose the format with --format: rdb, jsonl, resp or csv"),
-        Some(format) => format,
-    };
-    let is_for_redis = matches!(format, Format::Rdb | Format::Resp);
-    if is_for_redis && options.file.is_none() && io::stdout().is_terminal() {
-        fail!("this format is binary: name a file, or redirect the output");
-    }
-
+    let format = options.checked_format()?;
     let scan = ScanOptions {
         only: options.from.as_deref(),
         prefix: &options.prefix,
@@ -107,13 +132,13 @@ pub fn export(source: &Endpoint, options: &ExportOptions, observer: &dyn Observe
         scanner.read_as_of(options.from.as_deref(), when)?;
     }
 
-    let non_numeric_namespace = scanner.position.namespaces.iter().find(|name| name.parse::<u64>().is_err());
-    if is_for_redis
+    let non_numeric_namespace = scanner.namespaces().into_iter().find(|name| name.parse::<u64>().is_err());
+    if is_for_redis(format)
         && options.from.is_none()
         && let Some(name) = non_numeric_namespace
     {
         fail!(
-            "this format has only numbered databases, but namespace {name} contains keys: export each with --from, or use jsonl"
+            "this format has only numbered databases, but namespace {name} contains keys or indexes: export each with --from, or use jsonl"
         );
     }
 
@@ -155,14 +180,6 @@ impl Writer<'_> {
     /// Exports to a partial file beside `path`, which is renamed when it is complete and verified. The position is saved
     /// regularly, and an interrupted export is resumed unless `options.restart` is set.
     fn write_file(&mut self, scanner: &mut Scanner, path: &Path, options: &ExportOptions) -> Result<()> {
-        match path.symlink_metadata() {
-            Ok(found) if !found.is_file() => {
-                fail!("{} is not a regular file; use - for standard output", path.display())
-            }
-            Ok(_) if !options.overwrite => fail!("{} exists: pass --overwrite to replace it", path.display()),
-            _ => {}
-        }
-
         let saved = StateFile::lock(with_suffix(path, ".kvorum-export"))?;
         let partial = with_suffix(path, ".partial");
         if options.restart || !partial.exists() {
@@ -192,8 +209,13 @@ impl Writer<'_> {
             state.checksum = Some(hasher.borrow().digest());
             saved.save(state)
         };
-        self.write_all(scanner, HashedFile { file: &file, hasher: &hasher }, &mut save)
-            .context("the export is incomplete, and the same command resumes it")?;
+        self.write_all(scanner, HashedFile { file: &file, hasher: &hasher }, &mut save).context(
+            if options.restart {
+                "the export is incomplete"
+            } else {
+                "the export is incomplete, and the same command resumes it"
+            },
+        )?;
 
         if hash_file(&partial, u64::MAX, self.format)?.digest() != hasher.borrow().digest() {
             fail!("{} was changed during the export: pass --restart", partial.display());
@@ -258,10 +280,15 @@ impl Writer<'_> {
     ) -> Result<()> {
         let mut to = BufWriter::with_capacity(256 << 10, to);
         let mut interval = Interval::of_seconds(SAVE_EVERY_SECONDS);
-        match (self.format, self.state.bytes) {
-            (Format::Rdb, 0) => to.write_all(rdb::HEADER)?,
-            (Format::Csv, 0) => to.write_all(csv_export::HEADER)?,
-            _ => {}
+        let (header, end): (&[u8], &[u8]) = match self.format {
+            // `rdb::finish` adds the end.
+            Format::Rdb => (rdb::HEADER, b""),
+            Format::Resp | Format::Aof => (export_marks::FIRST_COMMAND, export_marks::LAST_COMMAND),
+            Format::JsonLines => (export_marks::FIRST_LINE, export_marks::LAST_LINE),
+            Format::Csv => (csv_export::HEADER, b""),
+        };
+        if self.state.bytes == 0 {
+            to.write_all(header)?;
         }
 
         while scanner.next_page(&mut |item| self.write_item(&item, &mut to))? {
@@ -276,6 +303,8 @@ impl Writer<'_> {
                 save(&mut self.state)?;
             }
         }
+
+        to.write_all(end)?;
         Ok(to.flush()?)
     }
 
@@ -287,6 +316,11 @@ impl Writer<'_> {
 
         match (item, self.format) {
             (Item::Record(record), _) => self.write_record(record, to)?,
+            (Item::Index(index), Format::Resp) => {
+                self.select(&index.namespace, to)?;
+                resp::write_command(&index.command(), to)?;
+            }
+            (Item::Index(index), Format::JsonLines) => jsonl_export::write_index(index, to)?,
             (Item::Library(code), Format::Rdb) => rdb::write_library(code, to)?,
             (Item::Library(code), Format::Resp) => {
                 resp::write_command(&[b"FUNCTION", b"LOAD", b"REPLACE", code], to)?;
@@ -315,19 +349,24 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Writes a key in the export's format. In RDB and RESP, its database is selected first if the namespace has changed.
-    fn write_record(&mut self, record: &Record, to: &mut dyn Write) -> Result<()> {
-        let previous_namespace = self.selected.replace(record.namespace.clone());
-        if previous_namespace.as_ref() != Some(&record.namespace) {
-            // A named namespace is exported by itself, as database 0.
-            let database: u64 = record.namespace.parse().unwrap_or(0);
-            match self.format {
-                Format::Rdb => rdb::write_select(database, to)?,
-                Format::Resp => resp::write_command(&[b"SELECT", database.to_string().as_bytes()], to)?,
-                _ => {}
-            }
+    /// In RDB and RESP, selects the database of the next records if the namespace has changed.
+    fn select(&mut self, namespace: &Namespace, to: &mut dyn Write) -> Result<()> {
+        let previous_namespace = self.selected.replace(namespace.clone());
+        if previous_namespace.as_ref() == Some(namespace) {
+            return Ok(());
         }
 
+        // A named namespace is exported by itself, as database 0.
+        let database: u64 = namespace.parse().unwrap_or(0);
+        match self.format {
+            Format::Rdb => rdb::write_select(database, to),
+            Format::Resp => resp::write_command(&[b"SELECT", database.to_string().as_bytes()], to),
+            _ => Ok(()),
+        }
+    }
+
+    fn write_record(&mut self, record: &Record, to: &mut dyn Write) -> Result<()> {
+        self.select(&record.namespace, to)?;
         match self.format {
             Format::Rdb => {
                 let version = rdb::write_record(record, to)?;

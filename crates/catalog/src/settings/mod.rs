@@ -6,7 +6,7 @@ pub use text::{MAX_SIZE_MIN_BYTES, size_text};
 
 use crate::error::{Error, Result};
 use crate::eviction::Eviction;
-use crate::indexes::Indexes;
+use crate::indexes::{FlushedIndexes, Indexes};
 use crate::link::Link;
 use crate::namespace::{Mode, SHARDS_DEFAULT, SHARDS_MAX};
 use crate::version::Feature;
@@ -98,6 +98,9 @@ pub struct NamespaceSettings {
     /// Strong namespaces only: the search indexes, which only the `FT` commands change.
     #[serde(default, skip_serializing_if = "Indexes::is_empty")]
     pub indexes: Indexes,
+    /// The indexes that a flush has dropped while the namespace had a history.
+    #[serde(default, skip_serializing_if = "FlushedIndexes::is_empty")]
+    pub flushed_indexes: FlushedIndexes,
 }
 
 /// A change of one setting.
@@ -124,6 +127,7 @@ pub enum NamespaceChange {
     /// Has no effect unless its revision is higher than the current one.
     Link(Box<Link>),
     Indexes(Indexes),
+    FlushedIndexes(FlushedIndexes),
 }
 
 impl NamespaceSettings {
@@ -148,12 +152,18 @@ impl NamespaceSettings {
             history_bytes_max: None,
             link: None,
             indexes: Indexes::default(),
+            flushed_indexes: FlushedIndexes::default(),
         }
     }
 
     /// Returns the settings of the empty database that replaces a dropped one, and has this link.
     pub fn after_drop(self, link: Option<Box<Link>>) -> NamespaceSettings {
-        NamespaceSettings { link, indexes: Indexes::default(), ..self }
+        NamespaceSettings {
+            link,
+            indexes: Indexes::default(),
+            flushed_indexes: FlushedIndexes::default(),
+            ..self
+        }
     }
 
     /// Returns the default settings with `changes` applied. The mode is strong unless a change sets it.
@@ -222,6 +232,7 @@ impl NamespaceSettings {
             NamespaceChange::Link(link) if link.revision > self.link().revision => self.link = Some(link),
             NamespaceChange::Link(_) => {}
             NamespaceChange::Indexes(indexes) => self.indexes = indexes,
+            NamespaceChange::FlushedIndexes(flushed) => self.flushed_indexes = flushed,
             NamespaceChange::Eviction(policy) => self.eviction = policy,
             NamespaceChange::ExpiryHeldSince(since) => {
                 // Holding expiry again keeps the time at which the hold began.
@@ -260,8 +271,8 @@ impl NamespaceSettings {
             Mode::Available if self.link.is_some() => {
                 invalid("only strong namespaces can have or be a standby".to_owned())
             }
-            Mode::Strong if !self.eviction.is_off() && self.link().is_active() => {
-                invalid("a namespace with eviction can neither have nor be a standby".to_owned())
+            Mode::Strong if self.eviction == Eviction::AllKeysLru && self.link().is_active() => {
+                invalid("a namespace with allkeys-lru can neither have nor be a standby".to_owned())
             }
             Mode::Strong if self.history_ms == 0 && !self.link().standbys.is_empty() => {
                 invalid("a namespace with a standby needs a history".to_owned())
@@ -269,8 +280,8 @@ impl NamespaceSettings {
             Mode::Available if self.unordered_pipelines => invalid(only("pipelines", "strong")),
             Mode::Available if self.expiry_held_since.is_some() => invalid(only("expiry", "strong")),
             Mode::Available if !self.eviction.is_off() => invalid(only("eviction", "strong")),
-            Mode::Strong if !self.eviction.is_off() && self.history_ms > 0 => invalid(
-                "eviction cannot be combined with history, which would keep the evicted keys on disk"
+            Mode::Strong if self.eviction == Eviction::AllKeysLru && self.history_ms > 0 => invalid(
+                "allkeys-lru cannot be combined with history, which would keep the evicted keys on disk"
                     .to_owned(),
             ),
             _ => Ok(()),
@@ -296,6 +307,8 @@ impl NamespaceSettings {
             .max(self.history_bytes_max.map(|_| Feature::HistorySize))
             .max(self.link.as_deref().map(Link::feature))
             .max((!self.indexes.is_empty()).then_some(Feature::Search))
+            .max((!self.flushed_indexes.is_empty()).then_some(Feature::FlushedIndexes))
+            .max(self.is_copied_cache().then_some(Feature::WholeStandbys))
     }
 }
 
@@ -311,6 +324,7 @@ impl NamespaceChange {
             NamespaceChange::HistoryBytesMax(_) => Some(Feature::HistorySize),
             NamespaceChange::Link(link) => Some(link.feature()),
             NamespaceChange::Indexes(_) => Some(Feature::Search),
+            NamespaceChange::FlushedIndexes(_) => Some(Feature::FlushedIndexes),
             NamespaceChange::Eviction(_) => Some(Feature::Eviction),
             NamespaceChange::Mode(_)
             | NamespaceChange::Shards(_)
@@ -421,7 +435,7 @@ mod tests {
             ("mode=available eviction=allkeys-lru", "only strong namespaces have the setting eviction"),
             (
                 "history=1h eviction=allkeys-lru",
-                "eviction cannot be combined with history, which would keep the evicted keys on disk",
+                "allkeys-lru cannot be combined with history, which would keep the evicted keys on disk",
             ),
             ("mode=weak", "mode must be strong or available, not \"weak\""),
         ] {

@@ -12,9 +12,13 @@ fn may_grow(spec: &CommandSpec) -> bool {
 }
 
 impl Namespace {
-    /// Returns whether a write should wait because the namespace is full and eviction is about to make space.
+    /// Returns whether a write should wait because the namespace is full and eviction is about to make space. A
+    /// standby evicts nothing by itself.
     pub fn awaits_eviction(&self) -> bool {
-        self.eviction.is_on() && self.balance() <= 0 && !self.eviction.is_stuck()
+        self.eviction.is_on()
+            && self.balance() <= 0
+            && !self.eviction.is_stuck()
+            && self.access().allows_writes()
     }
 
     /// Waits until eviction has made space, but no longer than `time_max`.

@@ -67,7 +67,7 @@ impl ScratchDir {
 
     /// Creates and locks the scratch directory, and deletes a store that a killed process has left in it. Fails if
     /// another process is using it, or if it is a symbolic link.
-    fn claim(path: &Path) -> io::Result<ScratchDir> {
+    pub(crate) fn claim(path: &Path) -> io::Result<ScratchDir> {
         DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         if path.is_symlink() {
             return Err(io::Error::other("it is a symbolic link"));

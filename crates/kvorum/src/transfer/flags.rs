@@ -122,8 +122,11 @@ fn source_flags() -> [Arg; 6] {
 
 fn export() -> Command {
     Command::new("export")
-        .about("Export the keys of a running node to a file")
-        .after_help("The same command resumes an interrupted export.")
+        .about("Export the keys of a running node to a file, as they are at one moment")
+        .after_help(
+            "The export reads a temporary copy of all data. With --at or --scan it needs none, and the same \
+             command resumes an interrupted export.",
+        )
         .args([
             path(
                 Arg::new("file")
@@ -137,6 +140,14 @@ fn export() -> Command {
             value("prefix", "PREFIX", "Export only the keys that start with this text")
                 .value_parser(value_parser!(OsString)),
             when("at", "Export the keys as they were at this time or cursor, or now; needs history"),
+            flag("scan", "Read the keys one by one, and accept that they are from different moments")
+                .conflicts_with("at"),
+            path(value(
+                "work-dir",
+                "DIR",
+                "Directory for the temporary copy [default: that of the file, or TMPDIR]",
+            ))
+            .conflicts_with_all(["at", "scan"]),
             max_rate(),
             flag("overwrite", "Replace an existing file"),
             flag("restart", "Start from the beginning instead of resuming"),

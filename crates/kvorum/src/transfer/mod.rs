@@ -2,6 +2,7 @@
 
 mod console;
 mod endpoints;
+mod export;
 mod flags;
 mod rewind;
 mod standby;
@@ -14,11 +15,7 @@ pub(crate) use flags::commands;
 use crate::output::print_line;
 use crate::settings::Settings;
 use clap::ArgMatches;
-use kvorum_transfer::{
-    ExportOptions, Format, ImportOptions, MigrateOptions, Observer as _, Source, TableOptions,
-};
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt as _;
+use kvorum_transfer::{Format, ImportOptions, MigrateOptions, Source, TableOptions};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -34,7 +31,7 @@ type Missed = Result<u64, Box<dyn std::error::Error>>;
 pub(crate) fn run(name: &str, matches: &ArgMatches, settings: &Settings) -> Result<ExitCode, String> {
     let missed = match name {
         "import" => import(matches, settings),
-        "export" => export(matches, settings),
+        "export" => export::export(matches, settings),
         "rewind" => rewind::rewind(matches, &endpoint(settings)?),
         "standby" => standby::run(matches, &endpoint(settings)?),
         _ => migrate(matches, settings),
@@ -100,31 +97,6 @@ fn import(matches: &ArgMatches, settings: &Settings) -> Missed {
         &Console::new(matches.get_flag("yes")),
     )?;
     print_line!("{counts}");
-    Ok(counts.rejected)
-}
-
-/// Runs `kvorum export`, and returns the number of rejected records.
-fn export(matches: &ArgMatches, settings: &Settings) -> Missed {
-    let options = ExportOptions {
-        file: matches.get_one::<PathBuf>("file").filter(|path| path.as_os_str() != "-").cloned(),
-        format: matches.get_one::<String>("format").and_then(|name| Format::named(name)),
-        from: matches.get_one("from").cloned(),
-        prefix: matches.get_one::<OsString>("prefix").cloned().unwrap_or_default().into_vec(),
-        at: matches.get_one("at").cloned(),
-        overwrite: matches.get_flag("overwrite"),
-        restart: matches.get_flag("restart"),
-        bytes_per_second: matches.get_one("max-rate").copied(),
-    };
-
-    if options.file.as_deref().is_some_and(|path| path.to_string_lossy().contains("://")) {
-        return Err("an export is written to a file, not to a URL: name the server with --resp".into());
-    }
-    let counts = kvorum_transfer::export(&endpoint(settings)?, &options, &Console::new(false))?;
-    match options.file {
-        Some(_) => print_line!("{counts}"),
-        // Standard output carries the exported data, so the counts go to standard error.
-        None => Console::new(false).note(&counts.to_string()),
-    }
     Ok(counts.rejected)
 }
 

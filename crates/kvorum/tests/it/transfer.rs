@@ -1,10 +1,14 @@
 //! Import, export and held expiry without a Redis. `scripts/ci/transfer` has the tests with real peers.
 
+mod caches;
+mod contents;
 mod documents;
+mod indexes;
 mod limits;
 mod live_source;
 mod resume;
 mod secrets;
+mod snapshots;
 mod unusual_files;
 
 use crate::process::{Client, Node, Reply, encode};
@@ -15,9 +19,49 @@ use kvorum_transfer::{Endpoint, Error, Silent, copy_namespace};
 use std::fs;
 use tempfile::tempdir;
 
+impl Reply {
+    /// Returns whether this is the string `text`, or has it at any depth.
+    fn contains(&self, text: &str) -> bool {
+        match self {
+            Reply::Array(items) => items.iter().any(|item| item.contains(text)),
+            other => *other == Reply::bulk(text),
+        }
+    }
+}
+
 impl Rig {
+    fn present_cursor(&mut self) -> String {
+        let Reply::Array(page) = self.call("CHANGES $") else { panic!("the namespace has no history") };
+        let Reply::Bulk(cursor) = &page[0] else { panic!("{page:?}") };
+        String::from_utf8_lossy(cursor).into_owned()
+    }
+
     fn call(&mut self, command: &str) -> Reply {
         self.client.call(&command.split(' ').collect::<Vec<_>>())
+    }
+
+    /// Runs commands that are separated by semicolons and must succeed.
+    #[track_caller]
+    fn execute(&mut self, commands: &str) {
+        for command in commands.split("; ") {
+            let reply = self.call(command);
+            assert!(!matches!(reply, Reply::Error(_)), "{command:.80}: {reply:?}");
+        }
+    }
+
+    /// Makes `standby` follow `namespace`, or without one the whole cluster, and waits until it has caught up.
+    fn link(&self, standby: &Rig, namespace: Option<&str>) {
+        let name = namespace.map_or_else(String::new, |name| format!(" {name}"));
+        let path = namespace.map_or_else(String::new, |name| format!("/{name}"));
+        self.expect(&format!("standby add{name} redis://{}{path}", standby.address), 0, "");
+        standby.expect(&format!("standby follow{name} redis://{}{path}", self.address), 0, "");
+        standby.expect(&format!("standby status{name} --wait 120"), 0, "");
+    }
+
+    /// Switches to the standby, and replaces the connection that it has closed when it began to follow.
+    fn switch_to(&mut self, standby: &mut Rig, arguments: &str) {
+        self.expect(&format!("standby switch{arguments}"), 0, "standby");
+        standby.client = standby.node.connect();
     }
 
     fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {

@@ -123,9 +123,10 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .arguments(&[INDEX])
         .differs("The figures about memory are always 0.")
         .docs("1.0.0", "Returns the definition of an index and its number of documents."),
-    spec("ft._list", 1, SessionCommand::IndexList, READS)
+    spec("ft._list", -1, SessionCommand::IndexList, READS)
+        .arguments(&[flag("withdefinitions", "WITHDEFINITIONS")])
         .costs("O(N) where N is the number of indexes.")
-        .docs("2.0.0", "Returns the names of the namespace's indexes whose keys the user may read through patterns such as `~prefix*`."),
+        .docs("2.0.0", "Returns the names of the namespace's indexes whose keys the user may read through patterns such as `~prefix*`. With WITHDEFINITIONS, each is an array of the arguments of FT.CREATE. After ASOF, it includes those that a flush has dropped since."),
     spec("ft.dropindex", -2, SessionCommand::IndexDrop, WRITES)
         .category(Categories::SEARCH.with(Categories::DANGEROUS))
         .arguments(&[INDEX, flag("delete-documents", "DD")])

@@ -83,15 +83,15 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     session("replconf", -1, SessionCommand::ReplConf)
         .flags(ANY_TIME.with(Flags::ADMIN).with(Flags::NOSCRIPT))
         .arguments(&[Argument::string("option-and-value").multiple().optional()])
-        .differs("Accepts only `capa` and `rdb-only`, which `redis-cli --rdb` sends.")
+        .differs("Accepts only `capa` and `rdb-only`, which `redis-cli --rdb` sends, and `backup`, which `kvorum export` sends.")
         .docs("3.0.0", "Prepares the connection for SYNC."),
     session("sync", 1, SessionCommand::Sync)
         .flags(SAVING.with(Flags::NO_MULTI))
-        .differs("Serves only [`redis-cli --rdb`](../guide/redis-server.md#snapshots). A Redis replica cannot follow Kvorum.")
+        .differs("Serves only [`redis-cli --rdb`](../guide/redis-server.md#snapshots) and `kvorum export`. A Redis replica cannot follow Kvorum.")
         .docs(
             "1.0.0",
             "Returns a snapshot of the numbered databases in the RDB format. Needs `REPLCONF rdb-only 1` \
-             first, and fails if a named namespace has keys.",
+             first, and fails if a named namespace has keys. After `REPLCONF backup 1`, it returns a backup instead.",
         ),
     CommandSpec::new("config", -2, Group::Server, Run::Container)
         .subcommands(CONFIG)

@@ -36,11 +36,11 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     change("standby|follow", -3)
         .arguments(&[Argument::string("source"), Argument::word("replace", "REPLACE").optional()])
         .docs(SINCE_0_4, "Makes the selected namespace a standby. With REPLACE, its keys may be discarded."),
-    change("standby|switch", -2).arguments(&[STANDBY.optional()]).docs(
+    change("standby|switch", -2).arguments(&[STANDBY.optional(), Argument::word("force", "FORCE").optional()]).docs(
         SINCE_0_4,
         "Exchanges the roles of the selected namespace and its standby, without losing a write. Within \
          one cluster, the standby replaces the namespace and takes its name, and a new standby is \
-         created.",
+         created. FORCE switches a cluster although it has keys that are not replicated.",
     ),
     change("standby|promote", -2)
         .arguments(&[Argument::word("force", "FORCE").optional()])

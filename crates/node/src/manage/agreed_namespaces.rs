@@ -118,7 +118,10 @@ impl Namespaces {
         let change = |id, old: &NamespaceSettings| {
             check_not_replaced(name, id, expected_id)?;
             // Validate locally first, so that errors have the node's texts rather than the control plane's.
-            old.with(&changes)?;
+            // The control plane checks the version that each change needs, but not that of their combination.
+            if let Some(feature) = old.with(&changes)?.feature() {
+                feature.check(control.map().cluster_version())?;
+            }
             Ok(Change::SetNamespace { id, changes: changes.clone() })
         };
         let (id, ..) = self.agree_by_name(control, name, change).await?;

@@ -4,7 +4,7 @@ use super::namespaces::Namespaces;
 use kvorum_catalog::link::{HISTORY_MS_DEFAULT, Link, Role};
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
 use kvorum_catalog::version::Feature;
-use kvorum_catalog::{Error, NamespaceId, Result};
+use kvorum_catalog::{Error, Mode, NamespaceId, Result};
 use kvorum_execute::namespaces::{NamespaceInfo, info};
 use std::time::Duration;
 
@@ -35,6 +35,22 @@ impl Namespaces {
         let mut all = self.list();
         all.retain(|info| info.settings.is_replicated_with_cluster());
         all
+    }
+
+    /// Returns the namespaces that have no history, although the link of the cluster needs one.
+    pub fn lacking_history_for_cluster(&self) -> Vec<NamespaceInfo> {
+        let mut all = self.list();
+        all.retain(|info| info.settings.history_ms == 0 && self.needs_history(&info.settings));
+        all
+    }
+
+    fn needs_history(&self, settings: &NamespaceSettings) -> bool {
+        settings.needs_history_for_cluster(self.node.inner.cluster_version())
+    }
+
+    /// Returns whether the roles of a namespace and of its cluster allow writes.
+    pub fn allows_writes(&self, namespace: NamespaceId) -> bool {
+        self.node.inner.namespaces.get(namespace.id()).is_some_and(|known| known.access().allows_writes())
     }
 
     /// Returns the highest id that a namespace has ever had.
@@ -100,7 +116,7 @@ impl Namespaces {
     /// Returns the settings for a new namespace. If a standby cluster is going to follow it, it gets a history, and a role
     /// in which its writes wait for that to start. The standby then needs no copy of it.
     pub(super) fn with_link_to_cluster(&self, mut settings: NamespaceSettings) -> NamespaceSettings {
-        if self.is_follower || !self.has_standby_cluster() || !settings.is_replicated_with_cluster() {
+        if self.is_follower || !self.has_standby_cluster() || !self.needs_history(&settings) {
             return settings;
         }
 
@@ -125,9 +141,9 @@ impl Namespaces {
     }
 
     /// Fails if changes to the settings of the namespace `name` would break the link between this cluster and its
-    /// standby. A standby follows a namespace through its history, so that history must not end, and eviction may be
-    /// enabled only together with an explicit end of it. The namespace that holds an active link accepts no changes
-    /// that a standby would copy.
+    /// standby. A standby follows a namespace through its history, so that history must not end, and a policy that ends
+    /// the replication may be set only together with an explicit end of it. The namespace that holds an active link
+    /// accepts no changes that a standby would copy.
     pub(super) fn check_keeps_link(&self, name: &str, changes: &[NamespaceChange]) -> Result<()> {
         if changes.iter().any(NamespaceChange::is_copied_to_standby) {
             self.check_is_not_active_link(name)?;
@@ -135,7 +151,12 @@ impl Namespaces {
         // The other checks do not apply to a standby's own tasks, which only repeat the changes of their source.
         let Some(before) = self.get(name.as_bytes()).filter(|_| !self.is_follower) else { return Ok(()) };
 
-        let evicts = |change: &NamespaceChange| matches!(change, NamespaceChange::Eviction(policy) if !policy.is_off());
+        let evicts = |change: &NamespaceChange| match *change {
+            NamespaceChange::Eviction(eviction) => {
+                !self.needs_history(&NamespaceSettings { eviction, ..NamespaceSettings::new(Mode::Strong) })
+            }
+            _ => false,
+        };
         let keeps_history =
             before.settings.history_ms > 0 && !changes.contains(&NamespaceChange::HistoryMs(0));
         if changes.iter().any(evicts) && keeps_history && self.has_standby_cluster() {
@@ -146,7 +167,7 @@ impl Namespaces {
 
         let after = before.settings.with(changes)?;
         let ends_history = before.settings.history_ms > 0 && after.history_ms == 0;
-        if ends_history && after.is_replicated_with_cluster() && self.has_standby_cluster() {
+        if ends_history && self.needs_history(&after) && self.has_standby_cluster() {
             return Err(Error::Invalid(format!(
                 "namespace {name} needs a history for the standby of this cluster"
             )));

@@ -15,7 +15,7 @@ const SCANS_MAX: usize = 2;
 /// The pause after an attempt that has evicted nothing.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// The pause after the store could not be read.
+/// The pause after the store could not be read, or while the namespace is not the primary.
 const RETRY_AFTER_ERROR: Duration = Duration::from_secs(1);
 
 /// Runs a task for each evicting namespace until the server stops, so that a namespace whose group is
@@ -60,6 +60,11 @@ async fn evict(shared: Arc<Shared>, namespace: NamespaceId, scans: Arc<Semaphore
         let Ok((step, returned)) = stepped else { return tokio::time::sleep(RETRY_AFTER_ERROR).await };
         evictor = returned;
         match step {
+            // A standby gets the evictions of its source. It still measures, so that it knows its size when it is promoted.
+            Ok(EvictionStep::Evict(victims)) if !shared.node.namespaces().allows_writes(namespace) => {
+                evictor.record(&victims, None);
+                tokio::time::sleep(RETRY_AFTER_ERROR).await;
+            }
             Ok(EvictionStep::Evict(victims)) => {
                 let _step = shared.node.watch_step("the eviction of keys");
                 let reply = run_internal(&shared, namespace, &victims.words()).await;

@@ -303,9 +303,11 @@ async fn accept_all(
 
     let _expiry = AbortOnDrop(spawn(expiry::run(Arc::clone(shared))).abort_handle());
     let _databases = AbortOnDrop(spawn(databases::run(Arc::clone(shared))).abort_handle());
-    let _standbys = AbortOnDrop(spawn(shared.site().run()).abort_handle());
+    // A temporary copy must keep its keys, and must not take part in the links of the original.
+    let is_original = !shared.settings().serves_temporary_copy;
+    let _standbys = is_original.then(|| AbortOnDrop(spawn(shared.site().run()).abort_handle()));
     let _roles = AbortOnDrop(spawn(standbys::disconnect_at_new_role(Arc::clone(shared))).abort_handle());
-    let _eviction = AbortOnDrop(spawn(eviction::run(Arc::clone(shared))).abort_handle());
+    let _eviction = is_original.then(|| AbortOnDrop(spawn(eviction::run(Arc::clone(shared))).abort_handle()));
     let _history = AbortOnDrop(spawn(history::run(Arc::clone(shared))).abort_handle());
     let _staleness = AbortOnDrop(spawn(staleness::watch(Arc::clone(shared))).abort_handle());
     let _users = AbortOnDrop(spawn(renewal::follow(Arc::clone(shared))).abort_handle());

@@ -1,4 +1,4 @@
-//! Sends the reply to `SYNC`, which is a file of any size.
+//! Sends the reply to `SYNC`, which is a file or a backup of any size.
 
 use super::pipeline::Pipeline;
 use super::wire::ClientSocket;
@@ -20,6 +20,9 @@ impl Pipeline {
         wire.finish().await?;
         // A snapshot takes long by design, so the watchdog for stalled requests must expect no progress.
         self.session.client.progress.activity.rest();
+        if self.session.wants_backup {
+            return self.send_backup(wire).await;
+        }
 
         let file = match self.session.create_snapshot(spec).await {
             Ok(file) => Arc::new(file),
@@ -38,5 +41,29 @@ impl Pipeline {
             wire.finish().await?;
         }
         Ok(())
+    }
+
+    /// Sends a backup in the same way. If it cannot be read to its end, the client gets fewer bytes than announced.
+    async fn send_backup(&mut self, wire: &mut ClientSocket) -> io::Result<()> {
+        let mut backup = match self.session.create_backup().await {
+            Ok(backup) => Box::new(backup),
+            Err(error) => return self.answer(Reply::Error(error), wire).await,
+        };
+        self.session.closing = true;
+        wire.send(format!("${}\r\n", backup.stream_bytes()).into_bytes())?;
+
+        loop {
+            let piece;
+            (piece, backup) = tokio::task::spawn_blocking(move || (backup.next_piece(), backup)).await?;
+            let piece = piece.inspect_err(|error| tracing::warn!("cannot send a backup: {error}"));
+            let Some(piece) = piece.map_err(io::Error::other)? else { break };
+
+            wire.send(Vec::from(piece))?;
+            wire.finish().await?;
+        }
+
+        // Unlike a file of Redis, it ends as any string does, so that it can pass through a proxy.
+        wire.send(b"\r\n".to_vec())?;
+        wire.finish().await
     }
 }

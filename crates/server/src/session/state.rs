@@ -32,6 +32,8 @@ pub(crate) struct Session {
     pub(super) is_throttled: bool,
     /// Whether the client has sent `REPLCONF rdb-only 1`, and thus is no replica.
     pub(super) wants_only_snapshot: bool,
+    /// Whether the client has sent `REPLCONF backup 1`, so that `SYNC` returns a backup instead of an RDB file.
+    pub(crate) wants_backup: bool,
     /// Where the last `STANDBY READ` has ended.
     pub(super) standby_reads: kvorum_standby::ReadState,
     pub(super) queue: Option<Queue>,
@@ -63,6 +65,7 @@ impl Session {
             failed_changes: Vec::new(),
             is_throttled: false,
             wants_only_snapshot: false,
+            wants_backup: false,
             standby_reads: kvorum_standby::ReadState::default(),
             queue: None,
             subscriptions: None,

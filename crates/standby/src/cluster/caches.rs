@@ -1,10 +1,19 @@
-//! The namespaces whose keys the link of a cluster does not replicate: caches and available namespaces.
+//! The namespaces whose keys the link of a cluster does not replicate: available namespaces, and caches without a
+//! history.
 
 use crate::site::{Result, Site};
 use crate::target::{Target, Write};
 use kvorum_catalog::eviction::Eviction;
 use kvorum_catalog::link::Access;
 use kvorum_node::{Mode, NamespaceInfo, NamespaceSettings};
+
+fn is_unreplicated_cache(settings: &NamespaceSettings) -> bool {
+    !settings.eviction.is_off() && settings.history_ms == 0 && settings.link().role.is_primary_or_switching()
+}
+
+fn is_available(settings: &NamespaceSettings) -> bool {
+    settings.mode == Mode::Available
+}
 
 impl Site {
     /// Returns a sentence for each kind of namespace whose keys the link does not replicate.
@@ -16,8 +25,8 @@ impl Site {
             (!names.is_empty()).then(|| format!("the keys of {kind} are not replicated: {}", names.join(" ")))
         };
 
-        let caches = note("caches", |settings| !settings.eviction.is_off());
-        let available = note("available namespaces", |settings| settings.mode == Mode::Available);
+        let caches = note("caches", is_unreplicated_cache);
+        let available = note("available namespaces", is_available);
         caches.into_iter().chain(available).collect()
     }
 
@@ -31,12 +40,38 @@ impl Site {
 
         let mut names = Vec::new();
         for info in self.namespaces().list() {
-            let is_unreplicated = !info.settings.eviction.is_off() || info.settings.mode == Mode::Available;
+            let is_unreplicated = is_unreplicated_cache(&info.settings) || is_available(&info.settings);
             if is_unreplicated && self.has_keys(info.id).await? {
                 names.push(info.name);
             }
         }
         Ok(names)
+    }
+
+    /// Returns a sentence about the keys that the standby of this primary would lack after a switch, if there are any.
+    /// A cache that may evict any key promises nothing, and does not count.
+    pub(crate) async fn loss_of_switch(&self, holder: &NamespaceInfo) -> Result<Option<String>> {
+        if !holder.settings.link().covers_cluster {
+            return Ok(None);
+        }
+
+        for info in self.namespaces().list() {
+            let reason = match info.settings.eviction {
+                _ if is_available(&info.settings) => "is an available one",
+                Eviction::VolatileLru if is_unreplicated_cache(&info.settings) => {
+                    "has volatile-lru, and the upgrade of both clusters is not finalized"
+                }
+                _ => continue,
+            };
+            if self.has_keys(info.id).await? {
+                return Ok(Some(format!(
+                    "the standby lacks the keys of namespace {}, which {reason}. To accept that they are missing \
+                     or outdated there, add FORCE",
+                    info.name
+                )));
+            }
+        }
+        Ok(None)
     }
 }
 

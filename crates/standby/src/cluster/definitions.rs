@@ -8,7 +8,8 @@ use crate::site::{Result, Site};
 use crate::target::{Target, Write};
 use crate::task::Task;
 use kvorum_catalog::link::Point;
-use kvorum_node::{NamespaceInfo, NamespaceSettings, reach};
+use kvorum_catalog::version::Feature;
+use kvorum_node::{NamespaceChange, NamespaceInfo, NamespaceSettings, reach};
 use std::collections::BTreeSet;
 
 /// Whether the keys that a namespace has here are still needed.
@@ -29,7 +30,10 @@ impl Site {
     ) -> Result<NamespaceInfo> {
         let namespaces = self.namespaces();
         let wanted = &entry.settings;
-        let changes = wanted.changes_for_standby();
+        let mut changes = wanted.changes_for_standby();
+        if !self.node.has_feature(Feature::FlushedIndexes) {
+            changes.retain(|change| !matches!(change, NamespaceChange::FlushedIndexes(_)));
+        }
 
         if let Some(own) = namespaces.get(entry.name.as_bytes()) {
             // A standby within this cluster is no part of the link, and must give up its name.

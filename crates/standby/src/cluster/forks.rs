@@ -54,7 +54,8 @@ impl Task<'_> {
             tracing::warn!("{note}");
         }
 
-        site.give_members_histories().await?;
+        let includes_caches = false;
+        site.give_members_histories(includes_caches).await?;
         let members = site.namespaces().members();
         let moments =
             for_each(&members, |member| site.node.past_moment(member.id, HistoryPoint::Now)).await?;

@@ -5,7 +5,10 @@ use crate::concurrency::for_each;
 use crate::site::{Result, Site, failure};
 use kvorum_catalog::link::{CLUSTER_LINK_NAME, HISTORY_MS_DEFAULT, Link, Role};
 use kvorum_catalog::tasks::Boxed;
-use kvorum_node::{Mode, NamespaceChange, NamespaceId, NamespaceSettings};
+use kvorum_node::{Mode, NamespaceChange, NamespaceId, NamespaceInfo, NamespaceSettings};
+use std::time::Duration;
+
+const UPGRADE_CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// How long the namespace that stores the cluster's link keeps its history. It has no user keys, so this can be short.
 const HOLDER_HISTORY_MS: u64 = 30_000;
@@ -74,10 +77,13 @@ impl Site {
         Ok(())
     }
 
-    /// Starts a history in each member that has none.
-    pub(crate) async fn give_members_histories(&self) -> Result<()> {
+    /// Starts a history in each member that has none. With `includes_caches`, the namespaces with `volatile-lru` get one
+    /// too, which makes them members. That must wait until the standby can store such settings.
+    pub(crate) async fn give_members_histories(&self, includes_caches: bool) -> Result<()> {
         let namespaces = &self.namespaces();
-        let lacking = namespaces.members().into_iter().filter(|member| member.settings.history_ms == 0);
+        let mut lacking = namespaces.lacking_history_for_cluster();
+        lacking.retain(|info| includes_caches || info.settings.eviction.is_off());
+
         let started = for_each(lacking, |member| {
             let changes = vec![NamespaceChange::HistoryMs(HISTORY_MS_DEFAULT)];
             Box::pin(async move { Ok(namespaces.set(&member.name, changes).await?) })
@@ -86,11 +92,17 @@ impl Site {
     }
 
     /// Gives a history to each namespace that becomes a member, such as a cache whose eviction is switched off.
-    pub(crate) async fn keep_histories_of_members(&self) -> Result<()> {
+    pub(crate) async fn keep_histories_of_members(&self, holder: &NamespaceInfo) -> Result<()> {
         let mut changes = self.namespaces().changes();
         loop {
-            self.give_members_histories().await?;
-            changes.changed().await.map_err(failure)?;
+            let standbys = self.observed_standbys(holder);
+            let includes_caches = standbys.iter().flatten().any(|standby| standby.follows_caches);
+            self.give_members_histories(includes_caches).await?;
+
+            // The upgrade of either cluster can be finalized without a change of the namespaces.
+            if let Ok(changed) = tokio::time::timeout(UPGRADE_CHECK_EVERY, changes.changed()).await {
+                changed.map_err(failure)?;
+            }
         }
     }
 }

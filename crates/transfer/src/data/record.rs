@@ -22,8 +22,28 @@ pub(crate) struct Record {
     pub(crate) value: Value,
 }
 
+/// The definition of a search index.
+#[derive(Clone)]
+pub(crate) struct Index {
+    pub(crate) namespace: Namespace,
+    pub(crate) name: Vec<u8>,
+    /// The arguments of `FT.CREATE` after the name.
+    pub(crate) arguments: Vec<String>,
+}
+
+impl Index {
+    /// Returns the command that creates the index.
+    pub(crate) fn command(&self) -> Vec<&[u8]> {
+        let arguments = self.arguments.iter().map(String::as_bytes);
+        [&b"FT.CREATE"[..], &self.name].into_iter().chain(arguments).collect()
+    }
+}
+
 pub(crate) enum Item {
     Record(Record),
+    Index(Index),
+    /// The name of an index that a file of commands drops.
+    DroppedIndex(Namespace, Vec<u8>),
     /// The source code of a function library.
     Library(Vec<u8>),
     Command(Namespace, Words),
@@ -52,6 +72,10 @@ impl Item {
 
 pub(crate) fn describe_key(namespace: &str, key: &[u8]) -> String {
     format!("key \"{}\" in namespace {}", printable(key), printable(namespace.as_bytes()))
+}
+
+pub(crate) fn describe_index(namespace: &str, name: &[u8]) -> String {
+    format!("search index \"{}\" in namespace {}", printable(name), printable(namespace.as_bytes()))
 }
 
 /// Describes an [`Item::Unsupported`].

@@ -1,6 +1,6 @@
 //! Adapts the commands of an append-only file or a replication stream to the target.
 
-use super::record::{Item, Namespace, Words};
+use super::record::{Index, Item, Namespace, Words};
 use crate::error::printable;
 use kvorum_model::{Args, Run, lookup, parse_i64, resolve};
 
@@ -10,9 +10,36 @@ const WORDS_MAX: usize = 1 << 20;
 /// Turns a command into an item, after [`adapt`].
 pub(crate) fn interpret(namespace: &mut Namespace, mut words: Words) -> Option<Item> {
     Some(match adapt(namespace, &mut words)? {
-        Err(kind) => Item::Unsupported { namespace: namespace.clone(), kind, key: shown_key(&words) },
         Ok(()) => Item::Command(namespace.clone(), words),
+        Err(kind) => change_of_index(namespace, &words).unwrap_or_else(|| Item::Unsupported {
+            namespace: namespace.clone(),
+            kind,
+            key: shown_key(&words),
+        }),
     })
+}
+
+/// Returns the item for a command that creates an index, or drops one and keeps its documents. Redis logs these commands
+/// under the names that contain `IF`, and logs the deletions of documents separately.
+fn change_of_index(namespace: &Namespace, words: &Words) -> Option<Item> {
+    let [command, name, arguments @ ..] = &words[..] else { return None };
+    let keeps_documents = match arguments {
+        [] => matches!(command.as_slice(), b"FT.DROPINDEX" | b"FT._DROPINDEXIFX"),
+        [option] => option.eq_ignore_ascii_case(b"KEEPDOCS") || option == b"_FORCEKEEPDOCS",
+        _ => false,
+    };
+
+    match command.as_slice() {
+        b"FT.CREATE" | b"FT._CREATEIFNX" => {
+            let arguments = arguments.iter().map(|word| String::from_utf8(word.clone()).ok());
+            let arguments = arguments.collect::<Option<_>>()?;
+            Some(Item::Index(Index { namespace: namespace.clone(), name: name.clone(), arguments }))
+        }
+        b"FT.DROPINDEX" | b"FT._DROPINDEXIFX" | b"FT.DROP" | b"FT._DROPIFX" if keeps_documents => {
+            Some(Item::DroppedIndex(namespace.clone(), name.clone()))
+        }
+        _ => None,
+    }
 }
 
 /// Rewrites a command for the target, with its name in upper case, or describes why that is impossible. Returns `None`

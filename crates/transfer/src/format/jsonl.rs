@@ -4,9 +4,10 @@ use super::rows::{RowMapper, TableOptions, invalid};
 use super::text::{NOT_UTF8, ROW_BYTES_MAX};
 use crate::data::bloom::check_filter;
 use crate::data::payload::from_payload;
-use crate::data::record::{Item, Record, Sink, describe_key, parse_stream_id};
+use crate::data::record::{Index, Item, Record, Sink, describe_key, parse_stream_id};
 use crate::data::value::{STRING_BYTES_MAX, Value};
 use crate::error::{Context as _, Error, Result, fail, printable};
+use crate::export_marks::{beginning_is_missing, end_is_missing};
 use crate::input_limit::{self, within_memory};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -84,6 +85,9 @@ struct Line {
     namespace: Option<String>,
     #[serde(default)]
     key: Json,
+    /// The name of an index.
+    #[serde(default)]
+    name: Json,
     r#type: String,
     value: Json,
     expires_at: Option<u64>,
@@ -100,13 +104,29 @@ struct Line {
 /// Reads an export. Any invalid line is an error, because it may be a part of a large key.
 pub(crate) fn read_keys(input: impl BufRead, value_bytes_max: usize, sink: Sink<'_>) -> Result<()> {
     let mut partial = None;
+    // A file can consist of several exports, and of lines without marks around them.
+    let mut awaits_end = false;
     // Escapes can lengthen a value, and a line can have many elements.
     for_each_line(input, 2 * value_bytes_max.clamp(8 << 20, STRING_BYTES_MAX), &mut |number, line| {
-        let line = serde_json::from_str(line).map_err(|error| printable(error.to_string().as_bytes()));
-        let line =
-            line.context(format_args!("line {number} is not an exported key (for other JSON, pass --key)"))?;
-        let completed = add_line(&line, &mut partial).context(format_args!("line {number}"))?;
-        match completed {
+        let line: Line = match serde_json::from_str(line) {
+            Ok(line) => line,
+            Err(error) if error.is_eof() && awaits_end => fail!("the export is truncated in line {number}"),
+            Err(error) => {
+                let error = printable(error.to_string().as_bytes());
+                fail!("line {number} is not an exported key (for other JSON, pass --key): {error}")
+            }
+        };
+
+        let completed = match line.r#type.as_str() {
+            "begin" if awaits_end => Err(end_is_missing()),
+            "end" if !awaits_end => Err(beginning_is_missing()),
+            "begin" | "end" => {
+                awaits_end = !awaits_end;
+                Ok(None)
+            }
+            _ => add_line(&line, &mut partial),
+        };
+        match completed.context(format_args!("line {number}"))? {
             Some(item) => sink(item),
             None => Ok(()),
         }
@@ -116,6 +136,7 @@ pub(crate) fn read_keys(input: impl BufRead, value_bytes_max: usize, sink: Sink<
         Some(record) => {
             fail!("the file is truncated in the {}", describe_key(&record.namespace, &record.key))
         }
+        None if awaits_end => Err(end_is_missing()),
         None => Ok(()),
     }
 }
@@ -128,18 +149,24 @@ fn bytes_of(json: &Json) -> Result<Vec<u8>> {
     }
 }
 
-/// Converts a line of an export to a key or a function library. Returns `None` if the key continues in the next line, and
-/// keeps it in `partial` until then.
+/// Converts a line of an export to a key, an index or a function library. Returns `None` if the key continues in the next
+/// line, and keeps it in `partial` until then.
 fn add_line(line: &Line, partial: &mut Option<Record>) -> Result<Option<Item>> {
     let content = &line.value;
     if line.r#type == "library" {
         return Ok(Some(Item::Library(bytes_of(content)?)));
     }
+
+    let namespace = printable(line.namespace.as_deref().unwrap_or("0").as_bytes());
+    if line.r#type == "index" {
+        let name = bytes_of(&line.name).context("name")?;
+        let arguments = Vec::deserialize(content).context("the value of an index is an array of strings")?;
+        return Ok(Some(Item::Index(Index { namespace: namespace.into(), name, arguments })));
+    }
+
     let Some(value_type) = ValueType::from_name(line.r#type.as_bytes()) else {
         fail!("unknown type {:?}", line.r#type)
     };
-
-    let namespace = printable(line.namespace.as_deref().unwrap_or("0").as_bytes());
     let key = bytes_of(&line.key).context("key")?;
     let new = || Record {
         namespace: namespace.as_str().into(),

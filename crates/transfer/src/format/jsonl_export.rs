@@ -1,6 +1,6 @@
 //! Writes keys as JSON Lines, with one line for each piece of a value.
 
-use crate::data::record::{Record, stream_id_text};
+use crate::data::record::{Index, Record, stream_id_text};
 use crate::error::Result;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -34,6 +34,11 @@ fn element(element: &Element<'_>) -> Json {
 
 pub(crate) fn write_library(code: &[u8], to: &mut dyn Write) -> Result<()> {
     Ok(writeln!(to, r#"{{"type":"library","value":{}}}"#, text(code))?)
+}
+
+pub(crate) fn write_index(Index { namespace, name, arguments }: &Index, to: &mut dyn Write) -> Result<()> {
+    let (namespace, name, arguments) = (text(namespace.as_bytes()), text(name), json!(arguments));
+    Ok(writeln!(to, r#"{{"namespace":{namespace},"name":{name},"type":"index","value":{arguments}}}"#)?)
 }
 
 /// Writes a line for a key that was deleted, or for a flush.

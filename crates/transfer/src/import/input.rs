@@ -3,6 +3,7 @@
 use super::options::ImportOptions;
 use crate::data::record::Sink;
 use crate::error::{Context as _, Result, fail};
+use crate::export_marks;
 use crate::format::csv::Layout;
 use crate::format::rows::TableOptions;
 use crate::format::{Format, jsonl, rdb, resp, text};
@@ -111,6 +112,10 @@ impl Input {
     /// Passes the items of one file to `sink`, according to the input's format. An append-only file may begin with a
     /// snapshot.
     fn read_file(&self, file: &InputFile, observer: &dyn Observer, sink: Sink<'_>) -> Result<()> {
+        if matches!(self.format, Format::Resp | Format::Aof) {
+            export_marks::check_commands(&file.file, file.length)?;
+        }
+
         let mut reader = file.reader()?;
         if matches!(self.format, Format::Rdb | Format::Aof) {
             let has_snapshot = self.format == Format::Rdb || rdb::is_rdb(reader.fill_buf()?);

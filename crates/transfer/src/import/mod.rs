@@ -176,7 +176,7 @@ impl<'i> Import<'i> {
             self.observer.note(note);
         }
 
-        let namespaces = scanner.position.namespaces.iter().cloned().collect();
+        let namespaces = scanner.namespaces();
         let has_commands = false;
         let mut writer = self.writer(&scanner.identity, namespaces, has_commands, loader)?;
         let result = self.write_scan(&mut scanner, &mut writer);

@@ -44,11 +44,12 @@ pub struct ImportOptions {
 }
 
 impl ImportOptions {
-    /// Returns whether an item passes `--from`, which leaves out the keys of other namespaces and all function libraries.
+    /// Returns whether an item passes `--from`, which leaves out other namespaces and all function libraries.
     pub(crate) fn selects(&self, item: &Item) -> bool {
         self.from.as_deref().is_none_or(|from| match item {
             Item::Record(record) => *record.namespace == *from,
-            Item::Unsupported { namespace, .. } => **namespace == *from,
+            Item::Index(index) => *index.namespace == *from,
+            Item::Unsupported { namespace, .. } | Item::DroppedIndex(namespace, _) => **namespace == *from,
             Item::Library(_) => false,
             _ => true,
         })

@@ -79,6 +79,8 @@ impl Survey {
     fn add(&mut self, item: Item) -> Result<()> {
         match item {
             Item::Record(record) => self.add_namespace(&record.namespace),
+            Item::Index(index) => self.add_namespace(&index.namespace),
+            Item::DroppedIndex(namespace, _) => self.add_namespace(&namespace),
             Item::Command(namespace, words) => {
                 self.has_commands = true;
                 self.add_namespace(&namespace)?;

@@ -3,11 +3,13 @@
 use super::ledger::Ledger;
 use super::options::ImportOptions;
 use super::survey::within_limits;
-use crate::data::record::{Item, Namespace, Record, Words, describe_unsupported};
+use crate::data::record::{Index, Item, Namespace, Record, Words, describe_index, describe_unsupported};
 use crate::data::translate::{assignment_name, delay_expiry, replace_other_namespace};
 use crate::error::{Result, fail};
 use crate::remote::bookmark::describe_loss;
+use crate::remote::connection::refusable;
 use crate::remote::hold::{hold, release, require_empty};
+use crate::remote::indexes::{drop_index, put_index, read_indexes};
 use crate::remote::loader::Loader;
 use crate::remote::replay::{Position, Replayer};
 use crate::report::Observer;
@@ -133,12 +135,25 @@ impl<'o> Writer<'o> {
                 self.begin_loading()?;
                 self.loader.load_library(&code)?;
             }
+            Item::Index(index) => {
+                self.write_index(&Index {
+                    namespace: self.into.clone().unwrap_or(index.namespace),
+                    ..index
+                })?;
+            }
+            Item::DroppedIndex(namespace, name) => {
+                let namespace = self.into.clone().unwrap_or(namespace);
+                let dropped = refusable(drop_index(&mut self.loader.client, &namespace, &name))?;
+                self.loader.outcome.add(dropped, || describe_index(&namespace, &name));
+            }
             Item::Command(namespace, mut words) => {
                 // `--into` requires an input with one database, so a command can name only that one.
                 if let Some(into) = &self.into {
                     replace_other_namespace(&mut words, into);
                 }
-                self.write_command(self.into.clone().unwrap_or(namespace), words)?;
+                let namespace = self.into.clone().unwrap_or(namespace);
+                self.drop_flushed_indexes(&namespace, &words)?;
+                self.write_command(namespace, words)?;
             }
             Item::Unsupported { .. } if self.options.skip_unsupported => {
                 self.ledger.state.counts.skipped += 1;
@@ -159,6 +174,35 @@ impl<'o> Writer<'o> {
             return self.checkpoint();
         }
         if self.loader.outcome.rejected.is_empty() { Ok(()) } else { self.move_outcomes_to_ledger() }
+    }
+
+    /// Creates an index at once. It covers the keys that exist too, so it need not wait for queued writes.
+    fn write_index(&mut self, index: &Index) -> Result<()> {
+        let created = refusable(put_index(&mut self.loader.client, index))?;
+        if created.is_err() && self.options.skip_unsupported {
+            self.ledger.state.counts.skipped += 1;
+        } else {
+            self.loader.outcome.add(created, || describe_index(&index.namespace, &index.name));
+        }
+        Ok(())
+    }
+
+    /// Drops the indexes of the namespaces that a command flushes. The command itself runs in a transaction, where a
+    /// flush keeps them.
+    fn drop_flushed_indexes(&mut self, namespace: &str, words: &Words) -> Result<()> {
+        let flushed = match words[0].as_slice() {
+            b"FLUSHDB" => vec![namespace],
+            b"FLUSHALL" => self.namespaces.iter().map(String::as_str).collect(),
+            _ => return Ok(()),
+        };
+
+        let client = &mut self.loader.client;
+        for namespace in flushed {
+            for index in read_indexes(client, namespace)? {
+                drop_index(client, namespace, &index.name)?;
+            }
+        }
+        Ok(())
     }
 
     /// Prepares for writes through the loader. Commands that the replayer has queued are executed first, to keep the

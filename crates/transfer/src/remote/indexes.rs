@@ -1,9 +1,10 @@
-//! Copies the definitions of search indexes. No server returns the arguments of `FT.CREATE`, so they are derived from
-//! `FT.INFO`.
+//! Reads and writes the definitions of search indexes. Only Kvorum returns the arguments of `FT.CREATE`. For other
+//! servers they are derived from `FT.INFO`.
 
 use super::client::Client;
 use super::connection::refusable;
-use crate::error::{Result, printable};
+use crate::data::record::Index;
+use crate::error::{Error, Result, printable};
 use crate::reply::Reply;
 
 /// The settings that Redis reports for every index. They matter only if a document has the field that they name.
@@ -13,47 +14,77 @@ const IMPLIED: [[&str; 2]; 3] =
 /// Gives the namespace `into` each index of the database `from`, in place of another definition with the same name.
 /// Returns a description of each index that the target has refused, or why the source does not list them.
 ///
-/// The outer error is a failure of a connection or a server. A source without search has no indexes.
+/// The outer error is a failure of a connection or a server.
 pub(crate) fn copy_indexes(
     source: &mut Client,
     from: &str,
     target: &mut Client,
     into: &str,
 ) -> Result<Result<Vec<String>, String>> {
-    let names = match refusable(source.call(from, &[b"FT._LIST"]))? {
-        Ok(names) => names,
-        Err(why) if why.to_lowercase().contains("unknown") => return Ok(Ok(Vec::new())),
+    let indexes = match refusable(read_indexes(source, from))? {
+        Ok(indexes) => indexes,
         Err(why) => return Ok(Err(why)),
     };
 
     let mut refused = Vec::new();
-    for name in names.items().iter().map(Reply::bytes) {
-        let copied = source
-            .call(from, &[b"FT.INFO", name])
-            .and_then(|info| create_or_replace_index(target, into, name, &info));
-        if let Err(why) = refusable(copied)? {
-            refused.push(format!("search index {}: {why}", printable(name)));
+    for index in indexes {
+        let index = Index { namespace: into.into(), ..index };
+        if let Err(why) = refusable(put_index(target, &index))? {
+            refused.push(format!("search index {}: {why}", printable(&index.name)));
         }
     }
     Ok(Ok(refused))
 }
 
-/// Creates the search index that `info`, the source's reply to `FT.INFO`, describes. An index of that name at the target
-/// is kept if its definition is the same, and replaced otherwise.
-fn create_or_replace_index(target: &mut Client, namespace: &str, name: &[u8], info: &Reply) -> Result<()> {
-    let wanted = definition(info);
-    if let Ok(existing) = refusable(target.call(namespace, &[b"FT.INFO", name]))? {
-        if definition(&existing) == wanted {
-            return Ok(());
-        }
-        target.call(namespace, &[b"FT.DROPINDEX", name])?;
+/// Returns the indexes of a namespace. A server without search has none.
+pub(crate) fn read_indexes(client: &mut Client, namespace: &str) -> Result<Vec<Index>> {
+    let listed = match refusable(client.call(namespace, &[b"FT._LIST", b"WITHDEFINITIONS"]))? {
+        Ok(listed) => listed,
+        Err(why) if why.to_lowercase().contains("unknown command") => return Ok(Vec::new()),
+        Err(_) => client.call(namespace, &[b"FT._LIST"])?,
+    };
+
+    let mut indexes = Vec::new();
+    for entry in listed.items() {
+        // A server that ignores or refuses the option lists only names.
+        let (name, arguments) = match entry.items() {
+            [name, arguments @ ..] => (name, arguments.iter().map(word).collect()),
+            [] => (entry, definition(&client.call(namespace, &[b"FT.INFO", entry.bytes()])?)),
+        };
+        indexes.push(Index { namespace: namespace.into(), name: name.bytes().to_vec(), arguments });
+    }
+    Ok(indexes)
+}
+
+/// Creates an index. Another one of that name is kept if its definition is the same or the new one is refused, and
+/// replaced otherwise. This can be repeated.
+pub(crate) fn put_index(target: &mut Client, index: &Index) -> Result<()> {
+    if create_index(target, index)? {
+        return Ok(());
     }
 
-    let words = [&b"FT.CREATE"[..], name].into_iter().chain(wanted.iter().map(String::as_bytes));
-    match target.call(namespace, &Vec::from_iter(words)) {
-        // The client has repeated the command after a lost reply.
-        Err(error) if error.to_string().contains("Index already exists") => Ok(()),
-        created => created.map(drop),
+    let existing = read_indexes(target, &index.namespace)?;
+    if !existing.iter().any(|other| other.name == index.name && other.arguments == index.arguments) {
+        drop_index(target, &index.namespace, &index.name)?;
+        create_index(target, index)?;
+    }
+    Ok(())
+}
+
+/// Creates an index, and returns `false` if its name is in use. That is also so if the client has repeated the command
+/// after a lost reply.
+pub(crate) fn create_index(target: &mut Client, index: &Index) -> Result<bool> {
+    match target.call(&index.namespace, &index.command()) {
+        Err(Error::Refused(why)) if why.contains("Index already exists") => Ok(false),
+        created => created.map(|_| true),
+    }
+}
+
+/// Drops an index if it exists, and keeps its documents.
+pub(crate) fn drop_index(target: &mut Client, namespace: &str, name: &[u8]) -> Result<()> {
+    match target.call(namespace, &[b"FT.DROPINDEX", name]) {
+        Err(Error::Refused(why)) if why.to_lowercase().contains("unknown index name") => Ok(()),
+        dropped => dropped.map(drop),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Reads from and writes to running servers.
 
+pub(crate) mod backup;
 pub(crate) mod bookmark;
 pub(crate) mod client;
 pub(crate) mod cluster;

@@ -1,18 +1,20 @@
-//! Reads all keys of a running server, in pages between which a transfer can be resumed.
+//! Reads the libraries, indexes and keys of a running server, in pages between which a transfer can be resumed.
 
 use super::client::{Client, Databases, Info};
 use super::cluster::{ClusterScan, is_in_cluster, node_at, node_id, owners};
 use super::connection::{Endpoint, refusable};
 use super::fetch::Fetcher;
 use super::history::{history_settings, resolve_all};
+use super::indexes::read_indexes;
 use super::own_keys::is_own_key;
 use super::source::SourceReader;
 use crate::data::recent::RecentKeys;
-use crate::data::record::{Item, Namespace, Sink};
+use crate::data::record::{Index, Item, Namespace, Sink};
 use crate::data::value::STRING_BYTES_MAX;
 use crate::error::{Context as _, Error, Result, fail};
 use crate::moment::{Moment, When};
 use crate::reply::Reply;
+use kvorum_model::Content;
 use kvorum_model::rdb::{open_payload, seal_payload};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -38,6 +40,8 @@ pub(crate) struct ScanPosition {
     /// The cursor in the first namespace.
     cursor: Option<String>,
     needs_libraries: bool,
+    #[serde(default)]
+    needs_indexes: bool,
     /// The moment of each namespace, if the past is read. A resumed scan keeps the moments of its first run.
     #[serde(default)]
     moments: BTreeMap<String, Moment>,
@@ -55,6 +59,8 @@ pub(crate) struct Scanner {
     pattern: Vec<u8>,
     run_id: String,
     pub(crate) position: ScanPosition,
+    /// The indexes of each namespace that has some, or why the server does not list them.
+    indexes: BTreeMap<String, Result<Vec<Index>, String>>,
     /// `SCAN` can repeat a key, and Redis refuses a file that does.
     pub(crate) seen: RecentKeys,
     /// The identity of the server, which changes when its cursors become invalid.
@@ -102,22 +108,10 @@ impl Scanner {
         let mut position =
             ScanPosition { needs_libraries: only.is_none() && prefix.is_empty(), ..ScanPosition::default() };
         position.cluster = is_cluster.then(|| ClusterScan::new(names.clone()));
-        for name in names {
-            // In a cluster, a namespace that is empty at this node may have keys at others.
-            if is_cluster || client.has_data(&name)? {
-                position.namespaces.push_back(name);
-            }
-        }
-        if let Some(name) = only
-            && position.namespaces.is_empty()
-        {
-            notes.push(format!("warning: database {name} has no keys"));
-        }
-
-        // The total is unknown if the size of any namespace is.
-        let total = position.namespaces.iter().map(|name| *sizes.get(name)?).sum::<Option<u64>>();
+        // A prefix selects only keys.
+        position.needs_indexes = prefix.is_empty();
         let id = if is_cluster { node_id(client)? } else { server_id(&info, is_redis).to_owned() };
-        Ok(Scanner {
+        let mut scanner = Scanner {
             seed: endpoint.clone(),
             reader: SourceReader::new(
                 fetcher,
@@ -128,11 +122,68 @@ impl Scanner {
             pattern: prefix_pattern(prefix),
             run_id: info.get("run_id").to_owned(),
             position,
+            indexes: BTreeMap::new(),
             seen: RecentKeys::default(),
             identity: format!("{} {id}", endpoint.address),
-            total: total.filter(|_| prefix.is_empty() && (is_redis || !is_cluster)),
+            total: None,
             notes,
-        })
+        };
+
+        // Redis has indexes only in database 0, which need not have keys, but lists them in the others too.
+        let is_redis_itself = is_redis && info.get("valkey_version").is_empty();
+        if is_redis && only.is_none() && !names.iter().any(|name| name == "0") {
+            scanner.find_indexes("0")?;
+        }
+        for name in &names {
+            scanner.add_namespace(name, !is_redis_itself || name == "0")?;
+        }
+        if let Some(name) = only
+            && scanner.position.namespaces.is_empty()
+        {
+            scanner.notes.push(format!("warning: database {name} has no keys"));
+        }
+
+        if prefix.is_empty() && (is_redis || !is_cluster) {
+            // The total is unknown if the size of any namespace is.
+            scanner.total = scanner.position.namespaces.iter().map(|name| *sizes.get(name)?).sum();
+        }
+        Ok(scanner)
+    }
+
+    /// Adds what a namespace holds to the work of a scan that has not begun.
+    fn add_namespace(&mut self, name: &str, may_have_indexes: bool) -> Result<()> {
+        for content in Content::ALL {
+            match content {
+                Content::Keys => {
+                    // In a cluster, a namespace that is empty at this node may have keys at others.
+                    if self.position.cluster.is_some() || self.reader.fetcher.client.has_data(name)? {
+                        self.position.namespaces.push_back(name.to_owned());
+                    }
+                }
+                Content::Indexes if may_have_indexes => self.find_indexes(name)?,
+                Content::Indexes => {}
+                // The destination of a scan is another namespace, which has its own.
+                Content::Settings | Content::History | Content::RequestIds => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn find_indexes(&mut self, namespace: &str) -> Result<()> {
+        self.indexes.remove(namespace);
+        if self.position.needs_indexes {
+            let found = refusable(read_indexes(&mut self.reader.fetcher.client, namespace))?;
+            if !found.as_ref().is_ok_and(Vec::is_empty) {
+                self.indexes.insert(namespace.to_owned(), found);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the namespaces with keys or indexes, for a scan that has not begun.
+    pub(crate) fn namespaces(&self) -> BTreeSet<String> {
+        let with_indexes = self.indexes.iter().filter(|(_, found)| found.is_ok()).map(|(name, _)| name);
+        self.position.namespaces.iter().chain(with_indexes).cloned().collect()
     }
 
     /// Continues at the position of an interrupted scan.
@@ -161,21 +212,23 @@ impl Scanner {
         // The namespaces that had keys then need not be those that have keys now, and their sizes are unknown.
         self.position.namespaces.clear();
         for name in names {
-            client.read_as_of(&name, &self.position.moments[&name]);
-            if self.position.cluster.is_some() || client.has_data(&name)? {
-                self.position.namespaces.push_back(name);
-            }
+            self.reader.fetcher.client.read_as_of(&name, &self.position.moments[&name]);
+            let may_have_indexes = true;
+            self.add_namespace(&name, may_have_indexes)?;
         }
         self.total = None;
         Ok(())
     }
 
-    /// Passes the next page to `sink`: first the function libraries if they are wanted, and then the keys of one `SCAN`
-    /// reply each. Moves on to the next namespace or cluster node as needed. Returns `false` if the scan was already
-    /// complete.
+    /// Passes the next page to `sink`: first the function libraries and the indexes if they are wanted, and then the keys
+    /// of one `SCAN` reply each. Moves on to the next namespace or cluster node as needed. Returns `false` if the scan was
+    /// already complete.
     pub(crate) fn next_page(&mut self, sink: Sink<'_>) -> Result<bool> {
         if std::mem::take(&mut self.position.needs_libraries) {
             return self.read_libraries(sink).map(|()| true);
+        }
+        if std::mem::take(&mut self.position.needs_indexes) {
+            return self.pass_indexes(sink).map(|()| true);
         }
 
         if let Some(cluster) = &mut self.position.cluster
@@ -272,6 +325,17 @@ impl Scanner {
         }
 
         self.position.cluster.as_mut().map_or(Ok(()), |cluster| cluster.end_node(&self.seed))
+    }
+
+    /// Passes the indexes to `sink`, and an invalid item for each namespace whose indexes are unknown.
+    fn pass_indexes(&mut self, sink: Sink<'_>) -> Result<()> {
+        for (namespace, found) in std::mem::take(&mut self.indexes) {
+            match found {
+                Ok(indexes) => indexes.into_iter().try_for_each(|index| sink(Item::Index(index)))?,
+                Err(why) => sink(Item::Invalid(format!("search indexes of namespace {namespace}: {why}")))?,
+            }
+        }
+        Ok(())
     }
 
     /// Passes the function libraries to `sink`. In a cluster, each primary can have its own, so all are asked.

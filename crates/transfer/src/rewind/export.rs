@@ -5,6 +5,7 @@ use super::feed::Feed;
 use super::past::record_of;
 use crate::data::recent::RecentKeys;
 use crate::error::{Context, Result, fail};
+use crate::export_marks;
 use crate::format::jsonl_export;
 use crate::moment::When;
 use crate::remote::client::Client;
@@ -33,6 +34,7 @@ pub fn export_changes(server: &Endpoint, namespace: &str, cursor: &str, path: &P
     let partial = with_suffix(path, ".partial");
     let mut feed = Feed::new(client, namespace, b"", &now);
     let mut to = BufWriter::new(open_at(&partial, 0)?);
+    to.write_all(export_marks::FIRST_LINE)?;
 
     let mut next = Some(cursor.to_owned());
     let mut seen = RecentKeys::default();
@@ -64,6 +66,7 @@ pub fn export_changes(server: &Endpoint, namespace: &str, cursor: &str, path: &P
         next = changed.next;
     }
 
+    to.write_all(export_marks::LAST_LINE)?;
     to.flush().and_then(|()| to.get_ref().sync_all())?;
     rename_durably(&partial, path).map(|()| (written, deleted))
 }

@@ -6,6 +6,7 @@
 mod elements;
 mod export;
 mod feed;
+mod indexes;
 mod past;
 mod restorer;
 mod retention;
@@ -29,6 +30,7 @@ use crate::reply::Reply;
 use crate::report::{Observer, Progress};
 use elements::{ElementRestorer, ElementWriter};
 use feed::Feed;
+use kvorum_model::Content;
 use past::{PastKey, read_groups};
 use restorer::Restorer;
 use retention::Retention;
@@ -139,30 +141,24 @@ impl Rewind {
         observer: &dyn Observer,
         report: &mut dyn FnMut(&str, &[u8], KeyOutcome),
     ) -> Result<Vec<Moment>> {
-        // The history is lengthened as needed, so that the moment to return to stays in it, and is reset at the end.
-        self.extend_history(observer)?;
-
         let mut progress = Progress::new(if self.options.dry_run { "comparing" } else { "rewinding" }, None);
-        let mut interval = Interval::of_seconds(RETENTION_CHECK_SECONDS);
-        for (index, name) in self.namespaces.clone().iter().enumerate() {
+        for index in 0..self.namespaces.len() {
             let mut run = self.connect(index)?;
-            let keys = self.options.keys.clone();
-            let mut elements = self.connect_for_elements(index)?;
-            run.for_each_key(&keys, &mut |restorer, mut group| {
-                for past in &group {
-                    progress.advance(past.bytes(), observer);
+            for content in Content::ALL {
+                match content {
+                    Content::Keys => self.rewind_keys(index, &mut run, &mut progress, observer, report)?,
+                    // The keys come first, and show whether the period has a flush.
+                    Content::Indexes
+                        if run.has_flush && self.options.elements.as_ref().is_none_or(Vec::is_empty) =>
+                    {
+                        let target = (!self.options.dry_run).then_some(&mut self.client);
+                        indexes::recreate(&mut run.past.client, &run.namespace, target, observer)?;
+                    }
+                    Content::Indexes => {}
+                    // A rewind adds writes to the namespace, which keeps these as they are.
+                    Content::Settings | Content::History | Content::RequestIds => {}
                 }
-                if interval.is_due() {
-                    self.extend_history(observer)?;
-                }
-
-                // Single elements are undone first, which leaves the keys that must be rewound as a whole.
-                if let Some(elements) = &mut elements {
-                    group = elements.rewind(group, &mut |key, outcome| report(name, key, outcome))?;
-                }
-                let writer = (!self.options.dry_run).then_some(&mut self.client);
-                restorer.rewind(group, writer, observer, &mut |key, outcome| report(name, key, outcome))
-            })?;
+            }
         }
 
         let end = resolve_all(&mut self.client, &self.namespaces, &When::Now)?;
@@ -172,6 +168,39 @@ impl Rewind {
         Ok(end)
     }
 
+    /// Rewinds the keys of the namespace with this index.
+    fn rewind_keys(
+        &mut self,
+        index: usize,
+        run: &mut NamespaceRun,
+        progress: &mut Progress,
+        observer: &dyn Observer,
+        report: &mut dyn FnMut(&str, &[u8], KeyOutcome),
+    ) -> Result<()> {
+        let name = self.namespaces[index].clone();
+        let keys = self.options.keys.clone();
+        let mut elements = self.connect_for_elements(index)?;
+        let mut interval = Interval::of_seconds(RETENTION_CHECK_SECONDS);
+        self.extend_history(observer)?;
+
+        run.for_each_key(&keys, &mut |restorer, mut group| {
+            for past in &group {
+                progress.advance(past.bytes(), observer);
+            }
+            if interval.is_due() {
+                self.extend_history(observer)?;
+            }
+
+            // Single elements are undone first, which leaves the keys that must be rewound as a whole.
+            if let Some(elements) = &mut elements {
+                group = elements.rewind(group, &mut |key, outcome| report(&name, key, outcome))?;
+            }
+            let writer = (!self.options.dry_run).then_some(&mut self.client);
+            restorer.rewind(group, writer, observer, &mut |key, outcome| report(&name, key, outcome))
+        })
+    }
+
+    /// Lengthens the histories as needed, so that the moment to return to stays in them. They are reset at the end.
     fn extend_history(&mut self, observer: &dyn Observer) -> Result<()> {
         for retention in &mut self.retentions {
             retention.extend(&mut self.client, self.options.dry_run, observer)?;
@@ -226,6 +255,7 @@ impl Rewind {
             to: self.to[index].clone(),
             past,
             seen: RecentKeys::default(),
+            has_flush: false,
             restorer: Restorer::connect(endpoint, name, feed, self.options.overwrite, self.options.expire)?,
         })
     }
@@ -240,6 +270,8 @@ struct NamespaceRun {
     to: Moment,
     past: Fetcher,
     seen: RecentKeys,
+    /// Whether the search for changed keys has met a flush.
+    has_flush: bool,
     restorer: Restorer,
 }
 
@@ -261,16 +293,15 @@ impl NamespaceRun {
         };
 
         let mut next = Some(self.to.cursor.clone());
-        let mut has_flush = false;
         while let Some(cursor) = &next {
             let changed = self.restorer.feed.changed_keys(cursor)?;
             self.read_unseen(changed.keys.iter().map(Vec::as_slice), each)?;
             next = changed.next;
-            has_flush |= changed.has_flush;
+            self.has_flush |= changed.has_flush;
         }
 
         // A flush does not name the keys that it has removed.
-        let mut next = has_flush.then(|| "0".to_owned());
+        let mut next = self.has_flush.then(|| "0".to_owned());
         let pattern = prefix_pattern(prefix);
         while let Some(cursor) = &next {
             let count = BATCH_KEYS.to_string();

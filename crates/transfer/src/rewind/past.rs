@@ -37,7 +37,9 @@ pub(super) fn record_of(item: Item) -> Result<Option<Record>> {
         Item::Unsupported { namespace, kind, key } => {
             fail!("the {} has the unsupported {kind}", describe_unsupported(&namespace, key.as_deref()))
         }
-        Item::Library(_) | Item::Command(..) | Item::Invalid(_) => unreachable!("a fetcher reads only keys"),
+        Item::Library(_) | Item::Index(_) | Item::DroppedIndex(..) | Item::Command(..) | Item::Invalid(_) => {
+            unreachable!("a fetcher reads only keys")
+        }
     }
 }
 

@@ -131,7 +131,7 @@ def test_export_of_a_former_cache(cluster: Cluster, count: int) -> None:
     source, standby = linked(cluster, count, True)
     source.cut()
     source.call("SET", "a", "lost")
-    source.call("NAMESPACE", "CREATE", "late", "eviction", "volatile-lru")
+    source.call("NAMESPACE", "CREATE", "late", "eviction", "allkeys-lru")
     run_in(source, "late", ["SET", "a", "lost"])
     source.call("NAMESPACE", "SET", "late", "eviction", "off")
     lose(source)

@@ -162,7 +162,7 @@ def test_disaster(cluster: Cluster, ending: str) -> None:
     until("the problem is listed", 60, lambda: "primary_superseded" in problems(source))
     assert_refuses_write(source, "late")
     kvorum(source, "standby", "export", "0", str(file := cluster.directory / "lost.jsonl"))
-    saved = {line["key"]: line.get("value") for line in map(json.loads, file.read_text().splitlines())}
+    saved = {line["key"]: line.get("value") for line in map(json.loads, file.read_text().splitlines()) if "key" in line}
     assert saved["lost"] == "value" and saved[None if ending == "flush" else "s0"] is None
     kvorum(source, "standby", "rejoin", "0", "--yes")
     assert_same(standby, source)

@@ -107,7 +107,7 @@ def test_definitions(cluster: Cluster, count: int) -> None:
         assert logs_in(other, "app", str(primary.node.port)) and not logs_in(other, "app", "one")
         assert [run_in(other, name, ["KEYS", "*"], ["SMEMBERS", "set"]) for name in ("1", "shop")] == [[["set"], [str(primary.node.port)]]] * 2
         assert "keys of the cache cache are not replicated" in kvorum(primary, "standby", "switch", "--dry-run")
-        assert "cluster: standby" in kvorum(primary, "standby", "switch")
+        assert "cluster: standby" in kvorum(primary, "standby", "switch", "--force")
     assert not has_copied_again(source) and not has_copied_again(standby)
 
     kvorum(source, "standby", "remove")
@@ -243,7 +243,8 @@ def test_rejoin_and_copy(cluster: Cluster, count: int) -> None:
     bring_back(source)
     until("the changes are known", 60, lambda: source.status()["unreplicated_after"], explain=source.status)
     kvorum(source, "standby", "export", str(directory := cluster.directory / "lost"))
-    assert {file.name: json.loads(file.read_text())["value"] for file in directory.iterdir()} == {"1.jsonl": "lost", "late.jsonl": "lost"}
+    saved = {file.name: [line["value"] for line in map(json.loads, file.read_text().splitlines()) if "key" in line] for file in directory.iterdir()}
+    assert saved == {"1.jsonl": ["lost"], "late.jsonl": ["lost"]}
 
     kvorum(source, "standby", "rejoin", "--yes")
     settle(standby)
@@ -272,14 +273,15 @@ def test_caches_after_switching_back(cluster: Cluster, count: int) -> None:
     settle(east)
     assert "of its own" not in kvorum(east, "standby", "switch", "--dry-run")
 
-    east.act("SWITCH")
+    east.act("SWITCH", "FORCE")
     settle(west)
     until("the status shows the role", 30, lambda: "not the primary" in kvorum(east, "cluster", "status"))
     for findings in (kvorum(west, "standby", "switch", "--dry-run"), kvorum(east, "standby", "promote", "--dry-run")):
-        assert [name for name in names if f"namespace {name} has keys of its own" in findings] == ["mixed", "carts"]
+        assert [name for name in names if f"namespace {name} has keys of its own" in findings] == ["carts"]
 
+    assert run_in(west, "mixed", ["SET", "a", "new", "GET"]) == ["old"]
     west.act("SWITCH")
-    assert [run_in(east, name, ["GET", "a"])[0] for name in names] == [None, "old", "old"]
+    assert [run_in(east, name, ["GET", "a"])[0] for name in names] == [None, "new", "old"]
 
 
 @pytest.mark.parametrize("lost", ["namespace", "library"])

@@ -128,7 +128,7 @@ def many_keys(rig: Rig, count: int) -> None:
     source = rig.redis()
     fill_many(source, count)
     source("SAVE")
-    for words in ("import", "dump.rdb", "--verify"), ("export", "back.rdb", "--overwrite"):
+    for words in ("import", "dump.rdb", "--verify"), ("export", "back.rdb", "--overwrite", "--scan"):
         process = rig.start(*words)
         until("a position is saved", 600, lambda: process.poll() is not None or (rig.directory / f"{words[1]}.kvorum-{words[0]}").exists(), every=0.3)
         kill(process)

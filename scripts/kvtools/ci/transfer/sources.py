@@ -124,7 +124,7 @@ def redis_cluster(rig: Rig) -> None:
     assert rig.target()("DBSIZE") == 3000
     keys = first("KEYS", "*")
     assert len(keys) == 3000 and rig.target()("MGET", *keys) == first.pipeline(("GET", key) for key in keys)
-    assert "3000 written" in rig.run("export", "all.rdb", "--requirepass", PASSWORD, server=nodes[2].address)
+    assert "3000 written" in rig.run("export", "all.rdb", "--scan", "--requirepass", PASSWORD, server=nodes[2].address)
 
 
 def saved_records(path: Path) -> int:
@@ -152,6 +152,6 @@ def cluster_address(rig: Rig) -> None:
     assert "1000 read: 1000 written" in rig.run("import", f"redis://{address}/0", "--into", "3", "--verify")
     target("SELECT", 3)
     assert target("DBSIZE") == 1000
-    assert "does not serve namespace 3" in rig.run("export", "all.rdb", server=address, status=1)
-    assert "1000 read: 1000 written" in rig.run("export", "all.rdb", "--from", "0", server=address)
+    assert "does not serve namespace 3" in rig.run("export", "all.rdb", "--scan", server=address, status=1)
+    assert "1000 read: 1000 written" in rig.run("export", "all.rdb", "--scan", "--from", "0", server=address)
     assert "only some of the keys" in rig.run("rewind", "0", "--to", "-1s", server=address, status=1)

@@ -40,8 +40,11 @@ pub(super) fn commands() -> [Command; 9] {
             wait.help("Wait this long for it to be a standby that is less than a second behind, or fail"),
         ),
         command("verify", "At the standby: compare all keys with the source, while writes go on"),
-        command("switch", "At the source: exchange the roles without losing a write")
-            .args([other("STANDBY"), dry_run.clone()]),
+        command("switch", "At the source: exchange the roles without losing a write").args([
+            other("STANDBY"),
+            dry_run.clone(),
+            flag("force", "Switch although some namespaces have keys that are not replicated"),
+        ]),
         command("promote", "At the standby: accept writes although the source is lost")
             .args([dry_run, flag("force", "Promote a superseded source or an incomplete copy")]),
         with_last(

@@ -15,14 +15,14 @@ fn transfer(dir: &Path, node: &Node, line: &str) -> String {
     text
 }
 
-fn call(client: &mut Client, line: &str) -> Reply {
+pub(super) fn call(client: &mut Client, line: &str) -> Reply {
     let reply = call_with_retry(client, &Vec::from_iter(line.split(' ')));
     assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
     reply
 }
 
 /// Runs `check` with a standalone node and with a node of a cluster.
-fn on_one_and_three(flags: &[&str], check: impl Fn(&Node)) {
+pub(super) fn on_one_and_three(flags: &[&str], check: impl Fn(&Node)) {
     let mut cluster = Cluster::new(3);
     check(&Node::start(&cluster.data(9), flags));
 
@@ -45,8 +45,9 @@ fn an_import_and_an_export_wait_at_the_limit_of_their_user() {
                 .contains("6000 written")
         );
         assert_eq!(call(&mut node.connect(), "DBSIZE"), Reply::Integer(6000));
-        transfer(dir.path(), node, &format!("export t.jsonl --prefix 1 {login}"));
-        assert_eq!(fs::read_to_string(dir.path().join("t.jsonl")).unwrap().lines().count(), 1111);
+        transfer(dir.path(), node, &format!("export t.jsonl --scan --prefix 1 {login}"));
+        let exported = fs::read_to_string(dir.path().join("t.jsonl")).unwrap();
+        assert_eq!(exported.lines().filter(|line| line.contains("\"key\":")).count(), 1111);
     });
 }
 

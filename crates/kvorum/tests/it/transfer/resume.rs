@@ -218,18 +218,18 @@ fn targets_that_cannot_keep_a_position_still_accept_an_import() {
 fn an_export_does_not_continue_a_file_that_was_changed() {
     let mut rig = Rig::new();
     rig.call("EVAL for\tn=1,1600\tdo\tredis.call('SET',n,'old')end 0");
-    rig.interrupt("export out.resp", "DUMP", "out.resp.kvorum-export", |_| {});
+    rig.interrupt("export out.resp --scan", "DUMP", "out.resp.kvorum-export", |_| {});
     let (partial, state) = (rig.read("out.resp.partial"), rig.read("out.resp.kvorum-export"));
     let replaced = String::from_utf8_lossy(&partial).replace("old", "new");
     for changed in [replaced.as_bytes(), &partial[..100]] {
         rig.write("out.resp.partial", changed);
-        rig.expect("export out.resp", 1, "pass --restart");
+        rig.expect("export out.resp --scan", 1, "pass --restart");
     }
     rig.write("out.resp.partial", &partial);
     rig.downgrade("out.resp.kvorum-export");
-    rig.expect("export out.resp", 1, "pass --restart");
+    rig.expect("export out.resp --scan", 1, "pass --restart");
     rig.write("out.resp.kvorum-export", state);
-    rig.expect("export out.resp", 0, "resuming after");
+    rig.expect("export out.resp --scan", 0, "resuming after");
     rig.expect("import out.resp --into 1", 0, "1600 written");
 }
 

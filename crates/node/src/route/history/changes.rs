@@ -255,7 +255,7 @@ impl Node {
         self.fill_in_long_values(namespace, page, options, memory).await
     }
 
-    /// Reserves the memory for a page, and adds the string values that were too long to come with their changes, if
+    /// Reserves the memory for a page, and adds the values that were too long to come with their changes, if
     /// `options` ask for values.
     pub(super) async fn fill_in_long_values(
         &self,
@@ -271,9 +271,10 @@ impl Node {
         Ok(page)
     }
 
-    /// Reads the string that a change has written, which was too long to come with it, from the state at that change.
+    /// Reads the value that a change has written, which was too long to come with it, from the state at that change.
     async fn long_value(&self, namespace: NamespaceId, change: &Change) -> Result<Option<Bytes>, ErrorReply> {
-        let words = [b"GET", change.key.as_deref().unwrap_or_default()];
+        let command: &[u8] = if change.value_type == ValueType::Json { b"JSON.GET" } else { b"GET" };
+        let words = [command, change.key.as_deref().unwrap_or_default()];
         let args = Args::new(&words);
         // Check expiry against the time 0, so that the value is returned however short its time to live was.
         let moment = PastMoment { namespace, stamp: change.position.stamp, time_ms: 0 };

@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use kvorum_catalog::namespace::NamespaceId;
-use kvorum_history::{Change, ChangeKind, FeedPage, Position};
-use kvorum_model::ValueType;
+use kvorum_history::{Change, FeedPage, Position};
 
 /// The size at which a page ends, and the size up to which it grows in order to hold a whole transaction.
 pub(super) const PAGE_BYTES: usize = 1 << 20;
@@ -14,7 +13,7 @@ const UNKNOWN_VALUE_BYTES: usize = 16 << 20;
 /// What a client wants to know about each change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChangeFields {
-    /// The values of strings.
+    /// The values of strings and JSON documents.
     pub values: bool,
     /// The changed elements of collections.
     pub elements: bool,
@@ -97,10 +96,7 @@ fn is_same_transaction(one: &Change, other: &Change) -> bool {
 impl ChangeOptions {
     /// Returns whether the value of a change must still be read.
     pub(super) fn lacks_value(self, change: &Change) -> bool {
-        self.fields.values
-            && change.kind == ChangeKind::Write
-            && matches!(change.value_type, ValueType::String | ValueType::PagedString)
-            && change.value.is_none()
+        self.fields.values && change.has_value() && change.value.is_none()
     }
 
     /// Returns the size of changes, including the values that must still be read.

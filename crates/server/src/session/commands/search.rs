@@ -45,7 +45,7 @@ impl Session {
         args: Args<'_>,
     ) -> Result<Reply, ErrorReply> {
         let spec = resolve(args)?;
-        if self.node.as_of.is_some() {
+        if self.node.as_of.is_some() && command != SessionCommand::IndexList {
             return Err(ErrorReply::new("ERR a search needs the present: return to it with ASOF NOW"));
         }
 
@@ -59,7 +59,7 @@ impl Session {
 
         match command {
             SessionCommand::IndexCreate => return self.create_index(spec, args).await,
-            SessionCommand::IndexList => return self.list_indexes(spec).await,
+            SessionCommand::IndexList => return self.list_indexes(spec, args).await,
             _ => {}
         }
 
@@ -161,17 +161,26 @@ impl Session {
     }
 
     /// Executes `FT._LIST`. It leaves out the indexes that cover keys which the user may not read.
-    async fn list_indexes(&self, spec: &'static CommandSpec) -> Result<Reply, ErrorReply> {
+    async fn list_indexes(&self, spec: &'static CommandSpec, args: Args<'_>) -> Result<Reply, ErrorReply> {
+        let with_definitions = match args.from(1) {
+            [] => false,
+            [option] if option.eq_ignore_ascii_case(b"WITHDEFINITIONS") => true,
+            _ => return Err(ErrorReply::syntax()),
+        };
+
         let namespaces = self.shared.node.namespaces();
         namespaces.refresh().await?;
 
-        let mut names = Vec::new();
-        for (name, definition) in namespaces.indexes(self.namespace).iter() {
-            if self.hidden_prefix(spec, &Schema::parse(definition.words())?).is_none() {
-                names.push(Reply::bulk(name));
+        let mut listed = Vec::new();
+        for (name, definition) in namespaces.indexes_at(self.namespace, self.node.as_of).iter() {
+            if self.hidden_prefix(spec, &Schema::parse(definition.words())?).is_some() {
+                continue;
             }
+
+            let words = [name].into_iter().chain(definition.words()).map(Reply::bulk);
+            listed.push(if with_definitions { Reply::Array(words.collect()) } else { Reply::bulk(name) });
         }
-        Ok(Reply::Set(names))
+        Ok(if with_definitions { Reply::Array(listed) } else { Reply::Set(listed) })
     }
 
     /// Executes `FT.DROPINDEX name [DD]`. With `DD` the documents of the index are deleted too.

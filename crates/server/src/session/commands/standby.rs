@@ -18,7 +18,7 @@ enum Action<'a> {
     Add { standby: &'a str },
     Remove { standby: Option<&'a str> },
     Follow { source: &'a str, may_replace: bool },
-    Switch { standby: Option<&'a str> },
+    Switch { standby: Option<&'a str>, is_forced: bool },
     Promote { is_forced: bool },
     Rejoin,
 }
@@ -39,7 +39,9 @@ impl<'a> Action<'a> {
             (b"remove", 0 | 1) => Action::Remove { standby: address? },
             (b"follow", 1) => Action::Follow { source: address??, may_replace: false },
             (b"follow", 2) if is_last("REPLACE") => Action::Follow { source: address??, may_replace: true },
-            (b"switch", 0 | 1) => Action::Switch { standby: address? },
+            (b"switch", 1) if is_last("FORCE") => Action::Switch { standby: None, is_forced: true },
+            (b"switch", 2) if is_last("FORCE") => Action::Switch { standby: address?, is_forced: true },
+            (b"switch", 0 | 1) => Action::Switch { standby: address?, is_forced: false },
             (b"promote", 0) => Action::Promote { is_forced: false },
             (b"promote", 1) if is_last("FORCE") => Action::Promote { is_forced: true },
             (b"rejoin", 0) => Action::Rejoin,
@@ -187,7 +189,7 @@ impl Session {
             Action::Add { standby } => site.add(holder, standby, caller).await,
             Action::Remove { standby } => site.remove(holder, standby).await,
             Action::Follow { source, may_replace } => site.follow(holder, source, may_replace, caller).await,
-            Action::Switch { standby } => site.switch(holder, standby).await,
+            Action::Switch { standby, is_forced } => site.switch(holder, standby, is_forced).await,
             Action::Promote { is_forced } => site.promote(holder, is_forced).await,
             Action::Rejoin => site.rejoin(holder).await,
         };
