@@ -76,7 +76,7 @@ def impact(keys: int) -> None:
         pipe(source.address, make_files(scratch, "hashes", keys)[0])
         sides = f"redis://{source.address}", "--resp", target.address
         observe("nothing, `INCR`", source, after(2), "INCR n")
-        process = start(cluster, "import", *sides, "--into", "1")
+        process = start(cluster, "import", *sides, "--scan", "--into", "1")
         observe("an import, `INCR`", source, lambda: process.poll() is not None, "INCR n")
         start(cluster, "migrate", *sides)
         observe("the copy, `INCR`", source, lambda: bool(target("EXISTS", "kvorum-migrate:position")), "INCR n")

@@ -50,7 +50,7 @@ fn import() -> Command {
     Command::new("import")
         .about("Import a file or the keys of another server into a running node")
         .after_help(
-            "The same command resumes an interrupted import. The exit status is 2 if records were rejected, or keys vanished from a server.",
+            "The same command resumes an interrupted import. The exit status is 2 if records were rejected, or a server changed while it was read.",
         )
         .args([
             path(Arg::new("source").value_name("SOURCE").required(true).help(source)),
@@ -73,6 +73,7 @@ fn import() -> Command {
         .args(table_flags().map(|arg| arg.requires("key")))
         .arg(flag("yes", "Accept the detected header and separator without asking"))
         .next_help_heading("Source server")
+        .arg(flag("scan", "Accept that the source is written meanwhile, so that keys are from different moments"))
         .args([max_rate(), flag("single-node", "Read only the named node of a Redis Cluster")])
         .args(source_flags())
 }

@@ -88,6 +88,7 @@ fn import(matches: &ArgMatches, settings: &Settings) -> Missed {
         work_dir: matches.get_one("work-dir").cloned(),
         bytes_per_second: matches.get_one("max-rate").copied(),
         single_node: matches.get_flag("single-node"),
+        accepts_writes: matches.get_flag("scan"),
     };
 
     let counts = kvorum_transfer::import(

@@ -26,7 +26,7 @@ fn every_subcommand_reaches_a_node_whose_certificate_lacks_its_address() {
         (format!("backup backup --server {resp}"), "", "tls-authority"),
         (format!("export all.jsonl --overwrite --resp {resp}"), "", "tls-authority"),
         (format!("bench --requests 10 --resp {resp}"), "", "tls-authority"),
-        (format!("import rediss://{resp}/0 --into 1 --insecure --resp {resp}"), "source-", "cacert"),
+        (format!("import rediss://{resp}/0 --scan --into 1 --insecure --resp {resp}"), "source-", "cacert"),
     ] {
         let trusting = format!("{words} --{prefix}{authority} certificate.pem");
         succeeds(format!("{words} --{prefix}insecure")).unwrap();

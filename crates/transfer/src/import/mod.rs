@@ -58,8 +58,9 @@ struct Import<'i> {
 impl<'i> Import<'i> {
     /// Imports files: checks all of the input first, then writes it to the target, and with `--verify` reads it back.
     fn read_files(&self, input: &Input, loader: Loader) -> Result<Counts> {
-        if self.options.bytes_per_second.is_some() || self.options.single_node {
-            fail!("--max-rate and --single-node apply only to a server");
+        if self.options.bytes_per_second.is_some() || self.options.single_node || self.options.accepts_writes
+        {
+            fail!("--scan, --max-rate and --single-node apply only to a server");
         }
 
         let fingerprint = input.fingerprint()?;
@@ -172,6 +173,12 @@ impl<'i> Import<'i> {
         };
         let open = || Scanner::open(server, &options);
         let mut scanner = open()?;
+        if !self.options.accepts_writes && !scanner.detect_writes()? {
+            fail!(
+                "a scan misses keys that are renamed or written meanwhile, and this source does not show whether \
+                 that happens: pass --scan to accept it, or use `kvorum migrate` for Redis and `kvorum export` for Kvorum"
+            );
+        }
         for note in &scanner.notes {
             self.observer.note(note);
         }

@@ -41,6 +41,8 @@ pub struct ImportOptions {
     pub bytes_per_second: Option<u64>,
     /// Whether to read only the named node of a cluster.
     pub single_node: bool,
+    /// Whether the keys of a server may be from different moments.
+    pub accepts_writes: bool,
 }
 
 impl ImportOptions {

@@ -21,3 +21,4 @@ pub(crate) mod scan;
 pub(crate) mod sizes;
 pub(crate) mod source;
 mod throttle;
+mod write_count;

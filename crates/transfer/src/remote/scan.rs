@@ -8,6 +8,7 @@ use super::history::{history_settings, resolve_all};
 use super::indexes::read_indexes;
 use super::own_keys::is_own_key;
 use super::source::SourceReader;
+use super::write_count::count_writes;
 use crate::data::recent::RecentKeys;
 use crate::data::record::{Index, Item, Namespace, Sink};
 use crate::data::value::STRING_BYTES_MAX;
@@ -50,6 +51,9 @@ pub(crate) struct ScanPosition {
     /// The number of keys that a Redis had evicted when its scan began.
     #[serde(default)]
     evicted_keys: Option<u64>,
+    /// The number of writes that a Redis had executed when the scan began, if there must be no further one.
+    #[serde(default)]
+    writes: Option<u64>,
 }
 
 pub(crate) struct Scanner {
@@ -186,9 +190,20 @@ impl Scanner {
         self.position.namespaces.iter().chain(with_indexes).cloned().collect()
     }
 
+    /// Makes a scan that has not begun end with an invalid item if the server is written meanwhile. Returns `false` if
+    /// that cannot be detected, because the server is not a single Redis or hides its statistics.
+    pub(crate) fn detect_writes(&mut self) -> Result<bool> {
+        if self.reader.is_redis && self.position.cluster.is_none() {
+            self.position.writes = count_writes(&mut self.reader.fetcher.client)?;
+        }
+        Ok(self.position.writes.is_some())
+    }
+
     /// Continues at the position of an interrupted scan.
     pub(crate) fn resume(&mut self, position: ScanPosition) -> Result<()> {
-        self.position = position;
+        // Writes since the first run count, unless this run accepts them.
+        let writes = self.position.writes.map(|now| position.writes.unwrap_or(now));
+        self.position = ScanPosition { writes, ..position };
         let node = self.position.cluster.as_mut().and_then(|cluster| cluster.resume(&self.seed));
         node.map_or(Ok(()), |node| self.reader.connect(&node))
     }
@@ -304,8 +319,8 @@ impl Scanner {
     }
 
     /// Ends the scan of one server, and checks that it has not missed keys without noticing: a restart of a single Redis
-    /// is an error, and evictions are passed to `sink` as an invalid item. In a cluster, it completes the slots that have
-    /// stayed at the node.
+    /// is an error, and evictions and unwanted writes are passed to `sink` as invalid items. In a cluster, it completes
+    /// the slots that have stayed at the node.
     fn end_server(&mut self, sink: Sink<'_>) -> Result<()> {
         if let Some(before) = self.position.evicted_keys {
             let client = &mut self.reader.fetcher.client;
@@ -322,6 +337,15 @@ impl Scanner {
                     "keys of unknown names: {address} evicted {evicted} keys during the scan, which may not have been read"
                 )))?;
             }
+        }
+
+        let client = &mut self.reader.fetcher.client;
+        if self.position.writes.is_some() && count_writes(client)? != self.position.writes {
+            sink(Item::Invalid(format!(
+                "keys of unknown names: {} was written during the scan, so they may be missing or from different \
+                 moments; stop the writes, use `kvorum migrate`, or accept this with --scan",
+                client.endpoint.address
+            )))?;
         }
 
         self.position.cluster.as_mut().map_or(Ok(()), |cluster| cluster.end_node(&self.seed))

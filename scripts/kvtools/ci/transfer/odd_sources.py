@@ -200,7 +200,7 @@ def seed_dies_during_import(rig: Rig) -> None:
     for server, tag in zip(servers, "bca"):
         server.pipeline(("SET", f"{{{tag}}}{index}", os.urandom(2000)) for index in range(1000))
 
-    process = rig.start("import", f"redis://{servers[3].address}", "--max-rate", "2MB")
+    process = rig.start("import", f"redis://{servers[3].address}", "--scan", "--max-rate", "2MB")
     until("a primary is read", 60, lambda: any(b"cmdstat_dump" in server("INFO", "commandstats") for server in servers[:3]), every=0.01)
     crash(servers[3])
     assert process.wait(120) == 0, rig.log()

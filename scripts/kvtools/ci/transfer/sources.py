@@ -92,7 +92,7 @@ def redis_cluster(rig: Rig) -> None:
     owners = {tag: nodes[(slot > 5000) + (slot > 11000)] for tag, slot in slots.items()}
     for tag, owner in owners.items():
         owner.pipeline(("SET", f"{{{tag}}}{index}", os.urandom(2000)) for index in range(100))
-    words = "import", f"rediss://:{PASSWORD}@{addresses[1]}", "--source-cacert", "ca.crt"
+    words = "import", f"rediss://:{PASSWORD}@{addresses[1]}", "--scan", "--source-cacert", "ca.crt"
     for index, node in enumerate(nodes):
         node("FUNCTION", "LOAD", f"#!lua name=l{index}\nredis.register_function('f{index}', function() return {index} end)")
     assert "verified 3000 keys" in rig.run(*words, "--verify")
@@ -149,7 +149,7 @@ def cluster_address(rig: Rig) -> None:
     target.pipeline(("SET", f"key:{index}", index) for index in range(1000))
     address = rig.nodes[0].listener("resp-cluster")
     until("several nodes lead", 180, lambda: len({row[2][1] for row in Client(address)("CLUSTER", "SLOTS")}) > 1)
-    assert "1000 read: 1000 written" in rig.run("import", f"redis://{address}/0", "--into", "3", "--verify")
+    assert "1000 read: 1000 written" in rig.run("import", f"redis://{address}/0", "--scan", "--into", "3", "--verify")
     target("SELECT", 3)
     assert target("DBSIZE") == 1000
     assert "does not serve namespace 3" in rig.run("export", "all.rdb", "--scan", server=address, status=1)

@@ -160,7 +160,7 @@ fn an_export_has_everything() {
 fn an_import_from_a_server_has_everything() {
     check(Tool::ImportFromServer, |source, verify| {
         let mut target = Rig::new();
-        target.expect(&format!("import redis://{}", source.address), 0, "");
+        target.expect(&format!("import redis://{} --scan", source.address), 0, "");
         verify(&mut target);
     });
 }

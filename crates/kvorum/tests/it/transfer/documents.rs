@@ -38,7 +38,7 @@ fn documents_and_filters_pass_through_every_format() {
         assert!(contents(&mut rig) == expected, "{file}");
     }
 
-    let source = format!("import redis://{} --from 0 --into 3 --verify", rig.address);
+    let source = format!("import redis://{} --scan --from 0 --into 3 --verify", rig.address);
     rig.expect(&source, 0, "5 written");
     rig.call("SELECT 3");
     assert!(contents(&mut rig) == expected);

@@ -24,7 +24,7 @@ fn keys_that_vanish_before_their_time_are_reported() {
         _ => {}
     });
     let printed =
-        rig.expect(&format!("import redis://{}/0 --into 1", source.address), 2, "4 read: 1 written");
+        rig.expect(&format!("import redis://{}/0 --scan --into 1", source.address), 2, "4 read: 1 written");
     let rejected = String::from_utf8(rig.read("server.rejected")).unwrap();
     assert!(rejected.contains("\"permanent\"") && rejected.contains("\"early\""), "{rejected}");
     assert!(printed.contains("evicted or deleted"), "{printed}");
@@ -47,7 +47,7 @@ fn very_large_keys_are_read_in_pages_of_one_moment() {
         }
     });
     rig.expect(
-        &format!("import redis://{}/0 --into 1 --max-rate 1GiB --verify", source.address),
+        &format!("import redis://{}/0 --scan --into 1 --max-rate 1GiB --verify", source.address),
         0,
         "verified 2",
     );

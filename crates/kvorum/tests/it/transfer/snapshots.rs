@@ -2,6 +2,7 @@
 
 use super::limits::{call, on_one_and_three};
 use crate::process::{Reply, program};
+use crate::proxy::{Action, Proxy};
 use crate::rig::Rig;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -91,5 +92,29 @@ fn a_truncated_export_is_refused() {
         rig.write("whole.jsonl", whole);
         rig.expect("import whole.jsonl", 0, " 0 rejected");
         assert_eq!(rig.call("DEL a b"), Reply::Integer(2));
+    }
+}
+
+/// Regression test: an import succeeded although a key had been written behind its scan.
+#[test]
+fn an_import_notices_that_its_source_is_written() {
+    let (mut source, target) = (Rig::new(), Rig::new());
+    source.execute("MSET a 1 b 2");
+    target.expect(&format!("import redis://{}", source.address), 1, "pass --scan");
+
+    // The proxy makes the source look like a Redis, whose statistics cover all its writes.
+    for (meanwhile, flags, status, text) in [
+        (&["GET", "a"][..], "", 0, "2 written"),
+        (&["COPY", "a", "c"], "", 2, "was written during the scan"),
+        (&["COPY", "a", "d"], " --scan", 0, "3 written"),
+    ] {
+        let mut client = source.node.connect();
+        let redis = Proxy::start(source.node.resp, move |words| {
+            if words[0] == "DUMP" {
+                client.call(meanwhile);
+            }
+            if words[0] == "NAMESPACE" { Action::Refuse("ERR unknown command") } else { Action::Forward }
+        });
+        target.expect(&format!("import redis://{}{flags}", redis.address), status, text);
     }
 }
