@@ -284,6 +284,23 @@ def test_caches_after_switching_back(cluster: Cluster, count: int) -> None:
     assert [run_in(east, name, ["GET", "a"])[0] for name in names] == [None, "new", "old"]
 
 
+@pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.slow)])
+def test_cache_after_finalizing(cluster: Cluster, count: int) -> None:
+    """A namespace with volatile-lru is replicated once both sides have version 7, and prevents a switch until then."""
+    source, standby = (Site(start(cluster, count, "--initial-version", "6").nodes, is_whole=True) for _ in range(2))
+    source.call("NAMESPACE", "CREATE", "mixed", "shards", 2, "eviction", "volatile-lru")
+    run_in(source, "mixed", ["SET", "a", 1])
+    standby.follow(source)
+    assert "needs cluster version 7" in source.node.attempt("NAMESPACE", "SET", "mixed", "history", "1h").text
+
+    kvorum(source, "cluster", "upgrade", "--finalize")
+    settle(source)
+    assert "not finalized" in kvorum(source, "standby", "switch", status=1)
+
+    kvorum(standby, "cluster", "upgrade", "--finalize")
+    until("the standby has the key", 120, lambda: run_in(standby, "mixed", ["GET", "a"]) == ["1"], explain=standby.status)
+
+
 @pytest.mark.parametrize("lost", ["namespace", "library"])
 def test_rolled_back_cluster(cluster: Cluster, lost: str) -> None:
     """A source that returns from a snapshot of its disk has not deleted what it lacks, even if it reuses a namespace's id."""
