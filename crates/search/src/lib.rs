@@ -35,7 +35,7 @@ pub use meter::{Meter, timed_out};
 pub use page::Outline;
 pub use part::{Part, Statistics, Totals};
 pub use plan::{Plan, TermRange};
-pub use request::Search;
+pub use request::{Search, TIMEOUT_MAX_MS};
 pub use run::{Source, VisitDocument, find, statistics, totals};
 pub use schema::{KEY_BYTES_MAX, KeyType, Schema};
 pub use terms::{INDEX_FORMAT, term_length};

@@ -11,7 +11,8 @@ const RESULTS_MAX: usize = 1_000_000;
 
 /// The time that a search may take unless it has the option `TIMEOUT`.
 const TIMEOUT_DEFAULT_MS: u64 = 10_000;
-const TIMEOUT_MAX_MS: u64 = 600_000;
+/// The most time that a search can have.
+pub const TIMEOUT_MAX_MS: u64 = 600_000;
 
 const PARAMETERS_MAX: usize = 4_096;
 const RETURNED_MAX: usize = 4_096;

@@ -244,23 +244,17 @@ impl Run<'_> {
         Ok(sources)
     }
 
-    /// Counts the documents, except those of shards that cannot be read in time. Also reports how many shards are not
-    /// indexed yet: those that time out, and those that have documents but no index.
+    /// Counts the documents of all shards, or fails. Also reports how many shards have documents but no index yet.
     fn count(&self, sources: &[ShardSource<'_>]) -> Result<Reply, ErrorReply> {
         let mut totals = Totals::default();
-        let mut incomplete = 0;
+        let mut unindexed = 0;
 
         for source in sources {
-            match kvorum_search::totals(self.schema, source) {
-                Ok(of_shard) => {
-                    totals += of_shard;
-                    incomplete += u64::from(!source.has_index() && of_shard != Totals::default());
-                }
-                Err(error) if error == timed_out() => incomplete += 1,
-                Err(error) => return Err(error),
-            }
+            let of_shard = kvorum_search::totals(self.schema, source)?;
+            totals += of_shard;
+            unindexed += u64::from(!source.has_index() && of_shard != Totals::default());
         }
         // A count has no query, so `matches` carries the number of shards that are not indexed yet.
-        Ok(Statistics { totals, matches: vec![incomplete] }.to_reply())
+        Ok(Statistics { totals, matches: vec![unindexed] }.to_reply())
     }
 }

@@ -1,7 +1,7 @@
 //! Compares searches that use an index with scans, while the data, the time and the index change.
 
 use super::indexer::Indexer;
-use super::job::{SearchJob, SearchRequest, SearchStep, SearchedShards};
+use super::job::{SearchInterest, SearchJob, SearchRequest, SearchStep, SearchedShards};
 use super::shard_indexer::Activity;
 use crate::test_store::{NOW, TestStore};
 use kvorum_catalog::NamespaceId;
@@ -11,10 +11,11 @@ use kvorum_catalog::settings::NamespaceChange;
 use kvorum_engine::Snapshot;
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_model::Reply;
-use kvorum_search::Statistics;
+use kvorum_search::{Statistics, timed_out};
 
 const HASHES: &str = "PREFIX 2 h: other: SCHEMA t TEXT g TAG INDEXMISSING n NUMERIC";
 const DOCUMENTS: &str = "ON JSON SCHEMA $.t AS t TEXT $.g AS g TAG INDEXMISSING $.n AS n NUMERIC";
+const TIMEOUT_MS: u64 = 10_000;
 const WORDS: [&str; 6] = ["run", "running", "runner", "red", "fox", "the"];
 const QUERIES: [&str; 9] = [
     "*",
@@ -67,31 +68,31 @@ impl Rig {
     }
 
     /// Runs a step of a search. Another spelling of a definition has no index, so its searches scan.
-    fn ask(
-        &self,
-        text: &str,
-        words: &[&str],
-        step: SearchStep,
-        (snapshot, now_ms): &(Snapshot, u64),
-    ) -> Reply {
-        let local = &self.store.local;
+    fn ask(&self, text: &str, words: &[&str], step: SearchStep, moment: &(Snapshot, u64)) -> Reply {
+        let (job, _interest) = self.admit(text, words, step);
+        let reply = self.run(&job, moment);
+        assert!(!reply.is_error(), "{reply:?}");
+        reply
+    }
+
+    fn admit(&self, text: &str, words: &[&str], step: SearchStep) -> (SearchJob, SearchInterest) {
         let words = words.iter().map(|word| word.as_bytes().to_vec().into()).collect();
         let request = SearchRequest {
             definition: definition(text).words().to_vec(),
             words,
             step,
-            timeout_ms: 10_000,
+            timeout_ms: TIMEOUT_MS,
             bytes_max: 1 << 20,
         };
 
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        let (job, _interest) =
-            runtime.block_on(SearchJob::admit(local, NamespaceId::ZERO, request, true)).unwrap();
+        runtime.block_on(SearchJob::admit(&self.store.local, NamespaceId::ZERO, request, true)).unwrap()
+    }
+
+    fn run(&self, job: &SearchJob, (snapshot, now_ms): &(Snapshot, u64)) -> Reply {
+        let local = &self.store.local;
         let trees = Vec::from_iter(local.trees(NamespaceId::ZERO).map(|(shard, tree)| (shard.index, tree)));
-        let reply =
-            job.run(local, &SearchedShards { trees: &trees, snapshot, now_ms: *now_ms }).reply.unwrap();
-        assert!(!reply.is_error(), "{reply:?}");
-        reply
+        job.run(local, &SearchedShards { trees: &trees, snapshot, now_ms: *now_ms }).reply.unwrap()
     }
 
     fn moment(&self) -> (Snapshot, u64) {
@@ -193,6 +194,21 @@ fn a_large_shard_is_indexed_in_steps_while_it_changes() {
     assert!(rig.store.local.store.visible() - before < 10);
     assert_eq!(rig.count(HASHES), (4_997, 0));
     rig.compare(HASHES, "@g:{red} @n:[3 3]", &rig.moment());
+}
+
+/// Regression test: a count left out the shards that it could not read in time.
+#[test]
+fn a_step_that_runs_out_of_time_has_no_result() {
+    let mut rig = Rig::new(1);
+    rig.store.run("HSET h:1 t fox");
+    rig.catch_up();
+    rig.store.run("HSET h:2 t fox");
+
+    for step in [SearchStep::Count, SearchStep::Statistics, SearchStep::Find(None)] {
+        let (job, _interest) = rig.admit(HASHES, &["fox"], step.clone());
+        rig.store.clock.add(TIMEOUT_MS + 1);
+        assert_eq!(rig.run(&job, &rig.moment()), Reply::Error(timed_out()), "{step:?}");
+    }
 }
 
 /// Regression test: every search read each hash with an expired field from the data, for as long as it was not written.

@@ -544,7 +544,9 @@ impl Pipeline {
             SessionCommand::Changes => {
                 self.session.changes(args, wire.until_ended()).await.unwrap_or_else(Reply::Error)
             }
-            SessionCommand::Search => Box::pin(self.session.search_until(args, wire.until_ended())).await,
+            SessionCommand::Search | SessionCommand::IndexInfo => {
+                Box::pin(self.session.search_until(command, args, wire.until_ended())).await
+            }
             SessionCommand::Standby => {
                 Box::pin(self.session.standby(args, wire.until_ended())).await.unwrap_or_else(Reply::Error)
             }

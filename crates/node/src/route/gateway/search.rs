@@ -18,8 +18,9 @@ use kvorum_execute::standalone::commit;
 use kvorum_model::{ErrorReply, Reply};
 use kvorum_search::{Part, Search, Statistics, Totals, timed_out};
 
-/// How long `FT.INFO` may wait for its turn. It counts only what it can read in a first attempt.
-const COUNT_TIMEOUT_MS: u64 = 10_000;
+/// How long `FT.INFO` may take to count the documents that are not indexed yet. It has no option to allow more time, so
+/// it gets the most that a search can have.
+const COUNT_TIMEOUT_MS: u64 = kvorum_search::TIMEOUT_MAX_MS;
 
 const PAGE_ATTEMPTS_MAX: usize = 3;
 
@@ -122,7 +123,7 @@ impl Node {
     /// Returns the totals of an index, and the fraction of its shards that need no scan.
     ///
     /// # Errors
-    /// Fails like a read command.
+    /// Fails like a read command, and if not all documents can be counted in time.
     pub fn count_documents<'f>(
         &'f self,
         namespace: NamespaceId,
@@ -137,7 +138,10 @@ impl Node {
                 timeout_ms: COUNT_TIMEOUT_MS,
                 bytes_max: 0,
             };
-            let counted = self.sum_statistics(namespace, request).await?;
+            let counted = match self.sum_statistics(namespace, request).await {
+                Err(error) if error == timed_out() => return Err(count_timed_out()),
+                counted => counted?,
+            };
 
             // For this step, the first counter is the number of shards that still need a scan.
             let incomplete = counted.matches.first().copied().unwrap_or(0);
@@ -315,6 +319,12 @@ impl Router<'_> {
 
 fn reply_or_error(reply: Reply) -> Result<Reply, ErrorReply> {
     if let Reply::Error(error) = reply { Err(error) } else { Ok(reply) }
+}
+
+fn count_timed_out() -> ErrorReply {
+    ErrorReply::new(
+        "ERR Timeout limit was reached: too many documents are not indexed yet, so try again later",
+    )
 }
 
 fn malformed() -> ErrorReply {

@@ -19,8 +19,14 @@ const ARGUMENT_BYTES_MAX: usize = 8 << 20;
 const ARGUMENT_OVERHEAD_BYTES: usize = 16;
 
 impl Session {
-    /// Executes `FT.SEARCH`, and abandons it if it takes long and `gone` resolves because the client has disconnected.
-    pub(crate) async fn search_until(&mut self, args: Args<'_>, gone: impl Future<Output = ()>) -> Reply {
+    /// Executes `FT.SEARCH` or `FT.INFO`, and abandons it if it takes long and `gone` resolves because the client has
+    /// disconnected.
+    pub(crate) async fn search_until(
+        &mut self,
+        command: SessionCommand,
+        args: Args<'_>,
+        gone: impl Future<Output = ()>,
+    ) -> Reply {
         // A client may close its half of the connection and still expect the reply.
         let abandoned = async {
             tokio::time::sleep(ABANDON_AFTER).await;
@@ -28,7 +34,7 @@ impl Session {
         };
         let result = tokio::select! {
             biased;
-            result = Box::pin(self.search_command(SessionCommand::Search, args)) => result,
+            result = Box::pin(self.search_command(command, args)) => result,
             () = abandoned => Err(ErrorReply::new("ERR the search was abandoned, because its client has left")),
         };
 
