@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! for each field:  number of values (u32), then for each value:  length (u32)  bytes
+//!                  or 2³² − 1 if the field is missing
 //! ```
 
 use crate::arguments::number;
@@ -13,6 +14,9 @@ use crate::vector::VectorField;
 use bytes::{Buf, BufMut, Bytes};
 use kvorum_model::{Cause, ErrorReply, JsonDocument, JsonKind, JsonValue};
 use std::borrow::Cow;
+
+/// Stands for the number of values of a field that is missing.
+const MISSING: u32 = u32::MAX;
 
 /// The value of a key.
 #[derive(Debug, Clone)]
@@ -26,8 +30,9 @@ pub enum Content {
 /// The searchable part of a key. A number is stored as the eight bytes of an `f64`, and a vector as its components.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Document {
-    /// The values of each field. Only a JSON document can have several.
-    values: Vec<Vec<Bytes>>,
+    /// The values of each field, or `None` if it is missing. A JSON document can have several, or none if its field is
+    /// `null` or an empty array.
+    values: Vec<Option<Vec<Bytes>>>,
 }
 
 /// The fields of a document do not fit into the memory that was allowed.
@@ -69,14 +74,17 @@ impl Document {
         match content {
             Content::Hash(pairs) => {
                 for field in &schema.fields {
-                    values.push(of_hash(field, pairs).ok_or(Failure::Unfit)?);
+                    let found = pairs.iter().find(|(name, _)| *name == field.identifier);
+                    values.push(found.map(|(_, value)| of_hash(field, value)).transpose()?);
                 }
             }
             Content::Json(text) => {
                 let json = JsonDocument::parse(text, bytes_max)?;
                 let mut room = bytes_max;
                 for field in &schema.fields {
-                    values.push(of_json(field, json.select(&field.identifier)?, &mut room)?);
+                    let selected = json.select(&field.identifier)?;
+                    let is_missing = selected.is_empty();
+                    values.push(if is_missing { None } else { Some(of_json(field, selected, &mut room)?) });
                 }
             }
         }
@@ -85,16 +93,16 @@ impl Document {
 
     /// Returns the size of the stored form.
     pub fn bytes(&self) -> usize {
-        let of_field = |values: &Vec<Bytes>| 4 + values.iter().map(|value| 4 + value.len()).sum::<usize>();
-        self.values.iter().map(of_field).sum()
+        let of_values: usize = self.values.iter().flatten().flatten().map(|value| 4 + value.len()).sum();
+        4 * self.values.len() + of_values
     }
 
     /// Returns the stored form.
     pub fn encode(&self) -> Vec<u8> {
         let mut encoded = Vec::with_capacity(self.bytes());
         for values in &self.values {
-            encoded.put_u32_le(values.len() as u32);
-            for value in values {
+            encoded.put_u32_le(values.as_ref().map_or(MISSING, |values| values.len() as u32));
+            for value in values.iter().flatten() {
                 encoded.put_u32_le(value.len() as u32);
                 encoded.put_slice(value);
             }
@@ -107,15 +115,21 @@ impl Document {
     pub fn decode(schema: &Schema, mut encoded: Bytes) -> Option<Document> {
         let mut all = Vec::with_capacity(schema.fields.len());
         for _ in &schema.fields {
+            let count = encoded.try_get_u32_le().ok()?;
+            if count == MISSING {
+                all.push(None);
+                continue;
+            }
+
             let mut values = Vec::new();
-            for _ in 0..encoded.try_get_u32_le().ok()? {
+            for _ in 0..count {
                 let length = encoded.try_get_u32_le().ok()? as usize;
                 if length > encoded.len() {
                     return None;
                 }
                 values.push(encoded.split_to(length));
             }
-            all.push(values);
+            all.push(Some(values));
         }
         encoded.is_empty().then_some(Document { values: all })
     }
@@ -132,7 +146,11 @@ impl Document {
     }
 
     pub(crate) fn values(&self, field: usize) -> &[Bytes] {
-        &self.values[field]
+        self.values[field].as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn is_missing(&self, field: usize) -> bool {
+        self.values[field].is_none()
     }
 
     pub(crate) fn numbers(&self, field: usize) -> impl Iterator<Item = f64> {
@@ -147,10 +165,7 @@ impl Document {
         position: usize,
     ) -> impl Iterator<Item = Cow<'d, [u8]>> {
         let field = &schema.fields[position];
-        let separator = match field.kind {
-            FieldKind::Tag { separator } => separator,
-            _ => None,
-        };
+        let separator = field.separator();
 
         let values = self.values(position).iter();
         let tags = values.flat_map(move |value| value.split(move |byte| Some(*byte) == separator));
@@ -159,29 +174,30 @@ impl Document {
     }
 }
 
-/// Returns a tag without surrounding spaces, and in lower case unless the field has `CASESENSITIVE`.
+/// Returns the form in which a whole tag is compared. It loses its surrounding spaces only in a field with a separator,
+/// so a JSON string is by default kept whole.
 pub(crate) fn normalized_tag<'t>(field: &Field, tag: &'t [u8]) -> Cow<'t, [u8]> {
-    let tag = tag.trim_ascii();
+    folded_tag(field, if field.separator().is_some() { tag.trim_ascii() } else { tag })
+}
+
+/// Returns a tag or a part of one in lower case, unless the field has `CASESENSITIVE`.
+pub(crate) fn folded_tag<'t>(field: &Field, tag: &'t [u8]) -> Cow<'t, [u8]> {
     if field.has(Flag::CaseSensitive) { Cow::Borrowed(tag) } else { lower_case(tag) }
 }
 
-/// Returns the stored form of a hash's value for a schema field: one value, or none if the hash lacks the field. Returns
-/// `None` if the value is not a valid number or vector for such a field.
-fn of_hash(field: &Field, pairs: &[(Bytes, Bytes)]) -> Option<Vec<Bytes>> {
-    let Some((_, value)) = pairs.iter().find(|(name, _)| *name == field.identifier) else {
-        return Some(Vec::new());
-    };
-
+/// Returns the stored form of a hash's value for a schema field. Fails with `Unfit` if the value is not a valid number or
+/// vector for such a field.
+fn of_hash(field: &Field, value: &Bytes) -> Result<Vec<Bytes>, Failure> {
     let value = match &field.kind {
         FieldKind::Text { .. } | FieldKind::Tag { .. } => value.clone(),
-        FieldKind::Numeric => stored_number(number(value)?),
+        FieldKind::Numeric => stored_number(number(value).ok_or(Failure::Unfit)?),
         FieldKind::Vector(vector) => {
             // The blob is decoded only to validate it, and is stored as it is.
-            vector.decode_valid(value)?;
+            vector.decode_valid(value).ok_or(Failure::Unfit)?;
             value.clone()
         }
     };
-    Some(vec![value])
+    Ok(vec![value])
 }
 
 /// Converts the JSON values that a field's path has selected to their stored form. Arrays other than vectors are

@@ -26,6 +26,18 @@ const ABSENT_FIGURES: [&str; 14] = [
     "offset_bits_per_record_avg",
 ];
 
+/// The nested figures about Redis' garbage collector and cursors, which are also 0. Clients read them by position.
+const COLLECTOR_FIGURES: [&str; 7] = [
+    "bytes_collected",
+    "total_ms_run",
+    "total_cycles",
+    "average_cycle_time_ms",
+    "last_run_time_ms",
+    "gc_numeric_trees_missed",
+    "gc_blocks_denied",
+];
+const CURSOR_FIGURES: [&str; 4] = ["global_idle", "global_total", "index_capacity", "index_total"];
+
 /// Returns the reply of `FT.INFO` for an index. `indexed` is the fraction of the shards whose index is complete.
 pub fn describe(name: &str, schema: &Schema, totals: Totals, indexed: f64) -> Reply {
     let key_type = match schema.key_type {
@@ -51,8 +63,8 @@ pub fn describe(name: &str, schema: &Schema, totals: Totals, indexed: f64) -> Re
         ("hash_indexing_failures", Reply::count(totals.failures as usize)),
         ("indexing", Reply::Integer((indexed < 1.0).into())),
         ("percent_indexed", Reply::Double(indexed)),
-        ("gc_stats", map([("bytes_collected", Reply::Integer(0))])),
-        ("cursor_stats", map([("global_total", Reply::Integer(0))])),
+        ("gc_stats", map(COLLECTOR_FIGURES.map(|name| (name, Reply::Double(0.0))))),
+        ("cursor_stats", map(CURSOR_FIGURES.map(|name| (name, Reply::Integer(0))))),
     ]);
     if let Stopwords::Custom(words) = &schema.stopwords {
         entries.push(("stopwords_list", list(words)));

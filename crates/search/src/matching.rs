@@ -57,7 +57,7 @@ impl<'d> Evaluation<'d> {
             Expression::Phrase(terms) => return self.score_of_phrase(terms),
             Expression::All => true,
             Expression::Not(inner) => self.score(inner)?.is_none(),
-            Expression::Missing(field) => self.document.values(*field).is_empty(),
+            Expression::Missing(field) => self.document.is_missing(*field),
             Expression::Tags { field, exact, patterns } => self.has_tag(*field, exact, patterns)?,
             Expression::Within { probe, radius } => {
                 self.distance(*probe).is_some_and(|distance| distance <= *radius)

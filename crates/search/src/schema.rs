@@ -210,6 +210,10 @@ impl Field {
         let mut field =
             Field { identifier: identifier.to_vec(), name: name.to_vec(), kind, flags: Vec::new() };
         while field.read_option(arguments)? {}
+        // As in Redis, JSON values are always sorted as they are.
+        if key_type == KeyType::Json && field.has(Flag::Sortable) {
+            field.flags.push(Flag::Unnormalized);
+        }
         field.flags.sort_unstable();
         field.flags.dedup();
         Ok(field)
@@ -240,6 +244,11 @@ impl Field {
 
     pub(crate) fn has(&self, flag: Flag) -> bool {
         self.flags.contains(&flag)
+    }
+
+    /// Returns the byte that separates the tags within one value.
+    pub(crate) fn separator(&self) -> Option<u8> {
+        if let FieldKind::Tag { separator } = self.kind { separator } else { None }
     }
 
     pub(crate) fn is_text(&self) -> bool {

@@ -4,7 +4,7 @@
 //! ```text
 //! field (u16, big-endian)  'w' | 's' | 't'  text  0      a word, a stem or a tag
 //! field                    'n'  eight bytes              a number
-//! field                    'm'                           the field has no value
+//! field                    'm'                           the field is missing
 //! ```
 
 use crate::Result;
@@ -15,7 +15,7 @@ use crate::text::{has_stem, stem, words};
 use std::collections::BTreeSet;
 
 /// The version of everything that an index stores. A change makes the nodes build their indexes again.
-pub const INDEX_FORMAT: u32 = 1;
+pub const INDEX_FORMAT: u32 = 2;
 
 /// A term contains at most this much of a text.
 const TEXT_BYTES_MAX: usize = 255;
@@ -83,7 +83,7 @@ impl Document {
             if field.has(Flag::NoIndex) {
                 continue;
             }
-            if field.has(Flag::IndexMissing) && self.values(position).is_empty() {
+            if field.has(Flag::IndexMissing) && self.is_missing(position) {
                 terms.insert(head(position, TermKind::Missing));
             }
 

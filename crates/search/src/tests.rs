@@ -194,6 +194,129 @@ fn the_first_dialect_has_another_precedence() {
     assert_eq!(both("@tags:{home} red | teapot"), ["1 b", "2 c b"]);
 }
 
+/// Returns the keys of the JSON documents that a query finds, in the order of the reply. `fields` is the schema, and the
+/// parameter `p` is `ada\@example\.org`.
+fn found(fields: &str, documents: &[(&'static str, &'static str)], query: &str, options: &str) -> String {
+    let schema = Schema::parse(&Vec::from_iter(format!("ON JSON SCHEMA {fields}").split(' '))).unwrap();
+    let words = [query, "NOCONTENT", "PARAMS", "2", "p", r"ada\@example\.org"];
+    let words = Vec::from_iter(words.into_iter().chain(options.split_whitespace()));
+    let search = Search::parse(&schema, &words).unwrap();
+
+    let part = find(&search, &[Shard(&schema, documents)], None, &Meter::new(&|| false), 1 << 20).unwrap();
+    show(&search.reply(vec![part])).split_once(' ').map_or("", |(_, keys)| keys).to_owned()
+}
+
+/// Regression test: `covid-19` found the documents without "19", and `2.7` those with "2" and "7".
+#[test]
+fn a_number_with_its_sign_and_fraction_is_one_word() {
+    let documents = [
+        ("a", r#"{"t":"covid vaccine"}"#),
+        ("b", r#"{"t":"covid-19"}"#),
+        ("c", r#"{"t":"covid \\-19"}"#),
+        ("d", r#"{"t":"7 apples and 2 pears"}"#),
+        ("e", r#"{"t":"python 2\\.7 1e\\-5 \\+7 \\.2"}"#),
+    ];
+    for (query, in_dialect_1, in_dialect_2) in [
+        ("covid-19", "c", "c"),
+        ("@t:-19", "c", "c"),
+        ("covid -(19)", "a c", "a c"),
+        ("covid --19", "a b", "a b"),
+        ("-covid -19", "a b d e", ""),
+        ("2.7", "e", "e"),
+        ("*2.7", "e", "e"),
+        ("2.7* | -1*", "c e", "c e"),
+        ("1e-5", "e", "e"),
+        ("+7", "d", "e"),
+        (".2", "d", "e"),
+        ("2.", "d", ""),
+    ] {
+        for (dialect, keys) in [(1, in_dialect_1), (2, in_dialect_2)] {
+            let options = format!("SORTBY absent DIALECT {dialect}");
+            assert_eq!(
+                found("$.t AS t TEXT $.x AS absent TAG", &documents, query, &options),
+                keys,
+                "{query} {options}"
+            );
+        }
+    }
+}
+
+/// Regression test: apostrophes made a phrase, so `match()` of Redis OM for Node.js missed documents.
+#[test]
+fn an_apostrophe_only_separates_in_the_first_dialect() {
+    let both = |query| {
+        let documents = [("a", r#"{"t":"she walked home","g":"red"}"#)];
+        ["DIALECT 1", "DIALECT 2"]
+            .map(|dialect| found("$.t AS t TEXT $.g AS g TAG", &documents, query, dialect))
+    };
+    assert_eq!(both("(@t:'walks')"), ["a", ""]);
+    assert_eq!(both("@t:'home walked'"), ["a", ""]);
+    assert_eq!(both("@t:'walked home' @g:{'red'}"), ["a", "a"]);
+}
+
+#[test]
+fn parameters_lose_their_escapes() {
+    let documents = [("a", r#"{"g":"ada@example.org","t":"ada\\@example\\.org"}"#)];
+    for query in ["@g:{$p}", "@g:{$p*}", "@t:$p"] {
+        assert_eq!(found("$.g AS g TAG $.t AS t TEXT", &documents, query, "DIALECT 2"), "a", "{query}");
+    }
+}
+
+#[test]
+fn only_a_tag_with_a_separator_loses_its_spaces() {
+    let documents = [("a", r#"{"g":"acme"}"#), ("b", r#"{"g":"acme "}"#), ("c", r#"{"g":"acme inc"}"#)];
+    for (query, whole, separated) in [
+        ("@g:{acme}", "a", "a b"),
+        ("@g:{ acme | other }", "a", "a b"),
+        (r"@g:{acme\  }", "b", "a b"),
+        (r#"@g:{"acme "}"#, "b", "a b"),
+        (r"@g:{acme\ *}", "b c", "c"),
+    ] {
+        assert_eq!(found("$.g AS g TAG", &documents, query, "DIALECT 2"), whole, "{query}");
+        assert_eq!(found("$.g AS g TAG SEPARATOR ,", &documents, query, "DIALECT 2"), separated, "{query}");
+    }
+}
+
+#[test]
+fn sortable_json_values_keep_their_case() {
+    let documents = [("a", r#"{"t":"apple"}"#), ("p", r#"{"t":"Pear"}"#)];
+    assert_eq!(found("$.t AS t TEXT SORTABLE", &documents, "*", "SORTBY t"), "p a");
+}
+
+#[test]
+fn null_and_an_empty_array_are_not_missing() {
+    let documents = [("absent", "{}"), ("empty", r#"{"g":[]}"#), ("null", r#"{"g":null}"#)];
+    assert_eq!(found("$.g AS g TAG INDEXMISSING", &documents, "ismissing(@g)", "DIALECT 2"), "absent");
+
+    let schema = schema();
+    let content = Content::Json(r#"{"tags":null,"price":1}"#.into());
+    let document = Document::extract(&schema, &content, 1 << 20).unwrap().unwrap();
+    assert_eq!(Document::decode(&schema, document.encode().into()), Some(document));
+}
+
+/// Regression test: go-redis panicked, because it reads four values of `cursor_stats` by position.
+#[test]
+fn the_nested_figures_of_an_index_have_the_positions_of_redis() {
+    let Reply::Map(entries) = crate::describe("i", &schema(), Totals::default(), 1.0) else {
+        panic!("no map")
+    };
+    let names_in = |wanted: &str| {
+        let Some((_, Reply::Map(pairs))) = entries.iter().find(|(name, _)| *name == Reply::bulk(wanted))
+        else {
+            panic!("no {wanted}");
+        };
+        Vec::from_iter(pairs.iter().map(|(name, _)| show(name))).join(" ")
+    };
+
+    assert_eq!(names_in("index_definition"), "key_type prefixes default_score");
+    assert_eq!(names_in("cursor_stats"), "global_idle global_total index_capacity index_total");
+    assert_eq!(
+        names_in("gc_stats"),
+        "bytes_collected total_ms_run total_cycles average_cycle_time_ms last_run_time_ms \
+         gc_numeric_trees_missed gc_blocks_denied"
+    );
+}
+
 #[test]
 fn scores_follow_bm25() {
     // Two of four documents have the word, and the average length is 17 / 4. It is in the title of `b`, which has 5
@@ -205,7 +328,7 @@ fn scores_follow_bm25() {
 #[test]
 fn results_are_sorted_paged_and_projected() {
     assert_eq!(run("*", "NOCONTENT SORTBY price DESC"), "4 a b c d");
-    assert_eq!(run("*", "NOCONTENT SORTBY title LIMIT 1 2 WITHSORTKEYS"), "4 a $running shoes c $teapot");
+    assert_eq!(run("*", "NOCONTENT SORTBY title LIMIT 1 2 WITHSORTKEYS"), "4 c $Teapot b $a red kettle");
     assert_eq!(run("*", "LIMIT 0 0"), "4");
     assert_eq!(run("*", "NOCONTENT INKEYS 2 b failed FILTER price 0 +inf"), "1 b");
     assert_eq!(run("kettle", "RETURN 5 price $.at[0] AS x absent"), r#"1 b ["price=25.5", "x=3"]"#);

@@ -1,12 +1,12 @@
 //! Parses the conditions that name a field: tags, ranges of numbers, and `ismissing`.
 
 use super::parser::{Operand, Parser};
-use super::scanner::length_until;
+use super::scanner::{length_until, without_trailing_spaces};
 use super::words::{affix_pattern, glob_pattern};
 use super::{Expression, Pattern};
 use crate::Result;
 use crate::arguments::{invalid, number, quoted};
-use crate::document::normalized_tag;
+use crate::document::{folded_tag, normalized_tag};
 use crate::schema::{Field, FieldKind, Flag};
 use crate::text::unescaped;
 use kvorum_model::ErrorReply;
@@ -113,22 +113,26 @@ impl Parser<'_> {
     fn tag(&mut self, field: &Field) -> Result<Pattern> {
         self.scanner.skip_spaces();
         if let Some(glob) = self.wildcard()? {
-            return glob_pattern(&normalized_tag(field, &glob));
+            return glob_pattern(&folded_tag(field, &glob));
         }
 
         let has_leading_star = self.scanner.accept_here("*");
         let text = if self.scanner.accept_here("$") {
-            self.parameter()?.into()
+            self.parameter()?
         } else if self.scanner.peek() == Some(b'"') || self.scanner.is_at_single_quotes() {
-            unescaped(self.scanner.between_quotes()?)
+            self.scanner.between_quotes()?
         } else {
             let length = length_until(self.scanner.rest(), b"*|{}").filter(|length| *length > 0);
             let length = length.ok_or_else(|| self.scanner.expected("a tag and '}'"))?;
-            unescaped(self.scanner.take(length))
+            without_trailing_spaces(self.scanner.take(length))
         };
-
         let has_trailing_star = self.scanner.accept_here("*");
-        affix_pattern(normalized_tag(field, &text).into_owned(), has_leading_star, has_trailing_star)
+
+        // A space at the edge of a prefix, suffix or infix is within the tag.
+        let text = unescaped(text);
+        let is_part = has_leading_star || has_trailing_star;
+        let tag = if is_part { folded_tag(field, &text) } else { normalized_tag(field, &text) };
+        affix_pattern(tag.into_owned(), has_leading_star, has_trailing_star)
     }
 
     /// Parses the condition after the name of a numeric field: `:[low high]`, `:[value]`, or a comparison such as `>= 5`.
@@ -192,7 +196,7 @@ impl Parser<'_> {
         Ok(if is_negated { 0.0 - number } else { number })
     }
 
-    /// Parses the `@field)` that follows `ismissing(`, into a condition that the document has no value in that field.
+    /// Parses the `@field)` that follows `ismissing(`, into a condition that the document lacks that field.
     /// The field must have `INDEXMISSING`.
     pub(super) fn missing(&mut self) -> Result<Expression> {
         self.scanner.expect("@")?;

@@ -51,7 +51,7 @@ pub(crate) fn parse(text: &[u8], schema: &Schema, settings: &Settings<'_>) -> Re
     }
 
     let mut parser = Parser {
-        scanner: Scanner::new(text),
+        scanner: Scanner::new(text, settings.dialect),
         schema,
         settings,
         terms: Vec::new(),
@@ -73,7 +73,7 @@ pub(crate) fn parse(text: &[u8], schema: &Schema, settings: &Settings<'_>) -> Re
 
 impl<'q> Parser<'q> {
     pub(super) fn is_first_dialect(&self) -> bool {
-        self.settings.dialect == 1
+        self.scanner.is_first_dialect
     }
 
     /// Parses up to a closing parenthesis or the end. Words are searched in `fields`. In dialect 1, `|` (or) binds more
@@ -134,13 +134,14 @@ impl<'q> Parser<'q> {
     /// stopwords.
     fn bare_operand(&mut self, fields: &[usize]) -> Result<Operand> {
         // This skips the separators before the operand.
-        self.scanner.next_token();
+        let token = self.scanner.next_token();
         if self.scanner.accept_here("(") {
             let inner = self.expression(fields)?;
             self.scanner.expect(")")?;
             return Ok(inner);
         }
-        if self.scanner.accept_here("-") {
+        if token == Some(b'-') {
+            self.scanner.take(1);
             return Ok(self.operand_of_prefix(fields)?.map(|inner| Expression::Not(Box::new(inner))));
         }
         if self.scanner.accept_here("~") {

@@ -5,7 +5,7 @@ use super::{Expression, Pattern, TextTerm};
 use crate::Result;
 use crate::arguments::invalid;
 use crate::schema::Flag;
-use crate::text::{lower_case, normalized, stem, word_length, words};
+use crate::text::{lower_case, normalized, stem, words};
 
 const TERMS_MAX: usize = 1_024;
 const FUZZY_DISTANCE_MAX: usize = 3;
@@ -16,7 +16,7 @@ impl Parser<'_> {
     /// Parses a phrase, a wildcard or fuzzy pattern, or a word with an optional `*` at either end, to be searched in
     /// `fields`. A lone `*` matches all documents. Returns `None` for a stopword.
     pub(super) fn text_operand(&mut self, fields: &[usize]) -> Result<Operand> {
-        if self.scanner.peek() == Some(b'"') || self.scanner.is_at_single_quotes() {
+        if self.scanner.is_at_phrase() {
             return self.phrase(fields);
         }
 
@@ -44,15 +44,19 @@ impl Parser<'_> {
     }
 
     fn is_at_word(&self) -> bool {
-        self.scanner.peek() == Some(b'$') || word_length(self.scanner.rest()) > 0
+        self.scanner.peek() == Some(b'$') || self.scanner.term_length() > 0
     }
 
-    /// Parses a word or a parameter, and normalizes it.
+    /// Parses a word, a number or a parameter, and normalizes it.
     fn word(&mut self) -> Result<Vec<u8>> {
         if self.scanner.accept_here("$") {
-            return Ok(lower_case(self.parameter()?).into_owned());
+            return Ok(normalized(self.parameter()?).into_owned());
         }
-        Ok(normalized(self.scanner.word("a word")?).into_owned())
+
+        match self.scanner.term_length() {
+            0 => Err(self.scanner.expected("a word")),
+            length => Ok(normalized(self.scanner.take(length)).into_owned()),
+        }
     }
 
     /// Parses a quoted phrase to be searched in `fields`. Empty quotes search for an empty string, which needs
