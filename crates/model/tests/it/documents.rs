@@ -122,6 +122,7 @@ fn a_command_stops_at_its_limits_of_memory_and_steps() {
     let before = ["deep", "wide"].map(|key| bulk(store.call(&format!("JSON.GET {key}"))));
 
     let long = format!("{:?}", "x".repeat(100_000));
+    let folded = format!("$[?@=~'(?i){}']", "[ -\u{10ffff}]".repeat(100));
     let filters = format!("${}{}", "[?@".repeat(5), "]".repeat(5));
     let parentheses = format!("$[?{}@{}]", "(".repeat(33), ")".repeat(33));
     for (command, error) in [
@@ -133,6 +134,7 @@ fn a_command_stops_at_its_limits_of_memory_and_steps() {
         (&["JSON.STRAPPEND", "wide", "$[*]", &long], "a quarter of memory"),
         (&["JSON.SET", "wide", "$[:20]", &long], "max_value"),
         (&["JSON.GET", "wide", "$[?@=~'(a{999}){999}']"], "unsupported regular expression"),
+        (&["JSON.GET", "wide", &folded], "steps"),
         (&["JSON.GET", "wide", &filters], "at most 4 filters"),
         (&["JSON.GET", "wide", &parentheses], "at most 32 parentheses"),
         (&["JSON.GET", "wide", &".a".repeat(40_000)], "at most 65536 bytes"),
@@ -141,6 +143,25 @@ fn a_command_stops_at_its_limits_of_memory_and_steps() {
         assert!(reply.starts_with("! ERR") && reply.contains(error), "{}: {reply:.200}", command[0]);
     }
     assert_eq!(["deep", "wide"].map(|key| bulk(store.call(&format!("JSON.GET {key}")))), before);
+}
+
+/// Regression test: `(?i)` and the classes knew only ASCII.
+#[test]
+fn regular_expressions_know_unicode() {
+    let mut store = store();
+    run(&mut store, &["JSON.SET", "names", "$", r#"["Émile","Emile","٣"]"#]);
+
+    for (pattern, expected) in [
+        ("(?i)émile", r#"["Émile"]"#),
+        (r"^\\w{5}$", r#"["Émile","Emile"]"#),
+        (r"\\bmile", "[]"),
+        (r"\\d", r#"["٣"]"#),
+        ("", r#"["Émile","Emile","٣"]"#),
+    ] {
+        let path = format!(r#"$[?@=~"{pattern}"]"#);
+        let found = bulk(store.run(&[b"JSON.GET", b"names", path.as_bytes()]).reply);
+        assert_eq!(String::from_utf8(found).unwrap(), expected, "{pattern}");
+    }
 }
 
 #[test]

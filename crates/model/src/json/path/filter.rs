@@ -1,19 +1,13 @@
 //! The conditions of `[?…]`.
 
+use super::pattern::Pattern;
 use super::select::Selection;
 use super::{Place, Segment};
-use crate::error::{ErrorReply, Stop};
+use crate::error::Stop;
 use crate::json::{Budget, Json};
-use regex_lite::{Regex, RegexBuilder};
 use smallvec::SmallVec;
 use std::cmp::Ordering;
 
-/// The limit for the size of a compiled regular expression, in bytes.
-const REGEX_BYTES_MAX: usize = 64 << 10;
-/// The size up to which a regular expression counts as a small one.
-const SMALL_REGEX_BYTES: usize = 4 << 10;
-/// The number of bytes of a compiled expression that may take one step for each byte of a text.
-const REGEX_BYTES_PER_STEP: usize = 512;
 /// The number of bytes of two values that are compared in the time of one step.
 const COMPARED_BYTES_PER_STEP: usize = 32;
 
@@ -25,7 +19,7 @@ pub(super) enum Filter<'p> {
     Compares(Term<'p>, Relation, Term<'p>),
     /// `!=`, which also holds if a term has no value.
     Differs(Term<'p>, Term<'p>),
-    Matches(Term<'p>, Pattern),
+    Matches(Term<'p>, Box<Pattern>),
     /// `=~` with an expression that is in the document.
     MatchesSelected(Term<'p>, Term<'p>),
 }
@@ -45,41 +39,6 @@ pub(super) enum Relation {
 
 /// Returns whether an order between two values satisfies an operator.
 pub(super) type IsWanted = fn(Ordering) -> bool;
-
-pub(super) struct Pattern {
-    regex: Regex,
-    /// An upper bound for the compiled size, to which the time of a search is proportional.
-    bytes: usize,
-}
-
-impl Pattern {
-    /// Compiles the regular expression of `=~`, and charges its size to `budget`. The small size limit is tried first,
-    /// because the limit that suffices serves as the estimate of the size.
-    pub(super) fn compile(text: &str, budget: &Budget) -> Result<Pattern, Stop> {
-        let build =
-            |bytes| RegexBuilder::new(text).size_limit(bytes).build().map(|regex| Pattern { regex, bytes });
-        let pattern = build(SMALL_REGEX_BYTES).or_else(|_| build(REGEX_BYTES_MAX));
-        let pattern = pattern
-            .map_err(|error| ErrorReply::new(format!("ERR unsupported regular expression: {error}")))?;
-
-        budget.step(text.len() + pattern.bytes / 16)?;
-        budget.allocate(pattern.bytes)?;
-        Ok(pattern)
-    }
-
-    /// Returns whether the expression matches any string in `values`, and charges each search to `budget` beforehand.
-    fn matches_any(&self, values: &[&Json<'_>], budget: &Budget) -> Result<bool, Stop> {
-        for value in values {
-            if let Json::String(text) = value {
-                budget.step((1 + text.len()).saturating_mul(self.bytes / REGEX_BYTES_PER_STEP))?;
-                if self.regex.is_match(text) {
-                    return Ok(true);
-                }
-            }
-        }
-        Ok(false)
-    }
-}
 
 impl Relation {
     /// Returns whether two JSON values have this relation. An order holds only between scalars of the same type.
@@ -159,7 +118,7 @@ impl Filter<'_> {
             Filter::Differs(left, right) => {
                 Ok(!Relation::Equal.holds_for_any(&values(left)?, &values(right)?, budget)?)
             }
-            Filter::Matches(term, pattern) => pattern.matches_any(&values(term)?, budget),
+            Filter::Matches(term, pattern) => matches_any(pattern, &values(term)?, budget),
             Filter::MatchesSelected(term, patterns) => {
                 matches_selected(&values(term)?, &values(patterns)?, budget)
             }
@@ -183,12 +142,24 @@ fn any_evaluates_to<'d>(
     Ok(false)
 }
 
+/// Returns whether a regular expression matches any string in `values`.
+fn matches_any(pattern: &Pattern, values: &[&Json<'_>], budget: &Budget) -> Result<bool, Stop> {
+    for value in values {
+        if let Json::String(text) = value
+            && pattern.matches(text, budget)?
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Returns whether any string in `values` matches any string in `patterns`, which are compiled as regular expressions.
 /// The memory of each compiled expression counts against `budget` only while it is in use.
 fn matches_selected(values: &[&Json<'_>], patterns: &[&Json<'_>], budget: &Budget) -> Result<bool, Stop> {
     for pattern in patterns {
         if let Json::String(text) = pattern
-            && budget.scoped(|| Pattern::compile(text, budget)?.matches_any(values, budget))?
+            && budget.scoped(|| matches_any(&*Pattern::compile(text, budget)?, values, budget))?
         {
             return Ok(true);
         }

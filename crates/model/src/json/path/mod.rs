@@ -4,6 +4,7 @@
 //! command replies as if there were only one value.
 
 mod filter;
+mod pattern;
 mod select;
 mod syntax;
 

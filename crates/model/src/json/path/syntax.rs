@@ -11,7 +11,8 @@
 //!
 //! Spaces may separate these parts.
 
-use super::filter::{Filter, IsWanted, Pattern, Relation, Term};
+use super::filter::{Filter, IsWanted, Relation, Term};
+use super::pattern::Pattern;
 use super::{Path, Segment};
 use crate::error::{ErrorReply, Stop};
 use crate::json::{Budget, Json, Number};
