@@ -4,10 +4,12 @@ use crate::{Error, Result, boot_time};
 use kvorum_sync::Moment;
 use parking_lot::{Condvar, Mutex};
 use serde::Serialize;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// How long a node sends no replicas after its transfers were cancelled.
+/// How long a cancelled transfer does not start again.
 const TRANSFER_PAUSE_MICROS: u64 = 60_000_000;
 
 /// A kind of long operation.
@@ -70,6 +72,8 @@ pub fn pause_after(bytes: u64, rate: u64) -> Duration {
 /// A running operation, as operators see it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct OperationStatus {
+    /// Tells it from the other operations of its kind on its node.
+    pub id: String,
     /// What is done.
     pub kind: OperationKind,
     /// What it is done to.
@@ -87,7 +91,9 @@ pub struct OperationStatus {
 pub struct Operations {
     running: Mutex<Vec<Weak<Operation>>>,
     rates: Mutex<Rates>,
-    transfers_paused_until: Mutex<Moment>,
+    last_id: AtomicU64,
+    /// The ends of the pauses of transfers, by their ids. `None` stands for all transfers.
+    transfer_pauses: Mutex<BTreeMap<Option<String>, Moment>>,
 }
 
 /// An operation, which is listed until it is dropped.
@@ -121,7 +127,8 @@ impl Operations {
     /// Registers a new operation, which operators can see and cancel until the returned handle is dropped.
     pub fn begin(&self, kind: OperationKind, subject: &str) -> Arc<Operation> {
         let unit = if kind == OperationKind::Verify { "shards" } else { "bytes" };
-        let status = OperationStatus { kind, subject: subject.to_owned(), done: 0, total: 0, unit };
+        let id = (self.last_id.fetch_add(1, Ordering::Relaxed) + 1).to_string();
+        let status = OperationStatus { id, kind, subject: subject.to_owned(), done: 0, total: 0, unit };
         let state = Mutex::new(State { status, is_cancelled: false, release: None });
         let operation = Arc::new(Operation { state, cancelled: Condvar::new() });
 
@@ -146,24 +153,41 @@ impl Operations {
         self.active().iter().map(|operation| operation.state.lock().status.clone()).collect()
     }
 
-    /// Cancels the operations of one kind. Cancelling transfers also pauses the optional ones for a while, so that they
-    /// do not start again at once.
-    pub fn cancel(&self, kind: OperationKind) {
+    /// Cancels the operations of one kind, or only the one with the id `only`. Cancelled transfers that are optional
+    /// pause for a while, so that they do not start again at once.
+    pub fn cancel(&self, kind: OperationKind, only: Option<&str>) {
         if kind == OperationKind::Transfer {
-            *self.transfers_paused_until.lock() = boot_time::now().after_micros(TRANSFER_PAUSE_MICROS);
+            let now = boot_time::now();
+            let mut pauses = self.transfer_pauses.lock();
+            pauses.retain(|_, end| now < *end);
+            pauses.insert(only.map(str::to_owned), now.after_micros(TRANSFER_PAUSE_MICROS));
         }
 
         for operation in &self.active() {
-            let has_kind = operation.state.lock().status.kind == kind;
-            if has_kind {
+            let is_chosen = operation.state.lock().status.is_chosen(kind, only);
+            if is_chosen {
                 operation.cancel();
             }
         }
     }
 
-    /// Returns whether transfers have been cancelled recently.
-    pub fn are_transfers_paused(&self) -> bool {
-        boot_time::now() < *self.transfers_paused_until.lock()
+    /// Returns whether the transfer with this id has been cancelled recently, alone or with all others.
+    pub fn is_transfer_paused(&self, id: &str) -> bool {
+        let now = boot_time::now();
+        let pauses = self.transfer_pauses.lock();
+        pauses.iter().any(|(only, end)| now < *end && only.as_deref().is_none_or(|only| only == id))
+    }
+}
+
+/// Returns the id of the transfer of a replica group to a node, from the names of both.
+pub fn transfer_id(group: &str, to: &str) -> String {
+    format!("{group} to {to}")
+}
+
+impl OperationStatus {
+    /// Returns whether the operation has this kind, and the id `only` if that is given.
+    pub fn is_chosen(&self, kind: OperationKind, only: Option<&str>) -> bool {
+        self.kind == kind && only.is_none_or(|id| id == self.id)
     }
 }
 
@@ -213,5 +237,22 @@ impl Operation {
         } else {
             Ok(())
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cancelling_one_transfer_pauses_no_other() {
+        let operations = Operations::default();
+        let ids = [transfer_id("0/0-7", "n4"), transfer_id("0/8-15", "n4")];
+        let paused = || ids.each_ref().map(|id| operations.is_transfer_paused(id));
+
+        operations.cancel(OperationKind::Transfer, Some(&ids[0]));
+        assert_eq!(paused(), [true, false]);
+        operations.cancel(OperationKind::Transfer, None);
+        assert_eq!(paused(), [true, true]);
     }
 }

@@ -51,6 +51,39 @@ fn long_operations_are_limited_listed_and_cancelled_through_any_node() {
     until("the transfer has ended", || nodes.iter().all(|node| !lists(node, "transfer")));
 }
 
+/// Regression test: the console could only cancel all operations of a kind.
+#[test]
+fn one_operation_is_cancelled_by_its_id() {
+    let mut cluster = Cluster::new(3);
+    cluster.flags.push("--transfer-rate=64KiB".to_owned());
+    let mut nodes = cluster.start_all();
+    fill(&nodes[0]);
+    nodes.pop().unwrap().kill();
+    std::fs::remove_dir_all(cluster.data(2)).unwrap();
+    let _emptied = cluster.start(2);
+
+    let mut listed = None;
+    until("a transfer is listed", || {
+        listed = nodes.iter().enumerate().find_map(|(number, node)| {
+            let status = get(node, "/v1/status");
+            let transfer = status["operations"].as_array()?.iter().find(|one| one["kind"] == "transfer")?;
+            Some((number, transfer["id"].as_str().expect("an operation has an id").replace(' ', "%20")))
+        });
+        listed.is_some()
+    });
+    let (sender, id) = listed.unwrap();
+    let cancel_through_other = |id: &str| {
+        let request = format!("DELETE /v1/operations/transfer?node=n{sender}&id={id}");
+        let answer: serde_json::Value =
+            serde_json::from_slice(&nodes[1 - sender].http(&request, b"").raw).unwrap();
+        answer["cancelled"].as_u64()
+    };
+
+    assert_eq!(cancel_through_other("another"), Some(0));
+    assert_eq!(cancel_through_other(&id), Some(1));
+    until("the transfer has ended", || !lists(&nodes[sender], "transfer"));
+}
+
 #[test]
 fn a_diagnosis_describes_every_node_and_contains_no_secret_key_or_value() {
     let mut cluster = Cluster::new(3);

@@ -2,7 +2,7 @@
 
 use crate::node::Node;
 use crate::runtime::ClusterStatus;
-use kvorum_catalog::operations::{OperationKind, OperationStatus, Operations};
+use kvorum_catalog::operations::{OperationKind, OperationStatus, Operations, transfer_id};
 
 impl Node {
     /// Returns the register of this node's long operations.
@@ -19,6 +19,7 @@ impl Node {
 
         let sent = cluster.transfers.iter().filter(|transfer| Some(&*transfer.from) == self.name());
         all.extend(sent.map(|transfer| OperationStatus {
+            id: transfer_id(&transfer.shard, &transfer.to),
             kind: OperationKind::Transfer,
             subject: format!("{} to {}", transfer.shard, transfer.to),
             done: transfer.sent_bytes,
@@ -29,6 +30,8 @@ impl Node {
         let me = cluster.nodes.iter().find(|node| node.id == cluster.me);
         if let Some(leaving) = me.and_then(|me| me.leaving.as_ref()) {
             all.push(OperationStatus {
+                // A node has only one removal.
+                id: OperationKind::Removal.word().to_owned(),
                 kind: OperationKind::Removal,
                 subject: "this node".to_owned(),
                 done: cluster.count_shards(|_| true).saturating_sub(leaving.shards) as u64,
@@ -39,10 +42,16 @@ impl Node {
         all
     }
 
-    /// Cancels this node's operations of one kind other than a removal, and returns their number.
-    pub fn cancel_operations(&self, kind: OperationKind) -> usize {
+    /// Cancels this node's operations of one kind other than a removal, or only the one with the id `only`. Returns their
+    /// number.
+    pub fn cancel_operations(&self, kind: OperationKind, only: Option<&str>) -> usize {
         let running = self.running_operations(self.cluster_summary().as_ref());
-        self.operations().cancel(kind);
-        running.iter().filter(|operation| operation.kind == kind).count()
+        let count = running.iter().filter(|operation| operation.is_chosen(kind, only)).count();
+
+        // An id that names no operation must not be remembered as a paused transfer.
+        if only.is_none() || count > 0 {
+            self.operations().cancel(kind, only);
+        }
+        count
     }
 }

@@ -5,7 +5,7 @@ use super::Cluster;
 use bytes::Bytes;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::boot_time;
-use kvorum_catalog::operations::pause_after;
+use kvorum_catalog::operations::{pause_after, transfer_id};
 use kvorum_control::Report;
 use kvorum_replica::{ControlReport, Group, Job, Outbox, ReplicaInput, ShardReplica, Trees, wire};
 use kvorum_sync::{Alarm, Confirmation, Lane, Message, Moment, StoreId};
@@ -208,13 +208,14 @@ impl Cluster {
     }
 
     /// Submits a replica's disk job to a thread pool. Its result is fed back to the replica as an input. A transfer
-    /// that the group can serve without is limited to `transfer_rate`, and is refused while transfers are paused.
+    /// that the group can serve without is limited to `transfer_rate`, and is refused while it is paused.
     fn submit_job(self: &Arc<Self>, shard: ShardId, job: Job) {
         let cluster = Arc::clone(self);
 
-        let is_optional = job.sends_replica_to().is_some_and(|to| self.serves_without(shard, to));
+        let optional_to = job.sends_replica_to().filter(|to| self.serves_without(shard, *to));
+        let is_paused = optional_to.is_some_and(|to| self.is_transfer_paused(shard, to));
         // The rate is in bytes per second, and 0 means no limit. Limited jobs share one thread, which pauses after each.
-        let rate = if is_optional { self.operations.rates().transfer } else { 0 };
+        let rate = if optional_to.is_some() { self.operations.rates().transfer } else { 0 };
 
         let work = move |job: Job| {
             let done = job.run(&cluster.store);
@@ -224,7 +225,7 @@ impl Cluster {
         };
 
         let submitted = match rate {
-            _ if is_optional && self.operations.are_transfers_paused() => Err(job),
+            _ if is_paused => Err(job),
             0 => self.jobs.run(job, work),
             _ => self.paced_jobs.run(job, work),
         };
@@ -233,6 +234,12 @@ impl Cluster {
             // recursing without end.
             self.replicas.refused_jobs.lock().push((shard, Box::new(job.refuse())));
         }
+    }
+
+    /// Returns whether an operator has recently cancelled the transfer of a group to the node `to`.
+    fn is_transfer_paused(&self, shard: ShardId, to: StoreId) -> bool {
+        let id = transfer_id(&self.control.map().group_name(shard), &self.control.name(to));
+        self.operations.is_transfer_paused(&id)
     }
 
     /// Returns whether a group has a leader and a majority without `store`. Otherwise clients wait for its transfer.

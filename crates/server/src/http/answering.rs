@@ -21,8 +21,8 @@ pub(crate) fn register_peer_query_handler(shared: &Arc<Shared>) {
 }
 
 /// Answers a query from the server of another node with this node's part. The field `ask` names the query. Some queries
-/// have an effect: `cancel` cancels long operations,
-/// `script` repeats `SCRIPT LOAD` or `SCRIPT FLUSH`, `kill` stops a long script, and `disconnect` closes a connection.
+/// have an effect: `cancel` and `cancel_one` cancel long operations, `script` repeats `SCRIPT LOAD` or `SCRIPT FLUSH`, `kill`
+/// stops a long script, and `disconnect` closes a connection.
 fn answer(shared: &Shared, question: &Value) -> Result<Value, String> {
     let number = |name: &str| question[name].as_u64().unwrap_or_default();
     let limit = usize::try_from(number("limit")).unwrap_or(usize::MAX);
@@ -33,9 +33,9 @@ fn answer(shared: &Shared, question: &Value) -> Result<Value, String> {
         Some("slowlog") => Ok(slow_log::own(shared, limit).into()),
         Some("log") => Ok(log::own(shared, limit)),
         Some("diagnostics") => Ok(diagnostics::own(shared)),
-        Some("cancel") => {
+        Some("cancel" | "cancel_one") => {
             let kind = operations::kind_named(question["kind"].as_str().unwrap_or_default().as_bytes())?;
-            Ok(shared.node.cancel_operations(kind).into())
+            Ok(shared.node.cancel_operations(kind, question["id"].as_str()).into())
         }
         Some("clients") => Ok(clients::own(shared, limit)),
         Some("credentials") => Ok(credentials_of_nodes::answer(shared)),

@@ -124,7 +124,7 @@ static ROUTES: &[Route] = &[
     route("/v1/log", &["GET"], &["limit", "node"], Handler::Log),
     route("/v1/clients", &["GET"], &["limit", "scope"], Handler::Clients),
     route("/v1/clients/{id}", &["DELETE"], &["node"], Handler::Client),
-    route("/v1/operations/{kind}", &["DELETE"], &["node"], Handler::Cancel),
+    route("/v1/operations/{kind}", &["DELETE"], &["node", "id"], Handler::Cancel),
     route("/v1/diagnostics", &["GET"], &[], Handler::Diagnostics),
     route("/v1/commands", &["GET"], &[], Handler::CommandList),
     route(SESSION, &["GET", "POST", "DELETE"], &[], Handler::Session),

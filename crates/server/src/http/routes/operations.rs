@@ -17,8 +17,9 @@ pub(crate) fn kind_named(word: &[u8]) -> Result<OperationKind, String> {
     })
 }
 
-/// Cancels the long operations of the kind that `word` names, on the node in the query or on all nodes. Responds with
-/// their number, and with the nodes that did not respond (`silent`).
+/// Cancels the long operations of the kind that `word` names, on the node in the query or on all nodes. With an `id`,
+/// it cancels only that operation of one node, by default of this one. Responds with their number, and with the nodes that
+/// did not respond (`silent`).
 pub(crate) async fn cancel(
     caller: &Caller<'_>,
     word: &[u8],
@@ -26,22 +27,28 @@ pub(crate) async fn cancel(
 ) -> Result<Response<Body>, ShortResponse> {
     let kind = kind_named(word).map_err(|text| ShortResponse::text(StatusCode::BAD_REQUEST, text))?;
     let shared = caller.shared;
-    let node = query.get("node").map(String::from_utf8_lossy);
-    let question = json!({ "ask": "cancel", "kind": kind });
+    let id = query.get("id").map(String::from_utf8_lossy);
+    let only = id.as_deref();
+    let named = query.get("node").map(String::from_utf8_lossy);
+    let node = named.as_deref().or(only.and(shared.node.name()));
+
+    // A node that does not know ids must refuse the question, instead of cancelling all its operations.
+    let ask = if only.is_some() { "cancel_one" } else { "cancel" };
+    let question = json!({ "ask": ask, "kind": kind, "id": only });
+    let cancel_here = || Value::from(shared.node.cancel_operations(kind, only));
     caller.audit_action("operation_cancelled", "object", word);
 
-    let (counts, silent) = match node.as_deref() {
+    let (counts, silent) = match node {
         // The removal of a node is a state in the cluster map, which this node can change without asking another.
         node if kind == OperationKind::Removal => {
             (vec![cancel_removals(shared, node).await?.into()], Vec::new())
         }
-        Some(name) if Some(name) == shared.node.name() => {
-            (vec![shared.node.cancel_operations(kind).into()], Vec::new())
-        }
+        Some(name) if Some(name) == shared.node.name() => (vec![cancel_here()], Vec::new()),
         Some(name) => (vec![other_nodes::ask_one(shared, name, &question).await?], Vec::new()),
+        None if only.is_some() => (vec![cancel_here()], Vec::new()),
         None => {
             let (mut counts, silent) = other_nodes::ask(shared, &question).await;
-            counts.push(shared.node.cancel_operations(kind).into());
+            counts.push(cancel_here());
             (counts, silent)
         }
     };
