@@ -4,12 +4,12 @@ import { keyOf } from "./bytes.js";
 import { count, duration, micros, percentage, size, time } from "./format.js";
 import { Latency } from "./latency.js";
 import { useLive } from "./live.js";
-import { Notice, Table, Tabs, Trouble } from "./parts.js";
+import { Confirmation, Notice, Table, Tabs, Trouble, useChoice } from "./parts.js";
 import { link, word } from "./route.js";
 import { session } from "./session.js";
 import { ALONE } from "./status.js";
 import { Text } from "./text.js";
-import { html, useState } from "./vendor/htm/standalone.module.js";
+import { html } from "./vendor/htm/standalone.module.js";
 
 /** @typedef {import("./bytes.js").Bytes} Bytes */
 /** @typedef {import("./route.js").Params} Params */
@@ -115,21 +115,32 @@ const clients = (disconnect) => [
   { title: "Memory", end: true, cell: (row) => size(row.memory), by: (row) => row.memory },
   { title: "Library", cell: (row) => (row.library === "" ? "" : html`<${Text} of=${row.library} limit=${40} />`), by: (row) => String(row.library) },
   { title: "Node", cell: (row) => row.node ?? ALONE, by: (row) => row.node },
-  ...(disconnect ? [{ title: "", cell: (/** @type {Client} */ row) => html`<button type="button" class="plain danger" aria-label=${`Disconnect ${row.address}`} onClick=${() => disconnect(row)}>disconnect</button>` }] : []),
+  ...(disconnect ? [{ title: "", cell: (/** @type {Client} */ row) => html`<button type="button" class="plain danger" aria-label=${`Disconnect ${row.address}`} onClick=${() => disconnect(row)}>disconnect …</button>` }] : []),
 ];
+
+/** Ids begin again when a node restarts, so the address is a part of a client's identity. @param {Client} row */
+const identity = (row) => `${row.node} ${row.id} ${row.address}`;
+
+/** @param {{ client: Client, onClose: () => void, onChange: () => void }} props */
+function Disconnect({ client, onClose, onChange }) {
+  const act = async () => {
+    await send("DELETE", `v1/clients/${client.id}${client.node === null ? "" : `?node=${encodeURIComponent(client.node)}`}`);
+    onClose();
+    onChange();
+  };
+  return html`<${Confirmation} title=${`Disconnect ${client.address}`} about=${[identity(client)]} label="Disconnect" act=${act} onClose=${onClose}>
+    <p>This closes the connection ${client.name !== "" && html`<code><${Text} of=${client.name} limit=${80} /></code>`} of the user <code><${Text} of=${client.user} limit=${40} /></code> to ${client.node ?? ALONE}.</p>
+  </${Confirmation}>`;
+}
 
 function Clients() {
   const { isUnlocked } = session.use();
-  const [trouble, tell] = useState(/** @type {unknown} */ (null));
   const { data, error, refresh } = useLive(() => get("v1/clients?limit=1000&scope=cluster"), 5, []);
-  /** @param {Client} row */
-  const disconnect = (row) => {
-    tell(null);
-    send("DELETE", `v1/clients/${row.id}${row.node === null ? "" : `?node=${encodeURIComponent(row.node)}`}`).then(refresh, tell);
-  };
-  return html`<${Trouble} of=${error ?? trouble} /><${Missing} of=${data?.silent} />
+  const { chosen, choose, dismiss } = useChoice(/** @type {Client[]} */ (data?.clients ?? []), identity);
+  return html`<${Trouble} of=${error} /><${Missing} of=${data?.silent} />
     ${data && html`<p class="dim">${count(data.total)} clients${data.total > data.clients.length && `, ${data.clients.length} shown`}</p>
-      <${Table} name="Clients" columns=${clients(isUnlocked ? disconnect : null)} rows=${data.clients} id=${(/** @type {Client} */ row) => `${row.node} ${row.id}`} empty="No client is connected." />`}`;
+      <${Table} name="Clients" columns=${clients(isUnlocked ? choose : null)} rows=${data.clients} id=${identity} empty="No client is connected." />`}
+    ${chosen && html`<${Disconnect} client=${chosen} onClose=${dismiss} onChange=${refresh} />`}`;
 }
 
 const VIEWS = new Map([

@@ -12,8 +12,8 @@ const WITHIN_MS = 30_000;
 /** The headers of the console's own reads, which would displace the application's commands from the slow log. */
 const BROWSING = { "Kvorum-Slow-Log": "skip" };
 
-/** The tokens of this tab. Only `session.js` sets them. */
-export const tokens = { read: "", write: "" };
+/** The tokens of this tab, and whether it waits for a login. Only `session.js` sets them. */
+export const tokens = { read: "", write: "", awaitsLogin: false };
 
 /** Renews the tokens after a 401. Returns whether a token is available. @type {(access: Access) => Promise<boolean>} */
 let renew = async () => false;
@@ -61,6 +61,8 @@ async function refusal(response) {
  */
 export async function request(path, { method = "GET", access = "read", headers = {}, body, isLogin = false } = {}) {
   for (let isSecond = false; ; isSecond = true) {
+    // The server would count each request as a failed login.
+    if (tokens.awaitsLogin && !isLogin) throw new Refusal(401, "Nothing was sent: the session has ended.");
     // A node without a password would accept any request that has no token, even from a locked console.
     if (!tokens.read && !isLogin && method !== "GET" && !(await renew("read"))) throw new Refusal(401, "Nothing was sent: there is no session.");
     const token = (access === "write" && tokens.write) || tokens.read;

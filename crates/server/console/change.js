@@ -67,7 +67,7 @@ export function ChangeDialog({ namespace, found: { key, type }, change, onClose 
       setConflict({ version: now.version, value: change.current && (await query(namespace, change.current)) });
     }
   };
-  return html`<${Dialog} title=${change.title} onClose=${onClose}>
+  return html`<${Dialog} title=${change.title} about=${[namespace, key, change.version]} onClose=${onClose}>
     <${Form} label=${change.isDeletion ? "Delete" : "Save"} isDangerous=${change.isDeletion} act=${apply} onCancel=${onClose} isBlocked=${!isUnlocked}>
       ${change.content}
       <${Inputs} of=${change} />

@@ -113,7 +113,7 @@ export function Keys({ status, params }) {
         ${mayBeDeleted && html`<p class="dim">Was it deleted? <a href=${link("keys", { ...params, key: prefix, new: null, view: null, history: "all" })}>History of <${Text} of=${prefix} /></a></p>`}
       </div>
       ${key !== null && !isNew && html`<${Key} key=${`${namespace} ${idOf(key)}`} namespace=${namespace} id=${key} params=${params} onChange=${changed} />`}
-      ${isNew && html`<${NewKey} namespace=${namespace} params=${params} onChange=${changed} />`}
+      ${isNew && html`<${NewKey} key=${namespace} namespace=${namespace} params=${params} onChange=${changed} />`}
     </div>
     ${isDeleting && html`<${DeletePrefix} namespace=${namespace} prefix=${prefix} onClose=${() => erase(false)} onChange=${changed} />`}`;
 }

@@ -1,6 +1,6 @@
-// The password dialogs: to log in, and to unlock writes.
-import { Dialog, Form, Notice } from "./parts.js";
-import { isExposed, lock, logIn, session, unlock } from "./session.js";
+// The controls of the session: to log in, to unlock writes, and to sign out.
+import { Dialog, Form, Modal, Notice } from "./parts.js";
+import { isExposed, lock, logIn, session, signOut, unlock } from "./session.js";
 import { html, useState } from "./vendor/htm/standalone.module.js";
 
 const exposed = () =>
@@ -11,14 +11,20 @@ const text = (form, name) => String(form.get(name) ?? "");
 
 export function Login() {
   const { user, reason } = session.use();
-  return html`<${Dialog} title="Log in" isFirm=${true}>
+  return html`<${Modal} title="Log in to Kvorum" isFirm=${true}>
     <${Form} label="Log in" act=${(/** @type {FormData} */ form) => logIn(text(form, "user") || "default", text(form, "password"))}>
       ${reason && html`<p>${reason}</p>`}
       ${exposed()}
       <label>User <input name="user" autocomplete="username" spellcheck=${false} defaultValue=${user} /></label>
       <label>Password <input name="password" type="password" autocomplete="current-password" autofocus /></label>
     </${Form}>
-  </${Dialog}>`;
+  </${Modal}>`;
+}
+
+/** The user's name in the header, unless the console needs no login. */
+export function Account() {
+  const { user, needsPassword } = session.use();
+  return needsPassword && html`<span class="account"><span class="dim">user</span> <bdi>${user}</bdi> <button type="button" onClick=${signOut}>Sign out</button></span>`;
 }
 
 /** The lock in the header. */
@@ -40,10 +46,10 @@ export function Lock() {
   return html`<button type="button" class="lock" onClick=${press} title=${isUnlocked ? "Return to read-only mode" : "Allow changes, until 15 minutes of inactivity"}>${
     isUnlocked ? "Unlocked · lock" : "Locked · unlock"
   }</button>
-  ${trouble && html`<${Dialog} title="Still locked" onClose=${() => tell("")}><p>${trouble}</p><p class="buttons"><button type="button" onClick=${() => tell("")}>Close</button></p></${Dialog}>`}
+  ${trouble && html`<${Dialog} title="Still locked" about=${[]} onClose=${() => tell("")}><p>${trouble}</p><p class="buttons"><button type="button" onClick=${() => tell("")}>Close</button></p></${Dialog}>`}
   ${
     isAsking &&
-    html`<${Dialog} title="Unlock" onClose=${() => ask(false)}>
+    html`<${Dialog} title="Unlock" about=${[user]} onClose=${() => ask(false)}>
       <${Form} label="Unlock" onCancel=${() => ask(false)} act=${async (/** @type {FormData} */ form) => {
         await unlock(text(form, "password"));
         ask(false);

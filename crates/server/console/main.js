@@ -5,18 +5,18 @@ import { Feed } from "./feed.js";
 import { time } from "./format.js";
 import { Keys } from "./keys.js";
 import { useLive } from "./live.js";
-import { Lock, Login } from "./login.js";
+import { Account, Lock, Login } from "./login.js";
 import { Namespaces } from "./namespaces.js";
 import { Nodes } from "./nodes.js";
 import { Overview } from "./overview.js";
-import { Notice, Trouble } from "./parts.js";
+import { guardDoubleClicks, Notice, Trouble } from "./parts.js";
 import { Prompt } from "./prompt.js";
 import { link, useRoute, word } from "./route.js";
 import { begin, session } from "./session.js";
 import { Space } from "./space.js";
 import { nodesOf } from "./status.js";
 import { Deletions } from "./undo.js";
-import { html, render, useEffect, useRef } from "./vendor/htm/standalone.module.js";
+import { html, render, useEffect, useLayoutEffect, useRef } from "./vendor/htm/standalone.module.js";
 
 /** @typedef {import("./status.js").Status} Status */
 
@@ -54,6 +54,7 @@ function Header({ status, namespace, isStale }) {
     ${status && html`<a class=${problems > 0 ? "problem-count bad" : "problem-count"} href=${link("overview")}>${problems === 0 ? "no problems" : problems === 1 ? "1 problem" : `${problems} problems`}</a>`}
     <a class="namespace" href=${link("keys", { ns: namespace })}><span class="dim">namespace</span> ${namespace}</a>
     <${Lock} />
+    <${Account} />
   </header>`;
 }
 
@@ -84,6 +85,10 @@ function App() {
   useEffect(() => {
     document.title = `${name} · ${status?.node ?? location.host} · Kvorum`;
   }, [name, status?.node]);
+  // Whoever finds the tab of an ended session sees only the login.
+  useLayoutEffect(() => {
+    document.body.classList.toggle("awaits-login", state === "login");
+  }, [state]);
   useEffect(() => {
     // Move the focus to the start of the new page, for screen readers and keyboard users.
     if (before.current !== page) main.current?.focus();
@@ -106,4 +111,5 @@ function App() {
 
 const place = document.getElementById("app");
 if (place) render(html`<${App} />`, place);
+guardDoubleClicks();
 begin();

@@ -92,7 +92,8 @@ function Setting({ status, namespace, name, onChange }) {
   const [asked, ask] = useState({ wanted: "", loss: "" });
   const dismiss = () => ask({ wanted: "", loss: "" });
   const store = async (/** @type {string} */ wanted) => {
-    await send("PUT", `v1/ns/${encodeURIComponent(namespace.name)}`, { [name]: wanted });
+    // Without the condition, this would create a namespace that has just been dropped.
+    await send("PUT", `v1/ns/${encodeURIComponent(namespace.name)}`, { [name]: wanted }, { headers: { "If-Match": "*" } });
     dismiss();
     edit(false);
     onChange();
@@ -112,7 +113,7 @@ function Setting({ status, namespace, name, onChange }) {
       : html`${effective(status, namespace, name)} ${isUnlocked && html`<button type="button" class="plain" aria-label=${`Change ${name}`} onClick=${() => edit(true)}>change</button>`}`
   }${
     asked.loss &&
-    html`<${Confirmation} title=${`Set ${name} to ${asked.wanted}`} name=${namespace.name} label="Change" act=${() => store(asked.wanted)} onClose=${dismiss}>
+    html`<${Confirmation} title=${`Set ${name} to ${asked.wanted}`} about=${[value]} name=${namespace.name} label="Change" act=${() => store(asked.wanted)} onClose=${dismiss}>
       <p>This ${asked.loss}.</p></${Confirmation}>`
   }</dd></div>`;
 }
@@ -154,7 +155,7 @@ function One({ namespace, status, params, onChange }) {
     ${isUnlocked && html`<p class="buttons"><button type="button" class="danger" onClick=${() => drop(true)}>Drop …</button></p>`}
     ${
       isDropped &&
-      html`<${Confirmation} title=${`Drop ${namespace.name}`} name=${namespace.name} label="Drop" onClose=${() => drop(false)}
+      html`<${Confirmation} title=${`Drop ${namespace.name}`} about=${[namespace.mode, namespace.shards]} name=${namespace.name} label="Drop" onClose=${() => drop(false)}
         act=${async () => {
           await send("DELETE", `v1/ns/${encodeURIComponent(namespace.name)}`);
           onChange();
@@ -165,7 +166,7 @@ function One({ namespace, status, params, onChange }) {
 }
 
 /** @param {{ onClose: () => void, onChange: () => void }} props */
-const New = ({ onClose, onChange }) => html`<${Dialog} title="New namespace" onClose=${onClose}>
+const New = ({ onClose, onChange }) => html`<${Dialog} title="New namespace" about=${[]} onClose=${onClose}>
   <${Form} label="Create" onCancel=${onClose} act=${async (/** @type {FormData} */ form) => {
     const name = String(form.get("name"));
     await send("PUT", `v1/ns/${encodeURIComponent(name)}`, { mode: String(form.get("mode")), shards: String(form.get("shards")) }, { headers: { "If-None-Match": "*" } });

@@ -82,41 +82,49 @@ function Leaving({ node }) {
   return html`<${Notice} kind=${waits ? "warn" : "info"}>This node is being removed: ${count(shards)} shards${slotsLeft} are still to be moved. ${waits}</${Notice}>`;
 }
 
+/** @param {ClusterNode} node */
+const pathOf = (node) => `v1/cluster/nodes/${encodeURIComponent(node.name)}`;
+
+/** Confirms the removal of a node. @param {{ node: ClusterNode, isForced: boolean, onClose: () => void }} props */
+function Removal({ node, isForced, onClose }) {
+  const act = async () => {
+    await send("DELETE", isForced ? `${pathOf(node)}/force` : pathOf(node));
+    onClose();
+  };
+  const about = [node.id, isForced];
+  if (!isForced) {
+    return html`<${Confirmation} title=${`Remove ${node.name}`} about=${about} name=${node.name} label="Remove" act=${act} onClose=${onClose}>
+      <p>Its data moves to the other nodes first. Then the node exits, and its data directory cannot be used again.</p>
+    </${Confirmation}>`;
+  }
+  return html`<${Confirmation} title=${`Remove ${node.name} by force`} about=${about} name=${`force ${node.name}`} label="Remove by force" act=${act} onClose=${onClose}>
+    <p>The node is down, so its data cannot be moved. It is removed immediately, and cannot rejoin with its data.</p>
+    <${Notice} kind="warn"><strong>Data may be lost:</strong> the replica groups whose only replica is on this node, and the writes to available namespaces that no other node has received.</${Notice}>
+  </${Confirmation}>`;
+}
+
 /** @param {{ node: ClusterNode }} props */
 function Actions({ node }) {
   const [isAsking, ask] = useState(false);
   const [trouble, tell] = useState(/** @type {unknown} */ (null));
-  const path = `v1/cluster/nodes/${encodeURIComponent(node.name)}`;
   /** @param {string} method */
   const drain = async (method) => {
     try {
       tell(null);
-      await send(method, `${path}/drain`);
+      await send(method, `${pathOf(node)}/drain`);
     } catch (error) {
       tell(error);
     }
   };
-  const isLost = node.state === "down";
+  // When this changes, the `key` below replaces the question with a new one.
+  const isForced = node.state === "down";
   return html`<${Unlocked}>
     <p class="buttons">
       ${node.state === "draining" ? html`<button type="button" onClick=${() => drain("DELETE")}>End drain</button>` : html`<button type="button" onClick=${() => drain("POST")}>Drain</button>`}
       <button type="button" class="danger" onClick=${() => ask(true)}>Remove …</button>
     </p>
     <${Trouble} of=${trouble} />
-    ${
-      isAsking &&
-      html`<${Confirmation} title=${`Remove ${node.name}`} name=${node.name} label="Remove" onClose=${() => ask(false)}
-        act=${async () => {
-          await send("DELETE", isLost ? `${path}/force` : path);
-          ask(false);
-        }}>
-        <p>${
-          isLost
-            ? "The node is unreachable. It will be removed immediately, and its replicas will be rebuilt from the other nodes. It cannot rejoin with its data."
-            : "Its data moves to the other nodes first. Then the node exits, and its data directory cannot be used again."
-        }</p>
-      </${Confirmation}>`
-    }
+    ${isAsking && html`<${Removal} key=${String(isForced)} node=${node} isForced=${isForced} onClose=${() => ask(false)} />`}
   </${Unlocked}>`;
 }
 

@@ -1,5 +1,6 @@
 // Components shared by all pages: tables, dialogs, notices, tabs.
 import { textOf } from "./api.js";
+import { useRoute } from "./route.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm/standalone.module.js";
 
 /**
@@ -50,6 +51,20 @@ export function Table({ name, columns, rows, id, empty = "No entries.", isChosen
   </table></div>`;
 }
 
+/** The row of a changing table that the user has chosen for a dialog. The choice ends when the row is gone.
+ * @template Row
+ * @param {Row[]} rows
+ * @param {(row: Row) => string} identity
+ */
+export function useChoice(rows, identity) {
+  const [id, setId] = useState(/** @type {string | null} */ (null));
+  const chosen = rows.find((row) => identity(row) === id);
+  useLayoutEffect(() => {
+    if (!chosen) setId(null);
+  }, [id, chosen]);
+  return { chosen, choose: (/** @type {Row} */ row) => setId(identity(row)), dismiss: () => setId(null) };
+}
+
 /** The debounce delay of search inputs. */
 const TYPING_MS = 250;
 
@@ -80,10 +95,10 @@ export const Notice = ({ kind = "info", children }) => html`<div class=${`notice
 /** Shows an error, if there is one. @param {{ of: unknown }} props */
 export const Trouble = ({ of }) => (of ? html`<${Notice} kind="bad">${textOf(of)}</${Notice}>` : null);
 
-/** A modal dialog. Escape calls `onClose`, unless `isFirm` is set.
+/** The window of a dialog. Escape calls `onClose`, unless `isFirm` is set. Everything but the login uses `Dialog`.
  * @param {{ title: string, onClose?: () => void, isFirm?: boolean, children?: unknown }} props
  */
-export function Dialog({ title, onClose = () => {}, isFirm = false, children }) {
+export function Modal({ title, onClose = () => {}, isFirm = false, children }) {
   const dialog = useRef(/** @type {HTMLDialogElement | null} */ (null));
   useEffect(() => {
     const shown = dialog.current;
@@ -95,7 +110,40 @@ export function Dialog({ title, onClose = () => {}, isFirm = false, children }) 
     event.preventDefault();
     if (!isFirm) onClose();
   };
-  return html`<dialog ref=${dialog} aria-label=${title} onCancel=${cancel}><h2>${title}</h2>${children}</dialog>`;
+  // Browsers do not let a page refuse every Escape.
+  const closed = () => {
+    if (!dialog.current?.isConnected) return;
+    if (isFirm) dialog.current.showModal();
+    else onClose();
+  };
+  return html`<dialog ref=${dialog} aria-label=${title} onCancel=${cancel} onClose=${closed}><h2>${title}</h2>${children}</dialog>`;
+}
+
+/** A dialog that is bound to what it showed when it opened. `about` lists every value that decides what its action does.
+ * When one of them, the title or the URL changes, its controls disappear in that same rendering, and it calls `onClose`.
+ * @param {{ title: string, about: unknown[], onClose: () => void, isFirm?: boolean, children?: unknown }} props
+ */
+export function Dialog({ title, about, onClose, isFirm, children }) {
+  const subject = JSON.stringify([useRoute(), title, ...about]);
+  const isOutdated = subject !== useRef(subject).current;
+  useLayoutEffect(() => {
+    if (isOutdated) onClose();
+  }, [isOutdated]);
+  return isOutdated ? null : html`<${Modal} title=${title} onClose=${onClose} isFirm=${isFirm}>${children}</${Modal}>`;
+}
+
+/** Ignores the second click of a double click if the first one has put another button under the pointer. */
+export function guardDoubleClicks() {
+  let first = { button: /** @type {Element | null} */ (null), label: "" };
+  addEventListener("click", (event) => {
+    const button = event.target instanceof Element ? event.target.closest("button") : null;
+    const label = button?.textContent ?? "";
+    if (event.detail <= 1) first = { button, label };
+    if (button === null || (button === first.button && label === first.label)) return;
+
+    event.preventDefault();
+    event.stopPropagation();
+  }, { capture: true });
 }
 
 /** A form with one action. It cannot be submitted again while the action runs, and shows the action's error.
@@ -125,17 +173,17 @@ export function Form({ act, label, onCancel, isDangerous = false, isBlocked = fa
   </form>`;
 }
 
-/** Asks the user to type a name to confirm an irreversible action.
- * @param {{ title: string, name: string, label: string, act: () => unknown, onClose: () => void, children?: unknown }} props
+/** Asks the user to confirm an action, by typing `name` if that is given. `about` is that of `Dialog`.
+ * @param {{ title: string, about: unknown[], name?: string, label: string, act: () => unknown, onClose: () => void, children?: unknown }} props
  */
-export function Confirmation({ title, name, label, act, onClose, children }) {
+export function Confirmation({ title, about, name, label, act, onClose, children }) {
   const [typed, type] = useState("");
-  return html`<${Dialog} title=${title} onClose=${onClose}>
-    <${Form} act=${act} label=${label} onCancel=${onClose} isDangerous=${true} isBlocked=${typed !== name}>
+  return html`<${Dialog} title=${title} about=${[name, label, ...about]} onClose=${onClose}>
+    <${Form} act=${act} label=${label} onCancel=${onClose} isDangerous=${true} isBlocked=${typed !== (name ?? "")}>
       ${children}
-      <label>Type <code>${name}</code> to confirm
+      ${name !== undefined && html`<label>Type <code>${name}</code> to confirm
         <input name="name" autocomplete="off" spellcheck=${false} value=${typed} onInput=${(/** @type {any} */ event) => type(event.target.value)} />
-      </label>
+      </label>`}
     </${Form}>
   </${Dialog}>`;
 }

@@ -64,7 +64,7 @@ export function DeletePrefix({ namespace, prefix, onClose, onChange }) {
     if (typed === name) erase().catch(fail);
   };
   const { step, all, done } = state;
-  return html`<${Dialog} title="Delete all keys with a prefix" onClose=${onClose} isFirm=${step === "deleting"}>
+  return html`<${Dialog} title="Delete all keys with a prefix" about=${[namespace, prefix]} onClose=${onClose} isFirm=${step === "deleting"}>
     <p>Prefix <code><${Text} of=${prefix} /></code> in namespace <code>${namespace}</code></p>
     <p role="status">${
       step === "counting" ? `Counting: ${count(all)} …` : step === "asking" ? `${count(all)} keys.` : `${count(done)} of ${count(all)} deleted${step === "over" ? "." : " …"}`

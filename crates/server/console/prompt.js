@@ -146,7 +146,7 @@ export function Prompt({ params }) {
   const namespace = transaction?.namespace ?? word(params, "ns", "0");
   const [line, type] = useState(word(params, "line"));
   const [shown, show] = useState(entries);
-  const [asked, ask] = useState(/** @type {{ name: string, effect: string } | null} */ (null));
+  const [asked, ask] = useState(/** @type {{ id: number, namespace: string, line: string, name: string, effect: string } | null} */ (null));
   const pending = useRef((/** @type {boolean} */ _isConfirmed) => {});
   const isShown = useRef(true);
   // A question that is left unanswered would hold back all later lines.
@@ -159,14 +159,16 @@ export function Prompt({ params }) {
   const { data } = useLive(loadCommands, 0, []);
   const commands = data ?? [];
   useEffect(() => end.current?.scrollIntoView({ block: "nearest" }), [shown]);
-  /** Waits for the user's answer if the line needs confirmation. @param {string} line @returns {Promise<boolean>} */
-  const confirm = async (line) => {
-    const question = session.get().isUnlocked ? await questionFor(currentNamespace(), line) : null;
+  /** Waits for the user's answer if the line needs confirmation. @param {string} namespace @param {string} line @returns {Promise<boolean>} */
+  const confirm = async (namespace, line) => {
+    // The console may be unlocked before a transaction is sent.
+    const mayWrite = session.get().isUnlocked || connection.get().transaction !== null;
+    const question = mayWrite ? await questionFor(namespace, line) : null;
     if (question === null) return true;
     const isConfirmed = await new Promise((answer) => {
       if (!isShown.current) return answer(false);
       pending.current = answer;
-      ask(question);
+      ask({ ...question, id: last, namespace, line });
     });
     ask(null);
     return isConfirmed;
@@ -193,9 +195,10 @@ export function Prompt({ params }) {
     type("");
     // One line at a time, as on a connection: a SELECT decides where the next line goes.
     running = running.then(async () => {
-      if (await confirm(line)) return add(await execute(currentNamespace(), line, commands));
+      const namespace = currentNamespace();
+      if (await confirm(namespace, line)) return add(await execute(namespace, line, commands));
       last += 1;
-      add({ id: last, namespace: currentNamespace(), line, reply: undefined, trouble: "Not sent." });
+      add({ id: last, namespace, line, reply: undefined, trouble: "Not sent." });
     });
   };
   /** @param {KeyboardEvent} event */
@@ -222,5 +225,6 @@ export function Prompt({ params }) {
       </form>
       <${Hint} commands=${commands} line=${line} />
     </div>
-    ${asked && html`<${Confirmation} title="Confirm the command" name=${asked.name} label="Send" act=${() => pending.current(true)} onClose=${() => pending.current(false)}><p>It ${asked.effect}.</p></${Confirmation}>`}`;
+    ${asked && html`<${Confirmation} key=${asked.id} title="Confirm the command" about=${[asked.namespace, asked.line]} name=${asked.name} label="Send" act=${() => pending.current(true)} onClose=${() => pending.current(false)}>
+      <p><code>${asked.namespace}> <${Text} of=${asked.line} limit=${200} /></code></p><p>It ${asked.effect}.</p></${Confirmation}>`}`;
 }

@@ -1,6 +1,6 @@
 // The state is kept in the URL fragment, so that a view can be shared and no proxy logs the names of keys.
 import { percent, wrapped } from "./bytes.js";
-import { useEffect, useState } from "./vendor/htm/standalone.module.js";
+import { useLayoutEffect, useState } from "./vendor/htm/standalone.module.js";
 
 /** @typedef {import("./bytes.js").Bytes} Bytes */
 /** @typedef {Record<string, Bytes | null | undefined>} Params */
@@ -70,7 +70,8 @@ export function word(params, name, otherwise = "") {
 
 export function useRoute() {
   const [route, set] = useState(current);
-  useEffect(() => {
+  // `useEffect` would miss a change before the next frame.
+  useLayoutEffect(() => {
     const changed = () => set(current());
     addEventListener("hashchange", changed);
     return () => removeEventListener("hashchange", changed);

@@ -11,7 +11,7 @@ const IDLE_MS = 15 * 60_000;
 export const session = shared({
   /** The state is `login` while the password dialog is shown. */
   state: /** @type {"starting" | "login" | "open"} */ ("starting"),
-  /** Whether the user has logged in before. If so, the page and its input stay behind the next login dialog. */
+  /** Whether the user has logged in before. If so, the page and its input are kept, hidden, during the next login. */
   hasBegun: false,
   user: "default",
   needsPassword: false,
@@ -51,18 +51,46 @@ function stored() {
   }
 }
 
+/** The user whose data the page has loaded, once the server has named it. @type {string | null} */
+let owner = null;
+
 async function learn() {
   const who = await get("v1/session");
+  owner = who.user;
   session.set({ user: who.user, needsPassword: who.needs_password || who.user !== "default", mayWrite: who.console === "write" });
+}
+
+/** Loads the console anew at its first page. Unlike a list of things to reset, this cannot overlook any of a user's data. */
+function clearPage() {
+  history.replaceState(null, "", location.pathname);
+  location.reload();
+}
+
+/** Shows the login dialog, and stops all other requests. @param {string} reason */
+function awaitLogin(reason) {
+  keep("");
+  tokens.awaitsLogin = true;
+  session.set({ state: "login", needsPassword: true, reason });
 }
 
 /** @param {string} user @param {string} password */
 export async function logIn(user, password) {
   const found = await ask(user, password, "read");
   keep(found.token);
+  if (session.get().hasBegun && found.user !== owner) return clearPage();
+
+  owner = found.user;
+  tokens.awaitsLogin = false;
   session.set({ state: "open", hasBegun: true, user: found.user, needsPassword: password !== "" || user !== "default", reason: "" });
   await learn();
   refreshAll();
+}
+
+export function signOut() {
+  lock();
+  revoke(tokens.read);
+  awaitLogin("");
+  clearPage();
 }
 
 /** Starts the session on page load: with this tab's token, or without a password if none is needed. */
@@ -80,7 +108,7 @@ export async function begin() {
       keep("");
       return begin();
     }
-    session.set({ state: "login", needsPassword: true });
+    awaitLogin("");
   }
 }
 
@@ -103,7 +131,7 @@ async function renewed(access) {
       if (!(error instanceof Refusal) || error.status !== 401) return false;
     }
   }
-  session.set({ state: "login", needsPassword: true, reason: "The session has ended: the server was restarted, or the password has changed." });
+  awaitLogin("The session has ended: the server was restarted, or the password has changed.");
   return false;
 }
 
@@ -121,13 +149,17 @@ export async function unlock(password) {
   session.set({ isUnlocked: true, reason: "" });
 }
 
-/** @param {string} [reason] */
-export function lock(reason = "") {
-  const token = tokens.write;
-  tokens.write = "";
-  session.set({ isUnlocked: false, reason });
+/** @param {string} token */
+function revoke(token) {
   // `keepalive` lets the request complete while the page unloads.
   if (token) fetch("v1/session", { method: "DELETE", headers: { Authorization: `Bearer ${token}` }, keepalive: true }).catch(() => {});
+}
+
+/** @param {string} [reason] */
+export function lock(reason = "") {
+  revoke(tokens.write);
+  tokens.write = "";
+  session.set({ isUnlocked: false, reason });
 }
 
 let lastUse = 0;

@@ -3,7 +3,7 @@
 /** @typedef {import("./format.js").Figure} Figure */
 /** @typedef {{ p50: Figure, p99: Figure, p999: Figure }} Percentiles */
 /** @typedef {{ code: string, severity: "warning" | "error" | "critical", node?: string, text: string, remedy: string, since: number }} Problem */
-/** @typedef {{ kind: string, subject: string, done: number, total: number, unit: string }} Operation */
+/** @typedef {{ id?: string, kind: string, subject: string, done: number, total: number, unit: string }} Operation */
 /** @typedef {{ shards: number, slots: number | null, waits: string | null }} Leaving */
 /**
  * @typedef {object} ClusterNode

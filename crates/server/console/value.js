@@ -20,7 +20,7 @@ import { Versions } from "./versions.js";
 /** @typedef {import("./change.js").Proposal} Proposal */
 
 /** @param {{ namespace: string, found: Found, onClose: () => void, onChange: () => void }} props */
-const SetExpiry = ({ namespace, found, onClose, onChange }) => html`<${Dialog} title="Set expiry" onClose=${onClose}>
+const SetExpiry = ({ namespace, found, onClose, onChange }) => html`<${Dialog} title="Set expiry" about=${[namespace, found.key, found.version]} onClose=${onClose}>
   <${Form} label="Set" onCancel=${onClose} act=${async (/** @type {FormData} */ form) => {
     await expire(namespace, found, ttlOf(form, found));
     onChange();
@@ -60,7 +60,7 @@ function Actions({ namespace, found, params, propose, edit, onChange, onGone }) 
     </p>
     <${Trouble} of=${trouble} />
     ${dialog === "expiry" && html`<${SetExpiry} namespace=${namespace} found=${found} onClose=${() => open("")} onChange=${onChange} />`}
-    ${dialog === "delete" && html`<${Confirmation} title="Delete permanently" name=${plain(found.key)} label="Delete" act=${erase} onClose=${() => open("")}>
+    ${dialog === "delete" && html`<${Confirmation} title="Delete permanently" about=${[namespace, key, version]} name=${plain(found.key)} label="Delete" act=${erase} onClose=${() => open("")}>
       <p>${found.type === "stream" ? "A stream" : `A value of ${size(found.sentBytes ?? found.bytes)}`} cannot be restored.</p></${Confirmation}>`}`;
 }
 

@@ -39,7 +39,7 @@ function RestoreDialog({ namespace, id, params, present, onChange, earlier, onCl
     onChange();
     go(link("keys", { ...params, history: null, view: null }));
   };
-  return html`<${Dialog} title="Restore this value" onClose=${onClose}>
+  return html`<${Dialog} title="Restore this value" about=${[namespace, id, earlier.cursor]} onClose=${onClose}>
     <${Form} label="Restore" act=${act} onCancel=${onClose} isBlocked=${!isUnlocked}>
       <p>${replaced ? `It replaces the present ${replaced.type} (version ${replaced.version}), which stays in the history.` : "The key does not exist now, and is created again."}</p>
       ${deadline !== null && (deadline > Date.now() ? html`<label><input type="checkbox" name="expiry" defaultChecked /> Keep its expiry, ${time(deadline)}</label>` : html`<p>Its time to live has ended, so it is restored without an expiry.</p>`)}

@@ -6,11 +6,13 @@ import { isDeepStrictEqual } from "node:util";
 import { barriers, foreign, launch, show, tab, timed } from "./browser.mjs";
 import { charts } from "./charts.mjs";
 import { collections } from "./collections.mjs";
+import { confirmations } from "./confirmations.mjs";
 import { firstSteps } from "./first-steps.mjs";
 import { history } from "./history.mjs";
 import { HOSTILE, spread, walk } from "./hostile.mjs";
 import { lightLoad, p99 } from "./light.mjs";
 import { end, Node, three, until } from "./nodes.mjs";
+import { users } from "./users.mjs";
 
 const [, , folder, ...groups] = process.argv;
 const KEYS = Number(process.env.KEYS ?? 1_000_000);
@@ -510,8 +512,8 @@ const BENCHMARKS = ["cost", "load"];
 const isWanted = (group) => groups.includes(group) || (groups.length === 0 && !BENCHMARKS.includes(group));
 
 /** The groups that need a cluster. */
-const TOGETHER = { cost, looks, charts, injection, editing, collections, history, summaries, prompt, groups: replicaGroups, faults };
-const ALONE = { first: (browser) => firstSteps(browser, check, folder), login, version, many, load };
+const TOGETHER = { cost, looks, charts, injection, editing, collections, history, summaries, prompt, groups: replicaGroups, confirmations, faults };
+const ALONE = { first: (browser) => firstSteps(browser, check, folder), login, users: (browser) => users(browser, check, folder), version, many, load };
 
 let browser;
 try {
