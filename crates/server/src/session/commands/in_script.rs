@@ -27,7 +27,7 @@ pub(crate) fn execute_for_script(
         | C::PubSubNumPat => introspect(shared.node.pubsub(), Endpoint::Resp, command, args),
         // A script's writes are stored only when it ends, so no replica has them yet.
         C::Wait | C::WaitAof => {
-            Session::replicas_now(command, args, Held::default()).unwrap_or_else(Reply::Error)
+            Session::replicas_now(shared, command, args, Held::default()).unwrap_or_else(Reply::Error)
         }
         _ => return None,
     })

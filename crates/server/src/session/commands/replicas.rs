@@ -1,6 +1,7 @@
 //! `WAIT` and `WAITAOF`.
 
 use crate::session::Session;
+use crate::shared::Shared;
 use kvorum_model::{Args, ErrorReply, Reply, SessionCommand, parse_i64};
 use kvorum_node::Held;
 use std::future::Future;
@@ -49,12 +50,25 @@ impl WaitArgs {
     }
 }
 
-fn reply(command: SessionCommand, held: Held) -> Reply {
+/// Parses the arguments, and refuses to wait for a store that is discarded when the server stops.
+fn checked_args(shared: &Shared, command: SessionCommand, args: Args<'_>) -> Result<WaitArgs, ErrorReply> {
+    let wanted = WaitArgs::parse(command, args)?;
+    if wanted.held.local && shared.settings().is_store_temporary {
+        return Err(ErrorReply::new(
+            "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
+        ));
+    }
+    Ok(wanted)
+}
+
+fn reply(shared: &Shared, command: SessionCommand, held: Held) -> Reply {
     let replicas = Reply::Integer(i64::try_from(held.replicas).unwrap_or(i64::MAX));
     if command == SessionCommand::Wait {
         return replicas;
     }
-    Reply::Array(vec![Reply::Integer(held.local.into()), replicas])
+
+    let is_stored = held.local && !shared.settings().is_store_temporary;
+    Reply::Array(vec![Reply::Integer(is_stored.into()), replicas])
 }
 
 impl Session {
@@ -66,7 +80,7 @@ impl Session {
         args: Args<'_>,
         gone: impl Future<Output = ()>,
     ) -> Reply {
-        let wanted = match WaitArgs::parse(command, args) {
+        let wanted = match checked_args(&self.shared, command, args) {
             Ok(wanted) => wanted,
             Err(error) => return Reply::Error(error),
         };
@@ -82,17 +96,18 @@ impl Session {
 
         // Reload the permissions, so that the following commands of the same input get those from after the wait.
         self.settings();
-        reply(command, held)
+        reply(&self.shared, command, held)
     }
 
     /// Returns the reply to `WAIT` or `WAITAOF` inside a transaction, where they do not wait. `held` is the
     /// replication state of the connection's writes before the transaction.
     pub(crate) fn replicas_now(
+        shared: &Shared,
         command: SessionCommand,
         args: Args<'_>,
         held: Held,
     ) -> Result<Reply, ErrorReply> {
-        WaitArgs::parse(command, args).map(|_| reply(command, held))
+        checked_args(shared, command, args).map(|_| reply(shared, command, held))
     }
 }
 

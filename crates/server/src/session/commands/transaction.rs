@@ -260,7 +260,7 @@ impl Session {
                     reply
                 }
                 Run::Session(command) if waits_for_replicas(command) => {
-                    let reply = Session::replicas_now(command, Args::new(words), held);
+                    let reply = Session::replicas_now(&self.shared, command, Args::new(words), held);
                     Some(reply.unwrap_or_else(Reply::Error))
                 }
                 _ => Some(match self.own(command.spec, Args::new(words)) {
