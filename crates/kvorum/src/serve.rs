@@ -2,13 +2,13 @@
 
 use crate::address::split;
 use crate::backup::Schedule;
-use crate::redis_files::RedisFiles;
+use crate::redis_files::{RedisFiles, SaveSchedule};
 use crate::redis_server::RedisServer;
 use crate::settings::{Settings, Sources};
 use crate::start_lines::StartLines;
 use crate::{allocator, certificates, cluster, log, notify, open_files, probe, reload, rewrite};
 use kvorum_node::{Node, NodeSettings};
-use kvorum_server::{BindError, Bound, Server, ServerSettings, ShutdownHandle};
+use kvorum_server::{BindError, Bound, SaveAtStop, Server, ServerSettings, ShutdownHandle};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::io::IsTerminal as _;
@@ -16,6 +16,7 @@ use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::os::unix::process::CommandExt;
 use std::sync::Arc;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicI32, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 /// The exit status after a second Ctrl-C, as a shell reports for a program killed by `SIGINT`.
@@ -29,7 +30,7 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 pub(crate) fn serve(
     settings: &Settings,
     sources: Sources,
-    redis: Option<&mut RedisServer>,
+    mut redis: Option<&mut RedisServer>,
 ) -> Result<(), String> {
     #[expect(clippy::disallowed_methods, reason = "used only to report how long startup took")]
     let began = Instant::now();
@@ -39,7 +40,7 @@ pub(crate) fn serve(
     // `SIGHUP` must not kill the process, even before the reload handler is installed.
     signal_hook::flag::register(SIGHUP, Arc::default())
         .map_err(|error| format!("cannot listen for signals: {error}"))?;
-    let running = install_stop_handler(Duration::from_secs(settings.shutdown_delay_seconds as u64))?;
+    let stop = install_stop_handler(Duration::from_secs(settings.shutdown_delay_seconds as u64))?;
 
     let server = server_settings(settings, redis.as_deref())?;
     let certificates = certificates::for_clients(settings)?;
@@ -59,9 +60,10 @@ pub(crate) fn serve(
     let files = redis.as_deref().map_or_else(|| RedisFiles::in_directory(&settings.data), RedisServer::files);
     let node = open_node(settings, node, &files, redis.as_deref())?;
 
-    let mut bound = bound.with_snapshots(files.snapshots(settings));
+    let snapshotter = files.keep(settings, &node, bound.live_settings())?;
+    let mut bound = bound.with_snapshots(Arc::clone(&snapshotter) as _);
     // From here on, a stop signal shuts the server down instead of ending the process at once.
-    _ = running.set((bound.shutdown_handle(), node.clone()));
+    _ = stop.running.set((bound.shutdown_handle(), node.clone()));
 
     if let Some(file) = sources.file.clone() {
         let certificates = certificates.clone();
@@ -87,7 +89,7 @@ pub(crate) fn serve(
     let lines = StartLines::of(settings, server.max_clients, &bound, cluster_settings.as_ref(), &node);
     // In the place of `redis-server`, the start is reported as a single line of the log.
     let is_ready = if redis.is_some() { lines.log_start(&node, began) } else { lines.say(&node, began) };
-    if let Some(redis) = redis {
+    if let Some(redis) = &mut redis {
         redis.announce()?;
     }
     notify::ready();
@@ -98,16 +100,20 @@ pub(crate) fn serve(
     stop_when_removed(&node, bound.shutdown_handle())?;
 
     let scheduled_backups = backup_schedule.map(|schedule| schedule.start(&node)).transpose()?;
+    let scheduled_saves = SaveSchedule::start(&snapshotter, &node)?;
     let served = bound
         .logging(log::last_lines())
         .tidying(allocator::collect)
         .run(node.clone())
         .map_err(|error| error.to_string());
 
-    drop(scheduled_backups);
+    drop((scheduled_backups, scheduled_saves));
+    let choice = redis.map_or(SaveAtStop::ByRules, |redis| redis.save_on_signal(stop.signal.load(Relaxed)));
+    let saved = snapshotter.save_at_stop(&node, choice);
+
     let closed =
         node.shutdown().map_err(|error| format!("while closing {}: {error}", settings.data.display()));
-    if node.is_restart_requested() { served.and_then(|()| restart()) } else { served.and(closed) }
+    if node.is_restart_requested() { served.and_then(|()| restart()) } else { served.and(closed).and(saved) }
 }
 
 /// Binds the listeners for clients: those of the settings, the addresses of a Redis configuration, and the Unix socket.
@@ -152,15 +158,24 @@ fn open_node(
     Ok(node)
 }
 
-/// Handles Ctrl-C and `SIGTERM`. Once the caller has put the running server into the returned cell, they shut it down
+/// What the handler of Ctrl-C and `SIGTERM` shares with the server.
+#[derive(Default)]
+struct Stop {
+    running: OnceLock<(ShutdownHandle, Node)>,
+    /// The signal that has stopped the server, or 0.
+    signal: AtomicI32,
+}
+
+/// Handles Ctrl-C and `SIGTERM`. Once the caller has put the running server into the result, they shut it down
 /// after `delay`. Until then they end the program at once, which the kernel would not do for process 1 of a container.
 #[expect(clippy::disallowed_methods, reason = "nothing signals that the load balancers have noticed")]
-fn install_stop_handler(delay: Duration) -> Result<Arc<OnceLock<(ShutdownHandle, Node)>>, String> {
-    let running = Arc::<OnceLock<(ShutdownHandle, Node)>>::default();
-    let server = Arc::clone(&running);
-    stop_on(&[SIGINT, SIGTERM], move || {
+fn install_stop_handler(delay: Duration) -> Result<Arc<Stop>, String> {
+    let stop = Arc::<Stop>::default();
+    let shared = Arc::clone(&stop);
+    stop_on(&[SIGINT, SIGTERM], move |signal| {
         // Opening a store may be cut off at any point.
-        let Some((server, node)) = server.get() else { std::process::exit(0) };
+        let Some((server, node)) = shared.running.get() else { std::process::exit(0) };
+        shared.signal.store(signal, Relaxed);
 
         // During the delay the server still serves, but the other nodes and the readiness probe show that it will stop.
         node.announce_stop();
@@ -177,7 +192,7 @@ fn install_stop_handler(delay: Duration) -> Result<Arc<OnceLock<(ShutdownHandle,
         }
     })?;
 
-    Ok(running)
+    Ok(stop)
 }
 
 /// Checks the users file, so that an error precedes the startup message.
@@ -318,18 +333,18 @@ pub(crate) fn stop_on_signals(running: Vec<ShutdownHandle>) -> Result<(), String
 /// Calls `act` on Ctrl-C or `SIGTERM`; a second such signal exits immediately. Closing the program's terminal
 /// also calls `act`, but never forces an exit, however often it is signalled.
 pub(crate) fn on_signals(act: impl Fn() + Send + 'static) -> Result<(), String> {
-    stop_on(if has_terminal() { &[SIGINT, SIGTERM, SIGHUP] } else { &[SIGINT, SIGTERM] }, act)
+    stop_on(if has_terminal() { &[SIGINT, SIGTERM, SIGHUP] } else { &[SIGINT, SIGTERM] }, move |_| act())
 }
 
 /// Calls `act` for each of the signals. The second one exits instead, not counting `SIGHUP`.
-fn stop_on(signals: &[i32], act: impl Fn() + Send + 'static) -> Result<(), String> {
+fn stop_on(signals: &[i32], act: impl Fn(i32) + Send + 'static) -> Result<(), String> {
     let mut was_interrupted = false;
     on_signal("signals", signals, move |signal| {
         if was_interrupted && signal != SIGHUP {
             std::process::exit(EXIT_INTERRUPTED);
         }
         was_interrupted |= signal != SIGHUP;
-        act();
+        act(signal);
     })
 }
 

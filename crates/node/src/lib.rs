@@ -36,6 +36,7 @@ mod runtime;
 mod test_node;
 
 pub use admin::census::Census;
+pub use admin::data_snapshot::DataSnapshot;
 pub use admin::hot_keys_of_nodes::{HotKeyRow, HotKeys, SilentNode};
 pub use admin::link_status::LinkStatus;
 pub use admin::measures::{Lag, LeaderChanges, NodeMetrics, PeerMetrics};

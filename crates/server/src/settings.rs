@@ -1,6 +1,7 @@
 //! Settings of the server: plain data.
 
 use crate::acl::audit::AuditTarget;
+use crate::base::save_rules::SaveRules;
 use crate::observe::log_level::LogLevel;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -59,6 +60,10 @@ pub struct ServerSettings {
     pub has_users_in_configuration: bool,
     /// Whether the program discards the store when the server stops.
     pub is_store_temporary: bool,
+    /// When the program replaces `dump.rdb`; `None` if it keeps no such file.
+    pub save_rules: Option<SaveRules>,
+    /// Whether `appendfsync` was last set to `no`, which gives the same durability as `everysec`.
+    pub(crate) is_appendfsync_no: bool,
     /// Address of the Redis protocol for cluster clients, which find the node of a key by
     /// themselves; `None`: no such listener.
     pub resp_cluster: Option<SocketAddr>,
@@ -183,6 +188,8 @@ impl Default for ServerSettings {
             limits_all_databases: false,
             has_users_in_configuration: false,
             is_store_temporary: false,
+            save_rules: None,
+            is_appendfsync_no: false,
             resp_cluster: None,
             resp_replica: None,
             sentinel: None,

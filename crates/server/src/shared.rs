@@ -140,7 +140,7 @@ impl LiveSettings {
     }
 
     /// The current settings.
-    pub(crate) fn now(&self) -> Arc<ServerSettings> {
+    pub fn now(&self) -> Arc<ServerSettings> {
         Arc::clone(&self.current.read())
     }
 

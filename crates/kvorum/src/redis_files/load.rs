@@ -7,7 +7,8 @@ use crate::transfer::Console;
 use kvorum_node::backup::create_store;
 use kvorum_node::{Durability, Error, NodeParts};
 use kvorum_transfer::{Format, ImportOptions, Source};
-use std::path::Path;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 
 const ADVICE: &str = "A file with many databases needs a higher `databases`, and a value may take an eighth of `memory`. \
     BGREWRITEAOF in Redis removes unsupported commands from an append-only file.";
@@ -27,6 +28,22 @@ pub(super) fn load(settings: &Settings, path: &Path, format: Format) -> Result<(
 
     // The new store would otherwise look like one that was restored from a backup.
     record_no_restore(&settings.data)
+}
+
+/// Returns where a store is loaded that is to replace the one in `data`.
+pub(super) fn place_beside(data: &Path) -> PathBuf {
+    data.with_file_name(format!("loading-{}", data.file_name().unwrap_or_default().display()))
+}
+
+/// Removes what an interrupted load has left at [`place_beside`]. The store in `data` must be locked.
+pub(super) fn remove_abandoned(data: &Path) -> Result<(), String> {
+    let place = place_beside(data);
+    match std::fs::remove_dir_all(&place) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(format!("cannot remove {}: {error}", place.display()))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Imports a file of Redis into the new store in `store`, through a private server, and flushes that. Fails if any record

@@ -15,9 +15,10 @@ use crate::settings::{Settings, Sources, show_bytes};
 use kvorum_engine::fs::{Fs as _, StdFs};
 use kvorum_node::backup::is_unused;
 use kvorum_node::{Node, replace_settings_file};
-use kvorum_server::{Bound, REDIS_VERSION, ServerSettings};
+use kvorum_server::{Bound, REDIS_VERSION, SaveAtStop, ServerSettings};
 use process::{Daemon, PidFile};
 use rewrite::RedisConf;
+use signal_hook::consts::{SIGINT, SIGTERM};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use syntax::Configuration;
@@ -40,7 +41,7 @@ Runs Kvorum with the command line and the configuration file of Redis.
 Usage: redis-server [FILE] [--DIRECTIVE ARGUMENT...]... [-]
 
 The options override the file, and - reads directives from standard input.
-The first start loads the dump.rdb or the append-only files in --dir.
+The first start loads the dump.rdb or the append-only files in --dir, and a stop writes them.
 
 Examples:
   redis-server /etc/redis/redis.conf
@@ -131,6 +132,15 @@ impl RedisServer {
 
     pub(crate) fn files(&self) -> RedisFiles {
         self.translation.files.clone()
+    }
+
+    /// Returns whether a stop for this signal writes a snapshot.
+    pub(crate) fn save_on_signal(&self, signal: i32) -> SaveAtStop {
+        match signal {
+            SIGINT => self.translation.on_sigint,
+            SIGTERM => self.translation.on_sigterm,
+            _ => SaveAtStop::ByRules,
+        }
     }
 
     /// Returns the settings of the server, before those of Kvorum are applied.

@@ -6,8 +6,8 @@ use kvorum_server::ChangedConfiguration;
 use kvorum_transfer::words;
 use std::path::{Path, PathBuf};
 
-/// The setting whose value is several arguments.
-const BUFFER_LIMITS: &str = "client-output-buffer-limit";
+/// The settings whose values are several arguments.
+const LISTS: [&str; 2] = ["client-output-buffer-limit", "save"];
 
 /// The name of a directive, and the arguments of each of its lines.
 type Replacement = (&'static str, Vec<String>);
@@ -50,8 +50,8 @@ impl RedisConf {
 
         let mut replacements: Vec<Replacement> = Vec::new();
         for (name, value) in settings {
-            // The buffer limits are several arguments, which quoting would turn into one.
-            let arguments = if name == BUFFER_LIMITS { value } else { quoted(&value) };
+            // Quoting would turn several arguments into one.
+            let arguments = if LISTS.contains(&name) && !value.is_empty() { value } else { quoted(&value) };
             replacements.push((name, vec![arguments]));
         }
         if let Some(users) = &changed.users {

@@ -1,15 +1,18 @@
 use super::syntax::Configuration;
-use super::translation::Translation;
+use super::translation::{Translation, save_rules};
 use crate::settings::redis::{DIRECTIVES, Row, Treatment, row_of};
 use crate::settings::{Settings, Sources};
 use kvorum_node::Durability;
 use std::fs;
 use std::path::Path;
 
-fn translate(line: &str) -> Result<Translation, String> {
+fn arguments_of(line: &str) -> Vec<String> {
     let words = kvorum_transfer::words::split(line.as_bytes()).unwrap();
-    let arguments: Vec<_> = words.into_iter().map(|word| String::from_utf8(word).unwrap()).collect();
-    Translation::of(&Configuration::read(&arguments)?)
+    words.into_iter().map(|word| String::from_utf8(word).unwrap()).collect()
+}
+
+fn translate(line: &str) -> Result<Translation, String> {
+    Translation::of(&Configuration::read(&arguments_of(line))?)
 }
 
 fn settings(line: &str) -> Settings {
@@ -38,6 +41,20 @@ fn persistence_follows_save_and_appendonly() {
         assert_eq!(translate(line).unwrap().is_persistent, is_persistent, "{line}");
         assert_eq!(settings(line).durability, durability, "{line}");
     }
+}
+
+#[test]
+fn the_rules_of_save_add_up() {
+    for (line, rules) in [
+        ("", "3600 1 300 100 60 10000"),
+        ("--save 900 1 --save '60 5'", "900 1 60 5"),
+        ("--save 900 1 --save '' --save 60 5", "60 5"),
+        ("--save 900 1 --save", ""),
+    ] {
+        let arguments = arguments_of(line);
+        assert_eq!(save_rules(&Configuration::read(&arguments).unwrap()).unwrap().to_string(), rules);
+    }
+    assert!(translate("--save 0 1").is_err());
 }
 
 /// Regression test: these lines were refused only because of their order or their further words.

@@ -2,11 +2,11 @@
 
 use super::network::{self, Listener};
 use super::syntax::{Configuration, Directive};
-use crate::redis_files::RedisFiles;
+use crate::redis_files::{Persistence, RedisFiles};
 use crate::settings::redis::{Treatment, row_of};
 use crate::settings::{Settings, TABLE};
 use kvorum_node::STRONG_NAMESPACES;
-use kvorum_server::InitialConfiguration;
+use kvorum_server::{InitialConfiguration, SaveAtStop, SaveRules};
 use std::path::PathBuf;
 
 /// The settings of Kvorum that can be given like directives. A name that ends with `_` is a prefix.
@@ -37,6 +37,8 @@ pub(super) struct Translation {
     pub(super) store: PathBuf,
     /// Whether Redis would keep the data over a restart.
     pub(super) is_persistent: bool,
+    pub(super) on_sigint: SaveAtStop,
+    pub(super) on_sigterm: SaveAtStop,
     /// The `user` directives, as the text of a users file.
     pub(super) users: String,
 }
@@ -64,25 +66,26 @@ impl Translation {
         // These come last, so that an explicit value overrides one that was derived above.
         settings.extend(copied_settings);
 
-        let dump = file_name(configuration, "dbfilename", "dump.rdb")?;
+        let persistence = Persistence {
+            is_append_only: configuration.is_enabled("appendonly")?,
+            save_rules: save_rules(configuration)?,
+        };
         let files = RedisFiles::of_redis_server(
-            dump,
+            file_name(configuration, "dbfilename", "dump.rdb")?,
             file_name(configuration, "appenddirname", "appendonlydir")?,
             file_name(configuration, "appendfilename", "appendonly.aof")?,
-            configuration.is_enabled("appendonly")?,
+            persistence,
         );
-        // Redis servers can share a directory if their `dbfilename` differs, so each name has its own store.
-        let store =
-            if dump == "dump.rdb" { "kvorum-data".into() } else { format!("kvorum-data-{dump}").into() };
 
-        let is_persistent = is_persistent(configuration)?;
         Ok(Translation {
             settings,
             initial,
             listeners,
+            store: files.store(),
             files,
-            store,
-            is_persistent,
+            is_persistent: is_persistent(configuration)?,
+            on_sigint: save_on_signal(configuration, "shutdown-on-sigint"),
+            on_sigterm: save_on_signal(configuration, "shutdown-on-sigterm"),
             users: users(configuration)?,
         })
     }
@@ -174,18 +177,37 @@ fn file_name<'c>(
 /// Returns whether the configuration asks to keep data over a restart. That is so unless `save` is empty, and neither
 /// `appendonly`, a save on shutdown nor `durability` is set.
 fn is_persistent(configuration: &Configuration) -> Result<bool, String> {
-    let Some(save) = configuration.last("save") else { return Ok(true) };
-    let points = save.list();
-    if !points.len().is_multiple_of(2) || points.iter().any(|number| number.parse::<u64>().is_err()) {
-        return Err(save.error("expected pairs of seconds and changes, or \"\""));
-    }
-
-    let on_signals = ["shutdown-on-sigint", "shutdown-on-sigterm"].map(|name| configuration.last(name));
-    let mut on_signals = on_signals.into_iter().flatten().flat_map(Directive::list);
-    Ok(!points.is_empty()
-        || on_signals.any(|word| word.eq_ignore_ascii_case("save"))
+    let on_signals =
+        ["shutdown-on-sigint", "shutdown-on-sigterm"].map(|name| save_on_signal(configuration, name));
+    Ok(!save_rules(configuration)?.is_empty()
+        || on_signals.contains(&SaveAtStop::Always)
         || configuration.is_enabled("appendonly")?
         || configuration.last("durability").is_some())
+}
+
+/// Returns the rules of all `save` directives. They add up, and an empty one removes those before it.
+pub(super) fn save_rules(configuration: &Configuration) -> Result<SaveRules, String> {
+    let mut all: Option<SaveRules> = None;
+    for save in configuration.directives.iter().filter(|directive| directive.name == "save") {
+        let rules = SaveRules::parse(save.list());
+        let rules = rules.ok_or_else(|| save.error("expected pairs of seconds and changes, or \"\""))?;
+        match &mut all {
+            Some(all) if !rules.is_empty() => all.extend(rules),
+            _ => all = Some(rules),
+        }
+    }
+    Ok(all.unwrap_or_else(SaveRules::of_redis))
+}
+
+/// Returns what the directive `shutdown-on-sigint` or `shutdown-on-sigterm` says about the snapshot.
+fn save_on_signal(configuration: &Configuration, name: &str) -> SaveAtStop {
+    let words = configuration.last(name).map(Directive::list).unwrap_or_default();
+    let has = |option: &str| words.iter().any(|word| word.eq_ignore_ascii_case(option));
+    match (has("save"), has("nosave")) {
+        (true, _) => SaveAtStop::Always,
+        (_, true) => SaveAtStop::Never,
+        _ => SaveAtStop::ByRules,
+    }
 }
 
 /// Returns the `user` directives as the text of a users file, which is empty if there are none.

@@ -93,10 +93,15 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     translated(
         "dbfilename appendfilename appenddirname",
         "",
-        "The files that a new store loads. A `dbfilename` other than `dump.rdb` has its own store, `kvorum-data-NAME`.",
+        "The files that are loaded and written. A `dbfilename` other than `dump.rdb` has its own store, `kvorum-data-NAME`.",
     ),
     translated(
-        "save appendonly appendfsync shutdown-on-sigint shutdown-on-sigterm",
+        "save shutdown-on-sigint shutdown-on-sigterm",
+        "",
+        "As in Redis, but [snapshots](#snapshots) take at most a tenth of the time, and a signal stops the server even if its snapshot fails.",
+    ),
+    translated(
+        "appendonly appendfsync",
         "durability",
         "Persistence gives `written`, or `synced` with `appendfsync always`, unless `durability` is given. Without persistence, a new store is temporary.",
     ),
@@ -165,7 +170,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     ignored(
         "aof-* auto-aof-* no-appendfsync-on-rewrite rdb-* rdbchecksum rdbcompression stop-writes-on-bgsave-error \
          sanitize-dump-payload",
-        "Kvorum has its own files. It checks what it loads, and refuses the writes that it cannot store.",
+        "The store is the log, so a failed snapshot loses no write. Kvorum checks what it loads, and writes snapshots with a checksum and without compression.",
     ),
     ignored(
         "hash-* list-* set-max-* zset-* stream-* hll-* array-* vset-* active-* activedefrag activerehashing lazyfree-* \

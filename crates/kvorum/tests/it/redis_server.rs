@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a failure of the setup fails the test")]
 
+mod files;
+
 use crate::cluster::{Cluster, call_with_retry, wait_formed};
 use crate::process::{Client, Node, Reply, encode, program, run};
 use kvorum_testkit::until;
@@ -218,6 +220,30 @@ fn a_server_without_persistence_starts_empty() {
 
     let stores = fs::read_dir(&directory.0).unwrap().filter(|entry| entry.as_ref().unwrap().path().is_dir());
     assert_eq!(stores.count(), 2);
+}
+
+/// Regression test: the writes stayed in the memory of the process.
+#[test]
+fn writes_survive_a_kill_with_appendfsync_no() {
+    let directory = Directory::new();
+    let server = directory.start("--appendonly yes");
+    assert_eq!(directory.cli("config set appendfsync no"), "OK");
+    assert_eq!(directory.cli("config get appendfsync durability"), "appendfsync\nno\ndurability\nwritten");
+    assert_eq!(directory.cli("incr n"), "1");
+    drop(server);
+
+    let _server = directory.start("--appendonly yes");
+    assert_eq!(directory.cli("get n"), "1");
+}
+
+/// Regression test: `WAITAOF` confirmed writes that the next start discarded.
+#[test]
+fn a_temporary_store_confirms_no_write() {
+    let directory = Directory::new();
+    let _server = directory.start("--save");
+
+    assert!(directory.cli("waitaof 1 0 500").starts_with("ERR WAITAOF cannot be used when numlocal is set"));
+    assert_eq!(directory.cli("waitaof 0 0 0"), "0\n0");
 }
 
 /// Regression test: no database was changed if the selected one already had the value.

@@ -10,7 +10,9 @@ use super::{ElementKey, ElementRange, Expanded, Space, pages_of};
 use crate::context::{Context, damaged, read_packed};
 use crate::effects::Value;
 use crate::error::Stop;
+use crate::float::score;
 use crate::packed::{Packed, Packer};
+use crate::rdb::Element;
 use crate::value_type::ValueType;
 use crate::view::{Record, expired_since};
 use bytes::Bytes;
@@ -52,6 +54,14 @@ fn is_expandable(value_type: ValueType) -> bool {
     value_type == ValueType::List || Shape::of(value_type).is_some()
 }
 
+fn element_of<'e>(shape: Shape, name: &'e [u8], value: &'e [u8], time_ms: Option<u64>) -> Element<'e> {
+    match shape {
+        Shape::Hash => Element::Field(name, value, time_ms),
+        Shape::Set => Element::Item(name),
+        Shape::Sorted => Element::Scored(name, score(value)),
+    }
+}
+
 impl<'r> Context<'_, 'r> {
     /// Returns the elements of the collection in `record`. If they are stored as separate entries, they are
     /// read into one buffer.
@@ -68,6 +78,73 @@ impl<'r> Context<'_, 'r> {
         // Only lists have elements without names, and so no shape.
         let Some(shape) = Shape::of(record.value_type) else { return self.gather_list(key, &all) };
         self.gather_members(&Members { key, shape, incarnation: all.incarnation }, &all)
+    }
+
+    /// Passes the elements of the collection in `record` to `each`, without expired hash fields. Unlike
+    /// [`elements_of`](Context::elements_of), this has no limit, because it retains nothing.
+    pub(crate) fn visit_collection(
+        &self,
+        key: &[u8],
+        record: Record,
+        each: &mut dyn FnMut(Element<'_>),
+    ) -> Result<(), Stop> {
+        let shape = Shape::of(record.value_type);
+        if !Expanded::is(&record.value) {
+            let all = read_packed(key, record)?;
+            match shape {
+                Some(shape) => {
+                    shape.unpack(&all).for_each(|(name, value)| each(element_of(shape, name, value, None)))
+                }
+                None => all.iter().for_each(|item| each(Element::Item(item))),
+            }
+            return Ok(());
+        }
+
+        let all =
+            Expanded::read(&record.value, record.expires_at).ok_or_else(|| damaged(key, "is damaged"))?;
+        let count = match shape {
+            Some(shape) => {
+                self.visit_expanded(&Members { key, shape, incarnation: all.incarnation }, each)?
+            }
+            None => self.visit_list(key, &all, each)?,
+        };
+        if count == all.count { Ok(()) } else { Err(damaged(key, "has lost elements")) }
+    }
+
+    /// Passes the unexpired elements of an expanded hash, set or sorted set to `each`. Returns how many are stored.
+    fn visit_expanded(&self, members: &Members<'_>, each: &mut dyn FnMut(Element<'_>)) -> Result<u64, Stop> {
+        let range = members.in_order();
+        let mut visit = |name: &[u8], value: &[u8]| {
+            let time_ms = self.due_times(members.key, &[name])?.remove(name);
+            if expired_since(time_ms, self.expiry_ms()).is_none() {
+                each(element_of(members.shape, name, value, time_ms));
+            }
+            Ok(())
+        };
+
+        let mut count = 0;
+        let mut outcome = Ok(());
+        self.elements(&range, &mut |rest, stored| {
+            count += 1;
+            let visited = members.read_with(&range, rest, stored, &mut visit);
+            outcome = visited.unwrap_or_else(|| Err(damaged(members.key, "is damaged")));
+            if outcome.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        outcome.map(|()| count)
+    }
+
+    /// Passes the elements of an expanded list to `each`, and returns their number.
+    fn visit_list(&self, key: &[u8], all: &Expanded, each: &mut dyn FnMut(Element<'_>)) -> Result<u64, Stop> {
+        let list = LongList::new(key, all.clone()).ok_or_else(|| damaged(key, "is damaged"))?;
+        let mut count = 0;
+        for part in list.places(self, &(0..list.len()))? {
+            self.elements(&part, &mut |_, item| {
+                count += 1;
+                each(Element::Item(item));
+                ControlFlow::Continue(())
+            })?;
+        }
+        Ok(count)
     }
 
     /// Reads all elements of an expanded hash, set or sorted set into one buffer, without expired hash fields. Fails if

@@ -14,6 +14,9 @@ use crate::json::TOOL_BYTES_MAX;
 use crate::value_type::ValueType;
 use bytes::Bytes;
 
+/// The type byte of a hash with expiring fields in the format of Valkey 9.
+pub const HASH_OF_VALKEY: u8 = kind::HASH_OF_VALKEY;
+
 /// A part of a value.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Element<'e> {

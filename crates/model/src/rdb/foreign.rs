@@ -16,14 +16,8 @@ pub(super) fn skip(kind: u8, version: u16, from: &mut Reader<'_>) -> Read<String
     }
 }
 
-/// Skips a module's id and the tagged items that follow it. Returns the name of the module's type.
-pub fn skip_module_data(from: &mut Reader<'_>) -> Read<String> {
-    let name = module_name(from.length()?);
-    skip_module_items(from).map(|()| name)
-}
-
 /// Returns the name of the type with this id.
-pub(super) fn module_name(id: u64) -> String {
+pub fn module_name(id: u64) -> String {
     let letter = |index: u32| LETTERS[(id >> (VERSION_BITS + 6 * index)) as usize % LETTERS.len()];
     (0..9).rev().map(letter).map(char::from).collect()
 }
@@ -39,7 +33,7 @@ pub fn skip_key_metadata(from: &mut Reader<'_>) -> Read<()> {
 
 /// Skips the items of a module's value, up to the end marker 0. Each begins with its type: 1 or 2 for an integer, 3 for
 /// a float, 4 for a double, 5 for a string.
-pub(super) fn skip_module_items(from: &mut Reader<'_>) -> Read<()> {
+pub fn skip_module_items(from: &mut Reader<'_>) -> Read<()> {
     loop {
         match from.length()? {
             0 => return Ok(()),

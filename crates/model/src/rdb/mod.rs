@@ -25,12 +25,13 @@ mod reader;
 mod save;
 mod stream;
 mod templates;
+mod visit;
 
 pub use elements::{
-    Decoded, Element, open_payload, read_value, seal_payload, type_byte, version_for, write_length,
-    write_stream_entries, write_string,
+    Decoded, Element, HASH_OF_VALKEY, open_payload, read_value, seal_payload, type_byte, version_for,
+    write_length, write_stream_entries, write_string,
 };
-pub use foreign::{skip_key_metadata, skip_module_data};
+pub use foreign::{module_name, skip_key_metadata, skip_module_items};
 pub(crate) use hash_times::save_hash_with_times;
 pub use libraries::{dumped_libraries, restored_libraries};
 pub(crate) use load::{Loaded, is_string, load_value};
@@ -42,6 +43,7 @@ pub use stream::{
     DumpedConsumer, DumpedGroup, DumpedPending, DumpedStream, StreamEntry, save_stream, write_stream_state,
 };
 pub use templates::Templates;
+pub use visit::{Visited, visit_value};
 
 use crate::error::{Cause, ErrorReply};
 use bytes::Bytes;
@@ -57,7 +59,7 @@ const VERSION_WITH_TIMES: u16 = 12;
 const VERSION_READ_MAX: u16 = 15;
 
 /// The RDB version of Valkey 9, whose value types from 22 on differ from those of Redis.
-const VERSION_OF_VALKEY: u16 = 80;
+pub const VERSION_OF_VALKEY: u16 = 80;
 
 /// Returns whether a format version has the value types and opcodes of Valkey.
 pub fn is_of_valkey(version: u16) -> bool {

@@ -2,6 +2,7 @@
 
 pub(crate) mod answering;
 pub(crate) mod census;
+pub(crate) mod data_snapshot;
 mod history;
 mod history_holds;
 pub(crate) mod hot_keys_of_nodes;

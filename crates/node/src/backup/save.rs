@@ -29,6 +29,23 @@ impl Node {
         saved.map(|_| true)
     }
 
+    /// Like [`Node::save_with`], but `write` is the only step.
+    pub fn save_without_checkpoint(&self, write: impl FnOnce(&Node) -> Result<()>) -> Result<bool> {
+        if !self.inner.saves.begin() {
+            return Ok(false);
+        }
+
+        let moment = (self.inner.time.now(), self.inner.store.visible());
+        let written = write(self);
+        self.inner.saves.end_at(written.is_ok().then_some(moment));
+        written.map(|()| true)
+    }
+
+    /// Returns the state of the saves.
+    pub fn save_stats(&self) -> super::SaveStats {
+        self.inner.saves.stats(self.inner.store.visible())
+    }
+
     /// Like [`Node::save_with`], but runs on a separate thread. Returns `true` as soon as that has started, and `false`
     /// if a checkpoint is already running.
     pub fn save_in_background_with(

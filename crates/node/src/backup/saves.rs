@@ -174,15 +174,22 @@ impl CheckpointTracker {
 
     /// Records that the running checkpoint has ended, with its manifest or its error.
     pub(super) fn end(&self, saved: &Result<Page>) {
+        if let Ok(page) = saved {
+            self.state.lock().last_checkpoint_ms = Some(page.taken_ms);
+        }
+        self.end_at(saved.as_ref().ok().map(|page| (page.taken_ms, page.sequence)));
+    }
+
+    /// Records that the running save has ended, with the time and the sequence of its data unless it has failed.
+    pub(super) fn end_at(&self, saved: Option<(u64, u64)>) {
         let mut state = self.state.lock();
         let took = state.running_since.take().map(|since| self.clock.monotonic().saturating_sub(since));
-        state.last_failed = saved.is_err();
-        if let Ok(page) = saved {
-            state.last_ms = page.taken_ms;
-            state.last_sequence = page.sequence;
+        state.last_failed = saved.is_none();
+        if let Some((taken_ms, sequence)) = saved {
+            state.last_ms = taken_ms;
+            state.last_sequence = sequence;
             state.last_took = took;
             state.saves += 1;
-            state.last_checkpoint_ms = Some(page.taken_ms);
         }
     }
 

@@ -2,6 +2,7 @@
 //! Redis that clients ask for. The settings of the selected namespace are in [`maxmemory`](super::maxmemory).
 
 use crate::acl;
+use crate::base::save_rules::SaveRules;
 use crate::net::tls::files;
 use crate::observe::log_level::LogLevel;
 use crate::observe::slow_log;
@@ -57,14 +58,17 @@ pub(crate) const TABLE: &[Entry] = &[
         "appendfsync",
         |shared| match shared.node.durability() {
             Durability::Synced => "always".into(),
-            Durability::Written => "everysec".into(),
-            Durability::Buffered => "no".into(),
+            Durability::Written if !shared.settings().is_appendfsync_no => "everysec".into(),
+            Durability::Written | Durability::Buffered => "no".into(),
         },
-        |_, text| match text {
-            "always" => Ok(Some(Durability::Synced)),
-            "everysec" => Ok(Some(Durability::Written)),
-            "no" => Ok(Some(Durability::Buffered)),
-            _ => Err("argument must be one of the following: everysec, always, no".into()),
+        |settings, text| {
+            settings.is_appendfsync_no = text == "no";
+            match text {
+                "always" => Ok(Some(Durability::Synced)),
+                // Even with `no`, Redis passes each write to the system before it replies, so it survives a kill.
+                "everysec" | "no" => Ok(Some(Durability::Written)),
+                _ => Err("argument must be one of the following: everysec, always, no".into()),
+            }
         },
     ),
     fixed("bind", |shared| shared.resp_address().ip().to_string()),
@@ -195,9 +199,19 @@ pub(crate) const TABLE: &[Entry] = &[
             Ok(None)
         },
     ),
-    // Redis' snapshot schedule is always empty, because the write-ahead log and the SSTables together always
-    // hold all data.
-    fixed("save", |_| String::new()),
+    live(
+        "save",
+        |shared| shared.settings().save_rules.clone().unwrap_or_default().to_string(),
+        |settings, text| {
+            let rules = SaveRules::parse(text.split_whitespace()).ok_or("Invalid save parameters")?;
+            match &mut settings.save_rules {
+                Some(current) => *current = rules,
+                None if rules.is_empty() => {}
+                None => return Err("this node keeps no dump.rdb".into()),
+            }
+            Ok(None)
+        },
+    ),
     live(
         "slowlog-log-slower-than",
         |shared| shared.settings().slow_log_micros.to_string(),

@@ -39,16 +39,20 @@ pub(crate) fn collect_value(
         if stored.is_ok() { Ok(()) } else { Err(Unreadable::Damaged) }
     });
     stored?;
+    Ok(with_type(value, decoded?))
+}
 
-    match decoded? {
+/// Completes a value whose elements have been pushed.
+pub(crate) fn with_type(mut value: Value, decoded: Decoded) -> MaybeValue {
+    match decoded {
         Decoded::Plain(value_type) => value.value_type = value_type,
         Decoded::Stream(state) => {
             value.value_type = ValueType::Stream;
             value.stream = Some(Box::new(state));
         }
-        Decoded::Unsupported(name) => return Ok(Err(name)),
+        Decoded::Unsupported(name) => return Err(name),
     }
-    Ok(Ok(value))
+    Ok(value)
 }
 
 pub(crate) fn from_payload(payload: &[u8]) -> Result<MaybeValue> {

@@ -6,8 +6,8 @@ use crate::data::value::{STRING_BYTES_MAX, Value};
 use crate::error::{Context as _, Error, Result, fail, printable};
 use crate::input_limit::{self, within_memory};
 use kvorum_model::rdb::{
-    CHECKSUM, Reader, Templates, is_of_valkey, skip_key_metadata, skip_module_data, version_for,
-    write_length, write_string,
+    CHECKSUM, Element, HASH_OF_VALKEY, Reader, Templates, is_of_valkey, skip_key_metadata, skip_module_items,
+    version_for, write_length, write_string,
 };
 use kvorum_model::{SLOTS, slot};
 use std::collections::BTreeSet;
@@ -186,7 +186,7 @@ fn next_item(from: &mut Reader<'_>, file: &mut FileState) -> Result<Option<Item>
             IDLE_TIME | MEMORY_RANK => _ = from.length()?,
             FREQUENCY => _ = from.byte()?,
             // Redis 8 saves this for its bundled modules even if they are unused. It contains no keys.
-            MODULE_DATA => _ = skip_module_data(from)?,
+            MODULE_DATA => _ = (from.length()?, skip_module_items(from)?),
             opcode @ 128.. => return Err(Error::Refused(format!("unknown opcode {opcode}"))),
             kind => {
                 let namespace = file.namespace.clone();
@@ -230,8 +230,37 @@ pub(crate) fn write_library(code: &[u8], to: &mut dyn Write) -> Result<()> {
 
 /// Writes a key, and returns the format version that it needs.
 pub(crate) fn write_record(record: &Record, to: &mut dyn Write) -> Result<u16> {
-    let mut bytes = Vec::new();
     let kind = type_byte(&record.value);
+    write_key(record, kind, to)?;
+    write_value(&record.value, to).map(|()| version_for(kind))
+}
+
+/// Writes a key for Valkey 9, which has its own encoding of hashes with expiring fields.
+pub(crate) fn write_record_of_valkey(record: &Record, to: &mut dyn Write) -> Result<()> {
+    if record.value.earliest_field_expiry().is_none() {
+        return write_record(record, to).map(drop);
+    }
+
+    write_key(record, HASH_OF_VALKEY, to)?;
+    let mut bytes = Vec::new();
+    write_length(&mut bytes, record.value.count());
+    record.value.for_each_piece(&mut |elements| {
+        for element in elements {
+            if let Element::Field(field, value, time) = *element {
+                write_string(&mut bytes, field);
+                write_string(&mut bytes, value);
+                bytes.extend(time.map_or(-1, u64::cast_signed).to_le_bytes());
+            }
+        }
+        to.write_all(&bytes)?;
+        bytes.clear();
+        Ok(())
+    })
+}
+
+/// Writes what precedes a value of the type `kind`.
+fn write_key(record: &Record, kind: u8, to: &mut dyn Write) -> Result<()> {
+    let mut bytes = Vec::new();
     if let Some(at) = record.expires_at {
         bytes.push(EXPIRY_MS);
         bytes.extend(at.to_le_bytes());
@@ -239,15 +268,17 @@ pub(crate) fn write_record(record: &Record, to: &mut dyn Write) -> Result<u16> {
 
     bytes.push(kind);
     write_string(&mut bytes, &record.key);
-    to.write_all(&bytes)?;
-    write_value(&record.value, to).map(|()| version_for(kind))
+    Ok(to.write_all(&bytes)?)
 }
 
 /// Completes an exported snapshot: overwrites its header with `version`, and appends the end mark and the checksum of the
 /// whole file. The file's cursor must be at its start.
 pub(crate) fn finish(file: &File, version: u16) -> Result<()> {
     let length = file.metadata()?.len();
-    file.write_all_at(format!("REDIS{:04}", version.max(version_for(0))).as_bytes(), 0)?;
+    let version = version.max(version_for(0));
+    let header =
+        if is_of_valkey(version) { format!("VALKEY{version:03}") } else { format!("REDIS{version:04}") };
+    file.write_all_at(header.as_bytes(), 0)?;
     file.write_all_at(&[END], length)?;
 
     let mut input = io::BufReader::new(file);

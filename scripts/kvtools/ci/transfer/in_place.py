@@ -1,8 +1,9 @@
-"""Stops a real Redis, and starts Kvorum with its command line, its configuration and its files."""
+"""Moves from a real Redis to Kvorum, back, and to Kvorum again, by changing only the program that is started."""
 
 import os
 import subprocess
 from pathlib import Path
+from typing import Any
 
 from kvtools.ci.transfer.data import fill
 from kvtools.ci.transfer.rig import Client, Rig, assert_contents, contents
@@ -26,17 +27,32 @@ def stock_configuration(rig: Rig) -> Path:
     return path
 
 
+def change(server: Client, peer: str, seed: int) -> dict[Any, Any]:
+    """Deletes keys, adds keys of all types and a function library, and returns the contents."""
+    server("DEL", *sorted(server("KEYS", "*"))[::2])
+    fill(server, peer, seed)
+    server("FUNCTION", "LOAD", f"#!lua name=library{seed}\nredis.register_function('seed{seed}', function() return {seed} end)")
+    return contents(server)
+
+
 def in_place(rig: Rig) -> None:
     link = rig.directory / "redis-server"
     link.symlink_to(os.path.abspath(rig.nodes[0].program))
     configuration = stock_configuration(rig)
     [port] = free_ports(1)
 
-    def start(program: object, *options: str) -> tuple[subprocess.Popen[bytes], Client]:
+    def spawn(program: object, *options: str) -> subprocess.Popen[bytes]:
         words = [program, configuration, "--bind", "127.0.0.1", "--port", port, "--daemonize", "no", "--pidfile", "pid", *options]
         process = rig.spawn(list(map(str, words)), "background.log")
         until("the server is ready", 120, lambda: "Ready to accept connections" in rig.log() or process.poll() is not None)
-        return process, Client(f"127.0.0.1:{port}")
+        return process
+
+    def start(program: object, *options: str) -> tuple[subprocess.Popen[bytes], Client]:
+        return spawn(program, *options), Client(f"127.0.0.1:{port}")
+
+    def stop(process: subprocess.Popen[bytes]) -> None:
+        process.terminate()
+        assert process.wait(120) == 0
 
     for append_only in ("no", "yes"):
         (rig.directory / append_only).mkdir()
@@ -44,23 +60,33 @@ def in_place(rig: Rig) -> None:
         process, redis = start(rig.peer_program, *options)
         fill(redis, rig.peer)
         expected = contents(redis)
-        process.terminate()
-        process.wait()
+        stop(process)
 
         process, kvorum = start(link, *options)
         assert_contents(kvorum, expected)
-        kvorum("SET", "later", 1)
-        expected = contents(kvorum)
+        expected = change(kvorum, rig.peer, seed=2)
         kill(process)
+
+        # Redis must not take the log for complete. Without one, it may go back to the last snapshot, as after its own crash.
+        if append_only == "yes":
+            assert spawn(rig.peer_program, *options).poll() == 1 and "Kvorum has newer writes" in rig.log()
 
         process, kvorum = start(link, *options)
         assert_contents(kvorum, expected)
-        kvorum("SAVE")
-        run(rig.peer_program.removesuffix("server") + "cli", "-p", port, "--rdb", rig.directory / append_only / "fetched.rdb")
-        kill(process)
+        run(rig.peer_program.removesuffix("server") + "cli", "-p", port, "--rdb", rig.directory / "fetched.rdb")
+        stop(process)
 
-        # Valkey cannot load the encoding that Redis uses for expiring fields.
-        for snapshot in ("dump.rdb", "fetched.rdb") if rig.peer != "valkey-9" else ():
-            process, redis = start(rig.peer_program, "--dir", append_only, "--dbfilename", snapshot)
+        # A fetched snapshot has the encoding that Redis uses for expiring fields, which Valkey cannot load.
+        if rig.peer != "valkey-9":
+            process, redis = start(rig.peer_program, "--dbfilename", "fetched.rdb")
             assert_contents(redis, expected)
             kill(process)
+
+        process, redis = start(rig.peer_program, *options)
+        assert_contents(redis, expected)
+        expected = change(redis, rig.peer, seed=3)
+        stop(process)
+
+        process, kvorum = start(link, *options)
+        assert_contents(kvorum, expected)
+        kill(process)

@@ -3,12 +3,14 @@
 
 pub(crate) mod folders;
 pub(super) mod scan;
+mod values;
 pub(crate) mod visible_keys;
 pub(crate) mod walk;
 mod with_changes;
 
 pub use crate::cache::cursor::{Cursors, ScanPosition};
 pub use folders::{FolderEntry, FolderPage, FolderQuery, KeyMetadata, ShardListing, behind};
+pub use values::StoredValues;
 pub use visible_keys::VisibleKeys;
 pub use walk::{KEY_OVERHEAD_BYTES, SCAN_BYTES_MAX, Walk, too_many_keys};
 

@@ -6,24 +6,38 @@ use super::id::StreamId;
 use super::record::Reader;
 use crate::context::Context;
 use crate::error::Stop;
-use crate::rdb::{DumpedConsumer, DumpedGroup, DumpedPending, DumpedStream};
+use crate::rdb::{DumpedConsumer, DumpedGroup, DumpedPending, DumpedStream, StreamEntry};
 use std::ops::ControlFlow;
 
 /// Returns the complete contents of the stream under `key`, or `None` if it does not exist.
 pub(crate) fn dumped<'r>(context: &Context<'_, 'r>, key: &'r [u8]) -> Result<Option<DumpedStream>, Stop> {
-    let Some(stream) = Stream::open(context, key)? else { return Ok(None) };
-
     let mut entries = Vec::new();
     let mut room = context.room();
-    stream.entries(context, EntrySelection::from(StreamId::ZERO), |id, fields| {
+    let state = visit(context, key, |entry, bytes| {
         // The whole stream is held in memory, so it must fit into the size limit of a reply.
-        room.take(fields.len())?;
+        room.take(bytes)?;
+        entries.push(entry);
+        Ok(())
+    })?;
+    Ok(state.map(|state| DumpedStream { entries, ..state }))
+}
+
+/// Passes each entry of the stream under `key` to `each`, with its stored size. Returns the rest of the stream, or `None`
+/// if it does not exist.
+pub(crate) fn visit<'r>(
+    context: &Context<'_, 'r>,
+    key: &'r [u8],
+    mut each: impl FnMut(StreamEntry, usize) -> Result<(), Stop>,
+) -> Result<Option<DumpedStream>, Stop> {
+    let Some(stream) = Stream::open(context, key)? else { return Ok(None) };
+
+    stream.entries(context, EntrySelection::from(StreamId::ZERO), |id, fields| {
         let mut reader = Reader::new(fields);
         let mut words = Vec::new();
         while !reader.is_empty() {
             words.push(reader.byte_string().ok_or_else(|| stream.damaged())?.to_vec());
         }
-        entries.push((id.number(), words));
+        each((id.number(), words), fields.len())?;
         Ok(ControlFlow::Continue(()))
     })?;
 
@@ -35,7 +49,7 @@ pub(crate) fn dumped<'r>(context: &Context<'_, 'r>, key: &'r [u8]) -> Result<Opt
     Ok(Some(DumpedStream {
         lacks_read_counts: false,
         unsupported: None,
-        entries,
+        entries: Vec::new(),
         last_id: stream.state.last_id.number(),
         max_deleted_id: stream.state.max_deleted_id.number(),
         entries_added: stream.state.entries_added,

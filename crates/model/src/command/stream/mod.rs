@@ -21,7 +21,7 @@ mod state;
 mod trim;
 
 pub(crate) use copy::copy;
-pub(crate) use dump::{dumped, restore};
+pub(crate) use dump::{dumped, restore, visit};
 
 use super::access::{RO, RO_ACCESS, RW_DELETE, RW_INSERT, RW_UPDATE};
 use super::help;

@@ -2,10 +2,12 @@
 
 use crate::base::endpoint::Endpoint;
 use crate::base::protocol::Protocol;
+use crate::base::snapshots::SaveAtStop;
 use crate::session::Session;
 use crate::status::info::REDIS_VERSION;
 use kvorum_model::{Args, ErrorReply, Reply, parse_i64};
 use kvorum_node::{NamespaceId, Node};
+use std::sync::Arc;
 use std::time::Duration;
 
 impl Session {
@@ -157,28 +159,37 @@ impl Session {
         Reply::Simple("RESET".into())
     }
 
-    /// Replaces `dump.rdb` for `SHUTDOWN SAVE`, if the node keeps that file. The store needs no saving.
+    /// Writes the files of Redis for `SHUTDOWN`, if the node keeps them, because a client takes the end of its connection
+    /// as the sign that they are complete. The store needs no saving.
     pub(crate) async fn prepare_shutdown(&self, args: Args<'_>) -> Result<(), ErrorReply> {
-        let keeps_dump =
-            self.shared.snapshots.as_ref().is_some_and(|snapshots| snapshots.dump_path().is_some());
-        if !(asks_to_save(args)? && keeps_dump) {
-            return Ok(());
-        }
+        let (choice, is_forced) = shutdown_options(args)?;
+        let snapshots = self.shared.snapshots.clone().filter(|snapshots| snapshots.dump_path().is_some());
+        let Some(snapshots) = snapshots else { return Ok(()) };
 
-        // Pause writes, because one that was acknowledged after the snapshot would be missing from it. The pause ends
-        // only if the save fails, and the server therefore keeps running.
+        // Pause writes, because one that was acknowledged after the snapshot would be missing from it.
         let only_writes = true;
         self.shared.pause.begin(SAVE_TIME_MAX, only_writes);
 
-        self.shared.audit.add(self.event("backup"));
-        let Reply::Error(error) = super::save::save(&self.shared).await else { return Ok(()) };
-        self.shared.pause.end();
-        Err(error)
+        // The thread ends the pause or stops the server, so that this happens even if the client has gone.
+        let shared = Arc::clone(&self.shared);
+        let save = move || match snapshots.save_for_shutdown(&shared.node, choice) {
+            Err(why) if !is_forced && choice != SaveAtStop::Never => {
+                shared.pause.end();
+                Err(why)
+            }
+            _ => {
+                shared.shutdown.shutdown();
+                Ok(())
+            }
+        };
+
+        let saved = tokio::task::spawn_blocking(save).await.unwrap_or_else(|error| Err(error.to_string()));
+        saved.map_err(|why| ErrorReply::new(format!("ERR Errors trying to SHUTDOWN: {why}")))
     }
 
     /// Executes `SHUTDOWN`, after [`Session::prepare_shutdown`].
     pub(crate) fn stop_server(&mut self, args: Args<'_>) -> Result<(), ErrorReply> {
-        asks_to_save(args)?;
+        shutdown_options(args)?;
         tracing::info!(event = "shutdown", "a client requested SHUTDOWN");
 
         self.shared.audit.add(self.event("shutdown"));
@@ -188,35 +199,43 @@ impl Session {
     }
 }
 
-/// The longest time for which `SHUTDOWN SAVE` delays writes.
+/// The longest time for which `SHUTDOWN` delays writes.
 const SAVE_TIME_MAX: Duration = Duration::from_hours(24);
 
-/// Parses `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`, and returns whether it has `SAVE`. `NOW` and `FORCE` make
-/// no difference. `ABORT` always fails, because there is never a pending shutdown to abort.
-fn asks_to_save(args: Args<'_>) -> Result<bool, ErrorReply> {
+/// Parses `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`, and returns the choice and whether it has `FORCE`. `NOW`
+/// makes no difference. `ABORT` always fails, because there is never a pending shutdown to abort.
+fn shutdown_options(args: Args<'_>) -> Result<(SaveAtStop, bool), ErrorReply> {
     let is = |option: &[u8], name: &str| option.eq_ignore_ascii_case(name.as_bytes());
     let mut save = false;
     let mut nosave = false;
     let mut abort = false;
-    let mut now_or_force = false;
+    let mut now = false;
+    let mut force = false;
 
     for option in args.from(1) {
         save |= is(option, "SAVE");
         nosave |= is(option, "NOSAVE");
         abort |= is(option, "ABORT");
-        now_or_force |= is(option, "NOW") || is(option, "FORCE");
+        now |= is(option, "NOW");
+        force |= is(option, "FORCE");
         if !["SAVE", "NOSAVE", "ABORT", "NOW", "FORCE"].iter().any(|name| is(option, name)) {
             return Err(ErrorReply::syntax());
         }
     }
 
-    if (save && nosave) || (abort && (save || nosave || now_or_force)) {
+    if (save && nosave) || (abort && (save || nosave || now || force)) {
         return Err(ErrorReply::syntax());
     }
     if abort {
         return Err(ErrorReply::new("ERR No shutdown in progress."));
     }
-    Ok(save)
+
+    let choice = match (save, nosave) {
+        (true, _) => SaveAtStop::Always,
+        (_, true) => SaveAtStop::Never,
+        _ => SaveAtStop::ByRules,
+    };
+    Ok((choice, force))
 }
 
 /// `TIME`: the Unix time as seconds and microseconds. Clients compute expiry times from it, so it is the node's time, which
