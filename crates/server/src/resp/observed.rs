@@ -31,7 +31,13 @@ impl Pipeline {
 
             self.session.client.blocked.set_paused(true);
             self.session.client.progress.activity.rest();
-            shared.pause.wait(until).await;
+            tokio::select! {
+                () = shared.pause.wait(until) => {}
+                // The pause of `SHUTDOWN` never ends, so this connection would only delay the exit.
+                () = shared.shutdown.stopping(), if shared.pause.is_on() => {
+                    return Err(io::ErrorKind::ConnectionAborted.into());
+                }
+            }
             self.session.client.blocked.set_paused(false);
         }
 
