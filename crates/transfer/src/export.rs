@@ -69,6 +69,11 @@ impl ExportOptions {
     }
 }
 
+/// A named namespace is exported by itself, as database 0.
+fn database_of(namespace: &str) -> u64 {
+    namespace.parse().unwrap_or(0)
+}
+
 fn is_for_redis(format: Format) -> bool {
     matches!(format, Format::Rdb | Format::Resp)
 }
@@ -316,6 +321,10 @@ impl Writer<'_> {
 
         match (item, self.format) {
             (Item::Record(record), _) => self.write_record(record, to)?,
+            (Item::Index(index), Format::Rdb) => {
+                let for_valkey = false;
+                rdb::write_index(database_of(&index.namespace), index, for_valkey, to)?;
+            }
             (Item::Index(index), Format::Resp) => {
                 self.select(&index.namespace, to)?;
                 resp::write_command(&index.command(), to)?;
@@ -356,8 +365,7 @@ impl Writer<'_> {
             return Ok(());
         }
 
-        // A named namespace is exported by itself, as database 0.
-        let database: u64 = namespace.parse().unwrap_or(0);
+        let database = database_of(namespace);
         match self.format {
             Format::Rdb => rdb::write_select(database, to),
             Format::Resp => resp::write_command(&[b"SELECT", database.to_string().as_bytes()], to),

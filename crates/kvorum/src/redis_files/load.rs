@@ -11,7 +11,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 const ADVICE: &str = "A file with many databases needs a higher `databases`, and a value may take an eighth of `memory`. \
-    BGREWRITEAOF in Redis removes unsupported commands from an append-only file.";
+    BGREWRITEAOF in Redis removes unsupported commands from an append-only file, and FT.DROPINDEX an unsupported index.";
 
 /// Creates the node's store from all of the Redis file at `path`, or creates none. If the process is killed meanwhile,
 /// the next start begins again.

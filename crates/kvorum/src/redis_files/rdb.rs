@@ -1,6 +1,6 @@
 //! Streams the data of a node into a file in the format of Redis.
 
-use kvorum_node::{DataSnapshot, NamespaceId};
+use kvorum_node::{DataSnapshot, NamespaceInfo};
 use kvorum_transfer::RdbWriter;
 use std::fs::File;
 use std::ops::ControlFlow;
@@ -23,9 +23,15 @@ pub(super) fn write(
         writer.write_library(code).map_err(failed)?;
     }
 
+    for (number, namespace) in &databases {
+        for (name, definition) in namespace.settings.indexes.iter() {
+            writer.write_index(*number, name, definition.words()).map_err(failed)?;
+        }
+    }
+
     let mut keys = 0u64;
     for (number, namespace) in databases {
-        let values = data.values(namespace);
+        let values = data.values(namespace.id);
         let mut write_key = |key: &[u8]| {
             keys += 1;
             if keys.is_multiple_of(CHECK_EVERY_KEYS) {
@@ -45,19 +51,19 @@ pub(super) fn write(
     writer.finish().map_err(failed)
 }
 
-/// Returns the numbered databases. Fails if another namespace has keys, because the format has no place for them.
-fn databases(data: &DataSnapshot) -> Result<Vec<(u16, NamespaceId)>, String> {
+/// Returns the numbered databases. Fails if another namespace has keys or indexes, because the format has no place for them.
+fn databases(data: &DataSnapshot) -> Result<Vec<(u16, &NamespaceInfo)>, String> {
     let mut databases = Vec::new();
     for namespace in &data.namespaces {
         if let Ok(number) = namespace.name.parse() {
-            databases.push((number, namespace.id));
+            databases.push((number, namespace));
             continue;
         }
 
         let first_key = data.values(namespace.id).for_each_key(|_| ControlFlow::Break(()));
-        if first_key.map_err(|error| error.to_string())?.is_some() {
+        if first_key.map_err(|error| error.to_string())?.is_some() || !namespace.settings.indexes.is_empty() {
             return Err(format!(
-                "the format of Redis has only numbered databases, but namespace {} contains keys. Make backups with `kvorum \
+                "the format of Redis has only numbered databases, but namespace {} contains keys or indexes. Make backups with `kvorum \
                  backup`, and set `save \"\"` and `appendonly no`",
                 namespace.name
             ));

@@ -6,6 +6,7 @@ mod csv_records;
 pub(crate) mod jsonl;
 pub(crate) mod jsonl_export;
 pub(crate) mod rdb;
+mod rdb_indexes;
 pub(crate) mod rdb_writer;
 pub(crate) mod resp;
 pub(crate) mod rows;

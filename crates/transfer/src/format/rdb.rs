@@ -1,16 +1,19 @@
 //! RDB files: a header, records that each start with an opcode or a value type, and a checksum.
 
+use super::rdb_indexes::{
+    METADATA_NAME, metadata_of, read_metadata, read_module_record, write_module_record,
+};
 use crate::data::payload::{MaybeValue, collect_value, read_value, type_byte, write_value};
-use crate::data::record::{Item, Namespace, Record, Sink, describe_key};
+use crate::data::record::{Index, Item, Namespace, Record, Sink, describe_index, describe_key};
 use crate::data::value::{STRING_BYTES_MAX, Value};
 use crate::error::{Context as _, Error, Result, fail, printable};
 use crate::input_limit::{self, within_memory};
 use kvorum_model::rdb::{
-    CHECKSUM, Element, HASH_OF_VALKEY, Reader, Templates, is_of_valkey, skip_key_metadata, skip_module_items,
-    version_for, write_length, write_string,
+    CHECKSUM, Element, HASH_OF_VALKEY, Reader, Templates, is_of_valkey, skip_key_metadata, version_for,
+    write_length, write_string,
 };
 use kvorum_model::{SLOTS, slot};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;
 use std::io::{self, BufRead, Read, Write};
 use std::os::unix::fs::FileExt as _;
@@ -86,6 +89,7 @@ pub(crate) fn read_within(input: &mut dyn BufRead, value_bytes_max: usize, sink:
         templates: Templates::default(),
         foreign_slots: BTreeSet::new(),
         value_bytes_max,
+        pending: VecDeque::new(),
     };
 
     loop {
@@ -136,6 +140,8 @@ struct FileState {
     /// The slots that the server was importing. Their keys still belong to another node.
     foreign_slots: BTreeSet<u16>,
     value_bytes_max: usize,
+    /// The items of a module's record that have not been passed on yet.
+    pending: VecDeque<Item>,
 }
 
 impl FileState {
@@ -166,18 +172,27 @@ impl FileState {
     }
 }
 
-/// Returns the next key or function library of an RDB file, or `None` at its end. The records before it are applied to
+/// Returns the next key, index or function library of an RDB file, or `None` at its end. The records before it are applied to
 /// `file` or skipped.
 fn next_item(from: &mut Reader<'_>, file: &mut FileState) -> Result<Option<Item>> {
     let mut expires_at = None;
     loop {
+        if let Some(item) = file.pending.pop_front() {
+            return Ok(Some(item));
+        }
+
         match from.byte()? {
             END => return Ok(None),
             SELECT => file.namespace = from.length()?.to_string().into(),
             EXPIRY_MS => expires_at = Some(u64::try_from(i64::from_le_bytes(from.fixed()?)).unwrap_or(0)),
             EXPIRY_SECONDS => expires_at = Some(u64::from(u32::from_le_bytes(from.fixed()?)) * 1000),
             LIBRARY => return Ok(Some(Item::Library(from.string()?.into_owned()))),
-            METADATA => _ = (from.string()?, from.string()?),
+            METADATA => {
+                let (name, value) = (from.string()?, from.string()?);
+                if name == METADATA_NAME {
+                    return Ok(Some(Item::Index(read_metadata(&value)?)));
+                }
+            }
             TABLE_SIZES => _ = (from.length()?, from.length()?),
             SLOT_INFO => _ = (from.length()?, from.length()?, from.length()?),
             HASH_TEMPLATE if !is_of_valkey(file.version) => file.templates.define(from)?,
@@ -185,8 +200,7 @@ fn next_item(from: &mut Reader<'_>, file: &mut FileState) -> Result<Option<Item>
             KEY_METADATA => skip_key_metadata(from)?,
             IDLE_TIME | MEMORY_RANK => _ = from.length()?,
             FREQUENCY => _ = from.byte()?,
-            // Redis 8 saves this for its bundled modules even if they are unused. It contains no keys.
-            MODULE_DATA => _ = (from.length()?, skip_module_items(from)?),
+            MODULE_DATA => file.pending.extend(read_module_record(from)?),
             opcode @ 128.. => return Err(Error::Refused(format!("unknown opcode {opcode}"))),
             kind => {
                 let namespace = file.namespace.clone();
@@ -225,6 +239,25 @@ pub(crate) fn write_select(database: u64, to: &mut dyn Write) -> Result<()> {
 pub(crate) fn write_library(code: &[u8], to: &mut dyn Write) -> Result<()> {
     let mut bytes = vec![LIBRARY];
     write_string(&mut bytes, code);
+    Ok(to.write_all(&bytes)?)
+}
+
+/// Writes the definition of an index, which must precede the keys.
+pub(crate) fn write_index(database: u64, index: &Index, for_valkey: bool, to: &mut dyn Write) -> Result<()> {
+    let mut bytes = Vec::new();
+    if database == 0 && !for_valkey {
+        bytes.push(MODULE_DATA);
+        if write_module_record(index, &mut bytes).is_none() {
+            fail!(
+                "the {} cannot be written in the format of Redis",
+                describe_index(&index.namespace, &index.name)
+            );
+        }
+    } else {
+        bytes.push(METADATA);
+        write_string(&mut bytes, METADATA_NAME);
+        write_string(&mut bytes, &metadata_of(database, index));
+    }
     Ok(to.write_all(&bytes)?)
 }
 

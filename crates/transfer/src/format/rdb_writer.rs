@@ -2,7 +2,7 @@
 
 use super::rdb;
 use crate::data::payload::with_type;
-use crate::data::record::{Namespace, Record, describe_key};
+use crate::data::record::{Index, Namespace, Record, describe_key};
 use crate::data::value::Value;
 use crate::error::{Error, Result, fail};
 use crate::remote::own_keys::is_own_key;
@@ -32,6 +32,16 @@ impl<'f> RdbWriter<'f> {
     /// Writes the source code of a function library.
     pub fn write_library(&mut self, code: &[u8]) -> Result<()> {
         rdb::write_library(code, &mut self.to)
+    }
+
+    /// Writes the definition of a search index: the arguments of `FT.CREATE` after the name.
+    pub fn write_index(&mut self, database: u16, name: &str, arguments: &[String]) -> Result<()> {
+        let index = Index {
+            namespace: database.to_string().into(),
+            name: name.into(),
+            arguments: arguments.to_vec(),
+        };
+        rdb::write_index(database.into(), &index, is_of_valkey(self.version), &mut self.to)
     }
 
     /// Writes a key, unless it is absent or belongs to a running transfer. `read` passes its elements to the function

@@ -143,6 +143,26 @@ fn a_snapshot_has_every_type() {
     }
 }
 
+/// Regression test: a snapshot was loaded and written without its indexes.
+#[test]
+fn indexes_are_loaded_and_saved() {
+    let directory = Directory::new();
+    let files = concat!(env!("CARGO_MANIFEST_DIR"), "/../transfer/src/format/rdb_indexes");
+    fs::copy(format!("{files}/unsupported.rdb"), directory.path("dump.rdb")).unwrap();
+    directory.assert_refused("", "search index with the alias library");
+
+    fs::copy(format!("{files}/supported.rdb"), directory.path("dump.rdb")).unwrap();
+    let server = directory.start("");
+    assert_eq!(directory.cli("-n 3 ft.create own schema n numeric"), "OK");
+    assert!(server.stop(Signal::TERM));
+
+    let copy = directory.without_store();
+    let _server = copy.start("");
+    assert_eq!(copy.cli("ft.search books @name:emma nocontent"), "1\nbook:1");
+    assert_eq!(copy.cli("ft.search people @city:{oslo} nocontent"), "1\np:1");
+    assert_eq!(copy.cli("-n 3 ft._list"), "own");
+}
+
 /// Regression test: Redis loaded the log as it had left it.
 #[test]
 fn the_log_is_complete_after_a_stop_and_invalid_before() {

@@ -147,7 +147,7 @@ fn the_restore_of_a_namespace_has_everything() {
 #[test]
 fn an_export_has_everything() {
     check(Tool::Export, |source, verify| {
-        for (format, database) in ["jsonl", "resp"].into_iter().zip(1..) {
+        for (format, database) in ["rdb", "jsonl", "resp"].into_iter().zip(1..) {
             source.expect(&format!("export all.{format} --from 0"), 0, " 0 skipped");
             source.expect(&format!("import all.{format} --into {database}"), 0, " 0 skipped");
             source.execute(&format!("SELECT {database}"));
